@@ -27,7 +27,7 @@ public sealed class EdgePredictor<[DynamicallyAccessedMembers(RecordMember.Kinds
         {
             throw new InvalidDataException(
                 $"{name} was trained with --window {window.Rows}, so it needs statistics of earlier rows, such as '{absent}', which "
-                + $"{RecordMember.Describe(typeof(TRow))} lacks: add a member for each, or let 'skein predict' compute them");
+                + $"{RecordMember.Describe(typeof(TRow))} lacks: add a member for each, or let {nameof(EdgeSeries)} compute them");
         }
 
         write = RecordWriter.For<TRow>(Table.Columns, name);

@@ -19,6 +19,9 @@ internal sealed record CsvSettings
 
     /// <summary>Whether words such as NA are text instead of missing values.</summary>
     public bool KeepsMissingWords { get; init; }
+
+    /// <summary>Whether last rows that look like totals or notes are data.</summary>
+    public bool KeepsFooter { get; init; }
 }
 
 /// <summary>
@@ -62,7 +65,7 @@ internal sealed class CsvSource
         rows.Clear();
         int last = reader.Count - 1;
         while (last > 0 && reader.WidthOf(last).Filled == 0) last--;
-        long end = last < 0 ? 0 : footer.StartFor(reader.FieldsOf(last));
+        long end = last < 0 ? 0 : settings.KeepsFooter ? long.MaxValue : footer.StartFor(reader.FieldsOf(last));
         for (int record = 0; record < reader.Count && reader.LineOf(record) < end; record++)
         {
             if (!Table.IsData(reader, record)) continue;

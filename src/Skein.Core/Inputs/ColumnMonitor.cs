@@ -27,7 +27,7 @@ internal sealed class ColumnMonitor
     private readonly (double Low, double High)[] ranges = [];
     private readonly Dictionary<string, int> known = [];
     private readonly string[] categories = [];
-    private readonly bool expectsMissing, isUnscaled, isOfDetector;
+    private readonly bool expectsMissing, isUnscaled, isOfDetector, keepsMissingWords;
     private readonly double margin = Margin;
     private readonly int length;
     private long rows, empty;
@@ -36,6 +36,7 @@ internal sealed class ColumnMonitor
     {
         (Name, Type, DayFirst) = ((string?)encoder["name"] ?? "", (string?)encoder["type"], (bool?)encoder["day_first"]);
         (Reading, isUnscaled) = (reading?.Find(Name), encoder.Parent?.Parent?["numbers"] is not null);
+        keepsMissingWords = reading?.Missing?.Contains("") == true;
         isOfDetector = (string?)encoder.Parent?.Parent?["target"]?["name"] == NoTarget;
         kinds = [.. Enum.GetValues<UnusualKind>().Select(kind => new UnusualValue(Name, kind))];
         (counts, examples) = (new long[kinds.Length], new string?[kinds.Length]);
@@ -130,8 +131,12 @@ internal sealed class ColumnMonitor
     /// <summary>Returns a category as the training data spelled it, and any other text unchanged.</summary>
     public string Respell(string text) => categories.Length > 0 && known.TryGetValue(text, out int id) ? categories[id - 1] : text;
 
-    /// <summary>Returns whether a text is one of the column's categories.</summary>
-    public bool Knows(string text) => categories.Length > 0 && known.ContainsKey(text);
+    /// <summary>
+    /// Returns whether a program's string is a word such as NA that stands for a missing value. A model may instead know it as a category:
+    /// it is one in records, in Parquet and JSON files, and between quotes.
+    /// </summary>
+    public bool MeansMissing(string text) =>
+        CellText.IsMissing(text) && !keepsMissingWords && !(categories.Length > 0 && known.ContainsKey(text));
 
     /// <summary>Fills <paramref name="ids"/> with the token ids of a text or sequence, cut off or padded with 0.</summary>
     public void Tokenize(string text, Span<long> ids)

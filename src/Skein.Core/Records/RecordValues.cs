@@ -100,7 +100,7 @@ internal static class RecordValues
         if (type == typeof(bool)) return CellValues.TryBoolean(text, out double flag) ? flag != 0 : null;
         if (type.IsEnum) return Enum.TryParse(type, text, out object? exact) ? exact : ParseLoosely(text, type);
         if (type == typeof(Guid)) return Guid.Parse(text);
-        if (type == typeof(DateTime)) return DateTime.Parse(text, Invariant, DateTimeStyles.AdjustToUniversal);
+        if (type == typeof(DateTime)) return DateTime.Parse(text, Invariant, DateTimeStyles.RoundtripKind);
         if (type == typeof(DateTimeOffset)) return ParseTime(text);
         if (type == typeof(DateOnly)) return DateOnly.FromDateTime(ParseTime(text).DateTime);
         if (type == typeof(TimeSpan)) return TimeSpan.FromSeconds(double.Parse(text, Invariant));

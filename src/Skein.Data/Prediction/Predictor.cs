@@ -15,6 +15,9 @@ public abstract class Predictor : IDisposable
     /// <exception cref="InvalidOperationException">The model neither classifies nor regresses.</exception>
     public abstract Target Target { get; }
 
+    /// <summary>The preprocessing of a model that predicts once for each row of a table; null for any other.</summary>
+    internal virtual Preprocessing.TablePreprocessor? RowPreprocessor => null;
+
     /// <summary>
     /// Writes one row for each input row, in input order: <c>prediction</c> and, for classes, <c>probability_LABEL</c>. Other tasks,
     /// such as recommendations, write the rows that their guides describe. The file appears only when it is complete.

@@ -14,6 +14,8 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
     /// <inheritdoc/>
     public override Target Target => preprocessor.Target;
 
+    internal override TablePreprocessor RowPreprocessor => preprocessor;
+
     /// <summary>Predicts the rows of a table, such as one from <see cref="Table.FromColumns"/>, as they are enumerated.</summary>
     /// <exception cref="InvalidDataException">The table lacks a column of the model, or has a bad row.</exception>
     public IEnumerable<RowPrediction> Predict(Table table, PredictionOptions? options = null)

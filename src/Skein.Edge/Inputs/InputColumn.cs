@@ -14,13 +14,13 @@ internal sealed class InputColumn
 
     private readonly int position, width;
     private readonly MissingValues? declared;
-    private readonly bool keepsMissingWords, isScalar, isDate, isBoolean;
+    private readonly bool isScalar, isDate, isBoolean;
 
     /// <exception cref="JsonException">The input does not fit the column's type.</exception>
     public InputColumn(int position, OnnxValueInfo input, ColumnMonitor monitor, TableReading? reading)
     {
         (this.position, InputName, Monitor) = (position, input.Name, monitor);
-        (declared, keepsMissingWords) = (MissingValues.Of(reading?.Missing), reading?.Missing?.Contains("") == true);
+        (declared, IsDouble) = (MissingValues.Of(reading?.Missing), input.ElementType == typeof(double));
         (isDate, isBoolean) = (monitor.Type == "datetime", monitor.Type == "boolean");
         isScalar = isDate || isBoolean || monitor.Type == "number";
         Type type = input.ElementType;
@@ -38,6 +38,9 @@ internal sealed class InputColumn
     public string InputName { get; }
 
     public ColumnMonitor Monitor { get; }
+
+    /// <summary>Whether the model takes the column in double precision, because its values are large and close together.</summary>
+    public bool IsDouble { get; }
 
     private string NotValid => isBoolean ? "is neither true nor false" : "is not a number";
 
@@ -66,12 +69,7 @@ internal sealed class InputColumn
     /// <exception cref="InvalidDataException">The value cannot be read; the message names the row and the column.</exception>
     public void WriteText(BatchTensors batch, int row, string? text, bool isString)
     {
-        // A model may know NA as a category: it is one in Parquet and JSON files, and between quotes.
-        if (text is null || declared?.Contains(text) == true || (CellText.IsMissing(text) && !keepsMissingWords && !Monitor.Knows(text)))
-        {
-            text = "";
-        }
-
+        if (text is null || declared?.Contains(text) == true || Monitor.MeansMissing(text)) text = "";
         if (isDate)
         {
             string? problem = RawInputs.ReadDate(text, Monitor, static monitor => monitor.DayFirst, out double seconds);

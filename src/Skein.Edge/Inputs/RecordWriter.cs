@@ -36,9 +36,12 @@ internal static class RecordWriter
     private static RowWriter<TRow> WriterOf<TRow>(InputColumn column, RecordMember<TRow> member)
     {
         bool isString = member.Type == typeof(string);
+        // The exception: training reads a float by its digits, and the float 1000000.1 is the double 1000000.125.
+        bool needsDigits = column.IsDouble && (member.Type == typeof(float) || member.Type == typeof(float?));
         return (member.Kind, column.Monitor.Type) switch
         {
-            (ValueKind.Number, "number" or "boolean") => (row, batch, index) => column.WriteNumber(batch, index, member.Number(row)),
+            (ValueKind.Number, "number" or "boolean") when !needsDigits =>
+                (row, batch, index) => column.WriteNumber(batch, index, member.Number(row)),
             (ValueKind.Date, "datetime") => (row, batch, index) => column.WriteDate(batch, index, member.Number(row), member.Offset(row)),
             _ => (row, batch, index) => column.WriteText(batch, index, member.Text(row), isString),
         };

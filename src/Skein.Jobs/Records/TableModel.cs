@@ -1,5 +1,6 @@
 using System.Collections;
 using Skein.Data;
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Records;
 using Skein.Jobs.RemoteRuns;
@@ -20,10 +21,16 @@ public sealed class TableModel : IDisposable
     private readonly string? path;
     private readonly Predictor? predictor;
     private readonly RowsFile? trainingRows;
+    private readonly ModelCells? cells;
+    private readonly Lock gate = new();
+    private int runningCalls;
     private bool isDisposed;
 
-    private TableModel(string? path, Predictor? predictor, TrainSummary? summary, RowsFile? trainingRows) =>
+    private TableModel(string? path, Predictor? predictor, TrainSummary? summary, RowsFile? trainingRows)
+    {
         (this.path, this.predictor, Summary, this.trainingRows) = (path, predictor, summary, trainingRows);
+        cells = predictor?.RowPreprocessor is { } preprocessor ? new(preprocessor) : null;
+    }
 
     /// <summary>The run directory or model folder, for <see cref="Load"/>, <c>ModelExporter.ExportAsync</c> and the commands.</summary>
     /// <exception cref="UsageException">This process is a rank that cannot read rank 0's run directory.</exception>
@@ -49,11 +56,17 @@ public sealed class TableModel : IDisposable
     /// <param name="row">A record, an anonymous object or a dictionary with the model's columns. It needs no target.</param>
     /// <param name="options">Null for the defaults.</param>
     /// <exception cref="UsageException">
-    /// The row lacks a column or has a bad value, <typeparamref name="TResult"/> does not fit, or the model has several results for a row.
+    /// The row lacks a column or has a bad value, <typeparamref name="TResult"/> does not fit, or the model needs or returns several rows.
     /// </exception>
     public TResult Predict<TResult>(object row, PredictionOptions? options = null)
     {
         ArgumentNullException.ThrowIfNull(row);
+        if (predictor?.RowPreprocessor?.Reading?.Window is { } window)
+        {
+            throw new UsageException(
+                $"this model was trained with --window {window.Rows}, so it needs earlier rows too: pass them to {nameof(PredictMany)}");
+        }
+
         IReadOnlyList<TResult> results = PredictMany<TResult>(new[] { row }, options);
         return results is [var only]
             ? only
@@ -76,7 +89,7 @@ public sealed class TableModel : IDisposable
     /// <param name="options">Null for the defaults.</param>
     /// <exception cref="UsageException">A row lacks a column or has a bad value, or the result's type does not fit.</exception>
     public IReadOnlyList<TResult> PredictMany<TResult>(IEnumerable rows, PredictionOptions? options = null) =>
-        Read(rows, options, static () => [], static (predictor, data, options) =>
+        Read(rows, options, withTarget: false, static () => [], static (predictor, data, options) =>
         {
             PredictionTable table = predictor.PredictTable(data, options);
             var type = new ResultType<TResult>([.. table.Columns.Select(static column => column.Name)]);
@@ -103,16 +116,22 @@ public sealed class TableModel : IDisposable
     /// <inheritdoc cref="PredictMany" path="/param"/>
     /// <exception cref="UsageException">There are no rows, or one lacks a column or has a bad value.</exception>
     public TaskScore Evaluate(IEnumerable rows, PredictionOptions? options = null) => Read(
-        rows, options, static () => throw new UsageException("there are no rows to evaluate"),
+        rows, options, withTarget: true, static () => throw new UsageException("there are no rows to evaluate"),
         static (predictor, data, options) => predictor.Score(data, options));
 
     /// <summary>
-    /// Frees the model, and deletes the copy of the training rows, on which an export is verified until then. The run directory stays.
+    /// Frees the model once the running predictions have ended, and deletes the copy of the training rows, on which an export is verified
+    /// until then. The run directory stays.
     /// </summary>
     public void Dispose()
     {
-        if (Interlocked.Exchange(ref isDisposed, true)) return;
-        predictor?.Dispose();
+        lock (gate)
+        {
+            if (isDisposed) return;
+            isDisposed = true;
+            if (runningCalls == 0) predictor?.Dispose();
+        }
+
         trainingRows?.Dispose();
     }
 
@@ -147,17 +166,45 @@ public sealed class TableModel : IDisposable
         }
     }
 
-    private T Read<T>(IEnumerable rows, PredictionOptions? options, Func<T> ofNoRows, Func<Predictor, string, PredictionOptions, T> work)
+    private T Read<T>(
+        IEnumerable rows, PredictionOptions? options, bool withTarget, Func<T> ofNoRows, Func<Predictor, string, PredictionOptions, T> work)
     {
         ArgumentNullException.ThrowIfNull(rows);
-        ObjectDisposedException.ThrowIf(isDisposed, this);
         string folder = Path;
         Predictor model = predictor ?? throw new UsageException($"the model in {folder} does not predict from rows");
         options ??= new();
-        if (rows is string data) return Refusing(() => work(model, data, options));
+        lock (gate)
+        {
+            ObjectDisposedException.ThrowIf(isDisposed, this);
+            runningCalls++;
+        }
 
+        try
+        {
+            if (rows is string data) return Refusing(() => work(model, data, options));
+            string?[] labels = withTarget ? [options.TargetColumn, model.RowPreprocessor?.Target.Name] : [];
+            return ReadRecords(
+                rows, options, [.. options.CopyColumns, .. labels.OfType<string>()], ofNoRows, reading => work(model, RowsName, reading));
+        }
+        finally
+        {
+            lock (gate)
+            {
+                if (--runningCalls == 0 && isDisposed) model.Dispose();
+            }
+        }
+    }
+
+    // A member that is not needed is not read: its getter may fail or query a database.
+    private T ReadRecords<T>(
+        IEnumerable rows, PredictionOptions options, string[] alsoNeeded, Func<T> ofNoRows, Func<PredictionOptions, T> work)
+    {
         using var text = new MemoryStream();
-        var writer = new CsvRecordWriter<object>(text, ignored: null);
+        var writer = new CsvRecordWriter<object>(text, ignored: null)
+        {
+            Reads = column => cells?.Needs(column) != false || alsoNeeded.Select(NameLookup.Simplify).Contains(NameLookup.Simplify(column)),
+            CellOf = (column, value) => cells is null ? value : cells.CellOf(column, value),
+        };
         foreach (object row in rows)
         {
             options.CancellationToken.ThrowIfCancellationRequested();
@@ -179,6 +226,6 @@ public sealed class TableModel : IDisposable
             Table = options.Table with { Content = content, HasHeader = true, Separator = ',', DecimalMark = '.' },
             Notice = options.Notice is { } notice ? line => notice(writer.Explain(line, RowsName)) : null,
         };
-        return Refusing(() => work(model, RowsName, reading), message => writer.Explain(message, RowsName));
+        return Refusing(() => work(reading), message => writer.Explain(message, RowsName));
     }
 }

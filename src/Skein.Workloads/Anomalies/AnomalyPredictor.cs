@@ -29,6 +29,8 @@ internal sealed class AnomalyPredictor : TaskPredictor
     /// <summary>The detector as a regression model of its score.</summary>
     public TablePredictor Scores { get; }
 
+    internal override TablePreprocessor RowPreprocessor => preprocessor;
+
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
     {
         float least = ThresholdFor(options);

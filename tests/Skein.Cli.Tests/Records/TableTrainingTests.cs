@@ -74,7 +74,8 @@ public sealed class TableTrainingTests : IDisposable
             .Select(row => new { Via = (Channel)(row % 2), Day = first.AddDays(row / 2), Sold = (row % 2 * 100) + (row / 2 % 7 * 10) });
         var job = new JobSpec { Task = "forecast", Target = "Sold", TimeColumn = "Day", GroupColumn = "Via", RunDirectory = Run };
         using TableModel model = await TrainLikeFileAsync(
-            sales, job.With("horizon", 2), "Via,Day,Sold", static row => FormattableString.Invariant($"{row.Via},{row.Day:O},{row.Sold}"));
+            sales, job with { Horizon = 2 }, "Via,Day,Sold",
+            static row => FormattableString.Invariant($"{row.Via},{row.Day:O},{row.Sold}"));
 
         IReadOnlyList<Outlook> days = model.PredictMany<Outlook>(sales.Where(static row => row.Via == Channel.Phone));
 

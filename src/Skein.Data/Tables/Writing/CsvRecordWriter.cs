@@ -3,6 +3,7 @@ using System.Data;
 using System.Diagnostics.CodeAnalysis;
 using System.Globalization;
 using System.Text;
+using System.Text.Json;
 using System.Text.RegularExpressions;
 using Skein.Data.Csv;
 using Skein.Data.Records;
@@ -10,8 +11,9 @@ using Skein.Data.Records;
 namespace Skein.Data;
 
 /// <summary>
-/// Writes a program's rows as CSV, so that they are read by the same code as a file. A row is a record, a dictionary or a database's
-/// <see cref="IDataRecord"/>, and the first one decides the columns. Read the result with a header and a decimal point. Not thread-safe.
+/// Writes a program's rows as CSV, so that they are read by the same code as a file. A row is a record, a dictionary, a
+/// <see cref="DataRow"/> or a database's <see cref="IDataRecord"/>, and the first one decides the columns. Read the result with a header
+/// and a decimal point. Not thread-safe.
 /// </summary>
 /// <param name="stream">Receives the text, and stays open.</param>
 /// <param name="ignored">
@@ -30,7 +32,14 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
     // The line after each row that has line breaks in its cells, and the number of the row that starts there.
     private readonly List<(long Line, long Row)> starts = [(2, 1)];
     private string[]? names;
+    private bool[] isRead = [];
     private NameLookup? positions;
+
+    /// <summary>Selects the columns to read; the others are left empty. Default: all.</summary>
+    public Func<string, bool> Reads { get; init; } = static _ => true;
+
+    /// <summary>Maps a column's name and a string in it to the cell. Default: the string itself.</summary>
+    public Func<string, string?, string?> CellOf { get; init; } = static (_, text) => text;
 
     /// <summary>The number of rows so far.</summary>
     public long Count { get; private set; }
@@ -47,10 +56,12 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
         for (int at = 0; at < names!.Length; at++)
         {
             if (at > 0) writer.Write(',');
+            if (!isRead[at]) continue;
             ReadOnlySpan<char> cell = members is null ? TextOf(values![at], names[at]) : TextOf(members[at], row);
             if (cell.IsEmpty) continue;
+            if (cell.Contains('\0')) throw new InvalidDataException($"row {Count}, column '{names[at]}' has a NUL character: remove it");
             CsvOutput.WriteCell(writer, cell);
-            (breaks, isEmpty) = (breaks + cell.Count('\n'), false);
+            (breaks, isEmpty) = (breaks + cell.Count('\n') + cell.Count('\r') - cell.Count("\r\n"), false);
         }
 
         CsvOutput.EndRow(writer, isEmpty);
@@ -73,6 +84,7 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
     {
         IEnumerable<KeyValuePair<string, object?>> pairs => pairs,
         IDictionary other => other.Keys.Cast<object>().Select(key => KeyValuePair.Create(RecordValues.TextOf(key) ?? "", other[key])),
+        DataRow data => data.Table.Columns.Cast<DataColumn>().Select(one => KeyValuePair.Create(one.ColumnName, (object?)data[one])),
         _ => null,
     };
 
@@ -81,7 +93,7 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
         names = [.. columns];
         if (names.Length == 0) throw new InvalidDataException("the rows have no columns: give them public properties");
         NameLookup.CheckUnique(names, "the data");
-        positions = new(names);
+        (positions, isRead) = (new(names), [.. names.Select(Reads)]);
         CsvOutput.WriteHeader(writer, ',', names);
     }
 
@@ -131,7 +143,8 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
     {
         try
         {
-            return member.Kind == ValueKind.Unsupported ? LeaveOut(member.Name, member.Type) : member.Text(row, buffer);
+            if (member.Kind == ValueKind.Unsupported) return LeaveOut(member.Name, member.Type);
+            return member.Type == typeof(string) ? CellOf(member.Name, member.Text(row)) : member.Text(row, buffer);
         }
         catch (ArgumentException error) when (member.Type == typeof(object))
         {
@@ -139,10 +152,12 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
         }
     }
 
-    private string? TextOf(object? value, string column) =>
-        value is null or IConvertible || RecordValues.KindOf(value.GetType()) != ValueKind.Unsupported
-            ? RecordValues.TextOf(value)
-            : LeaveOut(column, value.GetType());
+    private string? TextOf(object? value, string column) => value switch
+    {
+        string or JsonElement { ValueKind: JsonValueKind.String } => CellOf(column, RecordValues.TextOf(value)),
+        not (null or IConvertible) when RecordValues.KindOf(value.GetType()) == ValueKind.Unsupported => LeaveOut(column, value.GetType()),
+        _ => RecordValues.TextOf(value),
+    };
 
     private string? LeaveOut(string column, Type type) => unused is null || unused.IndexOf(column) >= 0
         ? null

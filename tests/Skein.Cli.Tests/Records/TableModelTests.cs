@@ -1,0 +1,127 @@
+using System.Data;
+using System.Globalization;
+using Skein.Edge;
+using Skein.Export;
+using Skein.TestKit;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>A <see cref="TableModel"/> reads records as the exported model does, and shares its process with other work.</summary>
+public sealed class TableModelTests : IDisposable
+{
+    private static readonly string[] Kinds = ["=1+1", "'=z", "@b", "null", "", "007", "7", "Total", "Note: x"];
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-table-model-").FullName;
+
+    private static CancellationToken Token => TestContext.Current.CancellationToken;
+
+    private static IEnumerable<Reading> Readings =>
+        Enumerable.Range(0, 180).Select(static row => new Reading(Kinds[row % 9], 1e6f + (row % 7 * 0.1f), (row % 9) + (row % 7 * 1.1)));
+
+    private string Onnx => Path.Combine(folder, "model.onnx");
+
+    private JobSpec Job => new() { Target = "Value", Model = "linear", MaxSteps = 30, RunDirectory = Path.Combine(folder, "run") };
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task Strings_and_floats_give_the_predictions_of_the_exported_model()
+    {
+        using TableModel model = await new JobRunner().TrainAsync(Readings, Job, Token);
+        await ModelExporter.ExportAsync(model.Path, Onnx);
+        using var exported = EdgePredictor.Open<Reading>(Onnx);
+
+        Reading[] rows = [.. Kinds.Append("N/A").Select(static kind => new Reading(kind, 1000000.1f, null))];
+        IReadOnlyList<double> results = model.PredictMany<double>(rows);
+
+        Assert.Equal(rows.Select(exported.Predict<double>), results, static (one, other) => Math.Abs(one - other) < 1e-4);
+        Assert.Equal(Kinds.Length, results.Take(Kinds.Length).Distinct().Count());
+        Assert.Equal(results[Array.IndexOf(Kinds, "")], results[^1], 1e-4);
+    }
+
+    [Fact]
+    public async Task Every_record_gets_a_result_from_only_the_members_that_the_model_reads()
+    {
+        string file = TaskSamples.Lines(
+            folder, "german.csv", Enumerable.Range(0, 90).Select(static row => $"{Kinds[6 + (row % 3)]};{row % 7},5;{row},25")
+                .Prepend("Kind;Level;Value"));
+        using TableModel model = await new JobRunner().TrainAsync(file, Job, Token);
+        double expected = model.Predict<double>(new Reading("7", 1.125f, null));
+
+        // In a file, these last rows would be a footer.
+        Assert.Equal(3, model.PredictMany<double>(new Reading[] { new("7", 1, null), new("7", 2, null), new("Total", 3, null) }).Count);
+        Assert.Equal(2, model.PredictMany<double>(new Reading[] { new("7", 1, null), new("Note: x", null, null) }).Count);
+        Assert.Equal(expected, model.Predict<double>(new { Kind = "7", Level = "1,125" }));
+        Assert.Equal(expected, model.Predict<double>(new Unlabeled("7", 1.125f, "\0")));
+        using var table = new DataTable { Columns = { "kind", { "level", typeof(decimal) } } };
+        Assert.Equal(expected, model.Predict<double>(table.Rows.Add("7", 1.125m)));
+        MessageAssert.Names("row 1…'Kind'…NUL", RefusalOf(new { Kind = "\0", Level = "1" }));
+        MessageAssert.Names("row 2…'Level'", RefusalOf(new { Kind = "a\rb", Level = "1" }, new { Kind = "7", Level = "x" }));
+
+        string RefusalOf(params object[] rows) => Assert.Throws<UsageException>(() => model.PredictMany<double>(rows)).Message;
+    }
+
+    [Fact]
+    public async Task A_model_with_a_window_refuses_a_row_without_its_history()
+    {
+        using TableModel model = await new JobRunner().TrainAsync(Readings, Job with { Window = 3 }, Token);
+
+        Assert.Equal(model.PredictMany<double>(Readings)[^1], model.PredictMany<double>(Readings.TakeLast(3))[^1], 1e-4);
+        MessageAssert.Names("--window…PredictMany", Assert.Throws<UsageException>(() => model.Predict<double>(Readings.Last())).Message);
+    }
+
+    [Fact]
+    public async Task A_forecast_of_local_times_returns_local_times()
+    {
+        var start = new DateTimeOffset(2024, 1, 1, 0, 0, 0, TimeSpan.FromHours(2));
+        var sales = Enumerable.Range(0, 60).Select(row => new { Day = start.AddDays(row), Value = row % 7 });
+        JobSpec job = Job with { Task = "forecast", Model = null, MaxSteps = null, TimeColumn = "Day", Horizon = 1 };
+        using TableModel model = await new JobRunner().TrainAsync(sales, job, Token);
+
+        DateTime day = Assert.Single(model.PredictMany<Outlook>(sales)).Day;
+
+        Assert.Equal((DateTimeKind.Local, start.AddDays(60).LocalDateTime), (day.Kind, day));
+    }
+
+    [Fact]
+    public async Task A_running_prediction_outlasts_the_disposal_of_its_model()
+    {
+        using TableModel model = await new JobRunner().TrainAsync(Readings, Job, Token);
+        IReadOnlyList<double> expected = model.PredictMany<double>(Readings);
+
+        Assert.Equal(expected, model.PredictMany<double>(Disposing()));
+        Assert.Throws<ObjectDisposedException>(() => model.PredictMany<double>(Readings));
+
+        IEnumerable<Reading> Disposing()
+        {
+            model.Dispose();
+            foreach (Reading reading in Readings) yield return reading;
+        }
+    }
+
+    [Fact]
+    public async Task Trainings_and_loads_at_the_same_time_do_not_change_each_others_results()
+    {
+        JobSpec job = Job with { Model = "mlp", MaxSteps = 2 };
+        using TableModel alone = await new JobRunner().TrainAsync(Readings, job, Token);
+
+        Task<string[]> together = Task.WhenAll(Enumerable.Range(0, 4).Select(async at =>
+        {
+            string run = Path.Combine(folder, at.ToString(CultureInfo.InvariantCulture));
+            using TableModel model = await new JobRunner().TrainAsync(Readings, job with { RunDirectory = run }, Token);
+            return model.Summary!.ParameterChecksum;
+        }));
+        for (int loads = 0; loads < 200 && !together.IsCompleted; loads++) TableModel.Load(alone.Path).Dispose();
+
+        Assert.All(await together, checksum => Assert.Equal(alone.Summary!.ParameterChecksum, checksum));
+    }
+
+    private sealed record Outlook(DateTime Day);
+
+    private sealed record Reading(string? Kind, float? Level, double? Value);
+
+    private sealed record Unlabeled(string Kind, float Level, string Comment)
+    {
+        public double Value => throw new InvalidOperationException($"the value of {Kind} is not known yet");
+    }
+}
