@@ -6,7 +6,6 @@
     - href: tutorials/first-run.md
     - href: tutorials/train-your-model.md
     - href: tutorials/from-pytorch.md
-    - href: tutorials/medical-images.md
     - href: tutorials/tables.md
     - href: tutorials/text.md
     - href: tutorials/federated-hospitals.md
@@ -19,26 +18,30 @@
     - href: how-to/run-on-windows.md
     - href: how-to/upgrade.md
     - href: how-to/train-on-your-data.md
-    - href: how-to/load-data.md
-    - href: how-to/define-a-job.md
-    - href: how-to/tune-hyperparameters.md
-    - href: how-to/use-callbacks.md
-    - href: how-to/custom-loop.md
-    - href: how-to/retrain.md
-    - href: how-to/blend-models.md
-    - href: how-to/train-trees.md
+    - href: how-to/train-from-csharp.md
+    - href: how-to/large-and-remote-data.md
     - href: how-to/recommend-items.md
-    - href: how-to/detect-anomalies.md
     - href: how-to/forecast-series.md
+    - href: how-to/detect-anomalies.md
     - href: how-to/train-on-images.md
     - href: how-to/detect-objects.md
-    - href: how-to/large-and-remote-data.md
-    - href: how-to/save-a-model.md
-    - href: how-to/export-a-model.md
-    - href: how-to/shrink-a-model.md
     - href: how-to/train-a-language-model.md
-    - href: how-to/lora-and-mixed-precision.md
     - href: how-to/fine-tune.md
+    - href: how-to/blend-models.md
+    - href: how-to/train-trees.md
+    - href: how-to/tune-hyperparameters.md
+    - href: how-to/explain-a-model.md
+    - href: how-to/retrain.md
+    - href: how-to/load-data.md
+    - href: how-to/define-a-job.md
+    - href: how-to/use-callbacks.md
+    - href: how-to/custom-loop.md
+    - href: how-to/save-a-model.md
+    - href: how-to/lora-and-mixed-precision.md
+    - href: how-to/export-a-model.md
+    - href: how-to/serve-a-model.md
+    - href: how-to/edge-devices.md
+    - href: how-to/shrink-a-model.md
     - href: how-to/choose-a-strategy.md
     - href: how-to/run-on-a-cluster.md
     - href: how-to/run-on-kubernetes.md
@@ -53,8 +56,6 @@
     - href: how-to/simulate-federation.md
     - href: how-to/deploy-federation.md
     - href: how-to/federate-your-data.md
-    - href: how-to/edge-devices.md
-    - href: how-to/serve-a-model.md
     - href: how-to/configure-privacy.md
 - name: Reference
   items:
