@@ -75,7 +75,9 @@ internal sealed class TableSplit
         if (keys.HasGroups && task.TestData is null && Count(RowRole.Validation) > 0
             && keys.Of(roles, RowRole.Validation).Units!.Distinct().Count() is < FewGroups and var few)
         {
-            warnings.Add($"only {few} group(s) of '{group!.Name}' are held out, so the metrics are uncertain: --folds K scores all groups");
+            warnings.Add($"only {few} group(s) of '{group!.Name}' are held out, so " + (task.HasTarget
+                ? "the metrics are uncertain: --folds K scores all groups"
+                : "the threshold is uncertain, and the detector has not learned their normal state"));
         }
     }
 

@@ -5,10 +5,13 @@ namespace Skein.Data.Preprocessing;
 /// <summary>The columns that an anomaly detector leaves out, because nearly every new value there is unlike the old ones.</summary>
 internal static class UnscoredColumns
 {
+    private const int FewestRows = 50;
+    private const double UnixTime = 1e9;
+
     public static bool Includes(ColumnType type) => type is ColumnType.DateTime or ColumnType.Text or ColumnType.Sequence;
 
     /// <summary>Returns their names, and notes them.</summary>
-    public static string[] Find(Table table, TableTask task, IEnumerable<ColumnProfile> columns, List<string> notices)
+    public static string[] Find(Table table, TableTask task, IReadOnlyList<ColumnProfile> columns, List<string> notices)
     {
         // The window's time orders the rows even where it does not split them.
         string? name = task.TimeColumn ?? table.Window?.TimeColumn?.Name;
@@ -16,6 +19,55 @@ internal static class UnscoredColumns
         string[] others = [.. columns.Where(column => column.Name != time && Includes(column.Type)).Select(static column => column.Name)];
         if (time is not null) notices.Add($"'{time}' only orders the rows, and is not an input of the model");
         if (others.Length > 0) notices.Add($"left out {NameLookup.List(others)}: --task anomaly scores no dates, texts or sequences");
-        return time is null ? others : [time, .. others];
+        if (time is not null) others = [time, .. others];
+        string[] counters = FindCounters(table, task, [.. columns.ExceptBy(others, static column => column.Name)]);
+        if (counters.Length > 0)
+        {
+            notices.Add($"left out {NameLookup.List(counters)}: a number that rises from row to row, such as a counter or a timestamp, "
+                + "would make later rows anomalies; --column NAME:number keeps it");
+        }
+
+        return [.. others, .. counters];
+    }
+
+    /// <summary>Returns the names of the counters and Unix times: numbers that rarely repeat and never fall.</summary>
+    /// <param name="table">The rows, which are read only until every such column has fallen.</param>
+    /// <param name="task">Columns that it gives a type, or that its initial model or its window reads, are kept.</param>
+    /// <param name="columns">The columns that would be scored, of which some must remain.</param>
+    private static string[] FindCounters(Table table, TableTask task, IReadOnlyList<ColumnProfile> columns)
+    {
+        if (task.Initial is not null || table.Window is not null) return [];
+        ColumnSpec[] rising =
+        [
+            .. from column in columns.ExceptBy(task.ColumnTypes.Keys.Select(table.GetColumn), static column => column.Name)
+               where column is { Type: ColumnType.Number, Distinct: >= FewestRows } && (column.Min >= UnixTime || IsEven(column))
+               select column.ToSpec(),
+        ];
+        if (rising.Length == 0) return [];
+        double[] last = [.. rising.Select(static _ => double.NegativeInfinity)];
+        var (falls, balance) = (new bool[rising.Length], new long[rising.Length]);
+        foreach (TableBatch batch in table.Read(rising))
+        {
+            for (int column = 0; column < rising.Length; column++)
+            {
+                foreach (double value in batch[column].Numbers)
+                {
+                    if (double.IsNaN(value)) continue;
+                    falls[column] |= value < last[column];
+                    balance[column] += value > last[column] ? 1 : -1;
+                    last[column] = value;
+                }
+            }
+
+            if (!falls.Contains(false)) return [];
+        }
+
+        // A table that is sorted by an age or a price mostly repeats the previous value.
+        string[] counters = [.. rising.Where((_, at) => !falls[at] && balance[at] > 0).Select(static column => column.Name)];
+        return counters.Length < columns.Count ? counters : [];
+
+        // Unlike a counter, an amount by which a table is sorted is usually skewed.
+        static bool IsEven(ColumnProfile column) =>
+            column.IsInteger && (column.Mean - column.Min) / (column.Max - column.Min) is > 0.4 and < 0.6;
     }
 }

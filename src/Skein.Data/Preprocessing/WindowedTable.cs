@@ -24,6 +24,16 @@ internal static class WindowedTable
                 Notices = [.. task.Notices, $"'{time}' counts from the start of each '{group}', so it only orders the rows of a series"],
             };
         }
+        else if (task is { HasTarget: false, GroupColumn: { } series, TimeColumn: not null })
+        {
+            // A detector watches the machines that it was trained on, so it must learn the normal state of each.
+            task = task with
+            {
+                GroupColumn = null,
+                Ignore = [.. task.Ignore, series],
+                Notices = [.. task.Notices, $"'{series}' only separates the series, and is not an input of the model"],
+            };
+        }
 
         return (table.With(window), task);
     }

@@ -18,8 +18,10 @@ internal static class SchemaInference
         TableProfile profile = PreparedTable.Infer(table, task, name);
         if (!task.HasTarget)
         {
+            string[] unscored =
+                UnscoredColumns.Find(table, task, [.. profile.Columns.Where(static one => one.Type != ColumnType.Identifier)], []);
             IEnumerable<ColumnProfile> scored =
-                profile.Columns.Select(static one => UnscoredColumns.Includes(one.Type) ? one with { Type = ColumnType.Identifier } : one);
+                profile.Columns.Select(one => unscored.Contains(one.Name) ? one with { Type = ColumnType.Identifier } : one);
             return Checked(new() { Target = new(name, ColumnType.Number), Columns = Describe(table, scored) }, table);
         }
 

@@ -33,24 +33,28 @@ internal static class ScoreWarnings
         bool hasTestData = data.HasValidationFiles || data.Test != (data.Validation?.Data ?? data.Train);
         if (saved.Score is { } score)
         {
-            var own = ValidationSummary.Of(options.Spec, data.HasValidationFiles || options.Spec.TestData is not null, score.Rows);
+            ValidationSummary own = Describe(options.Spec, data, data.HasValidationFiles || options.Spec.TestData is not null, score.Rows);
             return (summary with { Validation = own with { Kind = score.SplitKind ?? own.Kind, Note = score.Note } })
                 .Warn(DataReport.Printable([.. score.Warnings]));
         }
 
         if (saved.Evaluation is not { } evaluation) return summary;
         bool canFold = !hasTestData && options.Spec.Folds is null && data.Split is not null;
-        var validation = ValidationSummary.Of(options.Spec, hasTestData, evaluation.Rows);
-        // A window decides whether its rows have a common clock to be split by.
-        if (options.Spec.Window is not null && !hasTestData && data.Split is { } split)
-        {
-            validation = validation with { Kind = split.TrainingKeys().Times is null ? "group" : "time" };
-        }
+        ValidationSummary validation = Describe(options.Spec, data, hasTestData, evaluation.Rows);
 
         // Such a model has rows of its own to choose a threshold by; only --folds chooses it on the scored rows.
         string? note = model is IValidatedModel && options.Spec.Folds is null ? null : NoteReuse(options, data, evaluation);
         return (summary with { Validation = validation with { Note = note } })
             .Warn(DataReport.Printable(Scarcity(evaluation, canFold ? "--folds 5 scores more rows" : "add rows")));
+    }
+
+    private static ValidationSummary Describe(JobSpec spec, TrainingData data, bool hasTestData, long rows)
+    {
+        var validation = ValidationSummary.Of(spec, hasTestData, rows);
+        // A window decides whether its rows are split by a common clock, by series, or by both.
+        return spec.Window is not null && !hasTestData && data.Split?.TrainingKeys() is { } keys
+            ? validation with { Kind = keys.Times is null ? "group" : "time", GroupColumn = keys.HasGroups ? spec.GroupColumn : null }
+            : validation;
     }
 
     private static string? NoteReuse(TrainOptions options, TrainingData data, Evaluation evaluation)

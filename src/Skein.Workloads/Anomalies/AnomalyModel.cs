@@ -8,19 +8,25 @@ namespace Skein.Workloads.Anomalies;
 /// <summary>
 /// Maps raw rows [n, width] to their anomaly score and their loss: [n, 2]. It holds two densities of the normal rows. A Gaussian with a
 /// full covariance finds broken relations between columns, and a mixture of diagonal Gaussians finds rows between clusters. The score is
-/// the sum of both surprises for each column, which is about 1 for a typical row, plus a term for numbers far outside their range.
+/// the sum of both surprises for each column, which is about 1 for a typical row, plus a term for numbers that lie far outside their
+/// range, or in a gap within it. That term is not averaged, so that many ordinary columns cannot hide one such number.
 /// </summary>
 internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
 {
-    private const int Clusters = 8, ImputationSteps = 3;
+    private const int Clusters = 8, Levels = 4, ImputationSteps = 3;
     private const float ClusterNoise = 0.01f, LinearWithin = 3, FarWeight = 3, Largest = 1e30f, Farthest = 1e15f, Tiny = 1e-12f;
+
+    // The surprise, in nats, of a number four standard deviations from its level.
+    private const float OrdinarySurprise = 8;
 
     private readonly AnomalyFeature[] features;
     private readonly int width;
     private readonly Constant sources, centers, spreads, logScales, ids, blanks, lows, highs, reaches, shrinks, noises, clusterNoises;
+    private readonly Constant leveled;
 
     // The Gaussian is the Cholesky factor of its precision: each feature is regressed on the earlier ones.
     private readonly Parameter mean, slopes, precision, clusterMeans, clusterPrecisions, clusterWeights;
+    private readonly Parameter levelMeans, levelPrecisions, levelWeights;
 
     /// <param name="preprocessor">Has raw numbers.</param>
     /// <param name="drift">The result of <see cref="Drift.Of"/>.</param>
@@ -41,10 +47,18 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
         noises = Each(one => (one.Noise + Variance(one)) / (1 + Variance(one)));
         clusterNoises = Each(one => (one.Noise + ClusterNoise + Variance(one)) / (1 + Variance(one)));
 
+        // A sensor passes through the gaps between its levels, and so do the statistics of its windows.
+        leveled = Each(one => one.Range is not null && preprocessor.Reading?.Window is null ? 1 : 0);
+
         long count = features.Length;
         (mean, slopes, precision) = (new(zeros(count)), new(zeros(count, count)), new(zeros(count)));
         (clusterMeans, clusterPrecisions, clusterWeights) =
             (new(randn(Clusters, count).mul_(0.3)), new(zeros(Clusters, count)), new(zeros(Clusters)));
+
+        // Levels start narrow: a wide one that loses its rows stops learning, and would keep covering the gaps.
+        float[] levels = [.. Enumerable.Range(0, Levels).SelectMany(level => features.Select(_ => (level - 1.5f) / 2))];
+        (levelMeans, levelPrecisions, levelWeights) =
+            (new(tensor(levels, [Levels, count])), new(zeros(Levels, count).add_(1.5)), new(zeros(Levels, count)));
         RegisterComponents();
 
         Constant Each(Func<AnomalyFeature, float> value) =>
@@ -74,8 +88,9 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
         Tensor beyond = (maximum(lows.On(raw) - raw, raw - highs.On(raw)).relu() / reaches.On(raw)).clamp(0, Farthest);
         (Tensor distance, Tensor gaussianLoss) = Gaussian(x, present);
         (Tensor surprise, Tensor mixtureLoss) = Mixture(x, present);
-        Tensor score = ((distance + surprise) / width) + (FarWeight * (beyond.log1p() * present).sum(1));
-        return stack([score, (gaussianLoss + mixtureLoss) / width], 1).MoveToOuterDisposeScope();
+        (Tensor excess, Tensor levelLoss) = ColumnMixtures(x, present * leveled.On(x));
+        Tensor score = ((distance + surprise) / width) + (FarWeight * ((beyond + excess).log1p() * present).sum(1));
+        return stack([score, (gaussianLoss + mixtureLoss + levelLoss) / width], 1).MoveToOuterDisposeScope();
     }
 
     /// <summary>Copies the parameters of a model that has the same columns, with fewer values in some categories.</summary>
@@ -92,11 +107,15 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
         clusterMeans.index_copy_(1, kept, initial.clusterMeans);
         clusterPrecisions.index_copy_(1, kept, initial.clusterPrecisions);
         clusterWeights.copy_(initial.clusterWeights);
+        levelMeans.index_copy_(1, kept, initial.levelMeans);
+        levelPrecisions.index_copy_(1, kept, initial.levelPrecisions);
+        levelWeights.index_copy_(1, kept, initial.levelWeights);
     }
 
     protected override void Dispose(bool disposing)
     {
-        Constant[] constants = [sources, centers, spreads, logScales, ids, blanks, lows, highs, reaches, shrinks, noises, clusterNoises];
+        Constant[] constants =
+            [sources, centers, spreads, logScales, ids, blanks, lows, highs, reaches, shrinks, noises, clusterNoises, leveled];
         if (disposing) Array.ForEach(constants, static constant => constant.Dispose());
         base.Dispose(disposing);
     }
@@ -152,5 +171,21 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
         Tensor distances = (((x.unsqueeze(1) - clusterMeans) * present.unsqueeze(1)).square() * precisions).sum(2) / 2;
         Tensor likelihood = (peaks - distances).logsumexp(1);
         return (peaks.logsumexp(1) - likelihood, -likelihood);
+    }
+
+    /// <summary>
+    /// Gives each number a mixture of its own, whose components are its levels, since a few shared clusters cannot follow the gaps of many
+    /// columns. Returns each number's surprise beyond an ordinary one if it lies between two levels, and each row's loss.
+    /// </summary>
+    private (Tensor Excess, Tensor Loss) ColumnMixtures(Tensor x, Tensor present)
+    {
+        Tensor logPrecisions = 2 * levelPrecisions.to(float32), precisions = logPrecisions.exp(), noise = noises.On(x);
+        Tensor peaks = levelWeights.to(float32).log_softmax(0) - (((precisions * noise) - logPrecisions - noise.log()) / 2);  // [k, d]
+        Tensor offsets = x.unsqueeze(1) - levelMeans, likelihoods = (peaks - (offsets.square() * (precisions / 2))).logsumexp(1);
+
+        // The tails of a skewed column are surprising too, and would raise the threshold.
+        Tensor isBetween = (offsets.relu().sum(1) * offsets.neg().relu().sum(1)) > 0;                                         // [n, d]
+        Tensor excess = (peaks.logsumexp(0) - likelihoods - OrdinarySurprise).relu() * isBetween.to(float32);
+        return (excess * present, -(likelihoods * present).sum(1));
     }
 }

@@ -91,7 +91,7 @@ internal sealed class AnomalyPredictor : TaskPredictor
         var table = Table.Open(data, options.Table with { Trained = preprocessor.Reading });
         string column = table.GetColumn(target);
         return preprocessor.Inputs.Any(input => table.FindColumn(input.Name) == column)
-            ? throw new ArgumentException($"'{column}' is an input of the detector, so it cannot be --target: train with --ignore {column}")
+            ? throw new ArgumentException($"'{column}' is an input of the detector and cannot be --target: train with --ignore {column}")
             : AnomalyLabels.Find(table, column);
     }
 

@@ -15,7 +15,7 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
     /// <summary>Rows that differ from <see cref="Typical"/> ones, each with the columns that may explain it.</summary>
     private static readonly (string Row, string[] Causes)[] Anomalies =
     [
-        ("60,80,-10,-10,north,0,0", ["heat", "pressure"]), ("50,100,0,0,north,0,0", ["speed", "load"]),
+        ("60,80,-10,-10,north,0,0", ["heat", "pressure"]), ("50,100,0,-10,north,0,0", ["speed"]),
         ("50,100,-10,-10,moon,0,0", ["site"]), ("50,100,-10,-10,north,0.01,0", ["valve"]),
         ("50,100,-10,-10,north,0,20", ["score"]), ("50,100,-10,-10,north,0,inf", ["score"]),
     ];
@@ -49,6 +49,28 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
         }
     }
 
+    [Fact]
+    public async Task A_gap_in_one_of_many_columns_raises_alarms_and_a_rising_timestamp_does_not()
+    {
+        var random = new Random(6);
+        string header = "sent,a,b,c,d,e,f,g,h,i,j,k,l", run = detector.PathOf("gap");
+        string[] rows = [.. Enumerable.Range(0, 2020).Select(at => string.Join(',', [
+            $"{1_700_000_000 + (60 * at) + random.Next(60)}",
+            .. Enumerable.Range(0, 12).Select(column => Normal(random) + (column > 5 || (column == 0 && at >= 2000) ? 0 : Level()))
+                .Select(static value => value.ToString("F3", CultureInfo.InvariantCulture)),
+        ]))];
+        await NewTaskTests.JsonAsync(
+            "train", detector.Write("levels.csv", rows[..1000], header), "--task", "anomaly", "--false-alarm-rate", "0.05",
+            "--epochs", "30", "--run-dir", run);
+
+        string later = detector.Write("later.csv", rows[1000..], header);
+        double[] alarms = Array.ConvertAll(await PredictAsync(run, later), static row => row["prediction"] == "true" ? 1.0 : 0);
+        Assert.InRange(alarms[..1000].Average(), 0.025, 0.1);
+        Assert.Equal(1, alarms[1000..].Average());
+
+        int Level() => random.Next(3) == 0 ? 10 : -10;
+    }
+
     [Theory]
     [InlineData("0", "1")]
     [InlineData("normal", "leak")]
@@ -71,6 +93,11 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
         Assert.Equal(12.0 / (8 + 6 + falseAlarms), metrics.GetProperty("f1").GetDouble(), 1e-9);
         Assert.Equal(falseAlarms / 200.0, metrics.GetProperty("false_alarm_rate").GetDouble(), 1e-9);
     }
+
+    [Fact]
+    public async Task Labels_that_were_trained_on_are_refused_with_the_remedy() => await InProcess.RefusesAsync(
+        "'valve' is an input … train with --ignore valve",
+        ["evaluate", await detector.RunAsync(), detector.Write("leak.csv", [Typical]), "--target", "valve"]);
 
     [Fact]
     [Trait("Tier", "Full")]
@@ -121,6 +148,19 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
         double[] alarms = Array.ConvertAll(await PredictAsync(run, all), static row => row["prediction"] == "true" ? 1.0 : 0);
         Assert.InRange(alarms[1000..1500].Average(), 0, 0.1);
         Assert.InRange(alarms[1510..].Average(), 0.9, 1);
+    }
+
+    [Fact]
+    public async Task Every_machine_is_trained_on_and_its_latest_rows_are_held_out()
+    {
+        var random = new Random(7);
+        IEnumerable<string> rows = Enumerable.Range(0, 300).Select(at => $"{at / 3},m{at % 3},{(at % 3 * 5000) + random.Next(999)}");
+        JsonElement result = await NewTaskTests.JsonAsync(
+            "train", detector.Write("machines.csv", rows, "second,machine,heat"), "--task", "anomaly", "--time-column", "second",
+            "--group-column", "machine", "--window", "3", "--epochs", "1", "--run-dir", detector.PathOf("machines"));
+
+        Assert.Equal(90, result.GetProperty("validation").GetProperty("rows").GetInt32());
+        Assert.DoesNotContain("\"machine\"", result.GetProperty("validation").GetRawText(), StringComparison.Ordinal);
     }
 
     [Theory]

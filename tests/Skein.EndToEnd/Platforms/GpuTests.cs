@@ -60,6 +60,7 @@ public sealed class GpuTests : IDisposable
     [Theory]
     [InlineData("{penguins}", "--target species")]
     [InlineData("{penguins}", "--target year --task regression")]
+    [InlineData("{penguins}", "--task anomaly")]
     [InlineData("{images}", "")]
     [InlineData("{images}", "--task detection --image-size 32")]
     [InlineData("{topics}", "--target topic --model {bert} --lora 2")]
