@@ -107,6 +107,15 @@ internal sealed class PreparedDetection
             notices.Add($"{isCopy[true].Count():N0} image(s), such as {first}, are not trained on: they are copies of held-out images");
         }
 
+        // Different photos may have had the same name, so these images are kept.
+        HashSet<string> sources = [.. heldOut.Select(SourceOf).OfType<string>()];
+        AnnotatedImage[] versions = [.. isCopy[false].Where(image => SourceOf(image) is { } source && sources.Contains(source))];
+        if (versions.Length > 0)
+        {
+            warnings.Add($"{versions.Length:N0} training image(s), such as {versions[0].Entry.Path}, have the name of a held-out image "
+                + "before '.rf.': if they are versions of the same photos, the score is too high, so remove them");
+        }
+
         return [.. isCopy[false]];
     }
 

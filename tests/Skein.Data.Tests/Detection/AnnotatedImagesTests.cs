@@ -46,6 +46,12 @@ public sealed class AnnotatedImagesTests : IDisposable
     [InlineData("a Training", // CVAT, YOLO
         "obj_train_data/a.png", "obj_train_data/a.txt", "obj.names=dog\ncat\n", "train.txt=data/obj_train_data/a.png")]
     [InlineData("a ", "images/a.png", "labels/a.txt", "classes.txt=\uFEFFdog\r\ncat\r\n", "notes.json=")] // Label Studio, YOLO
+    [InlineData("a b ", "images/a b.png", "result.json=/data/local-files/?d=photos%5Ca%20b.png")] // Label Studio, local storage
+    [InlineData("a%20b ", "a%20b.png", "a%20b.txt", "classes.txt=dog\ncat")]
+    [InlineData("a ", "a.png", "a.txt", "classes.txt=dog\ncat", "runs/val/predictions.json=[{\"image_id\": \"a\", \"score\": 0.5}]")]
+    [InlineData("a Training", "a.png", "a.xml", "ImageSets/Main/train.txt=# a comment\na")]
+    [InlineData("a Training, b Validation", "pets/x/a.png", "pets/x/a.txt", "pets/y/b.png", "pets/y/b.txt",
+        "data.yaml=path: pets\ntrain : x\nval: [y/b.png]\n\"names\": [dog, cat]")]
     public void The_layouts_of_common_tools_give_the_same_boxes_and_their_splits(string expected, params string[] files)
     {
         AnnotatedImage[] found = Open(Write(files));
@@ -63,6 +69,38 @@ public sealed class AnnotatedImagesTests : IDisposable
     {
         AnnotatedImage image = Assert.Single(Open(Path.Combine(Write(files), part)));
         Assert.Equal(("b.png", Cat), (Path.GetFileName(image.Entry.Path), Describe(image)));
+    }
+
+    [Fact]
+    public void A_panoptic_mask_is_not_taken_for_its_image()
+    {
+        Write("train2017/a.png", "annotations/panoptic_train2017/a.png", "annotations/instances_train2017.json=a.png");
+
+        Assert.Equal("train2017", Path.GetFileName(Path.GetDirectoryName(Assert.Single(Open(root)).Entry.Path)));
+    }
+
+    [Fact]
+    public void Class_names_are_read_in_Windows_1252()
+    {
+        Write("a.png", "a.txt=0 .5 .5 1 1\n1 .5 .5 1 1");
+        File.WriteAllText(Path.Combine(root, "classes.txt"), "Bär\nBör", System.Text.Encoding.Latin1);
+        Assert.Equal(["Bär", "Bör"], Open(root)[0].Boxes.Select(static box => box.Label));
+
+        string xml = Voc(40, 20, 10, 5, 30, 10).Replace("cat", "Bär", StringComparison.Ordinal);
+        File.WriteAllText(Path.Combine(root, "a.xml"), $"<?xml version='1.0' encoding='windows-1252'?>{xml}", System.Text.Encoding.Latin1);
+        Assert.Equal("Bär 10 5 30 10", Describe(Open(root)[0]));
+    }
+
+    [Fact]
+    public void Versions_of_one_photo_in_two_splits_get_a_warning()
+    {
+        string[] stems = ["train/a_jpg.rf.1", "train/b_jpg.rf.2", "valid/a_jpg.rf.3"];
+        Write([.. stems.SelectMany(static stem => (string[])[$"{stem}.png", $"{stem}.txt"])]);
+
+        string warning = Assert.Single(new PreparedDetection(root, new(), initial: null).Warnings);
+
+        Assert.StartsWith("1 training image(s)", warning, StringComparison.Ordinal);
+        Assert.Contains("a_jpg.rf.1.png", warning, StringComparison.Ordinal);
     }
 
     [Fact]
@@ -88,6 +126,7 @@ public sealed class AnnotatedImagesTests : IDisposable
     [InlineData("b.xml", "1 image(s) with a bad annotation", 1, "a.xml", "b.png", "b.xml=<annotation><obj")]
     [InlineData("b.xml, object 1", "1 bad box", 2, "a.xml", "b.png", "b.xml=<annotation><object><name>x</name></object></annotation>")]
     [InlineData("b.png", "1 missing image", 1, "c.json=a.png,b.png")]
+    [InlineData("lists b.png twice", "1 image(s) with a bad annotation", 1, "b.png", "c.json=a.png,b.png,b.png")]
     [InlineData("one/b.png", "1 missing image", 2, "one/c.png", "two/b.png", "c.json=a.png,one/b.png,one/c.png")]
     public void Bad_input_is_refused_by_file_or_skipped_and_counted(string named, string counted, int left, params string[] files)
     {
@@ -181,7 +220,7 @@ public sealed class AnnotatedImagesTests : IDisposable
         {
             string? text = (Path.GetExtension(file[0]), file.ElementAtOrDefault(1)) switch
             {
-                (".json", [_, ..] names) => Coco(names.Split(',')),
+                (".json", [not '[', ..] names) => Coco(names.Split(',')),
                 (".xml", null) => Voc(40, 20, 10, 5, 30, 10),
                 (".txt", null) => Yolo,
                 (_, var content) => content,

@@ -1,4 +1,6 @@
+using System.Text;
 using System.Text.RegularExpressions;
+using System.Text.Unicode;
 using Skein.Collectives.Files;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
@@ -86,10 +88,13 @@ internal sealed partial class AnnotatedFolder
         var file => ReadAll(file),
     };
 
-    /// <summary>Returns the lines of a text file, in UTF-8 unless it starts with another byte order mark.</summary>
+    /// <summary>Returns the lines of a text file, in UTF-8 or else Windows-1252 unless it starts with a byte order mark.</summary>
     public string[] ReadLines(string name)
     {
-        using var reader = new StreamReader(new MemoryStream(Read(name)));
+        byte[] bytes = Read(name);
+        // Replacing the invalid bytes would merge classes whose names differ only in them.
+        Encoding encoding = Utf8.IsValid(bytes) ? Encoding.UTF8 : CodePagesEncodingProvider.Instance.GetEncoding(1252)!;
+        using var reader = new StreamReader(new MemoryStream(bytes), encoding);
         return reader.ReadToEnd().ReplaceLineEndings("\n").Split('\n');
     }
 
@@ -109,7 +114,10 @@ internal sealed partial class AnnotatedFolder
     /// <param name="split">The split that the image must not contradict; null for that of the file's folders.</param>
     public string? FindImage(string file, string reference, RowRole? split = null)
     {
-        string written = reference.Replace('\\', '/'), near = $"{FolderOf(file)}/{written}";
+        // Label Studio writes URLs.
+        string written = (HasImageNamedLike(reference) || byStem.Contains(reference) ? reference : Uri.UnescapeDataString(reference))
+            .Replace('\\', '/');
+        string near = $"{FolderOf(file)}/{written}";
         (string place, string extension) = (PlaceOf(near), ImageSet.IsImage(written) ? Path.GetExtension(written) : "");
         string stem = Path.GetFileName(written)[..^extension.Length];
         split ??= SplitOf(file);
@@ -126,7 +134,9 @@ internal sealed partial class AnnotatedFolder
         else if ((SplitOf(scope) ?? split) == split) Findings.MissingImage(PathOf(file), reference);
         return null;
 
-        (int, bool, bool, int) Likeness(string image) => (
+        // COCO keeps masks under the names of their images in annotations/.
+        (bool, int, bool, bool, int) Likeness(string image) => (
+            !FolderOf(image).Split('/').Contains("annotations", StringComparer.OrdinalIgnoreCase),
             FolderOf(image).Split('/').Intersect(FolderOf(near).Split('/')).Count(static part => part != ""), StemOf(image) == stem,
             Path.GetExtension(image) == extension, -PlaceOf(image).Split('/', StringSplitOptions.RemoveEmptyEntries).Length);
     }

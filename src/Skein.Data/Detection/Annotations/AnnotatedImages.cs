@@ -88,6 +88,7 @@ internal static class AnnotatedImages
         foreach (Annotation[] same in all.GroupBy(static one => (one.Image, one.Split)).Select(static group => group.ToArray()))
         {
             if (same is [var only]) yield return only;
+            else if (same[0].File == same[1].File) folder.Findings.BadFile(folder.PathOf(same[0].File), $"it lists {same[0].Image} twice");
             else folder.Findings.BadFile(folder.PathOf(same[1].File), $"{folder.PathOf(same[0].File)} also describes {same[0].Image}");
         }
 

@@ -25,8 +25,9 @@ internal static class CocoAnnotations
             files.Any(isPreferred) ? [.. files.Where(isPreferred)] : files;
     }
 
-    // By its text, so that a truncated file is refused instead of being taken for another kind.
-    private static bool IsCoco(ReadOnlySpan<byte> json) => json.IndexOf("\"file_name\""u8) >= 0 || json.IndexOf("\"image_id\""u8) >= 0;
+    // By its text, so that a truncated file is refused instead of being taken for another kind. A list holds a model's results.
+    private static bool IsCoco(ReadOnlySpan<byte> json) => json.TrimStart("\uFEFF \t\r\n"u8) is not [(byte)'[', ..]
+        && (json.IndexOf("\"file_name\""u8) >= 0 || json.IndexOf("\"image_id\""u8) >= 0);
 
     private static List<Annotation> Read(AnnotatedFolder folder, string file, RowRole? split)
     {

@@ -21,12 +21,12 @@ internal sealed partial class DatasetYaml(string file, string[] lines)
     /// <summary>Returns a field's values by their key or their position; empty if the field is absent.</summary>
     public Dictionary<int, string> Entries(string field)
     {
-        int start = Array.FindIndex(lines, line => line.StartsWith($"{field}:", StringComparison.Ordinal));
+        int start = Array.FindIndex(lines, line => line.Split(':', 2) is [var key, _] && Unquote(key.TrimEnd()) == field);
         if (start < 0) return [];
         string[] own =
         [
             .. lines.Skip(start + 1).TakeWhile(static line => line is "" or [' ' or '\t' or '-' or '#' or ']' or '}', ..])
-                .Prepend(lines[start][(field.Length + 1)..]).Select(static line => Comment().Replace(line, "$1").Trim())
+                .Prepend(lines[start].Split(':', 2)[1]).Select(static line => Comment().Replace(line, "$1").Trim())
                 .Where(static line => line != ""),
         ];
         IEnumerable<string> items = string.Join(' ', own) is ['[' or '{', .. var flow, ']' or '}']

@@ -29,27 +29,30 @@ internal static class SplitLists
         return splits;
 
         IEnumerable<string> Listed(string file) => folder.ReadLines(file).Select(static line => line.Trim())
-            .Where(line => line != "" && (folder.HasImageNamedLike(line) || !folder.Findings.IsMissing(line)))
+            .Where(line => line != "" && (folder.HasImageNamedLike(line) || !(line[0] == '#' || folder.Findings.IsMissing(line))))
             .Select(line => folder.FindImage(file, line)).OfType<string>();
 
-        // An entry is often the path on another machine, so its longest ending that exists here counts.
+        // An entry follows the field 'path' and is often for another machine, so its longest ending that exists here counts.
         IEnumerable<string> Resolve(string entry)
         {
-            string[] parts = [.. entry.Split('/', '\\').Where(static part => part is not ("" or "." or ".."))];
+            string[] own = PartsOf(entry), parts = [.. yaml!.Entries("path").Values.SelectMany(PartsOf), .. own];
             for (int skipped = 0; skipped < parts.Length; skipped++)
             {
-                string name = $"{AnnotatedFolder.FolderOf(yaml!.File)}/{string.Join('/', parts[skipped..])}".TrimStart('/');
+                string name = $"{AnnotatedFolder.FolderOf(yaml.File)}/{string.Join('/', parts[skipped..])}".TrimStart('/');
                 if (lists.Contains(name)) return Listed(name);
                 // The ending "images" of ../test/images is not the test split.
-                if (parts[..skipped].Any(static part => SplitNames.Parse(part) is (not null, "")) && skipped == parts.Length - 1) break;
-                string[] images = Array.FindAll(folder.Images, image => image.StartsWith($"{name}/", StringComparison.Ordinal));
+                if (skipped == parts.Length - 1 && own.SkipLast(1).Any(static part => SplitNames.Parse(part) is (not null, ""))) break;
+                string inside = $"{name}/";
+                string[] images = Array.FindAll(folder.Images, one => one == name || one.StartsWith(inside, StringComparison.Ordinal));
                 if (images.Length > 0) return images;
             }
 
-            folder.Findings.Note($"found no images for # split(s) of {folder.PathOf(yaml!.File)}", entry);
+            folder.Findings.Note($"found no images for # split(s) of {folder.PathOf(yaml.File)}", entry);
             return [];
         }
     }
+
+    private static string[] PartsOf(string path) => [.. path.Split('/', '\\').Where(static part => part is not ("" or "." or ".."))];
 
     private static bool IsOfAnotherTask(string file) => AnnotatedFolder.FolderOf(file).Split('/') is [.., "ImageSets", not "Main"];
 

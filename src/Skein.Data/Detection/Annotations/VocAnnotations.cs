@@ -1,3 +1,4 @@
+using System.Text;
 using System.Xml;
 using System.Xml.Linq;
 using Skein.Data.Images;
@@ -10,6 +11,9 @@ internal static class VocAnnotations
     private const int DeepestElement = 32;
 
     private static readonly XmlReaderSettings Settings = new() { DtdProcessing = DtdProcessing.Ignore };
+
+    // A file may declare an encoding such as GB2312 or Windows-1252.
+    static VocAnnotations() => Encoding.RegisterProvider(CodePagesEncodingProvider.Instance);
 
     /// <summary>Returns the annotations; null if the folder has no such file.</summary>
     public static List<Annotation>? Read(AnnotatedFolder folder)
