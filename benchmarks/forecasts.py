@@ -84,7 +84,7 @@ def main() -> None:
     parser.add_argument("--plot", type=Path)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as work:
-        print("| Series | Horizon | MAE | Seasonal naive | Coverage |\n| --- | --- | --- | --- | --- |")
+        print("| Series | Horizon | MAE | Baseline | Coverage |\n| --- | --- | --- | --- | --- |")
         for name, target, time, horizon in SERIES:
             if not (data := options.folder / f"{name}.csv").exists():
                 continue

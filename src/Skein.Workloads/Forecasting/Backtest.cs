@@ -8,9 +8,6 @@ namespace Skein.Workloads.Forecasting;
 /// <summary>The forecasts from every origin within a span of time, whose true values are known (a rolling origin). Immutable.</summary>
 internal sealed class Backtest
 {
-    /// <summary>The name of the baseline.</summary>
-    public const string Baseline = "seasonal naive";
-
     // Beyond this many forecasts, each origin gets only some of the steps.
     private const int MostForecasts = 100_000, MostBlocks = 10;
 
@@ -110,14 +107,14 @@ internal sealed class Backtest
             span < plan.Horizon
                 ? $"the backtest reaches only {span} of the horizon's {plan.Horizon} steps, so the metrics say nothing of the later ones"
                 : null,
-            metrics["mae"] > baseline["mae"] * 1.05 ? "the forecasts are worse than the seasonal naive ones in the backtest" : null,
+            metrics["mae"] > baseline["mae"] * 1.05 ? "the forecasts are worse than the baseline's in the backtest" : null,
         ];
         return new(Count, metrics)
         {
             Unit = "forecasts",
             Target = plan.Target,
             Loss = metrics["mae"],
-            Baseline = Baseline,
+            Baseline = season > 1 ? "seasonal naive" : "naive: the last value",
             BaselineMetrics = baseline,
             Intervals = MetricIntervals.Jackknife(metrics, Array.ConvertAll(blocks, static block => block.Metrics()), "coverage"),
             Warnings = [.. warnings, .. doubts.OfType<string>()],

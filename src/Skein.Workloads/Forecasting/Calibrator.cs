@@ -5,12 +5,16 @@ namespace Skein.Workloads.Forecasting;
 /// <summary>
 /// Sets the weight of the trees and the widths of the intervals from backtests that end before the test span. The smoothing has few
 /// parameters, so all of its errors give the width at each step. The trees' errors count only where they were not trained, and scale those
-/// widths. Both were chosen on these errors, which therefore understate new ones, the more so the fewer horizons they span.
+/// widths. Both were chosen on these errors, which therefore understate new ones, the more so the fewer horizons they span. Series
+/// that have been constant do not count: their exact forecasts would narrow the intervals of all others.
 /// </summary>
 internal static class Calibrator
 {
     private const double Coverage = 0.8;
     private const int FewestErrors = 4;
+
+    // The width for normal errors, in units of their mean absolute value.
+    private const double NormalWidth = 1.6;
 
     // The trees must lower the error by this share, divided by the number of horizons.
     private const double LeastGain = 0.6;
@@ -33,7 +37,8 @@ internal static class Calibrator
             foreach ((TimeSeries series, ForecastCase[] own) in stopping.Series.Zip(stopping.Forecasts))
             {
                 var features = new ForecastFeatures(plan, series);
-                ForecastCase[] cases = Array.ConvertAll(own, forecast => forecast with { Ahead = ahead });
+                ForecastCase[] cases =
+                    [.. from forecast in own where features.Smoothed.HasErrors(forecast.Origin) select forecast with { Ahead = ahead }];
                 rows.AddRange(cases.Zip(forecaster.Correct(features, cases), (forecast, correction) => (
                     ForecastRows.ErrorOf(features.Smoothed, forecast), (double)correction,
                     (widths[forecast.Step - 1] * SpreadOf(features.Smoothed, forecast)) + 1e-9)));
@@ -63,7 +68,7 @@ internal static class Calibrator
         foreach ((TimeSeries series, ForecastCase[] cases) in backtest.Series.Zip(backtest.Forecasts))
         {
             var smoothed = new SmoothedSeries(series.Values, plan.Smoothing);
-            foreach (ForecastCase forecast in cases)
+            foreach (ForecastCase forecast in cases.Where(one => smoothed.HasErrors(one.Origin)))
             {
                 errors[forecast.Step - 1].Add(Math.Abs(ForecastRows.ErrorOf(smoothed, forecast)) / SpreadOf(smoothed, forecast));
             }
@@ -79,10 +84,10 @@ internal static class Calibrator
         return Array.ConvertAll(widths, width => width * (1 + (1 / Math.Max(1, backtest.Horizons))));
     }
 
-    // The conformal quantile, which allows for the size of the sample. The limit is for series that had never changed before.
+    // The conformal quantile, which allows for the size of the sample.
     private static double Quantile(List<double> errors)
     {
         errors.Sort();
-        return errors.Count == 0 ? 1 : Math.Min(1e6, errors[Math.Min(errors.Count, (int)Math.Ceiling((errors.Count + 1) * Coverage)) - 1]);
+        return errors.Count == 0 ? NormalWidth : errors[Math.Min(errors.Count, (int)Math.Ceiling((errors.Count + 1) * Coverage)) - 1];
     }
 }

@@ -96,7 +96,8 @@ internal static class SmoothingSearch
 
         public Trial(double[][] sample, int season, int horizon)
         {
-            (this.season, horizons) = (season, sample.Sum(values => (double)values.Length - FirstOf(values)) / horizon);
+            // A horizon beyond the history adds no forecasts to compare, so it must not count against a trend.
+            (this.season, horizons) = (season, Math.Max(1, sample.Sum(values => (double)values.Length - FirstOf(values)) / horizon));
             double all = sample.Sum(values => (double)(values.Length - FirstOf(values)) * Math.Min(horizon, values.Length));
             series = [.. sample.Select((values, at) => (
                 values, Backtest.Cases(values, FirstOf(values), values.Length, horizon, MostForecasts / all, at),

@@ -65,6 +65,7 @@ public sealed class ForecastTests : IDisposable
         // No forecast of uniform noise has a mean absolute error below a quarter of its range.
         Assert.InRange(Metric(honest, "mae"), 22, 29);
         Assert.InRange(Metric(declared, "mae"), 0, 8);
+        Assert.Equal("naive: the last value", honest.GetProperty("baseline").GetString());
     }
 
     [Fact]
@@ -79,6 +80,7 @@ public sealed class ForecastTests : IDisposable
             [.. from origin in Enumerable.Range(79, 20) from day in Enumerable.Range(origin + 1, Horizon)
              where day < 100 select y[day] - y[day - 7]];
         double mae = errors.Average(Math.Abs), unit = Enumerable.Range(7, 73).Average(day => Math.Abs(y[day] - y[day - 7]));
+        Assert.Equal("seasonal naive", run.GetProperty("baseline").GetString());
         Assert.Equal(errors.Length, run.GetProperty("test_rows").GetInt32());
         Assert.Equal(mae, Metric(run, "mae", "baseline_metrics"), 1e-9);
         Assert.Equal(mae / unit, Metric(run, "mase", "baseline_metrics"), 1e-9);
@@ -98,6 +100,47 @@ public sealed class ForecastTests : IDisposable
         Assert.Equal(("2016-01", "2016-07"), (forecasts[1][1], forecasts[7][1]));
         Assert.All(forecasts[1..8], static (row, step) => Assert.InRange(Number(row[2]) / Truth(72 + step), 0.97, 1.03));
         Assert.All(forecasts[8..], static row => Assert.Equal(50, Number(row[2]), 1e-6));
+    }
+
+    [Fact]
+    public async Task Series_without_sales_do_not_narrow_the_intervals_of_others()
+    {
+        var random = new Random(3);
+        string data = TaskSamples.Lines(folder, "idle.csv", [
+            "shop,day,sales",
+            .. from shop in Enumerable.Range(0, 12) from day in Enumerable.Range(0, 100)
+               select $"{shop},{day},{(shop < 2 ? 100 + random.Next(100) : 0)}"]);
+        await TrainAsync(data, "--trees", "3");
+
+        string[][] forecasts = await PredictAsync(At("run"), data);
+
+        // 80 % of the noise is within a range of 80.
+        Assert.InRange(forecasts[1..15].Average(static row => Number(row[4]) - Number(row[3])), 50, 130);
+        Assert.All(forecasts[15..], static row => Assert.Equal(0, Number(row[4]), 1e-9));
+    }
+
+    [Fact]
+    public async Task A_new_series_that_has_been_negative_gets_negative_forecasts()
+    {
+        await TrainAsync(TaskSamples.Lines(folder, "one.csv", Sales(shops: 1, days: 100)), "--ignore", "promo", "--trees", "3");
+        string[] rows = [.. Enumerable.Range(0, 69).Select(static day => $"new,{First.AddDays(day):O},{(day % 7 == 6 ? -15 : 10)}")];
+
+        string[][] forecasts = await PredictAsync(At("run"), TaskSamples.Lines(folder, "history.csv", ["shop,day,sales", .. rows]));
+
+        Assert.Equal(-15, Number(forecasts[1][2]), 1.0);
+    }
+
+    [Fact]
+    public async Task A_trend_continues_over_a_horizon_longer_than_the_history()
+    {
+        var random = new Random(4);
+        string data = TaskSamples.Lines(folder, "short.csv", [
+            "shop,day,sales", .. Enumerable.Range(0, 30).Select(day => $"a,{day},{(10 * day) + random.Next(10)}")]);
+        await NewTaskTests.JsonAsync([.. Command(data), "--horizon", "200", "--trees", "3", "--run-dir", At("run")]);
+
+        string[][] forecasts = await PredictAsync(At("run"), data);
+
+        Assert.Equal(2295, Number(forecasts[200][2]), 200.0);
     }
 
     [Theory]

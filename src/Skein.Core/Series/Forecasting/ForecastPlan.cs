@@ -64,7 +64,7 @@ internal sealed record ForecastPlan(
     /// <summary>The fewest steps of history that the trees were trained on. They do not correct forecasts from fewer.</summary>
     public int WarmUp { get; init; }
 
-    /// <summary>Whether no training target was negative, and so no forecast is.</summary>
+    /// <summary>Whether no training target was negative, and so no forecast is, unless its own history has been.</summary>
     public bool IsNeverNegative { get; init; }
 
     /// <summary>Reads the plan in a model's preprocessing.</summary>

@@ -52,6 +52,8 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
     {
         float[] corrections = Correct(series, cases);
         var values = new ForecastValue[cases.Length];
+        // New data may be negative although the training data was not.
+        int firstNegative = Array.FindIndex(series.Series.Values, static value => value < 0);
         for (int row = 0; row < values.Length; row++)
         {
             (int origin, int step, _) = cases[row];
@@ -61,8 +63,7 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
             double center = series.Smoothed.Forecast(origin, step) + (scale * weight * corrections[row]);
             double factor = (all ? calibration.Informed : calibration.Plain).Width;
             double width = series.Smoothed.Spreads[origin] * calibration.Widths[step - 1] * factor;
-            // New data may be negative although the training data was not.
-            double least = plan.IsNeverNegative && series.Series.Values[origin] >= 0 ? 0 : double.NegativeInfinity;
+            double least = plan.IsNeverNegative && (firstNegative < 0 || origin < firstNegative) ? 0 : double.NegativeInfinity;
             values[row] = new(Restore(center, least), Restore(center - width, least), Restore(center + width, least));
         }
 

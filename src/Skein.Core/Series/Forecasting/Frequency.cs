@@ -69,8 +69,8 @@ internal sealed record Frequency(double Step, StepUnit Unit)
     /// <summary>Returns a later time with the same offset from UTC.</summary>
     /// <param name="time">A time of the series.</param>
     /// <param name="steps">The number of steps to add.</param>
-    /// <param name="day">For months, the day of the month; a shorter month gets its last day.</param>
-    public SeriesTime Add(SeriesTime time, int steps, int day)
+    /// <param name="day">For months, the day of the month.</param>
+    public SeriesTime Add(SeriesTime time, int steps, MonthDay day)
     {
         if (Unit == StepUnit.BusinessDay)
         {
@@ -80,10 +80,7 @@ internal sealed record Frequency(double Step, StepUnit Unit)
 
         if (Unit != StepUnit.Month) return time with { Clock = Math.Round(time.Clock + (steps * Step), 6) };
         DateTime month = time.Date.AddMonths((int)(steps * Step));
-        return SeriesTime.Of(month.AddDays(Math.Min(day, DateTime.DaysInMonth(month.Year, month.Month)) - month.Day)) with
-        {
-            Offset = time.Offset,
-        };
+        return SeriesTime.Of(day.In(month)) with { Offset = time.Offset };
     }
 
     /// <summary>Returns the numbers of steps in an hour, a day, a week and a year, as far as they can be seasons.</summary>

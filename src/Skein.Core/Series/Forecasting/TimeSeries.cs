@@ -51,12 +51,7 @@ internal sealed class TimeSeries
             else throw Refuse(row, $"is in the same step of {frequency} as {history.Locate(earlier)}; keep one row for each step");
         }
 
-        int day = frequency.Unit == StepUnit.Month ? rows.Max(row => DayOf(history.Times[row].Date)) : 0;
-        if (day == 31 && rows.Select(row => history.Times[row].Date).Where(date => DayOf(date) < 31).ToArray() is [_, ..] others)
-        {
-            day = others.Max(static date => date.Day);
-        }
-
+        MonthDay day = frequency.Unit == StepUnit.Month ? MonthDay.Of(Array.ConvertAll(rows, row => history.Times[row].Date)) : default;
         for (int step = 0, known = 0; step < Times.Length; step++)
         {
             if (rowAt[step] is not null) known = step;
@@ -85,9 +80,6 @@ internal sealed class TimeSeries
             new($"{history.Locate(row)}: the time {plan.Time.Format(history.Times[row])} in '{plan.Time.Name}' {problem}");
 
         static double[] Unknown(int count) => [.. Enumerable.Repeat(double.NaN, count)];
-
-        // A month's last day counts as 31.
-        static int DayOf(DateTime date) => date.Day == DateTime.DaysInMonth(date.Year, date.Month) ? 31 : date.Day;
     }
 
     public string Name { get; }

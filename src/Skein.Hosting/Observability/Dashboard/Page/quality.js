@@ -74,7 +74,7 @@ export function forecastCard({ target, series, origin, actual, prediction, lower
     svgNode('circle', { cx: x(1), cy: y(prediction[0]), r: 2.5, fill: 'var(--line-0)' }));
   return cardNode(
     series == null ? 'The last backtest' : `The last backtest of ${series}`, 'The band is the 80 % interval of the forecast.',
-    classKey([{ label: 'Forecast' }, { label: 'Seasonal naive' }, { label: 'Actual' }]), plot);
+    classKey([{ label: 'Forecast' }, { label: 'Baseline' }, { label: 'Actual' }]), plot);
 }
 
 /**
