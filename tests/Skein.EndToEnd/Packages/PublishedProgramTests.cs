@@ -1,0 +1,153 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.TestKit;
+using static Skein.EndToEnd.Packages.SmallPrograms;
+
+namespace Skein.EndToEnd.Packages;
+
+/// <summary>File-based apps of users, after <c>dotnet publish</c>.</summary>
+[Collection(nameof(PackageFeed))]
+[Trait("Tries", "Published")]
+public sealed class PublishedProgramTests(PackageFeed feed)
+{
+    private const string Device = """
+        using System.Runtime.CompilerServices;
+        using Skein.Edge;
+
+        string[][] table = [.. File.ReadLines(args[0]).Select(line => line.Split(','))];
+        static object? Value(string text) => text == "NA" ? null : text;
+        var rows = table[1..].Select(row => table[0].Zip(row).ToDictionary(cell => cell.First, cell => Value(cell.Second)));
+        // Only the trimmed program trains, because the network client takes the native compiler a minute.
+        #if !NET10_0
+        var connection = new Skein.Federated.FederatedClientOptions
+        {
+            Server = new Uri($"https://{args[1]}"),
+            ServerCertificate = "state/server.crt",
+            TokenFile = "state/enrolment.token",
+            StateDirectory = "device",
+            MaxBytesPerDay = 50 << 20,
+        };
+        using var device = new EdgeClient(connection, new EdgeOptions { Data = args[0], Threads = 1 });
+        device.Add(rows.Take(1));
+        await device.RunAsync();
+        #endif
+        Console.WriteLine($".NET {Environment.Version.Major}, JIT {RuntimeFeature.IsDynamicCodeCompiled}");
+
+        using var typed = EdgePredictor.Open<Penguin>("device/model.onnx", threads: 1);
+        Console.WriteLine(typed.Predict<Answer>(new(Island.Torgersen, 39.1m, 18.7, 181, 3750, "male", 2007)).ProbabilityAdelie);
+        using var model = EdgePredictor.Open("device/model.onnx", threads: 1);
+        foreach (Prediction result in model.PredictMany(rows.Skip(1))) Console.WriteLine(result.Probabilities["Adelie"]);
+
+        enum Island { Biscoe, Dream, Torgersen }
+        record Penguin(Island Island, decimal BillLengthMm, double BillDepthMm, int? FlipperLengthMm, int BodyMassG, string Sex, int Year);
+        record Answer(float ProbabilityAdelie);
+        """;
+
+    private const string Trainer = """
+        using Skein.Jobs;
+
+        Console.WriteLine(TorchSharp.torch.ones(3).sum().item<float>());
+        var flats = Enumerable.Range(0, 500).Select(i => new { Area = 30 + (i % 90), Rent = 10 * (30 + (i % 90)) });
+        using var model = await new JobRunner().TrainAsync(flats, new() { Target = "Rent", Model = "trees", Trees = 100, Workers = 2 });
+        Console.WriteLine(model.Predict<int>(new { Area = 75 }));
+
+        var job = new JobSpec { Workload = args[0], Target = "species", RunDirectory = "run", Epochs = 2 };
+        JobSpec[] jobs =
+        [
+            job,
+            job with { RunDirectory = "s3://bucket/run", S3Endpoint = args[1] },
+            job with { CheckpointDirectory = "s3://bucket/run", S3Endpoint = args[1] },
+            job with { Workload = "s3://bucket/table.csv", S3Endpoint = args[1] },
+        ];
+        foreach (JobSpec one in jobs)
+        {
+            try
+            {
+                Console.WriteLine((await new JobRunner().RunAsync(one)).Summary!.ParameterChecksum);
+            }
+            catch (UsageException error)
+            {
+                Console.WriteLine(error.Message);
+            }
+        }
+        """;
+
+    private static readonly string Penguins = Repository.PathOf("data/penguins.csv");
+
+    [Fact]
+    public async Task Edge_runs_trimmed_on_dotnet_8_and_with_Native_AOT()
+    {
+        string[] edge = [$"package Skein.Edge@{PackageFeed.Version}", "property InvariantGlobalization=true"];
+        string[] trimmed = [.. edge, "property TargetFramework=net8.0", "property PublishAot=false", "property PublishTrimmed=true"];
+        // A file-based app is published with Native AOT by default.
+        string[] programs = await Task.WhenAll(PublishAsync("trimmed", Device, trimmed), PublishAsync("native", Device, edge));
+        string folder = feed.MakeFolder("devices");
+        await RunAsync(feed.Tool, folder, "data", "inspect", Penguins, "--target", "species", "--write-schema", "schema.json");
+
+        await using SkeinProcess server = feed.Start(feed.Tool, folder, [], [
+            "federated", "server", "--schema", "schema.json", "--rounds", "2", "--local-epochs", "1", "--compression", "int8",
+            "--min-clients", "1", "--listen", "127.0.0.1:0", "--state", "state", "--run-dir", "run"]);
+        string address = await server.AddressAsync();
+        string[][] outputs = [await RunAsync(programs[0], folder, Penguins, address), await RunAsync(programs[1], folder, Penguins)];
+        Assert.Equal(0, await server.ExitAsync());
+
+        Assert.Equal([".NET 8, JIT True", ".NET 10, JIT False"], outputs.Select(static output => output[0]));
+        await RunAsync(feed.Tool, folder, "predict", "run", Penguins, "--output", "expected.jsonl");
+        double[] expected = [.. File.ReadLines(Path.Combine(folder, "expected.jsonl"))
+            .Select(static line => JsonElement.Parse(line).GetProperty("probability_Adelie").GetDouble())];
+        foreach (string[] output in outputs)
+        {
+            Assert.Equal(344, output.Length - 1);
+            Assert.All(output[1..], (line, row) => Assert.Equal(expected[row], double.Parse(line, CultureInfo.InvariantCulture), 1e-5));
+        }
+    }
+
+    [Fact]
+    public async Task A_slim_trainer_trains_like_the_command_and_carries_only_what_it_loads()
+    {
+        string program = await PublishAsync(
+            "trainer", Trainer, $"package Skein.Jobs.Slim@{PackageFeed.Version}", $"package {LibTorch}@{LibTorchVersion}");
+        string folder = feed.MakeFolder("slim");
+
+        // Nothing connects to the endpoint: the jobs are refused first.
+        string[] output = await RunAsync(program, folder, Penguins, "http://127.0.0.1:0");
+
+        string[] command = await RunAsync(
+            feed.Tool, folder, "train", Penguins, "--target", "species", "--epochs", "2", "--run-dir", "tool", "--json");
+        Assert.Equal((6, "3", TrainingResult.Parse(command[^1]).Checksum()), (output.Length, output[0], output[2]));
+        Assert.InRange(int.Parse(output[1], CultureInfo.InvariantCulture), 720, 780);
+        Assert.All(output[3..], static line => Assert.EndsWith("dotnet add package Skein.Training.S3", line, StringComparison.Ordinal));
+        string[] files = [.. Directory.GetFiles(Path.GetDirectoryName(program)!, "*", SearchOption.AllDirectories)];
+        Assert.Contains(files, static file => Path.GetFileName(file) == "libtorch_cpu.so");
+        Assert.All(
+            ["Orleans", "Npgsql", "AWSSDK", "libtorch_python", "_test.so"],
+            unused => Assert.DoesNotContain(files, file => file.Contains(unused, StringComparison.Ordinal)));
+    }
+
+    [Fact]
+    public async Task A_project_for_dotnet_8_is_told_that_training_needs_dotnet_10()
+    {
+        string folder = await feed.WriteProgramAsync("older", Sum, "<TargetFramework>net8.0</TargetFramework>", TrainingPackage);
+        (int code, string[] output, _) = await feed.RunAsync("dotnet", folder, [], "restore");
+        Assert.Equal(1, code);
+        Assert.Matches(@"NU1202: Package Skein\.Training .* supports: net10\.0", string.Join('\n', output));
+    }
+
+    /// <returns>The executable.</returns>
+    private async Task<string> PublishAsync(string name, string source, params string[] directives)
+    {
+        string folder = feed.MakeFolder(name), published = Path.Combine(folder, "published");
+        await File.WriteAllLinesAsync(Path.Combine(folder, $"{name}.cs"), [.. directives.Select(static line => $"#:{line}"), source]);
+        string[] output = await feed.DotnetAsync(
+            folder, [("CreateHardLinksForPublishFilesIfPossible", "true")], "publish", $"{name}.cs", "-o", published);
+        Assert.DoesNotContain(output, static line => line.Contains("warning", StringComparison.Ordinal));
+        return Path.Combine(published, name);
+    }
+
+    private async Task<string[]> RunAsync(string program, string folder, params string[] arguments)
+    {
+        (int code, string[] output, string[] errors) = await feed.RunAsync(program, folder, [], arguments);
+        Assert.True(code == 0, string.Join('\n', output.Concat(errors)));
+        return output;
+    }
+}
