@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Text.Json;
+using System.Xml.Linq;
 using Skein.TestKit;
 using static Skein.EndToEnd.Packages.SmallPrograms;
 
@@ -12,6 +13,9 @@ public sealed class PublishedProgramTests(PackageFeed feed)
 {
     private const string Device = """
         using System.Runtime.CompilerServices;
+        using Microsoft.Extensions.DependencyInjection;
+        using Microsoft.Extensions.Diagnostics.HealthChecks;
+        using Microsoft.Extensions.Hosting;
         using Skein.Edge;
 
         string[][] table = [.. File.ReadLines(args[0]).Select(line => line.Split(','))];
@@ -31,10 +35,15 @@ public sealed class PublishedProgramTests(PackageFeed feed)
         device.Add(rows.Take(1));
         await device.RunAsync();
         #endif
-        Console.WriteLine($".NET {Environment.Version.Major}, JIT {RuntimeFeature.IsDynamicCodeCompiled}");
 
-        using var typed = EdgePredictor.Open<Penguin>("device/model.onnx", threads: 1);
-        Console.WriteLine(typed.Predict<Answer>(new(Island.Torgersen, 39.1m, 18.7, 181, 3750, "male", 2007)).ProbabilityAdelie);
+        using var services = new ServiceCollection().AddLogging().AddSkeinModel<Penguin>("device/model.onnx").BuildServiceProvider();
+        await services.GetRequiredService<IHostedService>().StartAsync(default);
+        HealthReport health = await services.GetRequiredService<HealthCheckService>().CheckHealthAsync();
+        string check = $"{health.Entries.Single().Key} {health.Status}";
+        Console.WriteLine($".NET {Environment.Version.Major}, JIT {RuntimeFeature.IsDynamicCodeCompiled}, {check}");
+
+        var served = services.GetRequiredService<ServedModel<Penguin>>();
+        Console.WriteLine(served.Predict<Answer>(new(Island.Torgersen, 39.1m, 18.7, 181, 3750, "male", 2007)).ProbabilityAdelie);
         using var model = EdgePredictor.Open("device/model.onnx", threads: 1);
         foreach (Prediction result in model.PredictMany(rows.Skip(1))) Console.WriteLine(result.Probabilities["Adelie"]);
 
@@ -77,7 +86,9 @@ public sealed class PublishedProgramTests(PackageFeed feed)
     [Fact]
     public async Task Edge_runs_trimmed_on_dotnet_8_and_with_Native_AOT()
     {
-        string[] edge = [$"package Skein.Edge@{PackageFeed.Version}", "property InvariantGlobalization=true"];
+        // A service collection, because the generic host would lengthen both publishes.
+        string logging = $"package Microsoft.Extensions.Logging@{VersionOf("Microsoft.Extensions.Hosting")}";
+        string[] edge = [$"package Skein.Edge@{PackageFeed.Version}", logging, "property InvariantGlobalization=true"];
         string[] trimmed = [.. edge, "property TargetFramework=net8.0", "property PublishAot=false", "property PublishTrimmed=true"];
         // A file-based app is published with Native AOT by default.
         string[] programs = await Task.WhenAll(PublishAsync("trimmed", Device, trimmed), PublishAsync("native", Device, edge));
@@ -91,7 +102,9 @@ public sealed class PublishedProgramTests(PackageFeed feed)
         string[][] outputs = [await RunAsync(programs[0], folder, Penguins, address), await RunAsync(programs[1], folder, Penguins)];
         Assert.Equal(0, await server.ExitAsync());
 
-        Assert.Equal([".NET 8, JIT True", ".NET 10, JIT False"], outputs.Select(static output => output[0]));
+        Assert.Equal(
+            [".NET 8, JIT True, skein.Penguin Healthy", ".NET 10, JIT False, skein.Penguin Healthy"],
+            outputs.Select(static output => output[0]));
         await RunAsync(feed.Tool, folder, "predict", "run", Penguins, "--output", "expected.jsonl");
         double[] expected = [.. File.ReadLines(Path.Combine(folder, "expected.jsonl"))
             .Select(static line => JsonElement.Parse(line).GetProperty("probability_Adelie").GetDouble())];
@@ -132,6 +145,9 @@ public sealed class PublishedProgramTests(PackageFeed feed)
         Assert.Equal(1, code);
         Assert.Matches(@"NU1202: Package Skein\.Training .* supports: net10\.0", string.Join('\n', output));
     }
+
+    private static string VersionOf(string package) => XDocument.Load(Repository.PathOf("Directory.Packages.props"))
+        .Descendants("PackageVersion").Single(item => item.Attribute("Include")!.Value == package).Attribute("Version")!.Value;
 
     /// <returns>The executable.</returns>
     private async Task<string> PublishAsync(string name, string source, params string[] directives)
