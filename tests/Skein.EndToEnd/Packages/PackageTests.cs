@@ -110,7 +110,8 @@ public sealed class PackageTests(PackageFeed feed)
     [Fact]
     public void The_slim_package_has_every_dependency_of_Skein_Jobs_except_those_of_S3_and_the_coordinator()
     {
-        string[] left = ["Skein.Training.S3", "Skein.Federated.Server"];
+        // Microsoft.Extensions.Hosting is a dependency of Orleans, which Skein.Jobs lists only because its version is pinned.
+        string[] left = ["Skein.Training.S3", "Skein.Federated.Server", "Microsoft.Extensions.Hosting"];
         Assert.Empty(Closure("Skein.Jobs").Except(Closure("Skein.Jobs.Slim")).Except(left.SelectMany(Closure)).Except(left));
 
         IEnumerable<string> Closure(string id) => Directory.GetFiles(feed.Folder, $"{id}.{PackageFeed.Version}.nupkg")
