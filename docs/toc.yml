@@ -9,7 +9,6 @@
     - href: tutorials/tables.md
     - href: tutorials/text.md
     - href: tutorials/federated-hospitals.md
-    - href: tutorials/federated-recommender.md
     - href: tutorials/federated-mobile.md
     - href: tutorials/federated-language-model.md
 - name: How-to guides
