@@ -4,7 +4,7 @@ using Skein.Training;
 namespace Skein.Jobs;
 
 /// <summary>
-/// The ranks of a program that a launcher has started on one or more machines. Each has read the rows itself, and each goes on to use the
+/// The ranks of a program that a launcher has started on one or more machines. Each reads the rows itself, and then uses the
 /// model.
 /// </summary>
 /// <param name="rows">Describes this rank's rows, with a hash of their content.</param>

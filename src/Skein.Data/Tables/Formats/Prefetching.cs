@@ -4,7 +4,7 @@ namespace Skein.Data;
 internal static class Prefetching
 {
     /// <summary>Produces each item on another thread while the caller has the last one, which must stay valid.</summary>
-    /// <remarks>An error is thrown at its place in the sequence. No work goes on once the enumerator is disposed.</remarks>
+    /// <remarks>An error is thrown at its place in the sequence. Disposing the enumerator stops the prefetching.</remarks>
     public static IEnumerable<T> Prefetch<T>(this IEnumerable<T> source)
     {
         using IEnumerator<T> items = source.GetEnumerator();
