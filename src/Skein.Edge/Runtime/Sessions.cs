@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Microsoft.ML.OnnxRuntime;
 using Skein.Core.Platform;
 
@@ -33,7 +34,18 @@ internal static class Sessions
     private static InferenceSession Create(string name, int threads, Func<SessionOptions, InferenceSession> create)
     {
         ArgumentOutOfRangeException.ThrowIfNegative(threads);
-        OrtEnv.Instance().DisableTelemetryEvents();
+        try
+        {
+            OrtEnv.Instance().DisableTelemetryEvents();
+        }
+        catch (TypeInitializationException error)
+        {
+            string system = RuntimeInformation.RuntimeIdentifier;
+            string remedy = OperatingSystem.IsWindows() ? ", and install the Visual C++ Redistributable" : "";
+            throw new DllNotFoundException(
+                $"ONNX Runtime cannot be loaded: check that the program includes the onnxruntime library for {system}{remedy}", error);
+        }
+
         using var options = new SessionOptions
         {
             // ONNX Runtime's own default ignores a container's CPU limit.

@@ -2,6 +2,7 @@ using Skein.Data.Prediction;
 using Skein.Workloads;
 using Skein.Workloads.Blending;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trees;
 
 namespace Skein.Jobs;
 
@@ -23,6 +24,12 @@ internal static class ScoreWarnings
         {
             summary = summary.Warn(
                 from line in report where line.StartsWith(Prefix, StringComparison.Ordinal) select line[Prefix.Length..]);
+        }
+
+        if (model is BlendModel { Unavailable: [_, ..] missing })
+        {
+            summary = summary.Warn(
+                $"the blend leaves out {string.Join(" and ", missing)}, because a worker cannot load LightGBM: {LightGbm.Requirement}");
         }
 
         if (model is BlendModel { Skipped: [_, ..] skipped })

@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.Data.Preprocessing;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
@@ -19,6 +20,7 @@ internal sealed class BlendLearner : ILearner
     private readonly BlendSplits splits;
     private readonly BlendModel? initial;
     private readonly List<Fitted> fitted = [];
+    private readonly List<byte[][]> steps = [];
     private double loss = double.NaN;
 
     /// <exception cref="InvalidDataException">The saved state is of other data.</exception>
@@ -40,7 +42,7 @@ internal sealed class BlendLearner : ILearner
         }
     }
 
-    public bool IsFinished => fitted.Count + blend.Skipped.Count == candidates.Length;
+    public bool IsFinished => steps.Count + blend.Skipped.Count == candidates.Length;
 
     public long? PlannedSteps => candidates.Length;
 
@@ -49,12 +51,12 @@ internal sealed class BlendLearner : ILearner
     /// <summary>Returns the blend's <see cref="BlendWeights.Loss"/>. Stopping discards any candidate but the first.</summary>
     public double Step()
     {
-        Candidate candidate = candidates[fitted.Count];
-        TimeBudget time = budget.Take((double)candidate.Cost / candidates.Skip(fitted.Count).Sum(static one => one.Cost));
+        Candidate candidate = candidates[steps.Count];
+        TimeBudget time = budget.Take((double)candidate.Cost / candidates.Skip(steps.Count).Sum(static one => one.Cost));
         if (Fit(candidate, time, fitted.Count == 0 ? CancellationToken.None : context.Stopping) is not { } packed) return loss;
         bool isOver = IsAny(budget.Used >= 1);
         Add(packed);
-        if (isOver) blend.Skipped = [.. candidates.Skip(fitted.Count).Select(static one => one.Name)];
+        if (isOver) blend.Skipped = [.. candidates.Skip(steps.Count).Select(static one => one.Name)];
         return loss;
     }
 
@@ -64,7 +66,7 @@ internal sealed class BlendLearner : ILearner
         using var writer = new BinaryWriter(stream);
         writer.Write(context.Data.Train.Checksum ?? 0);
         writer.Write(splits.All.Count);
-        foreach (byte[] member in fitted.SelectMany(static candidate => candidate.Packed))
+        foreach (byte[] member in steps.SelectMany(static packed => packed))
         {
             writer.Write(member.Length);
             writer.Write(member);
@@ -94,6 +96,8 @@ internal sealed class BlendLearner : ILearner
     // Returns the packed members; null if the fit was stopped.
     private byte[][]? Fit(Candidate candidate, TimeBudget time, CancellationToken stopping)
     {
+        // Empty members keep the candidate's place in a checkpoint, which may be resumed on other machines.
+        if (candidate is TreeCandidate && IsAny(!LightGbm.IsAvailable)) return [.. splits.All.Select(static _ => Array.Empty<byte>())];
         BlendPart? earlier = initial?.Parts.FirstOrDefault(part => part.Candidate == candidate);
         if (splits.All.Count > 1 || !candidate.IsDistributed)
         {
@@ -121,11 +125,18 @@ internal sealed class BlendLearner : ILearner
     // Every rank builds the members from the same bytes, and so chooses the same weights.
     private void Add(byte[][] packed)
     {
-        Candidate candidate = candidates[fitted.Count];
+        Candidate candidate = candidates[steps.Count];
+        steps.Add(packed);
+        if (packed[0] is [])
+        {
+            blend.Unavailable.Add(candidate.Name);
+            return;
+        }
+
         nn.Module<Tensor, Tensor>[] members = Array.ConvertAll(packed, _ => Workload.Seeded(0, () => candidate.Create(preprocessor)));
         foreach ((byte[] state, nn.Module member) in packed.Zip(members)) BlendFiles.Unpack(state, member);
         float[] outputs = splits.Predict(members);
-        fitted.Add(new(packed, outputs, splits.Recall(members, outputs)));
+        fitted.Add(new(outputs, splits.Recall(members, outputs)));
         BlendPart[] parts = [.. blend.Parts, new(candidate, 0, members) { ValidationMetrics = splits.Evaluate(outputs).Metrics() }];
 
         double[] weights = BlendWeights.Choose([.. fitted.Select(static one => one.Recalled)], splits.Labels, preprocessor.Target);
@@ -141,6 +152,6 @@ internal sealed class BlendLearner : ILearner
         return flag[0] > 0;
     }
 
-    /// <summary>A candidate's members as bytes, with the results of <see cref="BlendSplits.Predict"/> and of its <c>Recall</c>.</summary>
-    private sealed record Fitted(byte[][] Packed, float[] Outputs, float[] Recalled);
+    /// <summary>A candidate's results of <see cref="BlendSplits.Predict"/> and of its <c>Recall</c>.</summary>
+    private sealed record Fitted(float[] Outputs, float[] Recalled);
 }

@@ -51,6 +51,9 @@ internal sealed class BlendModel : nn.Module<Tensor, Tensor>, IValidatedModel, I
     /// <summary>The names of the candidates for which no time was left.</summary>
     public IReadOnlyList<string> Skipped { get; set; } = [];
 
+    /// <summary>The names of the candidates that were left out because a rank cannot load LightGBM.</summary>
+    public List<string> Unavailable { get; } = [];
+
     /// <summary>The candidates that were fitted, also those of weight 0. The blend owns the members that it has when disposed.</summary>
     public IReadOnlyList<BlendPart> Parts
     {

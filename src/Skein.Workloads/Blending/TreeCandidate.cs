@@ -1,4 +1,3 @@
-using System.Runtime.InteropServices;
 using Skein.Data.Preprocessing;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Trees;
@@ -19,8 +18,7 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
     private const double FoldRate = 0.08, LeastRateTimesRounds = 20;
 
     public override string? WhyNot(TablePreprocessor preprocessor) =>
-        RuntimeInformation.ProcessArchitecture != Architecture.X64 ? "LightGBM needs an x64 processor"
-        : preprocessor.Target.Width > (isDeep ? MostDeepClasses : MostClasses) ? "each of the many classes would need trees of its own"
+        preprocessor.Target.Width > (isDeep ? MostDeepClasses : MostClasses) ? "each of the many classes would need trees of its own"
         : isDeep && TableModels.HasOnlyTokens(preprocessor) ? "all columns are text or sequences"
         : null;
 

@@ -10,23 +10,32 @@ internal static unsafe partial class LightGbm
     /// <summary>The codes of element types.</summary>
     public const int Float32 = 0, Float64 = 1;
 
+    /// <summary>The systems that have both LibTorch and a library in LightGBM's package.</summary>
+    public const string Requirement = "lib_lightgbm needs x64 Linux, or x64 Windows with the Visual C++ Redistributable";
+
     private const string Library = "lib_lightgbm";
 
-    /// <summary>Loads the library. LibTorch comes first, because on Linux its OpenMP runtime stands in for the system's.</summary>
+    /// <summary>Whether the library loads. LibTorch comes first, because on Linux its OpenMP runtime stands in for the system's.</summary>
+    public static bool IsAvailable
+    {
+        get
+        {
+            NativeLibTorch.Load();
+            return NativeLibrary.TryLoad(Library, typeof(LightGbm).Assembly, searchPath: null, out _);
+        }
+    }
+
     /// <exception cref="NotSupportedException">The library cannot be loaded on this machine.</exception>
     public static void Load()
     {
-        NativeLibTorch.Load();
-        try
-        {
-            Silence();
-        }
-        catch (Exception error) when (error is DllNotFoundException or BadImageFormatException)
+        if (!IsAvailable)
         {
             throw new NotSupportedException(
-                $"LightGBM, which trains trees, cannot be loaded on {RuntimeInformation.RuntimeIdentifier}: it needs x64, and on Windows "
-                + "the Visual C++ Redistributable. A trained model predicts without it", error);
+                $"LightGBM, which trains trees, cannot be loaded on {RuntimeInformation.RuntimeIdentifier}: {Requirement}. "
+                + "--model auto trains on a table without it");
         }
+
+        Silence();
     }
 
     /// <exception cref="InvalidOperationException">The status of a call is a failure.</exception>
