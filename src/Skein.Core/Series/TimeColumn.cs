@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.Json.Serialization;
 using System.Text.RegularExpressions;
+using Skein.Data.Csv;
 
 namespace Skein.Data.Series;
 
@@ -48,17 +49,14 @@ internal sealed partial record TimeColumn(
     private static CultureInfo Invariant => CultureInfo.InvariantCulture;
 
     /// <summary>Returns the column of a period such as 2024-03, 2024-Q1 or 2024-W05; null for any other text.</summary>
-    public static TimeColumn? OfPeriod(string name, string text)
-    {
-        if (Period().Match(text) is not { Success: true } period) return null;
-        string separator = period.Groups[2].Value;
-        return new(name, separator.ToUpperInvariant() switch
-        {
-            [.., 'Q'] => TimeNotation.Quarter,
-            [.., 'W'] => TimeNotation.Week,
-            _ => TimeNotation.Month,
-        }, Separator: separator);
-    }
+    public static TimeColumn? OfPeriod(string name, string text) =>
+        SplitPeriod(text) is var (_, separator, _) ? new(name, NotationOf(separator), Separator: separator) : null;
+
+    /// <summary>Returns the parts of a period, whether or not the calendar has it; null for any other text.</summary>
+    public static (int Year, string Separator, int Number)? SplitPeriod(string text) =>
+        Period().Match(text) is { Success: true, Groups: var parts }
+            ? (int.Parse(parts[1].ValueSpan, Invariant), parts[2].Value, int.Parse(parts[3].ValueSpan, Invariant))
+            : null;
 
     /// <summary>Reads a cell; returns null if it is not a time in this notation.</summary>
     public SeriesTime? Parse(string text)
@@ -70,14 +68,11 @@ internal sealed partial record TimeColumn(
             case TimeNotation.CompactDate when DateTime.TryParseExact(text, "yyyyMMdd", Invariant, default, out DateTime day):
                 return SeriesTime.Of(day);
             case TimeNotation.Date or TimeNotation.CompactDate:
-                (double dayFirst, double monthFirst) = DateText.Parse(text);
-                double instant = dayFirst.Equals(monthFirst) || DayFirst == true ? dayFirst : DayFirst == false ? monthFirst : double.NaN;
+                CellConverter.ReadDate(text, DayFirst, static order => order, out double instant);
                 return double.IsNaN(instant) ? null : SeriesTime.At(instant, DateText.OffsetOf(text));
         }
 
-        if (OfPeriod(Name, text)?.Notation != Notation) return null;
-        GroupCollection parts = Period().Match(text).Groups;
-        (int year, int count) = (int.Parse(parts[1].Value, Invariant), int.Parse(parts[3].Value, Invariant));
+        if (SplitPeriod(text) is not ( >= 1000 and < 9000 and var year, var mark, var count) || NotationOf(mark) != Notation) return null;
         int month = Notation == TimeNotation.Quarter ? (3 * count) - 2 : count;
         if (count < 1 || (Notation == TimeNotation.Week ? count > ISOWeek.GetWeeksInYear(year) : month > 12)) return null;
         return SeriesTime.Of(Notation == TimeNotation.Week ? ISOWeek.ToDateTime(year, count, DayOfWeek.Monday) : new(year, month, 1));
@@ -92,7 +87,7 @@ internal sealed partial record TimeColumn(
         TimeNotation.Month => $"{time.Date.Year}{Separator}{time.Date.Month:00}",
         TimeNotation.Quarter => $"{time.Date.Year}{Separator}{(time.Date.Month + 2) / 3}",
         _ when time.Offset is null => DateText.Format(time.Clock),
-        _ => time.Date.ToString("yyyy-MM-dd'T'HH:mm:ss.FFFFFF", Invariant) + Csv.ColumnReading.FormatOffset(time.Offset),
+        _ => time.Date.ToString("yyyy-MM-dd'T'HH:mm:ss.FFFFFF", Invariant) + ColumnReading.FormatOffset(time.Offset),
     };
 
     /// <summary>Divides rows into series, in the order of their first rows, and sorts each by time.</summary>
@@ -118,7 +113,7 @@ internal sealed partial record TimeColumn(
                 string name = series[rows[at]];
                 throw new InvalidDataException(
                     $"{locate(rows[at])}: '{Name}' has the duplicate time {Format(time)}"
-                    + $"{(name is "" ? "" : $" in the series {Csv.CellText.Quote(name)}")}, as in {locate(rows[at - 1])}; keep one row for "
+                    + $"{(name is "" ? "" : $" in the series {CellText.Quote(name)}")}, as in {locate(rows[at - 1])}; keep one row for "
                     + $"each time{(name is "" ? ", or pass --group-column if the rows belong to several series" : "")}");
             }
         }
@@ -131,6 +126,10 @@ internal sealed partial record TimeColumn(
         && time.Date is { DayOfWeek: DayOfWeek.Sunday, Hour: >= 1 and <= 3 }
         && time.Date is { Month: 10, Day: >= 25 } or { Month: 4 or 11, Day: <= 7 };
 
-    [GeneratedRegex("^([1-8][0-9]{3})([-/_ ]?[QWMqwm]?)([0-9]{1,2})$")]
+    private static TimeNotation NotationOf(string separator) => separator.AsSpan().ContainsAny('Q', 'q') ? TimeNotation.Quarter
+        : separator.AsSpan().ContainsAny('W', 'w') ? TimeNotation.Week
+        : TimeNotation.Month;
+
+    [GeneratedRegex("^([0-9]{4})([-/_ QWMqwm]{0,2})([0-9]{1,2})$")]
     private static partial Regex Period();
 }

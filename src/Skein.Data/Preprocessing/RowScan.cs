@@ -1,7 +1,7 @@
 using System.Globalization;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using System.Text.RegularExpressions;
+using Skein.Data.Series;
 
 namespace Skein.Data.Preprocessing;
 
@@ -10,7 +10,7 @@ namespace Skein.Data.Preprocessing;
 /// <param name="group">The group column, or null.</param>
 /// <param name="time">The time column, or null.</param>
 /// <param name="targets">Reads the target.</param>
-internal sealed partial class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSpec? time, TargetReader targets)
+internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSpec? time, TargetReader targets)
 {
     /// <summary>The hash of a missing value.</summary>
     public const ulong Missing = 0;
@@ -64,9 +64,8 @@ internal sealed partial class RowScan(ColumnSpec[] features, ColumnSpec? group, 
     }
 
     /// <summary>Returns a number that orders a period such as 2024-03 or 2024-Q1; null for any other text.</summary>
-    public static double? PeriodOf(string? text) => Period().Match(text ?? "") is { Success: true } period
-        ? double.Parse(period.Groups[1].Value + period.Groups[2].Value.PadLeft(2, '0'), CultureInfo.InvariantCulture)
-        : null;
+    public static double? PeriodOf(string? text) =>
+        TimeColumn.SplitPeriod(text ?? "") is (var year, not "", var number) ? (100 * year) + number : null;
 
     /// <summary>Returns a hash of a row's cells.</summary>
     public static ulong PrintOf(Column[] columns, int row) =>
@@ -153,9 +152,6 @@ internal sealed partial class RowScan(ColumnSpec[] features, ColumnSpec? group, 
                 $"{batch.Locate(row)}: --time-column '{column.Name}' is '{text[..Math.Min(text.Length, 40)]}', but it must hold dates, "
                 + "numbers, or periods such as 2024-03 and 2024-Q1");
     }
-
-    [GeneratedRegex("^([0-9]{4})[-/_ QWMqwm]{1,2}([0-9]{1,2})$")]
-    private static partial Regex Period();
 }
 
 /// <summary>One row of a <see cref="RowScan"/>.</summary>

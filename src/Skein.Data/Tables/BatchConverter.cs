@@ -36,7 +36,6 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         Column[] columns = [.. specs.Select((spec, at) => Follow(at, batch, Convert(at, batch.Columns[at], batch, row =>
         {
             ReadOnlySpan<char> text = batch.Columns[at].TextOf(row);
-            if (CellText.IsMissingNumber(text)) return;
             if (!options.SkipBadRows)
             {
                 throw BadRow($"{batch.Places.Describe(row)}, column '{spec.Name}': {CellText.Quote(text)} {Explain(spec, text)}");
@@ -98,7 +97,7 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
                 var vectors = new double[]?[count];
                 for (int row = 0; row < count; row++)
                 {
-                    if ((vectors[row] = CellValues.ParseVector(cells.TextOf(row))) is null) reject(row);
+                    if (CellConverter.ReadVector(cells.TextOf(row), out vectors[row]) is not null) reject(row);
                 }
 
                 return new(name, kind, vectors);
@@ -114,26 +113,21 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         }
 
         long?[]? integers = kind == ColumnKind.WholeNumber ? new long?[count] : null;
-        NumberParser parser = cells.Numbers ?? new NumberParser('.');
         for (int row = 0; row < count; row++)
         {
             ReadOnlySpan<char> text = cells.TextOf(row);
-            double value = double.NaN;
-            bool isValid = text.IsEmpty || kind switch
+            ref double value = ref numbers[row];
+            string? problem = kind switch
             {
-                ColumnKind.Number => CellValues.TryNumber(text, parser, out value),
-                ColumnKind.Boolean => CellValues.TryBoolean(text, out value),
-                ColumnKind.DateTime => !double.IsNaN(value = ParseDate(at, text, batch.Places, row)),
-                _ => CellValues.TryNumber(text, parser, out value) && double.IsInteger(value) && Math.Abs(value) <= long.MaxValue,
+                ColumnKind.Boolean => CellConverter.ReadBoolean(text, out value),
+                ColumnKind.DateTime => CellConverter.ReadDate(
+                    text, (self: this, at, batch, row), static cell => cell.self.IsDayFirst(cell.at, cell.batch, cell.row), out value),
+                _ => CellConverter.ReadNumber(text, cells.Numbers, out value),
             };
-            numbers[row] = isValid ? value : double.NaN;
-            if (!isValid) reject(row);
-            else if (integers is not null && !text.IsEmpty)
-            {
-                integers[row] = long.TryParse(text, NumberStyles.Integer, CultureInfo.InvariantCulture, out long exact)
-                    ? exact
-                    : (long)value;
-            }
+            if (problem is not null) reject(row);
+            if (integers is null || double.IsNaN(value)) continue;
+            if (!double.IsInteger(value) || Math.Abs(value) > long.MaxValue) reject(row);
+            else integers[row] = long.TryParse(text, CultureInfo.InvariantCulture, out long exact) ? exact : (long)value;
         }
 
         return new(name, kind, (Array?)integers ?? numbers);
@@ -176,10 +170,8 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         isNoted[at] = true;
     }
 
-    private double ParseDate(int at, ReadOnlySpan<char> text, RowPlaces places, int row)
+    private bool IsDayFirst(int at, RawBatch batch, int row)
     {
-        (double day, double month) = DateText.Parse(text);
-        if (day.Equals(month)) return day;
         bool? own = dateOrders.IsDayFirst(indices[at]);
         if (options.DayFirst is null && own is not null && own == !specs[at].DayFirst)
         {
@@ -188,10 +180,8 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
                 : "has dates that must start with the month, unlike the training data, so all are read that way");
         }
 
-        return (own ?? specs[at].DayFirst) is { } dayFirst
-            ? dayFirst ? day : month
-            : throw new InvalidDataException(
-                $"{places.Describe(row)}, column '{specs[at].Name}': the date {CellText.Quote(text)} is ambiguous, since it may start with "
-                + "the day or the month; pass --date-order dmy or mdy, or write dates as 2024-01-31");
+        return own ?? specs[at].DayFirst ?? throw new InvalidDataException(
+            $"{batch.Places.Describe(row)}, column '{specs[at].Name}': the date {CellText.Quote(batch.Columns[at].TextOf(row))} is "
+            + "ambiguous, since it may start with the day or the month; pass --date-order dmy or mdy, or write dates as 2024-01-31");
     }
 }

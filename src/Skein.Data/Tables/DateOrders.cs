@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Data.Csv;
 
 namespace Skein.Data;
 
@@ -17,8 +18,7 @@ internal sealed class DateOrders(Table table)
         {
             for (int row = 0; row < batch.Count; row++)
             {
-                (double day, double month) = DateText.Parse(batch.Columns[0].TextOf(row));
-                if (double.IsNaN(day) != double.IsNaN(month)) return double.IsNaN(month);
+                if (CellConverter.IsDayFirst(batch.Columns[0].TextOf(row)) is { } order) return order;
             }
         }
 

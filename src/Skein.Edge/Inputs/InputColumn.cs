@@ -9,9 +9,6 @@ namespace Skein.Edge.Inputs;
 /// <summary>Reads the values of one column as the training data was read, and writes them to the model's input. Thread-safe.</summary>
 internal sealed class InputColumn
 {
-    // A parser with a known mark has no state.
-    private static readonly NumberParser Point = new('.'), Comma = new(',');
-
     private readonly int position, width;
     private readonly MissingValues? declared;
     private readonly bool isScalar, isDate, isBoolean;
@@ -42,8 +39,6 @@ internal sealed class InputColumn
     /// <summary>Whether the model takes the column in double precision, because its values are large and close together.</summary>
     public bool IsDouble { get; }
 
-    private string NotValid => isBoolean ? "is neither true nor false" : "is not a number";
-
     /// <summary>Writes a value of a number or Boolean column, in which NaN is missing.</summary>
     /// <exception cref="InvalidDataException">The column is Boolean, and the value is neither 0 nor 1.</exception>
     public void WriteNumber(BatchTensors batch, int row, double value)
@@ -72,14 +67,20 @@ internal sealed class InputColumn
         if (text is null || declared?.Contains(text) == true || Monitor.MeansMissing(text)) text = "";
         if (isDate)
         {
-            string? problem = RawInputs.ReadDate(text, Monitor, static monitor => monitor.DayFirst, out double seconds);
+            string? problem = CellConverter.ReadDate(text, Monitor, static monitor => monitor.DayFirst, out double seconds);
             if (problem is not null) throw Invalid(batch, row, text, problem);
             WriteDate(batch, row, seconds, double.IsNaN(seconds) ? null : DateText.OffsetOf(text));
         }
-        else if (isScalar) WriteNumber(batch, row, Parse(text, isString) ?? throw Invalid(batch, row, text, NotValid), text);
+        else if (isScalar)
+        {
+            // A program may give a Boolean as a number of any type, such as 1.00m.
+            string? problem = CellConverter.ReadNumber(text, isString, Monitor.Reading, out double value);
+            if (problem is not null) throw Invalid(batch, row, text, isBoolean ? CellConverter.NotBoolean : problem);
+            WriteNumber(batch, row, value, text);
+        }
         else if (batch[position] is float[] elements)
         {
-            if (RawInputs.ReadVector(text, elements.AsSpan(row * width, width), out double[]? vector) is { } problem)
+            if (CellConverter.ReadVector(text, elements.AsSpan(row * width, width), out double[]? vector) is { } problem)
             {
                 throw Invalid(batch, row, text, problem);
             }
@@ -94,18 +95,11 @@ internal sealed class InputColumn
         }
     }
 
-    private double? Parse(string text, bool isString)
-    {
-        if (isBoolean && CellValues.TryBoolean(text, out double value)) return value;
-        if (isString && Monitor.Reading?.DecimalMark == ',' && Comma.TryParse(text, out value)) return value;
-        return CellValues.TryNumber(text, Point, out value) ? value : CellText.IsMissingNumber(text) ? double.NaN : null;
-    }
-
     private void WriteNumber(BatchTensors batch, int row, double value, string? text)
     {
         if (isBoolean && value is not (0 or 1 or double.NaN))
         {
-            throw Invalid(batch, row, text ?? value.ToString(CultureInfo.InvariantCulture), NotValid);
+            throw Invalid(batch, row, text ?? value.ToString(CultureInfo.InvariantCulture), CellConverter.NotBoolean);
         }
 
         char sign = text is null ? '\0' : NumberParser.SignOf(text);

@@ -1,4 +1,3 @@
-using Skein.Data;
 using Skein.Data.Csv;
 
 namespace Skein.Edge.Inputs;
@@ -33,18 +32,8 @@ internal static class RawInputs
             : throw new ArgumentException($"{bytes} bytes are not an image of {height} rows and {width} columns with 1 to 4 channels");
 
     /// <summary>Reads a number column, in which NaN is missing.</summary>
-    public static double[] Numbers(Rows rows, string column)
-    {
-        (Cells cells, var values) = (rows[column], new double[rows.Count]);
-        for (int row = 0; row < values.Length; row++)
-        {
-            ReadOnlySpan<char> text = cells.Text(row);
-            if (!text.IsEmpty && CellValues.TryNumber(text, cells.Numbers, out values[row])) continue;
-            values[row] = CellText.IsMissingNumber(text) ? double.NaN : throw rows.Invalid(row, column, "is not a number");
-        }
-
-        return values;
-    }
+    public static double[] Numbers(Rows rows, string column) => Read<double>(
+        rows, column, 1, static (cells, row, values) => CellConverter.ReadNumber(cells.Text(row), cells.Numbers, out values[row]));
 
     /// <summary>Reads a category column, in which the empty string is missing.</summary>
     public static string[] Texts(Rows rows, string column)
@@ -100,58 +89,29 @@ internal static class RawInputs
         { Shape.Count: 1 } when input.ElementType == typeof(double) => new(Dates(rows, input.Name), rows.Count),
         { Shape.Count: 1 } when input.ElementType == typeof(float) =>
             new(Array.ConvertAll(Numbers(rows, input.Name), static value => (float)value), rows.Count),
-        { Shape.Count: > 1 } when input.ElementType == typeof(float) && !input.Shape.Skip(1).Contains(-1) => Vectors(input, rows),
+        { Shape.Count: > 1 } when input.ElementType == typeof(float) && !input.Shape.Skip(1).Contains(-1) =>
+            new(Vectors(rows, input.Name, WidthOf(input)), [rows.Count, .. input.Shape.Skip(1)]),
         _ => throw new InvalidDataException(
             $"the model's input '{input.Name}' ({input.ElementType.Name}, {input.Shape.Count} axes) is not a table column: pass pixels, or "
             + $"run the file with {nameof(OnnxModel)}"),
     };
 
     /// <summary>Reads a date column as seconds since 1970, in which NaN is missing.</summary>
-    public static double[] Dates(Rows rows, string column)
+    public static double[] Dates(Rows rows, string column) => Read<double>(
+        rows, column, 1, (cells, row, values) => CellConverter.ReadDate(cells.Text(row), column, rows.IsDayFirst, out values[row]));
+
+    private static float[] Vectors(Rows rows, string column, int width) => Read<float>(
+        rows, column, width, (cells, row, values) => CellConverter.ReadVector(cells.Text(row), values.AsSpan(row * width, width), out _));
+
+    private static T[] Read<T>(Rows rows, string column, int width, Func<Cells, int, T[], string?> readRow)
     {
-        (Cells cells, var values) = (rows[column], new double[rows.Count]);
-        for (int row = 0; row < values.Length; row++)
+        (Cells cells, var values) = (rows[column], new T[checked(rows.Count * width)]);
+        for (int row = 0; row < rows.Count; row++)
         {
-            string? problem = ReadDate(cells.Text(row), column, rows.IsDayFirst, out values[row]);
-            if (problem is not null) throw rows.Invalid(row, column, problem);
+            if (readRow(cells, row, values) is { } problem) throw rows.Invalid(row, column, problem);
         }
 
         return values;
-    }
-
-    /// <summary>Reads one date, and returns what is wrong with it, or null. Only an ambiguous date asks for the column's order.</summary>
-    public static string? ReadDate<TColumn>(ReadOnlySpan<char> text, TColumn column, Func<TColumn, bool?> isDayFirst, out double seconds)
-    {
-        (double dayFirst, double monthFirst) = DateText.Parse(text);
-        bool? order = dayFirst.Equals(monthFirst) ? true : isDayFirst(column);
-        seconds = order == true ? dayFirst : monthFirst;
-        return order is null ? "is not an unambiguous date: write it as 2024-01-31"
-            : double.IsNaN(seconds) && !CellText.IsMissingNumber(text)
-                ? "is not a date in the column's order of day and month: write it as 2024-01-31"
-            : null;
-    }
-
-    /// <summary>Reads one list of numbers into <paramref name="elements"/>, and returns what is wrong with it, or null.</summary>
-    public static string? ReadVector(ReadOnlySpan<char> text, Span<float> elements, out double[]? vector)
-    {
-        vector = CellValues.ParseVector(text);
-        if (vector is [] || CellText.IsMissingNumber(text)) elements.Fill(float.NaN);
-        else if (vector?.Length != elements.Length) return $"is not a list of {elements.Length} numbers";
-        for (int at = 0; at < vector?.Length; at++) elements[at] = (float)vector[at];
-        return null;
-    }
-
-    private static OnnxTensor Vectors(OnnxValueInfo input, Rows rows)
-    {
-        (Cells cells, int width) = (rows[input.Name], WidthOf(input));
-        var values = new float[checked(rows.Count * width)];
-        for (int row = 0; row < rows.Count; row++)
-        {
-            string? problem = ReadVector(cells.Text(row), values.AsSpan(row * width, width), out _);
-            if (problem is not null) throw rows.Invalid(row, input.Name, problem);
-        }
-
-        return new OnnxTensor(values, [rows.Count, .. input.Shape.Skip(1)]);
     }
 
     private static int WidthOf(OnnxValueInfo input) =>

@@ -1,5 +1,4 @@
 using Skein.Collectives.Files;
-using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Records;
 
@@ -114,8 +113,7 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
             Cells cells = rows[column];
             for (int row = 0; row < rows.Count; row++)
             {
-                (double dayFirst, double monthFirst) = DateText.Parse(cells.Text(row));
-                if (double.IsNaN(dayFirst) != double.IsNaN(monthFirst)) return double.IsNaN(monthFirst);
+                if (CellConverter.IsDayFirst(cells.Text(row)) is { } order) return order;
             }
         }
 

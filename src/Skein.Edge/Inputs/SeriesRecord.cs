@@ -20,12 +20,9 @@ internal sealed class SeriesRecord(IReadOnlyDictionary<string, object?> values, 
     /// <exception cref="InvalidDataException">The row has no such column, or the cell is not a number.</exception>
     public double Number(string column)
     {
-        if (Text(column) is not { } text) return double.NaN;
         bool isString = ValueOf(column) is string or JsonElement { ValueKind: JsonValueKind.String };
-        var parser = new NumberParser((isString ? reading?.Find(column)?.DecimalMark : null) ?? '.');
-        return CellValues.TryNumber(text, parser, out double value) ? value
-            : CellText.IsMissingNumber(text) ? double.NaN
-            : throw Invalid(column, "is not a number");
+        string? problem = CellConverter.ReadNumber(Text(column), isString, reading?.Find(column), out double value);
+        return problem is null ? value : throw Invalid(column, problem);
     }
 
     /// <summary>Returns the name of the row's series; empty if the model has one series.</summary>
