@@ -1,4 +1,3 @@
-using System.Text.Json;
 using Skein.Data.Images;
 
 namespace Skein.Edge;
@@ -12,7 +11,7 @@ public sealed class EdgeDetector : IDisposable
     private readonly OnnxModel model;
     private readonly int inputHeight, inputWidth;
 
-    private EdgeDetector(OnnxModel model)
+    internal EdgeDetector(OnnxModel model)
     {
         this.model = model;
         if (model.Inputs is not [{ Name: Image, Shape: [_, > 0 and var height, > 0 and var width, Rgb] }]
@@ -22,34 +21,15 @@ public sealed class EdgeDetector : IDisposable
         }
 
         (inputHeight, inputWidth) = ((int)height, (int)width);
-        try
-        {
-            using var labels = JsonDocument.Parse(model.Metadata.GetValueOrDefault("labels", ""));
-            Labels = [.. labels.RootElement.EnumerateArray().Select(static label => label.GetString() ?? throw new JsonException())];
-        }
-        catch (Exception error) when (error is JsonException or InvalidOperationException)
-        {
-            throw new InvalidDataException($"the metadata 'labels' of {model.Name} is not a JSON list of strings", error);
-        }
+        Labels = model.ReadLabels() is [_, ..] labels ? labels : throw NoDetector(model.Name);
     }
 
     /// <summary>The classes, spelled as in the training data.</summary>
     public IReadOnlyList<string> Labels { get; }
 
     /// <inheritdoc cref="OnnxModel.Open"/>
-    public static EdgeDetector Open(string path, int threads = 0)
-    {
-        var model = OnnxModel.Open(path, threads);
-        try
-        {
-            return new EdgeDetector(model);
-        }
-        catch
-        {
-            model.Dispose();
-            throw;
-        }
-    }
+    public static EdgeDetector Open(string path, int threads = 0) =>
+        OnnxModel.Open(path, threads).HandTo(static model => new EdgeDetector(model));
 
     /// <summary>Returns the objects in an upright image, best first. The image is resized as the training images were.</summary>
     /// <param name="pixels">Row after row, with the channels of a pixel together: gray, RGB, or RGBA whose alpha is ignored.</param>

@@ -1,5 +1,3 @@
-using System.Text.Json;
-using System.Text.Json.Nodes;
 using Skein.Data.Csv;
 using Skein.Data.Series;
 using Skein.Edge.Inputs;
@@ -13,43 +11,23 @@ public sealed class EdgeForecaster : IDisposable
     private readonly Forecaster forecaster;
     private readonly TableReading? reading;
 
-    private EdgeForecaster(OnnxModel model)
+    internal EdgeForecaster(OnnxModel model)
     {
         this.model = model;
-        try
-        {
-            JsonNode? description = JsonNode.Parse(model.Metadata.GetValueOrDefault("skein.model", "{}"));
-            if ((string?)description?["task"] != ForecastPlan.Kind)
-            {
-                throw new InvalidDataException($"{model.Name} is not a model of --task forecast from 'skein export'");
-            }
-
-            forecaster = Forecaster.Of(description!["preprocessing"], description["architecture"]?["options"], Running(model));
-            reading = TableReading.Of(description["preprocessing"]?.AsObject());
-        }
-        catch (Exception error) when (error is JsonException or InvalidOperationException)
-        {
-            throw new InvalidDataException($"the metadata of {model.Name} is damaged: {error.Message}", error);
-        }
+        (forecaster, reading) = model.ReadMetadata(OnnxModel.DescriptionKey, json => (string?)json?["task"] == ForecastPlan.Kind
+            ? (Forecaster.Of(json!["preprocessing"], json["architecture"]?["options"], Running(model)),
+                TableReading.Of(json["preprocessing"]?.AsObject()))
+            : throw new InvalidDataException($"{model.Name} is not a model of --task forecast from 'skein export'"));
     }
 
     /// <summary>The number of steps that are forecast for each series.</summary>
     public int Horizon => forecaster.Plan.Horizon;
 
+    internal Forecaster Forecaster => forecaster;
+
     /// <inheritdoc cref="OnnxModel.Open"/>
-    public static EdgeForecaster Open(string path, int threads = 0)
-    {
-        var model = OnnxModel.Open(path, threads);
-        try
-        {
-            return new(model);
-        }
-        catch
-        {
-            model.Dispose();
-            throw;
-        }
-    }
+    public static EdgeForecaster Open(string path, int threads = 0) =>
+        OnnxModel.Open(path, threads).HandTo(static model => new EdgeForecaster(model));
 
     /// <summary>Returns <see cref="Horizon"/> forecasts for each series, after its last known target.</summary>
     /// <param name="history">

@@ -1,6 +1,5 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Text.Json;
-using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Records;
 using Skein.Edge.Inputs;
@@ -13,32 +12,23 @@ namespace Skein.Edge;
 /// </summary>
 public sealed class EdgePredictor : IDisposable
 {
-    private const string DescriptionKey = "skein.model";
     private const int BatchSize = 1024;
 
     private readonly OnnxModel model;
 
-    private EdgePredictor(OnnxModel model)
+    internal EdgePredictor(OnnxModel model)
     {
         this.model = model;
-        try
+        if (model.ReadTask() is var task && ClassFor(task) is { } other)
         {
-            JsonNode? description = JsonNode.Parse(model.Metadata.GetValueOrDefault(DescriptionKey, "{}"));
-            TaskName = (string?)description?["task"];
-            if (ClassFor(TaskName) is { } other)
-            {
-                throw new InvalidDataException(
-                    $"{model.Name} has the task '{TaskName}', which does not give one prediction for each row: open it with {other}");
-            }
+            throw new InvalidDataException(
+                $"{model.Name} has the task '{task}', which does not give one prediction for each row: open it with {other}, or serve it "
+                + "with AddSkeinModel(path), without a record type");
+        }
 
-            Outputs = new PredictionOutputs(model);
-            JsonNode? preprocessing = description?["preprocessing"];
-            Table = (string?)preprocessing?["kind"] == "table" ? new TableSession(model, Outputs, preprocessing) : null;
-        }
-        catch (Exception error) when (error is JsonException or InvalidOperationException or FormatException or ArgumentException)
-        {
-            throw new InvalidDataException($"the metadata '{DescriptionKey}' of {model.Name} is damaged: {error.Message}", error);
-        }
+        Outputs = new PredictionOutputs(model);
+        Table = model.ReadMetadata(OnnxModel.DescriptionKey, json =>
+            json?["preprocessing"] is { } input && (string?)input["kind"] == "table" ? new TableSession(model, Outputs, input) : null);
     }
 
     /// <summary>The classes, spelled as in the training data. Empty for regression and anomaly detection.</summary>
@@ -46,9 +36,6 @@ public sealed class EdgePredictor : IDisposable
 
     /// <summary>The columns that the model needs, or the one input <c>image</c>.</summary>
     public IReadOnlyList<OnnxValueInfo> Inputs => model.Inputs;
-
-    /// <summary>The task, as <c>model.json</c> spells it.</summary>
-    internal string? TaskName { get; }
 
     internal OnnxModel Model => model;
 
@@ -65,7 +52,8 @@ public sealed class EdgePredictor : IDisposable
         new Dictionary<UnusualValue, long>(Table?.Columns.SelectMany(static column => column.Monitor.Counts) ?? []);
 
     /// <inheritdoc cref="OnnxModel.Open"/>
-    public static EdgePredictor Open(string path, int threads = 0) => Own(OnnxModel.Open(path, threads), static predictor => predictor);
+    public static EdgePredictor Open(string path, int threads = 0) =>
+        OnnxModel.Open(path, threads).HandTo(static model => new EdgePredictor(model));
 
     /// <summary>Opens a table model to predict for records.</summary>
     /// <typeparam name="TRow">Has a public property or field for each of the model's columns.</typeparam>
@@ -76,7 +64,7 @@ public sealed class EdgePredictor : IDisposable
     /// The file is damaged or not a table model, a column has no member, or a member's type cannot hold its column.
     /// </exception>
     public static EdgePredictor<TRow> Open<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(string path, int threads = 0) =>
-        For<TRow>(OnnxModel.Open(path, threads));
+        OnnxModel.Open(path, threads).HandTo(static model => new EdgePredictor<TRow>(new(model), series: null));
 
     /// <summary>Predicts for one row.</summary>
     /// <param name="row">
@@ -126,23 +114,6 @@ public sealed class EdgePredictor : IDisposable
     {
         model.Dispose();
         Table?.Dispose();
-    }
-
-    /// <summary>Returns a predictor for records that owns <paramref name="model"/>, which is disposed if it is refused.</summary>
-    internal static EdgePredictor<TRow> For<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(OnnxModel model) =>
-        Own(model, static predictor => new EdgePredictor<TRow>(predictor));
-
-    private static T Own<T>(OnnxModel model, Func<EdgePredictor, T> wrap)
-    {
-        try
-        {
-            return wrap(new EdgePredictor(model));
-        }
-        catch
-        {
-            model.Dispose();
-            throw;
-        }
     }
 
     private static string? ClassFor(string? task) => task switch

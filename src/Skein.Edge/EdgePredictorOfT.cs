@@ -14,23 +14,30 @@ namespace Skein.Edge;
 public sealed class EdgePredictor<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow> : IDisposable
 {
     private readonly RowWriter<TRow> write;
+    private readonly (string Column, RecordMember<TRow> Member)[] seriesColumns = [];
     private readonly ConcurrentDictionary<Type, (object Bound, Action<EdgePredictor<TRow>> BindIn)> resultTypes = new();
 
-    internal EdgePredictor(EdgePredictor untyped)
+    /// <param name="untyped">The model.</param>
+    /// <param name="series">Computes the statistics of a window if the records lack them. Without it, such records are refused.</param>
+    internal EdgePredictor(EdgePredictor untyped, EdgeSeries? series)
     {
         (Untyped, string name) = (untyped, untyped.Model.Name);
         Table = untyped.Table ?? throw new InvalidDataException(
             $"{name} takes {string.Join(", ", untyped.Inputs.Select(static input => $"'{input.Name}'"))} instead of a table's columns, so "
             + $"it cannot predict for records: open it with {nameof(EdgePredictor)}.{nameof(EdgePredictor.Open)}, without a record type");
+        InputColumn[] supplied = Table.Columns;
         if (Table.Reading?.Window is { } window && window.AddedColumns().Intersect(untyped.Inputs.Select(static input => input.Name))
             .FirstOrDefault(static column => RecordType<TRow>.Shared.Find(column) is null) is { } absent)
         {
-            throw new InvalidDataException(
+            Series = series ?? throw new InvalidDataException(
                 $"{name} was trained with --window {window.Rows}, so it needs statistics of earlier rows, such as '{absent}', which "
                 + $"{RecordMember.Describe(typeof(TRow))} lacks: add a member for each, or let {nameof(EdgeSeries)} compute them");
+            supplied = [.. supplied.ExceptBy(window.AddedColumns(), static column => column.InputName)];
+            string[] names = [.. supplied.Select(static column => column.Monitor.Name).Union(window.ReadColumns())];
+            seriesColumns = [.. names.Zip(RecordType<TRow>.Shared.Bind(names))];
         }
 
-        write = RecordWriter.For<TRow>(Table.Columns, name);
+        write = RecordWriter.For<TRow>(supplied, name);
     }
 
     /// <inheritdoc cref="EdgePredictor.Labels"/>
@@ -40,9 +47,13 @@ public sealed class EdgePredictor<[DynamicallyAccessedMembers(RecordMember.Kinds
 
     internal TableSession Table { get; }
 
+    /// <summary>Null if a record holds all inputs.</summary>
+    internal EdgeSeries? Series { get; }
+
     /// <summary>Predicts for one record.</summary>
     /// <exception cref="InvalidDataException">A value cannot be read, such as a list of another length; the message names it.</exception>
-    public Prediction Predict(TRow row) => Table.Predict(row ?? throw new ArgumentNullException(nameof(row)), write);
+    public Prediction Predict(TRow row) =>
+        row is null ? throw new ArgumentNullException(nameof(row)) : Series?.Predict(ValuesOf(row)) ?? Table.Predict(row, write);
 
     /// <summary>Predicts for one record, and returns the result as your own type.</summary>
     /// <typeparam name="TResult">
@@ -58,7 +69,7 @@ public sealed class EdgePredictor<[DynamicallyAccessedMembers(RecordMember.Kinds
     public IReadOnlyList<Prediction> PredictMany(IEnumerable<TRow> rows)
     {
         ArgumentNullException.ThrowIfNull(rows);
-        return Table.PredictMany(rows, write);
+        return Series is null ? Table.PredictMany(rows, write) : [.. rows.Select(Predict)];
     }
 
     /// <inheritdoc cref="EdgePredictor.CountUnusual"/>
@@ -73,6 +84,9 @@ public sealed class EdgePredictor<[DynamicallyAccessedMembers(RecordMember.Kinds
     {
         foreach ((_, Action<EdgePredictor<TRow>> bindIn) in other.resultTypes.Values) bindIn(this);
     }
+
+    private Dictionary<string, object?> ValuesOf(TRow row) =>
+        seriesColumns.ToDictionary(static one => one.Column, one => one.Member.Value(row));
 
     private ResultType<TResult> Bind<[DynamicallyAccessedMembers(RecordMember.ResultKinds)] TResult>()
     {

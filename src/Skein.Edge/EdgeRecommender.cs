@@ -10,23 +10,26 @@ public sealed class EdgeRecommender : IDisposable
 
     private readonly OnnxModel model;
 
-    private EdgeRecommender(OnnxModel model) => this.model = model;
+    internal EdgeRecommender(OnnxModel model)
+    {
+        this.model = model;
+        if (model.Outputs.Select(static output => (output.Name, output.ElementType))
+            .SequenceEqual([(ItemsOutput, typeof(string)), (ScoresOutput, typeof(float))])) return;
+        throw new InvalidDataException(
+            $"{model.Name} is not a recommender from 'skein export': its outputs are "
+            + string.Join(", ", model.Outputs.Select(static output => output.Name)));
+    }
 
     /// <inheritdoc cref="OnnxModel.Open"/>
-    public static EdgeRecommender Open(string path, int threads = 0)
-    {
-        var model = OnnxModel.Open(path, threads);
-        if (IsRecommender(model)) return new(model);
-        model.Dispose();
-        throw NoRecommender(model);
-    }
+    public static EdgeRecommender Open(string path, int threads = 0) =>
+        OnnxModel.Open(path, threads).HandTo(static model => new EdgeRecommender(model));
 
     /// <summary>Returns the best items for a user whose interactions all have the training data's median weight.</summary>
     /// <inheritdoc cref="RecommendWeighted"/>
     public IReadOnlyList<Recommendation> Recommend(IEnumerable<string> history, int top = 10)
     {
         ArgumentNullException.ThrowIfNull(history);
-        return Run(model, [.. history.Select(static item => (item, float.NaN))], top);
+        return Run([.. history.Select(static item => (item, float.NaN))], top);
     }
 
     /// <summary>Returns the best items for a user whose interactions have weights, 0 or more, like those of <c>--target</c>.</summary>
@@ -43,17 +46,16 @@ public sealed class EdgeRecommender : IDisposable
         (string Item, float Weight)[] all = [.. history];
         return Array.FindIndex(all, static one => one.Weight is not (>= 0 and <= float.MaxValue)) is >= 0 and var bad
             ? throw new ArgumentException($"the weight of '{all[bad].Item}' is {all[bad].Weight}: it must be 0 or more", nameof(history))
-            : Run(model, all, top);
+            : Run(all, top);
     }
 
     /// <summary>Frees the model.</summary>
     public void Dispose() => model.Dispose();
 
-    /// <summary>Runs an exported recommender. A weight of NaN stands for the median.</summary>
-    internal static Recommendation[] Run(OnnxModel model, (string Item, float Weight)[] history, int top)
+    /// <summary>Runs the model. A weight of NaN stands for the median.</summary>
+    internal Recommendation[] Run((string Item, float Weight)[] history, int top)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(top, 1);
-        if (!IsRecommender(model)) throw NoRecommender(model);
         // No item is spelled as the empty string, and the graph needs one.
         if (history.Length == 0) history = [("", 0)];
         IReadOnlyDictionary<string, OnnxTensor> outputs = model.Run(new Dictionary<string, OnnxTensor>
@@ -65,14 +67,6 @@ public sealed class EdgeRecommender : IDisposable
         (string[] items, float[] scores) = (outputs[ItemsOutput].As<string>(), outputs[ScoresOutput].As<float>());
         return [.. items.Zip(scores, static (item, score) => new Recommendation(item, score))];
     }
-
-    private static bool IsRecommender(OnnxModel model) =>
-        model.Outputs.Select(static output => (output.Name, output.ElementType))
-            .SequenceEqual([(ItemsOutput, typeof(string)), (ScoresOutput, typeof(float))]);
-
-    private static InvalidDataException NoRecommender(OnnxModel model) => new(
-        $"{model.Name} is not a recommender from 'skein export': its outputs are "
-        + string.Join(", ", model.Outputs.Select(static output => output.Name)));
 }
 
 /// <summary>An item that an <see cref="EdgeRecommender"/> has chosen.</summary>

@@ -29,6 +29,9 @@ public sealed class EdgeSeries
         (this.predictor, missing, added) = (predictor, MissingValues.Of(reading.Missing), window.AddedColumns());
     }
 
+    /// <summary>Shares the rows of an earlier version of the model, if there is one. It must have the same window.</summary>
+    internal EdgeSeries(EdgePredictor predictor, EdgeSeries? previous) : this(predictor) => latest = previous?.latest ?? latest;
+
     /// <summary>Adds a row to its series, and predicts for it. A row that is refused is not added.</summary>
     /// <param name="row">The columns of the training data by name, with any group and time column.</param>
     /// <exception cref="InvalidDataException">A column is absent or invalid, or the row is not later than its series' last.</exception>

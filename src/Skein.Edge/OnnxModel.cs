@@ -1,3 +1,5 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
 using Microsoft.ML.OnnxRuntime;
 using Skein.Collectives.Files;
 using Skein.Edge.Runtime;
@@ -9,6 +11,9 @@ public sealed class OnnxModel : IDisposable
 {
     // Protocol Buffers cannot represent a larger message; larger models keep their weights in external data.
     internal const int LargestFileBytes = 0x7FFFFFC7;
+
+    /// <summary>The metadata key that holds <c>model.json</c>.</summary>
+    internal const string DescriptionKey = "skein.model";
 
     private readonly InferenceSession session;
     private readonly string[] inputNames, outputNames;
@@ -114,6 +119,45 @@ public sealed class OnnxModel : IDisposable
     {
         isDisposed = true;
         session.Dispose();
+    }
+
+    /// <summary>Creates the object that owns this model from now on. If that fails, the model is disposed.</summary>
+    internal T HandTo<T>(Func<OnnxModel, T> createOwner)
+    {
+        try
+        {
+            return createOwner(this);
+        }
+        catch
+        {
+            Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>Returns the task, as <c>model.json</c> spells it; null unless Skein exported the model.</summary>
+    internal string? ReadTask() => ReadMetadata(DescriptionKey, static description => (string?)description?["task"]);
+
+    /// <summary>Returns the classes; empty if the model has none.</summary>
+    internal string[] ReadLabels() => ReadMetadata("labels", static json =>
+    {
+        JsonArray list = json?.AsArray() ?? [];
+        string[] labels = [.. list.Select(static label => (string?)label).OfType<string>().Distinct()];
+        return labels.Length == list.Count ? labels : throw new JsonException("it is not a list of distinct strings");
+    });
+
+    /// <summary>Reads a metadata property that holds JSON. An absent one is null.</summary>
+    /// <exception cref="InvalidDataException">The property is damaged.</exception>
+    internal T ReadMetadata<T>(string key, Func<JsonNode?, T> read)
+    {
+        try
+        {
+            return read(JsonNode.Parse(Metadata.GetValueOrDefault(key, "null")));
+        }
+        catch (Exception error) when (error is JsonException or InvalidOperationException or FormatException or ArgumentException)
+        {
+            throw new InvalidDataException($"the metadata '{key}' of {Name} is damaged: {error.Message}", error);
+        }
     }
 
     /// <summary>Runs the model on tensors that the caller reuses: those of <see cref="Inputs"/>, in order, and the named outputs.</summary>

@@ -57,9 +57,11 @@ internal static class RecordMember
 /// </summary>
 internal abstract class RecordMember<T>
 {
+    private readonly MemberInfo info;
+
     private RecordMember(MemberInfo member)
     {
-        (Name, Type) = (RecordMember.ColumnOf(member), RecordMember.TypeOf(member));
+        (info, Name, Type) = (member, RecordMember.ColumnOf(member), RecordMember.TypeOf(member));
         Kind = RecordValues.KindOf(Type);
     }
 
@@ -108,6 +110,9 @@ internal abstract class RecordMember<T>
     /// only for those kinds.
     /// </summary>
     public abstract double Number(T row);
+
+    /// <summary>Returns the value itself, boxed.</summary>
+    public object? Value(T row) => Read(info, row);
 
     /// <summary>Returns a date's offset from UTC in minutes; null if it has none.</summary>
     public virtual int? Offset(T row) => null;

@@ -4,7 +4,7 @@ using System.Text;
 namespace Skein.Edge.Runtime;
 
 /// <summary>
-/// The last metadata entry of an exported table model: the length and the SHA-256 of the bytes before it. ONNX has no checksum, so without
+/// The last metadata entry of an exported model: the length and the SHA-256 of the bytes before it. ONNX has no checksum, so without
 /// this a file with damaged weights, or half overwritten with another model of the same size, would load and predict wrongly.
 /// </summary>
 internal static class FileChecksum

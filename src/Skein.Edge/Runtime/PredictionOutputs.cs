@@ -1,6 +1,4 @@
 using System.Collections.ObjectModel;
-using System.Text.Json;
-using System.Text.Json.Nodes;
 using Skein.Data;
 
 namespace Skein.Edge.Runtime;
@@ -17,7 +15,7 @@ internal sealed class PredictionOutputs
     {
         HasLabel = Has(Predicted, typeof(string));
         bool isDetector = HasLabel && Has(Score, typeof(float));
-        labels = isDetector ? [] : ReadLabels(model);
+        labels = isDetector ? [] : model.ReadLabels();
         if (!isDetector && !(labels.Length == 0 ? Has(Predicted, typeof(float)) : HasLabel && Has(Probabilities, typeof(float))))
         {
             throw new InvalidDataException(
@@ -78,19 +76,5 @@ internal sealed class PredictionOutputs
         }
 
         return Enumerable.Range(0, count).Select(row => Decode(row, (predicted.Values as string[])?[row], values, probabilities));
-    }
-
-    private static string[] ReadLabels(OnnxModel model)
-    {
-        try
-        {
-            JsonArray list = JsonNode.Parse(model.Metadata.GetValueOrDefault("labels", "[]"))?.AsArray() ?? throw new JsonException();
-            string[] labels = [.. list.Select(static label => (string?)label).OfType<string>().Distinct()];
-            return labels.Length == list.Count ? labels : throw new JsonException();
-        }
-        catch (Exception error) when (error is JsonException or InvalidOperationException)
-        {
-            throw new InvalidDataException($"the metadata 'labels' of {model.Name} is not a JSON list of distinct strings", error);
-        }
     }
 }

@@ -1,6 +1,5 @@
 using System.Diagnostics.Metrics;
 using Skein.Data;
-using Skein.Edge.Inputs;
 using Tag = System.Collections.Generic.KeyValuePair<string, object?>;
 using Totals = System.Collections.Generic.Dictionary<Skein.Data.UnusualValue, (long Count, long Values)>;
 
@@ -21,7 +20,7 @@ internal sealed class ModelMetrics
     private readonly TimeProvider time;
     private readonly Histogram<double> duration;
     private readonly Counter<long> reloads;
-    private readonly List<TableSession> versions = [];
+    private readonly List<ModelVersion> versions = [];
     private readonly Totals retired = [];
 
     // The totals at the starts of the previous and of the current window.
@@ -53,13 +52,13 @@ internal sealed class ModelMetrics
     public void CountReload(string result) => reloads.Add(1, model, new Tag("skein.reload.result", result));
 
     /// <summary>Starts counting the values of a version.</summary>
-    public void Add(TableSession version)
+    public void Add(ModelVersion version)
     {
         lock (gate) versions.Add(version);
     }
 
     /// <summary>Keeps the counts of a version that predicts no more.</summary>
-    public void Retire(TableSession version)
+    public void Retire(ModelVersion version)
     {
         lock (gate)
         {
@@ -68,9 +67,9 @@ internal sealed class ModelMetrics
         }
     }
 
-    private static void AddTo(Totals totals, TableSession version)
+    private static void AddTo(Totals totals, ModelVersion version)
     {
-        foreach (ColumnMonitor monitor in version.Columns.Select(static column => column.Monitor))
+        foreach (ColumnMonitor monitor in version.Monitors)
         {
             foreach ((UnusualValue key, long unusual) in monitor.Counts)
             {
@@ -86,7 +85,7 @@ internal sealed class ModelMetrics
         lock (gate)
         {
             var totals = new Totals(retired);
-            foreach (TableSession version in versions) AddTo(totals, version);
+            foreach (ModelVersion version in versions) AddTo(totals, version);
             return totals;
         }
     }

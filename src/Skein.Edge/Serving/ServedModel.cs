@@ -1,19 +1,16 @@
 using System.Diagnostics;
-using System.Diagnostics.CodeAnalysis;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Microsoft.Extensions.Logging;
-using Skein.Data.Csv;
-using Skein.Data.Records;
 using Skein.Edge.Serving;
 
 namespace Skein.Edge;
 
 /// <summary>
-/// An exported table model that follows its file: a new version takes over between requests, and a file that cannot replace the current
-/// version is logged and ignored. Register it with <c>services.AddSkeinModel</c>. Thread-safe.
+/// An exported model of any task that follows its file: a new version takes over between requests, and a file that cannot replace the
+/// current version is logged and ignored. Register it with <c>services.AddSkeinModel</c>. The methods of other tasks than the model's throw
+/// <see cref="InvalidOperationException"/>. Thread-safe.
 /// </summary>
-/// <inheritdoc cref="EdgePredictor{TRow}" path="/typeparam"/>
-public sealed class ServedModel<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow> : IDisposable
+public sealed class ServedModel : IDisposable
 {
     private readonly object reloading = new();
     private readonly ModelFile file;
@@ -22,17 +19,16 @@ public sealed class ServedModel<[DynamicallyAccessedMembers(RecordMember.Kinds)]
     private readonly TimeProvider time;
     private readonly ILogger logger;
     private readonly ITimer timer;
-
-    // What the first version predicts, on which the application's code may rely.
-    private readonly (string? Task, string? Target, IReadOnlyList<string> Labels) contract;
-    private Version? current;
+    private readonly VersionLoader loader;
+    private ModelVersion? current;
     private volatile string? problem;
 
-    internal ServedModel(string name, string path, ServedModelOptions options, ModelMetrics metrics, TimeProvider time, ILogger logger)
+    internal ServedModel(
+        string name, string path, VersionLoader loader, ServedModelOptions options, ModelMetrics metrics, TimeProvider time, ILogger logger)
     {
         (Name, file, threads, this.metrics, this.time, this.logger) = (name, new(path), options.Threads, metrics, time, logger);
+        this.loader = loader;
         current = Load(file.Read(), previous: null);
-        contract = (current.Predictor.Untyped.TaskName, current.Predictor.Table.Target, current.Predictor.Labels);
         logger.LogInformation("The model {Model} is loaded from {Path}, with the SHA-256 {Sha256}", name, path, current.Sha256);
         timer = time.CreateTimer(_ => Check(), null, options.CheckInterval, options.CheckInterval);
     }
@@ -46,22 +42,49 @@ public sealed class ServedModel<[DynamicallyAccessedMembers(RecordMember.Kinds)]
     /// <summary>When the version that is being served took over.</summary>
     public DateTimeOffset LoadedAt => Current.LoadedAt;
 
-    /// <inheritdoc cref="EdgePredictor.Labels"/>
-    public IReadOnlyList<string> Labels => Current.Predictor.Labels;
+    /// <summary>The classes of a classifier or an object detector, spelled as in the training data. Empty for other tasks.</summary>
+    public IReadOnlyList<string> Labels => Current.Labels;
 
-    private Version Current => Volatile.Read(ref current) ?? throw new ObjectDisposedException(Name);
+    private ModelVersion Current => Volatile.Read(ref current) ?? throw new ObjectDisposedException(Name);
 
-    /// <inheritdoc cref="EdgePredictor{TRow}.Predict(TRow)"/>
-    public Prediction Predict(TRow row) => Use(row, static (predictor, row) => predictor.Predict(row));
+    /// <inheritdoc cref="EdgePredictor.Predict(IReadOnlyDictionary{string, object})"/>
+    /// <remarks>A model that was trained with <c>--window</c> adds the row to its series, as <see cref="EdgeSeries"/> does.</remarks>
+    public Prediction Predict(IReadOnlyDictionary<string, object?> row) =>
+        Use(row, static (version, row) => version.Series?.Predict(row) ?? version.As<EdgePredictor>().Predict(row));
 
-    /// <inheritdoc cref="EdgePredictor{TRow}.Predict{TResult}(TRow)"/>
-    public TResult Predict<[DynamicallyAccessedMembers(RecordMember.ResultKinds)] TResult>(TRow row) =>
-        Use(row, static (predictor, row) => predictor.Predict<TResult>(row));
+    /// <inheritdoc cref="EdgePredictor.Predict(ReadOnlySpan{byte}, int, int)"/>
+    public Prediction Predict(ReadOnlyMemory<byte> pixels, int height, int width) => Use(
+        (pixels, height, width), static (version, call) => version.As<EdgePredictor>().Predict(call.pixels.Span, call.height, call.width));
 
-    /// <inheritdoc cref="EdgePredictor{TRow}.PredictMany"/>
-    /// <remarks>One version of the model predicts for all the records.</remarks>
-    public IReadOnlyList<Prediction> PredictMany(IEnumerable<TRow> rows) =>
-        Use(rows, static (predictor, rows) => predictor.PredictMany(rows));
+    /// <inheritdoc cref="EdgePredictor.PredictMany"/>
+    /// <remarks>One version of the model predicts for all the rows.</remarks>
+    public IReadOnlyList<Prediction> PredictMany(IEnumerable<IReadOnlyDictionary<string, object?>> rows) => Use(
+        rows, static (version, rows) =>
+            version.Series is { } series ? [.. rows.Select(series.Predict)] : version.As<EdgePredictor>().PredictMany(rows));
+
+    /// <inheritdoc cref="EdgeSeries.Forget"/>
+    public void Forget(string series) => Current.Series?.Forget(series);
+
+    /// <inheritdoc cref="EdgeRecommender.Recommend"/>
+    public IReadOnlyList<Recommendation> Recommend(IEnumerable<string> history, int top = 10) =>
+        Use((history, top), static (version, call) => version.As<EdgeRecommender>().Recommend(call.history, call.top));
+
+    /// <inheritdoc cref="EdgeRecommender.RecommendWeighted"/>
+    public IReadOnlyList<Recommendation> RecommendWeighted(IEnumerable<(string Item, float Weight)> history, int top = 10) =>
+        Use((history, top), static (version, call) => version.As<EdgeRecommender>().RecommendWeighted(call.history, call.top));
+
+    /// <inheritdoc cref="EdgeForecaster.Predict"/>
+    public IReadOnlyList<Forecast> Forecast(IEnumerable<IReadOnlyDictionary<string, object?>> history, Action<string>? notice = null) =>
+        Use((history, notice), static (version, call) => version.As<EdgeForecaster>().Predict(call.history, call.notice));
+
+    /// <inheritdoc cref="EdgeDetector.Detect"/>
+    public IReadOnlyList<DetectedObject> Detect(ReadOnlyMemory<byte> pixels, int height, int width) => Use(
+        (pixels, height, width), static (version, call) => version.As<EdgeDetector>().Detect(call.pixels.Span, call.height, call.width));
+
+    /// <summary>Runs a model of any task on tensors, such as a text model on token ids.</summary>
+    /// <inheritdoc cref="OnnxModel.Run"/>
+    public IReadOnlyDictionary<string, OnnxTensor> Run(IReadOnlyDictionary<string, OnnxTensor> inputs) =>
+        Use(inputs, static (version, inputs) => version.Model.Run(inputs));
 
     /// <summary>Reads the file now, without waiting for the next check.</summary>
     /// <returns>Whether the file's content is now being served. If not, the log and the health check give the reason.</returns>
@@ -78,12 +101,12 @@ public sealed class ServedModel<[DynamicallyAccessedMembers(RecordMember.Kinds)]
     public void Dispose()
     {
         timer.Dispose();
-        Interlocked.Exchange(ref current, null)?.Release();
+        Interlocked.Exchange(ref current, null)?.Release(metrics);
     }
 
     internal HealthCheckResult CheckHealth()
     {
-        Version version = Current;
+        ModelVersion version = Current;
         Dictionary<string, object> data = new() { ["path"] = file.Path, ["sha256"] = version.Sha256, ["loaded_at"] = version.LoadedAt };
         // Requests still succeed, and a restart would fail on the same file, so the state is never unhealthy.
         return problem is { } reason
@@ -91,15 +114,15 @@ public sealed class ServedModel<[DynamicallyAccessedMembers(RecordMember.Kinds)]
             : HealthCheckResult.Healthy(data: data);
     }
 
-    private TResult Use<TArgument, TResult>(TArgument argument, Func<EdgePredictor<TRow>, TArgument, TResult> predict)
+    internal TResult Use<TArgument, TResult>(TArgument argument, Func<ModelVersion, TArgument, TResult> predict)
     {
         long start = metrics.IsTimed ? Stopwatch.GetTimestamp() : 0;
-        Version version = Current;
+        ModelVersion version = Current;
         while (!version.TryRetain()) version = Current;
         Exception? failure = null;
         try
         {
-            return predict(version.Predictor, argument);
+            return predict(version, argument);
         }
         catch (Exception error)
         {
@@ -108,7 +131,7 @@ public sealed class ServedModel<[DynamicallyAccessedMembers(RecordMember.Kinds)]
         }
         finally
         {
-            version.Release();
+            version.Release(metrics);
             if (start != 0) metrics.RecordDuration(Stopwatch.GetElapsedTime(start), failure);
         }
     }
@@ -135,9 +158,9 @@ public sealed class ServedModel<[DynamicallyAccessedMembers(RecordMember.Kinds)]
             if ((isForced ? file.Read() : file.ReadIfChanged()) is not { } content) return;
             if (content.Sha256 != old.Sha256)
             {
-                Version next = Load(content, old);
+                ModelVersion next = Load(content, old);
                 bool isDisposed = Interlocked.CompareExchange(ref current, next, old) != old;
-                (isDisposed ? next : old).Release();
+                (isDisposed ? next : old).Release(metrics);
                 if (isDisposed) return;
                 metrics.CountReload("loaded");
                 logger.LogInformation("The model {Model} is reloaded from {Path}, with the SHA-256 {Sha256}", Name, file.Path, next.Sha256);
@@ -156,72 +179,11 @@ public sealed class ServedModel<[DynamicallyAccessedMembers(RecordMember.Kinds)]
         }
     }
 
-    private Version Load(ModelContent content, Version? previous)
+    private ModelVersion Load(ModelContent content, ModelVersion? previous)
     {
-        EdgePredictor<TRow> predictor = EdgePredictor.For<TRow>(OnnxModel.FromBytes(content.Bytes, file.Path, threads));
-        try
-        {
-            if (previous is not null) CheckContract(predictor, previous.Predictor);
-            // A row of zeros shows that the graph runs, and spares the first request the runtime's lazy initialization.
-            Prediction trial = predictor.Table.Predict(0, static (_, _, _) => { });
-            return trial.Probabilities.Values.Append(trial.Value ?? 0).Any(float.IsNaN)
-                ? throw new InvalidDataException($"{file.Path} predicts NaN: train and export the model again")
-                : new Version(predictor, content.Sha256, time.GetUtcNow(), metrics);
-        }
-        catch
-        {
-            predictor.Dispose();
-            throw;
-        }
-    }
-
-    private void CheckContract(EdgePredictor<TRow> next, EdgePredictor<TRow> previous)
-    {
-        (string? task, string? target) = (next.Untyped.TaskName, next.Table.Target);
-        string[] lost = [.. contract.Labels.Except(next.Labels)];
-        string? difference = task != contract.Task ? $"has the task '{task}' instead of '{contract.Task}'"
-            : NameLookup.Simplify(target ?? "") != NameLookup.Simplify(contract.Target ?? "")
-                ? $"predicts '{target}' instead of '{contract.Target}'"
-            : lost.Length > 0 ? $"lacks the classes {NameLookup.List(lost)}"
-            : null;
-        if (difference is not null) throw new InvalidDataException($"{file.Path} {difference}: if that is intended, restart the program");
-        next.BindResultTypesOf(previous);
-    }
-
-    /// <summary>A loaded model, which is disposed once it is no longer current and its last prediction has ended.</summary>
-    private sealed class Version
-    {
-        private readonly ModelMetrics metrics;
-        private int users = 1;
-
-        public Version(EdgePredictor<TRow> predictor, string sha256, DateTimeOffset loadedAt, ModelMetrics metrics)
-        {
-            (Predictor, Sha256, LoadedAt, this.metrics) = (predictor, sha256, loadedAt, metrics);
-            metrics.Add(predictor.Table);
-        }
-
-        public EdgePredictor<TRow> Predictor { get; }
-
-        public string Sha256 { get; }
-
-        public DateTimeOffset LoadedAt { get; }
-
-        /// <summary>Returns false if the model is disposed, in which case another version is already current.</summary>
-        public bool TryRetain()
-        {
-            for (int seen; (seen = Volatile.Read(ref users)) > 0;)
-            {
-                if (Interlocked.CompareExchange(ref users, seen + 1, seen) == seen) return true;
-            }
-
-            return false;
-        }
-
-        public void Release()
-        {
-            if (Interlocked.Decrement(ref users) > 0) return;
-            Predictor.Dispose();
-            metrics.Retire(Predictor.Table);
-        }
+        ModelVersion version = OnnxModel.FromBytes(content.Bytes, file.Path, threads).HandTo(model => loader(model, previous));
+        (version.Sha256, version.LoadedAt) = (content.Sha256, time.GetUtcNow());
+        metrics.Add(version);
+        return version;
     }
 }

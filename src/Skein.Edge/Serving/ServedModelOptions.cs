@@ -1,11 +1,11 @@
 namespace Skein.Edge;
 
-/// <summary>The settings of a <see cref="ServedModel{TRow}"/>.</summary>
+/// <summary>The settings of a <see cref="ServedModel"/>.</summary>
 public sealed record ServedModelOptions
 {
     /// <summary>
     /// The time between checks of the file, from 1 millisecond to 1 day. Default 1 second. With <see cref="Timeout.InfiniteTimeSpan"/>,
-    /// only <see cref="ServedModel{TRow}.Reload"/> reads the file again.
+    /// only <see cref="ServedModel.Reload"/> reads the file again.
     /// </summary>
     public TimeSpan CheckInterval { get; init; } = TimeSpan.FromSeconds(1);
 

@@ -17,40 +17,58 @@ public static class SkeinModelExtensions
     private static readonly Lazy<Meter> SharedMeter = new(static () => new(ModelMetrics.MeterName));
 
     /// <summary>
-    /// Registers a table model as the singleton <see cref="ServedModel{TRow}"/>, with a health check, under the name of the record type.
-    /// The host fails to start if the file cannot be loaded, or if a column has no member that can hold it.
+    /// Registers a model of any task as the singleton <see cref="ServedModel"/>, with a health check, under the name <c>default</c>. The
+    /// host fails to start if the file cannot be loaded.
     /// </summary>
-    /// <inheritdoc cref="EdgePredictor{TRow}" path="/typeparam"/>
-    /// <param name="services">The application's services.</param>
-    /// <param name="path">A file that <c>skein export</c> wrote. A relative path starts at the content root.</param>
-    /// <param name="options">Null for the defaults.</param>
-    /// <exception cref="ArgumentException">Another model has the same name, or an option is out of range.</exception>
-    public static IServiceCollection AddSkeinModel<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(
-        this IServiceCollection services, string path, ServedModelOptions? options = null)
-    {
-        Func<IServiceProvider, ServedModel<TRow>> create = Prepare(
-            services, typeof(TRow).Name, path, options, static provider => provider.GetRequiredService<ServedModel<TRow>>());
-        return services.AddSingleton(create);
-    }
+    /// <inheritdoc cref="AddSkeinModel(IServiceCollection, string, string, ServedModelOptions)"/>
+    public static IServiceCollection AddSkeinModel(this IServiceCollection services, string path, ServedModelOptions? options = null) =>
+        services.AddSingleton(Prepare(
+            services, "default", path, options, ModelVersion.Load, static provider => provider.GetRequiredService<ServedModel>()));
 
-    /// <summary>Registers one of several models for a record type. A handler asks for it with <c>[FromKeyedServices(name)]</c>.</summary>
-    /// <inheritdoc cref="EdgePredictor{TRow}" path="/typeparam"/>
+    /// <summary>Registers one of several models of any task. A handler asks for it with <c>[FromKeyedServices(name)]</c>.</summary>
     /// <param name="services">The application's services.</param>
     /// <param name="name">The service's key, and the model's name in logs, metrics and health reports.</param>
     /// <param name="path">A file that <c>skein export</c> wrote. A relative path starts at the content root.</param>
     /// <param name="options">Null for the defaults.</param>
     /// <exception cref="ArgumentException">Another model has the same name, or an option is out of range.</exception>
-    public static IServiceCollection AddSkeinModel<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(
+    public static IServiceCollection AddSkeinModel(
         this IServiceCollection services, string name, string path, ServedModelOptions? options = null)
     {
-        Func<IServiceProvider, ServedModel<TRow>> create = Prepare(
-            services, name, path, options, provider => provider.GetRequiredKeyedService<ServedModel<TRow>>(name));
+        Func<IServiceProvider, ServedModel> create = Prepare(
+            services, name, path, options, ModelVersion.Load, provider => provider.GetRequiredKeyedService<ServedModel>(name));
         return services.AddKeyedSingleton(name, (provider, _) => create(provider));
     }
 
+    /// <summary>
+    /// Registers a table model as the singleton <see cref="ServedModel{TRow}"/>, with a health check, under the name of the record type.
+    /// The host fails to start if the file cannot be loaded, or if a column has no member that can hold it.
+    /// </summary>
+    /// <inheritdoc cref="AddSkeinModel{TRow}(IServiceCollection, string, string, ServedModelOptions)"/>
+    public static IServiceCollection AddSkeinModel<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(
+        this IServiceCollection services, string path, ServedModelOptions? options = null)
+    {
+        Func<IServiceProvider, ServedModel> create = Prepare(
+            services, typeof(TRow).Name, path, options, ModelVersion.Load<TRow>,
+            static provider => provider.GetRequiredService<ServedModel<TRow>>().Untyped);
+        return services.AddSingleton(provider => new ServedModel<TRow>(create(provider)));
+    }
+
+    /// <summary>Registers one of several models for a record type. A handler asks for it with <c>[FromKeyedServices(name)]</c>.</summary>
+    /// <inheritdoc cref="EdgePredictor{TRow}" path="/typeparam"/>
+    /// <inheritdoc cref="AddSkeinModel(IServiceCollection, string, string, ServedModelOptions)"/>
+    public static IServiceCollection AddSkeinModel<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(
+        this IServiceCollection services, string name, string path, ServedModelOptions? options = null)
+    {
+        Func<IServiceProvider, ServedModel> create = Prepare(
+            services, name, path, options, ModelVersion.Load<TRow>,
+            provider => provider.GetRequiredKeyedService<ServedModel<TRow>>(name).Untyped);
+        return services.AddKeyedSingleton(name, (provider, _) => new ServedModel<TRow>(create(provider)));
+    }
+
     // Adds what surrounds a model, and returns its factory.
-    private static Func<IServiceProvider, ServedModel<TRow>> Prepare<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(
-        IServiceCollection services, string name, string path, ServedModelOptions? options, Func<IServiceProvider, ServedModel<TRow>> find)
+    private static Func<IServiceProvider, ServedModel> Prepare(
+        IServiceCollection services, string name, string path, ServedModelOptions? options, VersionLoader loader,
+        Func<IServiceProvider, ServedModel> find)
     {
         ArgumentNullException.ThrowIfNull(services);
         ArgumentException.ThrowIfNullOrEmpty(name);
@@ -71,8 +89,8 @@ public static class SkeinModelExtensions
         {
             TimeProvider time = provider.GetService<TimeProvider>() ?? TimeProvider.System;
             Meter meter = provider.GetService<IMeterFactory>()?.Create(ModelMetrics.MeterName) ?? SharedMeter.Value;
-            return new ServedModel<TRow>(
-                name, Path.GetFullPath(Path.Combine(provider.GetService<IHostEnvironment>()?.ContentRootPath ?? "", path)), options,
+            return new ServedModel(
+                name, Path.GetFullPath(Path.Combine(provider.GetService<IHostEnvironment>()?.ContentRootPath ?? "", path)), loader, options,
                 new ModelMetrics(meter, name, time), time,
                 provider.GetService<ILoggerFactory>()?.CreateLogger("Skein.Edge.ServedModel") ?? NullLogger.Instance);
         };

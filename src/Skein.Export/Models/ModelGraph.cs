@@ -16,7 +16,7 @@ internal sealed class ModelGraph
     public const string Prediction = "prediction", Probabilities = "probabilities", BatchAxis = "batch";
 
     /// <summary>The metadata key that holds <c>model.json</c>.</summary>
-    public const string DescriptionKey = "skein.model";
+    public const string DescriptionKey = OnnxModel.DescriptionKey;
 
     // Another filter gives the network other pixels than it was trained on.
     public const string ImageResizeKey = "skein.image_resize", ImageResize =

@@ -157,7 +157,7 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
         public override RankedItem[] Rank(ReadOnlySpan<Cell> history, int top)
         {
             (string Item, float Weight)[] named = Array.ConvertAll(history.ToArray(), cell => (Catalog[cell.Index], cell.Weight));
-            IReadOnlyList<Recommendation> best = EdgeRecommender.Run(export, named, top);
+            IReadOnlyList<Recommendation> best = new EdgeRecommender(export).Run(named, top);
             int[] located = Locate(best.Select(static one => one.Item));
             return located.Contains(-1)
                 ? throw new InvalidDataException($"{export.Name} recommends an item that its metadata lacks: export it again")

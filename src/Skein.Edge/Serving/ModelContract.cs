@@ -1,0 +1,27 @@
+using Skein.Data.Csv;
+
+namespace Skein.Edge.Serving;
+
+/// <summary>The properties of a served model on which an application's code may rely, and which a later version must keep.</summary>
+/// <param name="Task">The task, as <c>model.json</c> spells it.</param>
+/// <param name="Target">The column that the model predicts, or null.</param>
+/// <param name="Labels">The classes. A later version may have more.</param>
+/// <param name="Inputs">The columns or tensors that callers supply. A later version may need fewer.</param>
+/// <param name="Rows">Describes how rows form series.</param>
+internal sealed record ModelContract(
+    string? Task, string? Target, IReadOnlyList<string> Labels, string[] Inputs, string Rows = "single rows")
+{
+    /// <summary>Describes how a later version breaks this contract; null if it does not.</summary>
+    public string? FindBreach(ModelContract next)
+    {
+        var supplied = new NameLookup(Inputs);
+        string[] lost = [.. Labels.Except(next.Labels)], added = [.. next.Inputs.Where(input => supplied.IndexOf(input) < 0)];
+        return next.Task != Task ? $"has the task '{next.Task}' instead of '{Task}'"
+            : NameLookup.Simplify(next.Target ?? "") != NameLookup.Simplify(Target ?? "")
+                ? $"predicts '{next.Target}' instead of '{Target}'"
+            : next.Rows != Rows ? $"reads {next.Rows} instead of {Rows}"
+            : lost.Length > 0 ? $"lacks the classes {NameLookup.List(lost)}"
+            : added.Length > 0 ? $"needs the new inputs {NameLookup.List(added)}"
+            : null;
+    }
+}

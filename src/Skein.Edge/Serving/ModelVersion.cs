@@ -1,0 +1,141 @@
+using System.Diagnostics.CodeAnalysis;
+using Skein.Data;
+using Skein.Data.Records;
+using Skein.Data.Series;
+using Skein.Edge.Inputs;
+using Skein.Edge.Runtime;
+
+namespace Skein.Edge.Serving;
+
+/// <summary>Opens a file as the successor of <paramref name="previous"/>, which is null at start-up.</summary>
+/// <exception cref="InvalidDataException">The model does not run, or breaks the <see cref="ModelContract"/>.</exception>
+internal delegate ModelVersion VersionLoader(OnnxModel model, ModelVersion? previous);
+
+/// <summary>
+/// One loaded file of a served model, with the class that runs its task. It is freed once it is no longer current and its last call has
+/// ended. Loading includes a trial call, which shows that the graph runs and spares the first request the runtime's lazy initialization.
+/// </summary>
+internal sealed class ModelVersion
+{
+    private readonly IDisposable runner;
+    private readonly ModelContract first;
+    private int users = 1;
+
+    private ModelVersion(OnnxModel model, IDisposable runner, ModelContract own, ModelVersion? previous)
+    {
+        (Model, this.runner, Labels, first) = (model, runner, own.Labels, previous?.first ?? own);
+        if (first.FindBreach(own) is not { } breach) return;
+        throw new InvalidDataException($"{model.Name} {breach}: if that is intended, restart the program");
+    }
+
+    public OnnxModel Model { get; }
+
+    public IReadOnlyList<string> Labels { get; }
+
+    /// <summary>Null unless the model computes windows.</summary>
+    public EdgeSeries? Series { get; private init; }
+
+    /// <summary>Empty unless the model predicts for the rows of a table.</summary>
+    public ColumnMonitor[] Monitors { get; private init; } = [];
+
+    public string Sha256 { get; set; } = "";
+
+    public DateTimeOffset LoadedAt { get; set; }
+
+    /// <summary>The <see cref="VersionLoader"/> for any task.</summary>
+    public static ModelVersion Load(OnnxModel model, ModelVersion? previous)
+    {
+        string? task = model.ReadTask();
+        string[] tensors = [.. model.Inputs.Select(static input => $"{input.Name} [{string.Join(", ", input.Shape)}]")];
+        string[] outputs = [.. model.Outputs.Select(static output => output.Name)];
+        switch (task)
+        {
+            case "recommend":
+                var recommender = new EdgeRecommender(model);
+                RequireNumbers(model, recommender.Recommend([]).Select(static item => item.Score));
+                return new(model, recommender, new(task, null, [], []), previous);
+            case "forecast":
+                var forecaster = new EdgeForecaster(model);
+                RequireNumbers(model, EdgeForecaster.Running(model)(new float[forecaster.Forecaster.Width], 1));
+                ForecastPlan plan = forecaster.Forecaster.Plan;
+                string series = plan.Group is null ? "one series" : "several series";
+                return new(model, forecaster, new(task, plan.Target, [], plan.ReadColumns(), series), previous);
+            case "detection":
+                var detector = new EdgeDetector(model);
+                RequireNumbers(model, detector.Detect([0], 1, 1).Select(static box => box.Score));
+                return new(model, detector, new(task, null, detector.Labels, []), previous);
+            case not null when outputs.Contains(PredictionOutputs.Predicted):
+                var predictor = new EdgePredictor(model);
+                string[] columns = [.. model.Inputs.Select(static input => input.Name)];
+                return predictor.Table is null
+                    ? new(model, predictor, new(task, null, predictor.Labels, tensors), previous)
+                    : OfTable(predictor, predictor, SeriesOf(predictor, previous), columns, previous);
+            default:
+                return new(model, model, new(task, string.Join(", ", outputs), [], tensors), previous);
+        }
+    }
+
+    /// <summary>The <see cref="VersionLoader"/> for records. A later version may use any of their members.</summary>
+    public static ModelVersion Load<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(OnnxModel model, ModelVersion? previous)
+    {
+        var untyped = new EdgePredictor(model);
+        var predictor = new EdgePredictor<TRow>(untyped, SeriesOf(untyped, previous));
+        ModelVersion version = OfTable(untyped, predictor, predictor.Series, [], previous);
+        if (previous is not null) predictor.BindResultTypesOf(previous.As<EdgePredictor<TRow>>());
+        return version;
+    }
+
+    /// <exception cref="InvalidOperationException">Another class runs the model's task.</exception>
+    public T As<T>() where T : class => runner as T ?? throw new InvalidOperationException(
+        $"{Model.Name} has the task '{first.Task}': call " + runner switch
+        {
+            EdgeRecommender => nameof(ServedModel.Recommend),
+            EdgeForecaster => nameof(ServedModel.Forecast),
+            EdgeDetector => nameof(ServedModel.Detect),
+            EdgePredictor => nameof(ServedModel.Predict),
+            _ => nameof(ServedModel.Run),
+        });
+
+    /// <summary>Returns false if the model is disposed, in which case another version is already current.</summary>
+    public bool TryRetain()
+    {
+        for (int seen; (seen = Volatile.Read(ref users)) > 0;)
+        {
+            if (Interlocked.CompareExchange(ref users, seen + 1, seen) == seen) return true;
+        }
+
+        return false;
+    }
+
+    public void Release(ModelMetrics metrics)
+    {
+        if (Interlocked.Decrement(ref users) > 0) return;
+        runner.Dispose();
+        metrics.Retire(this);
+    }
+
+    private static EdgeSeries? SeriesOf(EdgePredictor predictor, ModelVersion? previous) =>
+        predictor.Table?.Reading?.Window is null ? null : new(predictor, previous?.Series);
+
+    private static ModelVersion OfTable(
+        EdgePredictor predictor, IDisposable runner, EdgeSeries? series, string[] columns, ModelVersion? previous)
+    {
+        (OnnxModel model, TableSession table) = (predictor.Model, predictor.Table!);
+        Prediction ofZeros = table.PredictMany([0], static (_, _, _) => { })[0];
+        RequireNumbers(model, ofZeros.Probabilities.Values.Append(ofZeros.Value ?? 0));
+        var contract = new ModelContract(model.ReadTask(), table.Target, predictor.Labels, columns);
+        if (series is not null && table.Reading?.Window is { } window)
+        {
+            // The remembered rows fit only the same window.
+            string rows = $"windows of {window.Rows} rows ({string.Join(", ", window.ReadColumns())})";
+            contract = contract with { Inputs = [.. columns.Except(window.AddedColumns())], Rows = rows };
+        }
+
+        return new(model, runner, contract, previous) { Series = series, Monitors = [.. table.Columns.Select(static one => one.Monitor)] };
+    }
+
+    private static void RequireNumbers(OnnxModel model, IEnumerable<float> trial)
+    {
+        if (trial.Any(float.IsNaN)) throw new InvalidDataException($"{model.Name} predicts NaN: train and export the model again");
+    }
+}
