@@ -60,6 +60,48 @@ public sealed class ServedModelTests : IDisposable
     }
 
     [Fact]
+    public async Task Without_a_record_type_a_model_takes_a_JSON_object_and_may_not_gain_a_column()
+    {
+        ServedFiles first = await WriteAsync("first");
+        await using WebApplication app = CreateApplication(static services => services.AddSkeinModel("sales", "model.onnx"));
+        app.MapPost("/", static (Dictionary<string, object?> row, [FromKeyedServices("sales")] ServedModel model) => model.Predict(row));
+        await app.StartAsync();
+        using var http = new HttpClient(new SocketsHttpHandler { UseProxy = false }) { BaseAddress = new(app.Urls.Single()) };
+        var model = app.Services.GetRequiredKeyedService<ServedModel>("sales");
+
+        await WriteAsync("other column");
+        Assert.False(model.Reload());
+        using HttpResponseMessage answer =
+            await http.PostAsJsonAsync("/", new { amount = 12.5, shop = "Store", region = "north", soldOn = "2024-01-20" });
+
+        AssertPredicts(first, (await answer.Content.ReadFromJsonAsync<Prediction>())!);
+        MessageAssert.Names("weight", model.CheckHealth().Description!);
+        MessageAssert.Names("regression…Predict", Assert.Throws<InvalidOperationException>(() => model.Recommend([])).Message);
+    }
+
+    [Fact]
+    public void A_model_of_tensors_is_reloaded_unless_its_inputs_change()
+    {
+        Write(factor: 2, width: 1);
+        services = new ServiceCollection().AddSingleton<TimeProvider>(time).AddSkeinModel(Served).BuildServiceProvider();
+        var model = services.GetRequiredService<ServedModel>();
+
+        Write(factor: 3, width: 1);
+        Check(2);
+        Write(factor: 4, width: 2);
+        Assert.False(model.Reload());
+
+        Assert.Equal([15], model.Run(new Dictionary<string, OnnxTensor> { ["x"] = new(new float[] { 5 }, 1) })["y"].As<float>());
+
+        void Write(double factor, long width)
+        {
+            var graph = new GraphBuilder("x", "y");
+            graph.Output("y", graph.Input("x", TensorProto.Types.DataType.Float, width) * factor, width);
+            File.WriteAllBytes(Served, OnnxFormat.Serialize(graph.Build()));
+        }
+    }
+
+    [Fact]
     public async Task The_application_does_not_start_if_a_column_has_no_member()
     {
         await WriteAsync("other column");
