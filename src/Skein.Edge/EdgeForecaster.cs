@@ -47,8 +47,8 @@ public sealed class EdgeForecaster : IDisposable
         var read = new History(
             Array.ConvertAll(rows, row => row.Series(plan.Group)), Array.ConvertAll(rows, row => row.Time(plan.Time)),
             Array.ConvertAll(rows, row => row.Number(plan.Target)), columns, Locate);
-        TimeSeries[] all = TimeSeries.Of(plan, read, notice);
-        foreach (string line in notice is null ? [] : forecaster.Notices(all)) notice!(line);
+        TimeSeries[] all = TimeSeries.Of(plan, read, found => notice?.Invoke(found.Text));
+        foreach (Notice found in notice is null ? [] : forecaster.Notices(all)) notice!(found.Text);
         return
         [
             .. from series in all

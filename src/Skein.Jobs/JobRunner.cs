@@ -91,7 +91,14 @@ public sealed record JobRunner
     {
         ArgumentNullException.ThrowIfNull(spec);
         // Reading data and training would block the caller's thread.
-        return Task.Run(() => ResolveAndRunAsync(spec, cancellationToken), CancellationToken.None);
+        return Task.Run(RunWithNoticesAsync, CancellationToken.None);
+
+        async Task<JobResult> RunWithNoticesAsync()
+        {
+            NoticeLog.Begin();
+            JobResult result = await ResolveAndRunAsync(spec, cancellationToken);
+            return NoticeLog.All is [_, ..] notices ? result with { Notices = notices } : result;
+        }
     }
 
     /// <summary>
@@ -129,7 +136,8 @@ public sealed record JobRunner
         if (!SharedReading.AppliesTo(options)) options = WorkerData.Prepare(options);
         if (options is { Strategy: ServerTraining, Defaults.MaxGradientNorm: { } norm } && LaunchSettings.SpeaksForJob)
         {
-            Messages.Report($"parameter servers cannot clip gradients, so the workload's maximum gradient norm of {norm} has no effect");
+            NoticeLog.Raise(NoticeCode.UnusedOption,
+                $"parameter servers cannot clip gradients, so the workload's maximum gradient norm of {norm} has no effect");
         }
 
         if (options.RunUrl is not { } url) return await StartAsync(options, cancellationToken);

@@ -101,7 +101,7 @@ public sealed class PrivateRunTests : IDisposable
 
     private static bool Warns(string subject, PrivacySettings privacy, int? clients, double fraction = 1) => PrivacyWarnings.OfServer(
             privacy, privacy.CreateForDevices(new(3, fraction, new(1, 1, 0.1)), clients)!(), rounds: 3, fraction, clients ?? 1)
-        .Any(warning => warning.Contains(subject, StringComparison.Ordinal));
+        .Any(warning => warning.Text.Contains(subject, StringComparison.Ordinal));
 
     private static void AssertWithheld(JsonNode fields, params string[] names) =>
         Assert.All(names, name => Assert.True(fields.AsObject().TryGetPropertyValue(name, out JsonNode? value) && value is null, name));

@@ -76,7 +76,7 @@ internal static class DataCommand
         string source = parsed.GetRequiredValue(Source);
         Table table = ImageSet.Holds(source) ? ImageSet.ToTable(source) : Table.Open(source, TableFlags.Read(parsed));
         TableProfile profile = TableProfile.Infer(table, types, ignored);
-        foreach (string notice in profile.Notices) Console.Error.WriteLine($"note: {notice}");
+        foreach (Notice notice in profile.Findings) NoticeLog.Raise(notice);
         return (table, profile);
     }
 

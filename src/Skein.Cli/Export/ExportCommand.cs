@@ -104,7 +104,7 @@ internal static class ExportCommand
             throw new UsageException(Messages.Describe(error));
         }
 
-        foreach (string notice in result.Notices) Console.Error.WriteLine($"note: {RunUrl.Show(notice).ReplaceLineEndings(" ")}");
+        foreach (string notice in result.Notices) NoticeLog.Raise(NoticeCode.Export, RunUrl.Show(notice));
         Console.WriteLine(parsed.GetValue(CommonOptions.Json) ? ToJson(result) : ToText(result));
         return ExitCodes.Done;
     }

@@ -55,7 +55,7 @@ internal static class FolderExport
             throw new UsageException(Messages.Describe(error));
         }
 
-        if (dtype != "fp32") Console.Error.WriteLine($"note: rounding to {dtype} changes the logits, and can erase a small update");
+        if (dtype != "fp32") NoticeLog.Raise(NoticeCode.Export, $"rounding to {dtype} changes the logits, and can erase a small update");
         var folder = new DirectoryInfo(output);
         FileInfo[] files = [.. folder.GetFiles().Where(static file => file.Name[0] != '.').OrderBy(static file => file.Name)];
         IEnumerable<string> paths = files.Select(static file => file.FullName);

@@ -20,6 +20,7 @@ internal static class AuditCommand
 
     private static int Audit(string directory, bool json)
     {
+        NoticeLog.Begin();
         string path = Path.Combine(directory, RoundLedger.FileName);
         if (!File.Exists(path))
         {
@@ -31,13 +32,18 @@ internal static class AuditCommand
         string summary = Path.Combine(directory, RunFiles.Summary);
         bool hasResult = File.Exists(summary);
         if (hasResult) CheckSummary(summary, entries);
-        else CommandLine.Report($"{summary} does not exist, so the last round and model are not checked: audit the finished run directory");
+        else
+        {
+            NoticeLog.Raise(NoticeCode.UnfinishedRun,
+                $"{summary} does not exist, so the last round and model are not checked: audit the finished run directory");
+        }
+
         LedgerEntry? last = entries.LastOrDefault(static entry => entry.Privacy is not null);
         bool noiseIsSeeded = last is not null && (entries.Any(static entry => entry.Privacy?.NoiseIsSeeded == true) || HasSeed(directory));
         RoundPrivacy? privacy = noiseIsSeeded ? null : last?.Privacy;
         if (last?.UnderstatedEpsilon is { } stated)
         {
-            CommandLine.Report(
+            NoticeLog.Raise(NoticeCode.UnderstatedEpsilon,
                 $"the run reported an epsilon of {stated:0.####}, but the correct value is {last.Privacy!.Epsilon:0.####}: the version of "
                 + "Skein that wrote it accounted --privacy updates at half its sensitivity");
         }
@@ -45,7 +51,8 @@ internal static class AuditCommand
         if (json)
         {
             string? model = entries is [.., var end] ? end.Model : null;
-            var result = new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, model, head, hasResult, noiseIsSeeded };
+            Notice[] notices = NoticeLog.All;
+            var result = new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, model, head, hasResult, noiseIsSeeded, notices };
             Console.WriteLine(JsonSerializer.Serialize(result, TrainSummary.Json));
         }
         else

@@ -131,16 +131,18 @@ internal static class GenerateCommand
         }
 
         GenerationOptions defaults = pretrained.ReadGenerationOptions();
-        if (tokenizer.Difference is { } difference) Console.Error.WriteLine($"note: {difference}");
+        if (tokenizer.Difference is { } difference) NoticeLog.Raise(NoticeCode.TokenizerDifference, difference);
         if (GenerationConfig.Unused(pretrained.Folder) is [_, ..] unused)
         {
-            Console.Error.WriteLine($"note: these settings of {GenerationConfig.Name} are not used: {string.Join(", ", unused)}");
+            NoticeLog.Raise(
+                NoticeCode.OptionEffect, $"these settings of {GenerationConfig.Name} are not used: {string.Join(", ", unused)}");
         }
 
         if (OptionsOf(asked.Parsed, defaults).Temperature == 0 && !asked.Parsed.IsWritten(Temperature)
             && (asked.Texts > 1 || asked.Parsed.IsWritten(CommonOptions.Seed)))
         {
-            Console.Error.WriteLine($"note: decoding is greedy, since {GenerationConfig.Name} does not set do_sample; pass --temperature");
+            NoticeLog.Raise(
+                NoticeCode.OptionEffect, $"decoding is greedy, since {GenerationConfig.Name} does not set do_sample; pass --temperature");
         }
 
         Device device = await DeviceOption.LoadAsync(asked.Parsed);
@@ -153,7 +155,7 @@ internal static class GenerateCommand
         string alone = template.Render([new("user", asked.Prompt)], addGenerationPrompt: true);
         if (asked.Parsed.GetValue(SystemMessage) is not { } system) return alone;
         string text = template.Render([new("system", system), new("user", asked.Prompt)], addGenerationPrompt: true);
-        if (text == alone) Console.Error.WriteLine("note: --system does not change the text of the model's chat template");
+        if (text == alone) NoticeLog.Raise(NoticeCode.OptionEffect, "--system does not change the text of the model's chat template");
         return text;
     }
 

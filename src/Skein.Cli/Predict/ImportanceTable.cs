@@ -1,5 +1,4 @@
 using Skein.Data.Prediction;
-using Skein.Workloads;
 
 namespace Skein.Cli.Predict;
 
@@ -23,7 +22,7 @@ internal static class ImportanceTable
         List<string> lines = [$"{"column".PadRight(width)}  {"importance",10}", .. shown.Select(Line)];
         if (report.Columns.Count > shown.Length) lines.Add($"and {report.Columns.Count - shown.Length:N0} more, which --json lists");
         lines.Add($"{meaning} when a column is shuffled among {report.Rows:N0} rows");
-        return string.Join('\n', DataReport.Printable([.. lines]));
+        return string.Join('\n', lines.Select(Notice.Printable));
 
         string Line(ColumnImportance column)
         {

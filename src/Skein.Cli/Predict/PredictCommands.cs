@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.Diagnostics;
 using System.Text.Json;
+using System.Text.Json.Nodes;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.Data;
 using Skein.Cli.LibTorch;
@@ -101,11 +102,6 @@ internal static class PredictCommands
     {
         if (predictor is TaskPredictor) return Report(predictor.Score(data, options));
         Evaluation result = predictor.Evaluate(data, options);
-        if (result.RowsWithUnknownLabel > 0)
-        {
-            Console.Error.WriteLine($"warning: {result.RowsWithUnknownLabel} row(s) have unknown labels, which count as wrong");
-        }
-
         IReadOnlyDictionary<string, double> metrics = result.Metrics(), baseline = result.BaselineMetrics();
         return (
             new { result.Rows, Metrics = metrics, BaselineMetrics = baseline, result.RowsWithUnknownLabel },
@@ -114,11 +110,10 @@ internal static class PredictCommands
 
     private static (object Json, string Text) Report(TaskScore score)
     {
-        foreach (string warning in DataReport.Printable([.. score.Warnings])) Console.Error.WriteLine($"warning: {warning}");
         return (
             new { score.Rows, score.Metrics, score.Intervals, score.Baseline, score.BaselineMetrics, score.Warnings },
             MetricTable.Format($"{score.Rows:N0} {score.Unit}", score.Metrics, score.BaselineMetrics, score.Intervals, null, score.Baseline)
-            + (score.Note is null ? "" : $"\nnote: {score.Note}"));
+            + (score.Note is null ? "" : $"\n{new Notice(NoticeCode.ScoreCaveat, score.Note)}"));
     }
 
     private static (object Json, string Text) EvaluateLanguage(
@@ -157,7 +152,7 @@ internal static class PredictCommands
         var pretrained = PretrainedModel.Open(model);
         var table = Table.Open(parsed.GetRequiredValue(Data), TableFlags.Read(parsed));
         (Predictor predictor, string column) = PretrainedClassifier.Open(pretrained, table, await DeviceOption.LoadAsync(parsed));
-        Console.Error.WriteLine($"note: predicting {CellText.Quote(predictor.Target.Name)} from {CellText.Quote(column)}");
+        NoticeLog.Raise(NoticeCode.InferredTarget, $"predicting {CellText.Quote(predictor.Target.Name)} from {CellText.Quote(column)}");
         return predictor;
     }
 
@@ -190,6 +185,8 @@ internal static class PredictCommands
         int workers = (int)Usage.AtLeast(
             Workers.Name, parsed.GetValue(Workers) ?? Math.Min(Environment.ProcessorCount, MostDefaultWorkers), 1);
         TableOptions table = TableFlags.Read(parsed);
+        bool isJson = parsed.GetValue(CommonOptions.Json);
+        NoticeLog.Begin();
         try
         {
             S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
@@ -206,10 +203,14 @@ internal static class PredictCommands
                 History = parsed.GetValue(History),
                 Table = table,
                 Progress = ProgressLines(),
-                Notice = static notice => Console.Error.WriteLine($"note: {notice.ReplaceLineEndings(" ")}"),
+                NoticeRaised = notice =>
+                {
+                    // The table of metrics ends with its caveat.
+                    if (isJson || notice.Kind != NoticeCode.ScoreCaveat) NoticeLog.Raise(notice);
+                },
                 CancellationToken = interruption.Token,
             });
-            Console.WriteLine(parsed.GetValue(CommonOptions.Json) ? JsonSerializer.Serialize(json, TrainSummary.Json) : text);
+            Console.WriteLine(isJson ? WithNotices(json) : text);
             return ExitCodes.Done;
         }
         catch (Exception error)
@@ -217,6 +218,13 @@ internal static class PredictCommands
         {
             throw new UsageException(Messages.Describe(error));
         }
+    }
+
+    private static string WithNotices(object result)
+    {
+        JsonNode fields = JsonSerializer.SerializeToNode(result, TrainSummary.Json)!;
+        fields["notices"] = JsonSerializer.SerializeToNode(NoticeLog.All, TrainSummary.Json);
+        return fields.ToJsonString();
     }
 
     private static Action<long> ProgressLines()

@@ -10,6 +10,7 @@ namespace Skein.Collectives;
 public sealed class StandardErrorLogger(LogLevel lowest) : ILogger
 {
     private readonly Action<string> writeLine = HostProcess.WriteLine;
+    private readonly NoticeLog? notices = NoticeLog.Current;
 
     /// <inheritdoc/>
     public IDisposable? BeginScope<TState>(TState state) where TState : notnull => null;
@@ -22,6 +23,9 @@ public sealed class StandardErrorLogger(LogLevel lowest) : ILogger
         LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter)
     {
         ArgumentNullException.ThrowIfNull(formatter);
-        if (IsEnabled(logLevel)) writeLine($"skein: {logLevel.ToString().ToLowerInvariant()}: {formatter(state, exception)}");
+        if (!IsEnabled(logLevel)) return;
+        string text = formatter(state, exception);
+        writeLine($"skein: {logLevel.ToString().ToLowerInvariant()}: {text}");
+        if (logLevel == LogLevel.Warning) (notices ?? NoticeLog.Current)?.Add(new(NoticeCode.RuntimeEvent, text));
     }
 }

@@ -41,13 +41,14 @@ internal sealed class CsvSource
     /// <param name="settings">What is not to be detected.</param>
     /// <param name="notify">Receives the decisions that are taken while reading.</param>
     /// <exception cref="InvalidDataException">The file is empty, or its header is unusable.</exception>
-    public CsvSource(Func<Stream> open, string name, CsvSettings settings, Action<string> notify)
+    public CsvSource(Func<Stream> open, string name, CsvSettings settings, Action<Notice> notify)
     {
         using Stream stream = open();
         using var reader = new CsvReader(stream, name, settings.Separator, settings.Encoding, settings.Trained?.Separator);
         (this.open, this.name, this.settings) = (open, name, settings with { Separator = reader.Separator });
         Table = new CsvTable(reader, name, settings, keepsRowNames: true);
-        footer = new(ReadRecords, (line, what) => notify($"skipped {what} at the end of {name} (line {line})"));
+        footer = new(ReadRecords, (line, what) => notify.Invoke(
+            NoticeCode.TableLayout, $"skipped {what} at the end of {name} (line {line})"));
     }
 
     public CsvTable Table { get; }

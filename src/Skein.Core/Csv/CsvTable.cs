@@ -34,16 +34,19 @@ public sealed class CsvTable
         string? unclear = reader.Separator != ';' ? null : sample.Skip(Header.Records)
             .SelectMany(row => Header.Fields.Where((field, at) => Numbers[at].Mark == 0 && field < row.Length).Select(field => row[field]))
             .FirstOrDefault(static cell => cell.AsSpan().ContainsAny('.', ',') && NumberParser.IsNumber(cell));
-        Notices = unclear is null
-            ? Header.Notices
-            : [.. Header.Notices, $"{CellText.Quote(unclear)} in {name} is read as a fraction; if it has a thousands mark, pass --decimal"];
+        Findings = unclear is null
+            ? Header.Findings
+            : [.. Header.Findings, new(NoticeCode.AmbiguousValues,
+                $"{CellText.Quote(unclear)} in {name} is read as a fraction; if it has a thousands mark, pass --decimal")];
     }
 
     /// <summary>The columns.</summary>
     public TableHeader Header { get; }
 
     /// <summary>Decisions that the user should be shown, including the header's.</summary>
-    public IReadOnlyList<string> Notices { get; }
+    public IReadOnlyList<string> Notices => Findings.Texts(NoticeLevel.Note);
+
+    internal IReadOnlyList<Notice> Findings { get; }
 
     /// <summary>Each column's number parser.</summary>
     public IReadOnlyList<NumberParser> Numbers { get; }

@@ -33,7 +33,7 @@ public sealed class NameLookup
     }
 
     /// <summary>Numbers repeated names as pandas does (a, a.1, a.2), and adds a notice if there are any.</summary>
-    internal static string[] MakeUnique(IReadOnlyList<string> names, string file, List<string> notices)
+    internal static string[] MakeUnique(IReadOnlyList<string> names, string file, List<Notice> notices)
     {
         HashSet<string> taken = [.. names];
         Dictionary<string, int> repeats = [];
@@ -45,7 +45,11 @@ public sealed class NameLookup
         }
 
         string[] renamed = [.. unique.Where((name, at) => name != names[at])];
-        if (renamed.Length > 0) notices.Add($"{file} has columns of the same name, so the later ones are called {List(renamed)}");
+        if (renamed.Length > 0)
+        {
+            notices.Add(NoticeCode.RenamedColumn, $"{file} has columns of the same name, so the later ones are called {List(renamed)}");
+        }
+
         return unique;
     }
 

@@ -10,7 +10,7 @@ public sealed class TableHeader
     /// <summary>The limit for the number of columns.</summary>
     public const int MaxColumns = 100_000;
 
-    private readonly List<string> notices = [];
+    private readonly List<Notice> notices = [];
     private readonly List<int> fields = [];
 
     /// <summary>Detects title rows, the header or its absence, R's row names and pandas' index. Repeated names are numbered.</summary>
@@ -32,11 +32,11 @@ public sealed class TableHeader
         string[][] rows = sample[(top + 1)..];
         if (head.Length > MaxColumns) throw new InvalidDataException($"{file} has {head.Length} columns; the limit is {MaxColumns}");
         bool isNamed = hasHeader ?? trained?.IsHeader(head) ?? !IsData(head, rows);
-        if (top > 0) notices.Add($"skipped {top} title row(s) at the top of {file}");
+        if (top > 0) notices.Add(NoticeCode.TableLayout, $"skipped {top} title row(s) at the top of {file}");
         if (!isNamed)
         {
             string[]? known = trained?.NameFields(head.Length, file);
-            notices.Add($"{file} has no header, so its columns are "
+            notices.Add(NoticeCode.TableLayout, $"{file} has no header, so its columns are "
                 + $"{(known is null ? "column_1, column_2 and so on" : "those of the training data")} (--header true if it has one)");
             (UnnamedFields, head, rows) = (head.Length, known ?? [.. head.Select(static _ => "")], sample[top..]);
         }
@@ -46,7 +46,7 @@ public sealed class TableHeader
         Records = top + (isNamed ? 1 : 0);
         if (isNamed && hasHeader is null && StartsWithUnits(rows))
         {
-            notices.Add($"skipped a row of units below the header of {file} (--header true reads it as data)");
+            notices.Add(NoticeCode.TableLayout, $"skipped a row of units below the header of {file} (--header true reads it as data)");
             (Records, rows) = (Records + 1, rows[1..]);
         }
 
@@ -61,7 +61,7 @@ public sealed class TableHeader
             {
                 bool isKept = keepsRowNames && (hasHeader == true || trained?.Find(NameOf(field)) is not null
                     || rows.Any(row => At(row, field).AsSpan().ContainsAnyExceptInRange('0', '9')));
-                notices.Add(isKept
+                notices.Add(NoticeCode.TableLayout, isKept
                     ? $"the unnamed first column of {file} is called {NameOf(field)}"
                     : $"left out the unnamed first column of {file}, which is a row index (--header true keeps it)");
                 if (!isKept) continue;
@@ -89,7 +89,9 @@ public sealed class TableHeader
     public IReadOnlyList<int> Fields => fields;
 
     /// <summary>Decisions that the user should be shown.</summary>
-    public IReadOnlyList<string> Notices => notices;
+    public IReadOnlyList<string> Notices => notices.Texts(NoticeLevel.Note);
+
+    internal IReadOnlyList<Notice> Findings => notices;
 
     /// <summary>The number of records above the first data row.</summary>
     public int Records { get; }

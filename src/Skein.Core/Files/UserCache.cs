@@ -33,7 +33,7 @@ public static class UserCache
         if (Interlocked.Exchange(ref told, 1) == 0)
         {
             string why = usual is null ? "there is no home directory" : $"{usual} is not writable";
-            HostProcess.WriteLine($"skein: {why}; using {fallback} as the cache directory");
+            NoticeLog.Raise(NoticeCode.Storage, $"{why}; using {fallback} as the cache directory");
         }
 
         return Path.Combine(fallback, name);

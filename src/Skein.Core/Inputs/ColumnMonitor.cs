@@ -158,28 +158,35 @@ internal sealed class ColumnMonitor
     }
 
     /// <summary>Returns a note for each kind of unusual value that was checked.</summary>
-    public IEnumerable<string> Describe()
+    public IEnumerable<Notice> Describe()
     {
-        if (counts[(int)UnusualKind.Unseen] > 0) yield return Note(UnusualKind.Unseen, "value(s) that were rare or unseen in training");
+        if (counts[(int)UnusualKind.Unseen] > 0)
+        {
+            yield return Note(NoticeCode.UnseenValues, UnusualKind.Unseen, "value(s) that were rare or unseen in training");
+        }
+
         if (counts[(int)UnusualKind.Missing] > 0)
         {
             string effect = Type != "number" ? ""
                 : isOfDetector ? "; the detector infers them from the other columns"
                 : isUnscaled ? "; trees read them as 0" : "; they count as its median";
-            yield return Note(UnusualKind.Missing, $"missing value(s), unlike the training data{effect}");
+            yield return Note(NoticeCode.MissingValues, UnusualKind.Missing, $"missing value(s), unlike the training data{effect}");
         }
-        else if (empty == rows && rows >= RowsForEmptyColumn) yield return $"column '{Name}' is empty in all {rows} rows";
+        else if (empty == rows && rows >= RowsForEmptyColumn)
+        {
+            yield return new(NoticeCode.MissingValues, $"column '{Name}' is empty in all {rows} rows");
+        }
 
         if (counts[(int)UnusualKind.OutOfRange] == 0) yield break;
-        yield return Note(UnusualKind.OutOfRange, Type switch
+        yield return Note(NoticeCode.OutOfRange, UnusualKind.OutOfRange, Type switch
         {
             "datetime" => $"date(s) outside the training range of {Format(ranges[0].Low)} to {Format(ranges[0].High)}",
             "text" or "sequence" => $"value(s) far longer than the {length} tokens that the model reads",
             _ => "value(s) far outside the training range",
         });
 
-        string Note(UnusualKind kind, string values) => $"column '{Name}' has {counts[(int)kind]} {values}"
-            + (examples[(int)kind] is { } example ? $", such as {CellText.Quote(example)}" : "");
+        Notice Note(NoticeCode code, UnusualKind kind, string values) => new(code, $"column '{Name}' has {counts[(int)kind]} {values}"
+            + (examples[(int)kind] is { } example ? $", such as {CellText.Quote(example)}" : ""));
     }
 
     private bool IsMissing(bool isMissing, out UnusualValue? unusual)

@@ -18,7 +18,7 @@ internal sealed record AnnotatedImage(ImageEntry Entry, (int Height, int Width) 
     public static bool HasObjects(AnnotatedImage[] images) => images.Any(static image => image.Boxes.Any(static box => !box.IsCrowd));
 
     /// <summary>Returns the images that a scan can decode, each with its result.</summary>
-    public static AnnotatedImage[] Scan(AnnotatedImage[] images, ImageScan scan, List<string> notices)
+    public static AnnotatedImage[] Scan(AnnotatedImage[] images, ImageScan scan, List<Notice> notices)
     {
         var decoded = scan.Run(Array.ConvertAll(images, static image => image.Entry), notices).ToDictionary(static image => image.Entry);
         return [.. from image in images where decoded.ContainsKey(image.Entry) select image with { Scanned = decoded[image.Entry] }];

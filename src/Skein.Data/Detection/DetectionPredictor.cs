@@ -41,10 +41,12 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
 
         string[] unknown = [.. own.ByClass.Select(static one => one.Label).Except(spec.Labels)];
         string[] scarce = [.. spec.Labels.Except(from one in own.ByClass where one.Objects >= FewObjects select one.Label)];
-        string?[] warnings =
+        Notice?[] warnings =
         [
-            unknown.Length == 0 ? null : $"the model was not trained on {Some(unknown)}, whose boxes all count as missed",
-            scarce.Length == 0 ? null : $"fewer than {FewObjects} boxes of {Some(scarce)} are scored, too few to rely on: add images",
+            unknown.Length == 0 ? null : new(
+                NoticeCode.UnknownLabels, $"the model was not trained on {Some(unknown)}, whose boxes all count as missed"),
+            scarce.Length == 0 ? null : new(
+                NoticeCode.FewHeldOut, $"fewer than {FewObjects} boxes of {Some(scarce)} are scored, too few to rely on: add images"),
         ];
         return new(images.Length, own.Metrics())
         {
@@ -52,7 +54,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
             Baseline = "the usual boxes in every image",
             BaselineMetrics = baseline.Metrics(),
             Intervals = own.Intervals(),
-            Warnings = [.. warnings.OfType<string>()],
+            Doubts = [.. warnings.OfType<Notice>()],
             Charts = withCharts ? DetectionCharts.Of(own, images, found, Shape.WhiteLevel) : null,
         };
 
@@ -64,7 +66,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     {
         BoxSelection.LogitOf(options.Threshold);
         IReadOnlyList<ImageEntry> images = ImageSet.Open(data);
-        if (DeepRange.Compare(images, Shape, data) is { } unlike) options.Notice?.Invoke(unlike);
+        if (DeepRange.Compare(images, Shape, data) is { } unlike) options.Notify(unlike);
         return new([.. images.Select(static image => image.File).Distinct()], Columns, Batches());
 
         IEnumerable<IReadOnlyList<Column>> Batches()
@@ -76,7 +78,10 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
                 yield return ColumnsOf(chunk);
             }
 
-            if (empty > 0) options.Notice?.Invoke($"nothing was found in {empty:N0} of {images.Count:N0} image(s), which have no rows");
+            if (empty > 0)
+            {
+                options.Notify(NoticeCode.FewResults, $"nothing was found in {empty:N0} of {images.Count:N0} image(s), which have no rows");
+            }
         }
 
         AnnotatedImage[] Find(ImageEntry[] entries)
@@ -89,12 +94,12 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     protected override TaskScore Measure(string data, PredictionOptions options)
     {
         BoxSelection.LogitOf(options.Threshold);
-        List<string> notices = [];
+        List<Notice> notices = [];
         bool skipBad = options.Table.SkipBadRows;
-        AnnotatedImage[] images = AnnotatedImages.OpenHeldOut(data, skipBad, notices.Add, notices.Add);
+        AnnotatedImage[] images = AnnotatedImages.OpenHeldOut(data, skipBad, notices.Add);
         if (skipBad) images = AnnotatedImage.Scan(images, new(Shape, keep: false, skipBad, ReadingGroup.Alone), notices);
         if (DeepRange.Compare([.. images.Select(static image => image.Entry)], Shape, data) is { } unlike) notices.Add(unlike);
-        foreach (string notice in notices) options.Notice?.Invoke(notice);
+        foreach (Notice notice in notices) options.Notify(notice);
         return images.SelectMany(static image => image.Boxes).Select(static box => box.Label).Intersect(spec.Labels).Any()
             ? Score(images, options)
             : throw new InvalidDataException(

@@ -10,7 +10,7 @@ internal sealed class PreparedDetection
     // An object of two cells of the network's grid is still found well.
     private const int UsualSide = 256, LargestSide = 640, SmallObjectPixels = 16;
 
-    private readonly List<string> notices = [], warnings = [];
+    private readonly List<Notice> notices = [];
 
     /// <param name="path">As for <see cref="AnnotatedImages.Open"/>.</param>
     /// <param name="task">How to split and resize the images.</param>
@@ -41,7 +41,8 @@ internal sealed class PreparedDetection
         string[] labels = [.. (initial?.Labels ?? []).Union(LocalFiles.InNaturalOrder(boxes.Select(static box => box.Label).Distinct()))];
         if (initial is not null && labels.Length > initial.Labels.Count)
         {
-            notices.Add($"the initial model gains {labels.Length - initial.Labels.Count} class(es), such as '{labels[^1]}'");
+            notices.Add(NoticeCode.ChangedVocabulary,
+                $"the initial model gains {labels.Length - initial.Labels.Count} class(es), such as '{labels[^1]}'");
         }
 
         Spec = new(input, labels, DetectorSpec.FitBaseline(boxes));
@@ -61,9 +62,7 @@ internal sealed class PreparedDetection
     /// <summary>Whether the data came with its own validation split.</summary>
     public bool HasValidationFiles { get; }
 
-    public IReadOnlyList<string> Notices => notices;
-
-    public IReadOnlyList<string> Warnings => warnings;
+    public IReadOnlyList<Notice> Notices => notices;
 
     private static double Median(IEnumerable<double> values)
     {
@@ -78,10 +77,10 @@ internal sealed class PreparedDetection
     /// <summary>Returns the training, the validation and the test images.</summary>
     private AnnotatedImage[][] List(ImageTask task)
     {
-        ILookup<RowRole, AnnotatedImage> parts = AnnotatedImages.Open(Name, task.SkipBadImages, notices.Add, warnings.Add)
+        ILookup<RowRole, AnnotatedImage> parts = AnnotatedImages.Open(Name, task.SkipBadImages, notices.Add)
             .ToLookup(static image => image.Split ?? RowRole.Training);
         AnnotatedImage[] test = HeldOut(RowRole.Test, task.TestData is null ? null : "--test-data was given");
-        if (task.TestData is { } other) test = AnnotatedImages.OpenHeldOut(other, task.SkipBadImages, notices.Add, warnings.Add);
+        if (task.TestData is { } other) test = AnnotatedImages.OpenHeldOut(other, task.SkipBadImages, notices.Add);
         return
         [
             [.. parts.Count == 1 ? parts.Single() : parts[RowRole.Training]],
@@ -93,7 +92,7 @@ internal sealed class PreparedDetection
             AnnotatedImage[] images = parts.Count == 1 ? [] : [.. parts[split]];
             string? reason = replaced ?? (HasObjects(images) ? null : "their split has no boxes");
             if (images.Length == 0 || reason is null) return images;
-            notices.Add($"{images.Length:N0} image(s), such as {images[0].Entry.Path}, are not used: {reason}");
+            notices.Add(NoticeCode.UnusedRows, $"{images.Length:N0} image(s), such as {images[0].Entry.Path}, are not used: {reason}");
             return [];
         }
     }
@@ -104,7 +103,8 @@ internal sealed class PreparedDetection
         ILookup<bool, AnnotatedImage> isCopy = training.ToLookup(image => held.Contains(image.Scanned!.Hash));
         if (isCopy[true].FirstOrDefault() is { Entry.Path: var first })
         {
-            notices.Add($"{isCopy[true].Count():N0} image(s), such as {first}, are not trained on: they are copies of held-out images");
+            notices.Add(NoticeCode.Duplicates,
+                $"{isCopy[true].Count():N0} image(s), such as {first}, are not trained on: they are copies of held-out images");
         }
 
         // Different photos may have had the same name, so these images are kept.
@@ -112,7 +112,8 @@ internal sealed class PreparedDetection
         AnnotatedImage[] versions = [.. isCopy[false].Where(image => SourceOf(image) is { } source && sources.Contains(source))];
         if (versions.Length > 0)
         {
-            warnings.Add($"{versions.Length:N0} training image(s), such as {versions[0].Entry.Path}, have the name of a held-out image "
+            notices.Add(NoticeCode.DuplicateLeakage,
+                $"{versions.Length:N0} training image(s), such as {versions[0].Entry.Path}, have the name of a held-out image "
                 + "before '.rf.': if they are versions of the same photos, the score is too high, so remove them");
         }
 
@@ -154,10 +155,11 @@ internal sealed class PreparedDetection
         int side = Round(requested ?? Math.Clamp(SmallObjectPixels / size, Math.Min(original, UsualSide), LargestSide));
         var shape = new ImageShape(Round(side * height), Round(side * width), 3);
         string reason = requested is null ? "; --image-size changes that" : $", as the sides must be multiples of {DetectorSpec.SideStep}";
-        if (side != requested) notices.Add($"images are resized to {shape.Width}×{shape.Height}{reason}");
+        if (side != requested) notices.Add(NoticeCode.AdjustedImages, $"images are resized to {shape.Width}×{shape.Height}{reason}");
         if (size * side < SmallObjectPixels / 2)
         {
-            warnings.Add($"a usual '{label}' has only {size * side:0.#} pixels at that size, so many will be missed: raise --image-size");
+            notices.Add(NoticeCode.SmallObjects,
+                $"a usual '{label}' has only {size * side:0.#} pixels at that size, so many will be missed: raise --image-size");
         }
 
         return DeepRange.Fit(Array.ConvertAll(images, static image => image.Entry), shape, notices);

@@ -35,21 +35,23 @@ internal static class DeepRange
     }
 
     /// <summary>Returns the shape with the white level that suits the images, and adds a notice if they need one.</summary>
-    public static ImageShape Fit(IReadOnlyList<ImageEntry> images, ImageShape shape, List<string> notices)
+    public static ImageShape Fit(IReadOnlyList<ImageEntry> images, ImageShape shape, List<Notice> notices)
     {
         if (FindBrightest(images, FittedImages) is not (> 0 and <= short.MaxValue and var brightest)) return shape;
         int white = (int)BitOperations.RoundUpToPowerOf2((uint)brightest + 1) - 1;
-        notices.Add($"the 16-bit images have usual values up to {brightest}, so {white} counts as white (white_level in model.json)");
+        notices.Add(NoticeCode.AdjustedImages,
+            $"the 16-bit images have usual values up to {brightest}, so {white} counts as white (white_level in model.json)");
         return shape with { WhiteLevel = white };
     }
 
-    /// <summary>Returns a message if a model would see the 16-bit images clipped or nearly black; otherwise null.</summary>
-    public static string? Compare(IReadOnlyList<ImageEntry> images, ImageShape model, string name)
+    /// <summary>Returns a warning if a model would see the 16-bit images clipped or nearly black; otherwise null.</summary>
+    public static Notice? Compare(IReadOnlyList<ImageEntry> images, ImageShape model, string name)
     {
         int white = model.WhiteLevel > 0 ? model.WhiteLevel : ushort.MaxValue;
         return FindBrightest(images, ComparedImages) is { } brightest && (brightest > white || brightest * TooDark <= white)
-            ? $"the 16-bit images of {name} have values up to {brightest}, but the model takes {white} for white, so they are "
-                + $"{(brightest > white ? "clipped" : "nearly black")}: scale them like the training images"
+            ? new(NoticeCode.ImageRange,
+                $"the 16-bit images of {name} have values up to {brightest}, but the model takes {white} for white, so they are "
+                + $"{(brightest > white ? "clipped" : "nearly black")}: scale them like the training images")
             : null;
     }
 

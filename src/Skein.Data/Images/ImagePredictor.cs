@@ -41,18 +41,18 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         ArgumentNullException.ThrowIfNull(options);
         if (options.CopyColumns.Count > 0) throw new ArgumentException("images have no columns to copy; the output has each one's path");
         IReadOnlyList<ImageEntry> images = ImageTable.IsOne(data)
-            ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, Reading, options.Notice).Images
+            ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, Reading, options.Notify).Images
             : ImageSet.Open(data);
-        if (withTarget) images = ImageSet.Of(images, RowRole.Test, options.Notice);
+        if (withTarget) images = ImageSet.Of(images, RowRole.Test, options.Notify);
         if (options.Table.SkipBadRows)
         {
             int listed = images.Count;
             images = [.. images.AsParallel().AsOrdered().Where(image => (!withTarget || image.Label is not null) && Decodes(image))];
-            if (images.Count < listed) options.Notice?.Invoke($"skipped {listed - images.Count} bad image(s) of {data}");
+            if (images.Count < listed) options.Notify(NoticeCode.BadRows, $"skipped {listed - images.Count} bad image(s) of {data}");
         }
 
         if (withTarget && images.FirstOrDefault(static image => image.Label is null) is { } unlabeled) throw unlabeled.Unlabeled();
-        if (DeepRange.Compare(images, shape, data) is { } unlike) options.Notice?.Invoke(unlike);
+        if (DeepRange.Compare(images, shape, data) is { } unlike) options.Notify(unlike);
         TargetReader? labels = withTarget ? new(target) : null;
         return new(
             [.. images.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],

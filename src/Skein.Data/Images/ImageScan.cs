@@ -12,7 +12,7 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
 
     /// <summary>Returns the good images in order, and adds a notice if any were skipped.</summary>
     /// <exception cref="InvalidDataException">An image is bad, and bad images are not to be skipped.</exception>
-    public ScannedImage[] Run(IReadOnlyList<ImageEntry> images, List<string> notices)
+    public ScannedImage[] Run(IReadOnlyList<ImageEntry> images, List<Notice> notices)
     {
         int perProcess = Math.Clamp(keep ? RoundBytes / group.Size / shape.Length : int.MaxValue, 1, MostImagesPerProcess);
         var scanned = new List<ScannedImage>(images.Count);
@@ -27,7 +27,11 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
             }
         }
 
-        if (firstBad is not null) notices.Add($"skipped {images.Count - scanned.Count} bad image(s), such as {firstBad.Path}");
+        if (firstBad is not null)
+        {
+            notices.Add(NoticeCode.BadRows, $"skipped {images.Count - scanned.Count} bad image(s), such as {firstBad.Path}");
+        }
+
         return [.. scanned];
     }
 

@@ -94,14 +94,15 @@ public static partial class ImageSet
     /// <param name="images">A set of images.</param>
     /// <param name="split">The split. Labeled validation images stand in for test images.</param>
     /// <param name="notice">Is told which images were chosen.</param>
-    internal static IReadOnlyList<ImageEntry> Of(IReadOnlyList<ImageEntry> images, RowRole split, Action<string>? notice)
+    internal static IReadOnlyList<ImageEntry> Of(IReadOnlyList<ImageEntry> images, RowRole split, Action<Notice>? notice)
     {
         ILookup<RowRole?, ImageEntry> parts = images.ToLookup(static image => image.Split);
         bool IsLabeled(RowRole one) => parts[one].Any(static image => image.Label is not null);
         if (split == RowRole.Test && !IsLabeled(split)) split = RowRole.Validation;
         if (parts.Count == 1 || !IsLabeled(split)) return images;
         ImageEntry[] chosen = [.. parts[split]];
-        notice?.Invoke($"of {images.Count:N0} images in several splits, only {chosen.Length:N0} are used, such as {chosen[0].Path}");
+        notice?.Invoke(NoticeCode.UnusedRows,
+            $"of {images.Count:N0} images in several splits, only {chosen.Length:N0} are used, such as {chosen[0].Path}");
         return chosen;
     }
 

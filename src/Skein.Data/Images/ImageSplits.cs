@@ -8,7 +8,7 @@ namespace Skein.Data.Images;
 internal sealed partial class ImageSplits
 {
     /// <exception cref="InvalidDataException">There is nothing to train on, or the images are for segmentation.</exception>
-    public ImageSplits(string path, ImageTask task, List<string> notices)
+    public ImageSplits(string path, ImageTask task, List<Notice> notices)
     {
         TableReading? reading = task.Initial?.Preprocessing.Reading;
         ILookup<RowRole?, ImageEntry> parts = Open(path).ToLookup(static image => image.Split);
@@ -57,13 +57,13 @@ internal sealed partial class ImageSplits
         ImageEntry[] Without(ImageEntry[] images, Func<ImageEntry, bool> isLeftOut, string reason)
         {
             ILookup<bool, ImageEntry> sides = images.ToLookup(isLeftOut);
-            if (sides[true].Any()) notices.Add($"{Some([.. sides[true]])}, are not trained on: {reason}");
+            if (sides[true].Any()) notices.Add(NoticeCode.UnusedRows, $"{Some([.. sides[true]])}, are not trained on: {reason}");
             return [.. sides[false]];
         }
 
         void NoteUnused(ImageEntry[] images, string reason)
         {
-            if (images.Length > 0) notices.Add($"{Some(images)}, are not used: {reason}");
+            if (images.Length > 0) notices.Add(NoticeCode.UnusedRows, $"{Some(images)}, are not used: {reason}");
         }
     }
 

@@ -41,7 +41,7 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
     /// <param name="trained">How the model's training table was read, or null. Its first column is that of the paths.</param>
     /// <param name="notice">Is told of unused columns, skipped rows and the table's layout.</param>
     /// <exception cref="InvalidDataException">A column is absent, or a row has no path.</exception>
-    public (List<ImageEntry> Images, TableReading Reading) Read(string path, TableReading? trained, Action<string>? notice)
+    public (List<ImageEntry> Images, TableReading Reading) Read(string path, TableReading? trained, Action<Notice>? notice)
     {
         var table = Table.Open(path, Reading with { Trained = trained });
         string? known = trained?.Columns is [var recorded, ..] ? recorded.Name : null;
@@ -50,11 +50,12 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
             ?? throw new InvalidDataException($"{path} is not an image, and none of its columns has paths such as cat.png: name images");
         if (Column is null && known is not null && table.FindColumn(known) is null)
         {
-            notice?.Invoke($"{path} lacks the column '{known}', which named the training images, so the paths are taken from '{column}'");
+            notice?.Invoke(NoticeCode.RenamedColumn,
+                $"{path} lacks the column '{known}', which named the training images, so the paths are taken from '{column}'");
         }
 
         int skipped = 0;
-        List<string> notices = [];
+        List<Notice> notices = [];
         ColumnSpec paths = new(column, ColumnKind.Text);
         var rows = new List<(string File, string? Label)>();
         foreach (TableBatch batch in Target is null ? table.Read(paths) : table.Read(paths, new(Target, ColumnKind.Text)))
@@ -68,15 +69,19 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
                 else throw BatchConverter.BadRow($"{batch.Locate(row)}: the path '{column}' is missing; correct it");
             }
 
-            if (batch.MissingWord is { } word && Target is not null) notices.Add($"in '{Target}', {LabelCheck.ExplainMissing(word)}");
+            if (batch.MissingWord is { } word && Target is not null)
+            {
+                notices.Add(NoticeCode.AmbiguousValues, $"in '{Target}', {LabelCheck.ExplainMissing(word)}");
+            }
         }
 
-        if (skipped > 0) notices.Add($"skipped {skipped} bad row(s) of {path}");
-        foreach (string line in table.Notices.Union(notices)) notice?.Invoke(line);
+        if (skipped > 0) notices.Add(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {path}");
+        foreach (Notice found in table.Findings.Union(notices)) notice?.Invoke(found);
         if (rows.Count == 0) throw new InvalidDataException($"{path} lists no image");
         if (Target is not null && Inputs(table).Except([column]).ToArray() is [var first, ..] unused)
         {
-            notice?.Invoke($"{unused.Length} column(s) of {path}, such as '{first}', are not used: the model sees only the images");
+            notice?.Invoke(NoticeCode.UnusedColumn,
+                $"{unused.Length} column(s) of {path}, such as '{first}', are not used: the model sees only the images");
         }
 
         string folder = FindFolder(path, [.. rows.Take(Probed).Select(static row => row.File)]);

@@ -12,7 +12,7 @@ public sealed class PreparedImages
     private const int UsualSide = 96, SmallestImageNetSide = 64, ImageNetSide = 224, MeasuredImages = 201;
     private const double MostClassesPerImage = 0.75;
 
-    private readonly List<string> notices = [], warnings = [];
+    private readonly List<Notice> notices = [];
 
     /// <summary>Reads the images, chooses the model's input shape, and fits the preprocessing on the training split.</summary>
     /// <param name="path">As for <see cref="ImageSet.Open"/>. Folders named train, val and test are used as those splits.</param>
@@ -29,11 +29,11 @@ public sealed class PreparedImages
 
         var splits = new ImageSplits(path, task, notices);
         (Name, ImageEntry[][] listed) = (splits.Name, new[] { splits.Training, splits.Validation, splits.Test });
-        if (splits.WarnOfClasses() is { } warning) warnings.Add(warning);
+        if (splits.WarnOfClasses() is { } warning) notices.Add(NoticeCode.SuspectLabels, warning);
         ImagePreprocessing? kept = task.Initial?.Preprocessing;
         ImageShape shape = kept is not null ? kept.Shape with { Channels = 3 } : ChooseShape(splits.Training, task);
-        if (kept is not null && DeepRange.Compare(splits.Training, shape, Name) is { } unlikeInitial) warnings.Add(unlikeInitial);
-        if (task.TestData is { } other && DeepRange.Compare(splits.Test, shape, other) is { } unlikeTraining) warnings.Add(unlikeTraining);
+        if (kept is not null && DeepRange.Compare(splits.Training, shape, Name) is { } unlikeInitial) notices.Add(unlikeInitial);
+        if (task.TestData is { } other && DeepRange.Compare(splits.Test, shape, other) is { } unlikeTraining) notices.Add(unlikeTraining);
         bool keep = listed.Sum(static images => (long)images.Length) * shape.Length <= task.CacheBytes;
         task.Group.CheckSame(
             path, $"{string.Join(" + ", listed.Select(static part => part.Length).Where(static count => count > 0))} images of {shape}");
@@ -109,10 +109,9 @@ public sealed class PreparedImages
     public LabeledImages? Test { get; }
 
     /// <summary>Decisions that the user should be shown, such as skipped images.</summary>
-    public IReadOnlyList<string> Notices => notices;
+    public IReadOnlyList<string> Notices => notices.Texts(NoticeLevel.Note);
 
-    /// <summary>Reasons to distrust the result.</summary>
-    internal IReadOnlyList<string> Warnings => warnings;
+    internal IReadOnlyList<Notice> Findings => notices;
 
     private static ImagePreprocessing Fit(ScannedImage[] images, ImageShape shape)
     {
@@ -143,11 +142,13 @@ public sealed class PreparedImages
         string found = $"{leaked.Length:N0} held-out image(s), such as {leaked[0].Entry.Path}, have copies among the training images";
         if (apart.Length > 0 && Labels(kept) == Labels(training))
         {
-            notices.Add($"{found}; the copies {(drawnFrom is null ? "are not trained on" : "are kept on one side of the split")}");
+            notices.Add(NoticeCode.Duplicates,
+                $"{found}; the copies {(drawnFrom is null ? "are not trained on" : "are kept on one side of the split")}");
             return (kept, apart);
         }
 
-        warnings.Add($"{found}, and too few images differ to keep them apart, so the score is too good: add other images");
+        notices.Add(NoticeCode.DuplicateLeakage,
+            $"{found}, and too few images differ to keep them apart, so the score is too good: add other images");
         return (training, validation);
 
         static int Labels(ScannedImage[] images) => images.DistinctBy(static image => image.Entry.Label).Count();
@@ -177,7 +178,8 @@ public sealed class PreparedImages
         var shape = new ImageShape(Math.Max(1, (int)Math.Round(height * scale)), Math.Max(1, (int)Math.Round(width * scale)), 3);
         if (sizes.Any(size => size != (shape.Height, shape.Width)))
         {
-            notices.Add($"images are resized to {shape.Width}×{shape.Height}{(side is null ? "; --image-size changes that" : "")}");
+            notices.Add(NoticeCode.AdjustedImages,
+                $"images are resized to {shape.Width}×{shape.Height}{(side is null ? "; --image-size changes that" : "")}");
         }
 
         return task.HasFirstRules ? shape : DeepRange.Fit(images, shape, notices);

@@ -42,6 +42,9 @@ public sealed record PredictionOptions
     /// <summary>Called on the caller's thread with anything that the user should be told, such as unseen categories.</summary>
     public Action<string>? Notice { get; init; }
 
+    /// <summary>Like <see cref="Notice"/>, but with codes, and also for the warnings about an evaluation's metrics.</summary>
+    public Action<Notice>? NoticeRaised { get; init; }
+
     /// <summary>Stops the pass. No output is written.</summary>
     public CancellationToken CancellationToken { get; init; }
 
@@ -51,6 +54,14 @@ public sealed record PredictionOptions
         Top is null ? null : "--top", Explain ? "--explain" : null, CopyColumns.Count == 0 ? null : "--copy",
         Threshold is null ? null : "--threshold", TargetColumn is null ? null : "--target", History is null ? null : "--history",
     }.OfType<string>();
+
+    internal void Notify(NoticeCode code, string text) => Notify(new(code, text));
+
+    internal void Notify(Notice notice)
+    {
+        Notice?.Invoke(notice.Text);
+        NoticeRaised?.Invoke(notice);
+    }
 }
 
 /// <summary>Data that a <see cref="Predictor"/> has opened.</summary>

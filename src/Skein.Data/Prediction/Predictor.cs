@@ -50,7 +50,12 @@ public abstract class Predictor : IDisposable
     /// <inheritdoc cref="Evaluate" path="/param"/>
     /// <exception cref="InvalidDataException">The data lacks a column that is needed, or has a bad row or no rows.</exception>
     /// <exception cref="ArgumentException">An option does not apply to the model.</exception>
-    public TaskScore Score(string data, PredictionOptions? options = null) => CreateScore(data, options ?? new());
+    public TaskScore Score(string data, PredictionOptions? options = null)
+    {
+        TaskScore score = CreateScore(data, options ?? new());
+        foreach (Notice notice in score.Notices) options?.NoticeRaised?.Invoke(notice);
+        return score;
+    }
 
     /// <summary>Compares the predictions with the data's own labels or values.</summary>
     /// <param name="data">A file, a folder or a pattern.</param>
@@ -64,6 +69,12 @@ public abstract class Predictor : IDisposable
         foreach (PredictedRows rows in Run(Open(data, options, withTarget: true), options, static rows => rows))
         {
             evaluation.Add(rows.Predictions, rows.Truth);
+        }
+
+        long unknown = evaluation.RowsWithUnknownLabel;
+        if (unknown > 0)
+        {
+            options.NoticeRaised?.Invoke(NoticeCode.UnknownLabels, $"{unknown} row(s) have unknown labels, which count as wrong");
         }
 
         return evaluation.Rows > 0 ? evaluation : throw new InvalidDataException($"{data} has no rows to evaluate");

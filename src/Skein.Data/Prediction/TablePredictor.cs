@@ -81,7 +81,7 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
             throw new InvalidDataException($"{table.Name} lacks the target '{target.Name}', so it can be predicted but not evaluated");
         }
 
-        foreach (string notice in table.Notices) options.Notice?.Invoke(notice);
+        foreach (Notice notice in table.Findings) options.Notify(notice);
         return [.. options.CopyColumns.Select(table.GetColumn).Distinct().Select(name => new ColumnSpec(name, ColumnKind.Text))];
 
         static string Some(IReadOnlyList<string> names) => (names.Count == 1 ? "the column " : "the columns ")
@@ -92,15 +92,15 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
     private PredictionInput Open(Table table, PredictionOptions options, bool withTarget)
     {
         ColumnSpec[] copied = CheckColumns(table, preprocessor.Inputs.Select(static c => c.Name), withTarget ? Target : null, options);
-        return new(table.Files, copied, Chunks(table, copied, withTarget ? new TargetReader(Target) : null, options.Notice));
+        return new(table.Files, copied, Chunks(table, copied, withTarget ? new TargetReader(Target) : null, options.Notify));
     }
 
-    private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<string>? notice)
+    private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<Notice>? notice)
     {
         int inputs = preprocessor.Inputs.Count;
         ColumnMonitor[] monitors = ColumnMonitor.Of(preprocessor.ToJson(), preprocessor.Reading);
         long skipped = 0;
-        IReadOnlyList<string> announced = table.Notices;
+        IReadOnlyList<Notice> announced = table.Findings;
         ColumnSpec[] target = targets is null ? [] : [targets.Spec];
         foreach (TableBatch batch in table.Read([.. preprocessor.Inputs, .. copied, .. target]))
         {
@@ -117,9 +117,9 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
             }
         }
 
-        foreach (string line in table.Notices.Except(announced)) notice?.Invoke(line);
-        if (skipped > 0) notice?.Invoke($"skipped {skipped} bad row(s) of {table.Name}");
-        foreach (string line in monitors.SelectMany(static monitor => monitor.Describe())) notice?.Invoke(line);
+        foreach (Notice found in table.Findings.Except(announced)) notice?.Invoke(found);
+        if (skipped > 0) notice?.Invoke(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {table.Name}");
+        foreach (Notice found in monitors.SelectMany(static monitor => monitor.Describe())) notice?.Invoke(found);
     }
 
     private static void Check(Column column, ColumnMonitor monitor)

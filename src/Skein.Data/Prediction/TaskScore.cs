@@ -23,7 +23,12 @@ public sealed class TaskScore
     public IReadOnlyDictionary<string, double[]>? Intervals { get; internal init; }
 
     /// <summary>Reasons to doubt the metrics; empty if there are none.</summary>
-    public IReadOnlyList<string> Warnings { get; internal init; } = [];
+    public IReadOnlyList<string> Warnings => Doubts.Texts(NoticeLevel.Warning);
+
+    /// <summary>The <see cref="Warnings"/> with their codes, and any note on how to read the metrics.</summary>
+    public IReadOnlyList<Notice> Notices => Note is null ? Doubts : [new(NoticeCode.ScoreCaveat, Note), .. Doubts];
+
+    internal IReadOnlyList<Notice> Doubts { get; init; } = [];
 
     /// <summary>What <see cref="Rows"/> counts, in the plural.</summary>
     internal string Unit { get; init; } = "rows";

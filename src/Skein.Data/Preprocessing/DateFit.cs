@@ -47,12 +47,12 @@ internal sealed class DateFit(ColumnProfile profile, bool hasFirstRules) : Encod
         window = (low - (high - low), high + (high - low));
     }
 
-    protected override ColumnSummary? Summarize(long rows, List<string> notices)
+    protected override ColumnSummary? Summarize(long rows, List<Notice> notices)
     {
         if (start > end || (start == end && sketch.Missing == 0)) return null;
         if (all is not null)
         {
-            notices.Add($"{all.sketch.Count - sketch.Count} date(s) of '{profile.Name}', such as "
+            notices.Add(NoticeCode.OutOfRange, $"{all.sketch.Count - sketch.Count} date(s) of '{profile.Name}', such as "
                 + $"{Format(all.end > end ? all.end : all.start)}, lie far from all others ({Format(start)} to {Format(end)}), and count "
                 + "as the nearer end of that range");
         }

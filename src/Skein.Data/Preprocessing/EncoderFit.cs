@@ -32,10 +32,10 @@ internal abstract class EncoderFit
     public virtual void Follow(EncoderFit first) => Counts = first.Counts?.Recount();
 
     /// <summary>Returns the encoder, or null if it would give the same features for all training rows and is not to be kept.</summary>
-    public ColumnEncoder? Fit(long rows, List<string> notices, bool keepsConstant = false) =>
+    public ColumnEncoder? Fit(long rows, List<Notice> notices, bool keepsConstant = false) =>
         ((keepsConstant ? SummarizeConstant(rows) : null) ?? Summarize(rows, notices))?.ToEncoder();
 
-    protected abstract ColumnSummary? Summarize(long rows, List<string> notices);
+    protected abstract ColumnSummary? Summarize(long rows, List<Notice> notices);
 
     /// <summary>Describes a column that has one value, so that a model notices any other; null if it has none, or several.</summary>
     protected virtual ColumnSummary? SummarizeConstant(long rows) => null;
@@ -63,7 +63,7 @@ internal abstract class EncoderFit
 
         public override void Merge(EncoderFit other) => seen |= ((Booleans)other).seen;
 
-        protected override ColumnSummary? Summarize(long rows, List<string> notices) =>
+        protected override ColumnSummary? Summarize(long rows, List<Notice> notices) =>
             uint.PopCount(seen) > 1 ? new(name, ColumnType.Boolean) : null;
 
         protected override ColumnSummary? SummarizeConstant(long rows) => seen is 1 or 2 ? new(name, ColumnType.Boolean) : null;
@@ -109,7 +109,7 @@ internal abstract class EncoderFit
             for (int i = 0; i < sketches.Length; i++) sketches[i].Merge(((Vectors)other).sketches[i]);
         }
 
-        protected override ColumnSummary? Summarize(long rows, List<string> notices) =>
+        protected override ColumnSummary? Summarize(long rows, List<Notice> notices) =>
             sketches.Any(static sketch => sketch.Minimum < sketch.Maximum)
                 ? new(name, ColumnType.Vector) { Scales = Array.ConvertAll(sketches, ScaleOf) }
                 : null;
@@ -126,7 +126,7 @@ internal abstract class EncoderFit
         }
 
         // Rare values share the id of unseen ones, so that training sees that id.
-        protected override ColumnSummary? Summarize(long rows, List<string> notices)
+        protected override ColumnSummary? Summarize(long rows, List<Notice> notices)
         {
             string[] values = Counts!.MostFrequent(MostValues, minimumCount: rows < 50 ? 1 : rows < 1000 ? 2 : 3);
             bool isUseless = values.Length == 0 || Counts.MostFrequent(1, rows).Length > 0;
@@ -164,12 +164,16 @@ internal abstract class EncoderFit
             lengths.Merge(((Tokens)other).lengths);
         }
 
-        protected override ColumnSummary? Summarize(long rows, List<string> notices)
+        protected override ColumnSummary? Summarize(long rows, List<Notice> notices)
         {
             string[] vocabulary = Counts!.MostFrequent(MostTokens, minimumCount: rows < 50 ? 1 : 2);
             if (vocabulary.Length == 0) return null;
             int usual = (int)lengths.Quantiles(0.99)[0], limit = profile.Type == ColumnType.Text ? LongestText : TokenEncoder.LongestInput;
-            if (usual > limit) notices.Add($"column '{profile.Name}' has long values: the model reads their first {limit} tokens");
+            if (usual > limit)
+            {
+                notices.Add(NoticeCode.OutOfRange, $"column '{profile.Name}' has long values: the model reads their first {limit} tokens");
+            }
+
             return new(profile.Name, profile.Type) { Length = Math.Clamp(usual, 1, limit), Values = vocabulary };
         }
     }

@@ -10,7 +10,7 @@ internal static class KeptColumns
     /// <summary>Returns the task that reads exactly the model's columns, with their types, and notes which others it leaves out.</summary>
     /// <exception cref="InvalidDataException">The table lacks one of the columns.</exception>
     /// <exception cref="ArgumentException">The task ignores one of them, or gives a column another type.</exception>
-    public static TableTask Select(Table table, TableTask task, IEnumerable<(string Name, ColumnType Type)> columns, List<string> notices)
+    public static TableTask Select(Table table, TableTask task, IEnumerable<(string Name, ColumnType Type)> columns, List<Notice> notices)
     {
         var types = columns.ToDictionary(column => Find(column.Name), static column => column.Type);
         // A group column that the model reads stays an input.
@@ -32,7 +32,11 @@ internal static class KeptColumns
 
         string[] others = [.. table.ColumnNames.Except([target, .. types.Keys, .. ignored])];
         string[] unused = [.. others.Except(splits)];
-        if (unused.Length > 0) notices.Add($"left out {NameLookup.List(unused)}: the initial model has no such input");
+        if (unused.Length > 0)
+        {
+            notices.Add(NoticeCode.UnusedColumn, $"left out {NameLookup.List(unused)}: the initial model has no such input");
+        }
+
         return task with { ColumnTypes = types, Ignore = [.. ignored, .. others], IsClassification = task.InitialTarget!.IsClassification };
 
         string Find(string name) => table.FindColumn(name) ?? throw new InvalidDataException(
@@ -53,7 +57,7 @@ internal static class KeptColumns
     /// <param name="reading">How the new table was read.</param>
     /// <param name="notices">Receives what was added, and what cannot be learned.</param>
     public static TablePreprocessor Extend(
-        TablePreprocessor initial, ColumnEncoder[] fitted, Target target, TableReading reading, List<string> notices)
+        TablePreprocessor initial, ColumnEncoder[] fitted, Target target, TableReading reading, List<Notice> notices)
     {
         JsonObject json = initial.ToJson();
         json["target"] = new TablePreprocessor(initial.Columns, target).ToJson()["target"]!.DeepClone();
@@ -77,7 +81,8 @@ internal static class KeptColumns
                     Append("vocabulary", [.. found.Vocabulary.Except(old.Vocabulary)]);
                     break;
                 case (DateTimeEncoder { HasTrend: true } old, DateTimeEncoder found) when found.End > old.End:
-                    notices.Add($"the initial model's trend in '{column.Name}' ends on {DateFit.Format(old.End)}, and later dates count as "
+                    notices.Add(NoticeCode.OutOfRange,
+                        $"the initial model's trend in '{column.Name}' ends on {DateFit.Format(old.End)}, and later dates count as "
                         + "that day; to learn a later trend, train without --init-from");
                     break;
             }
@@ -85,7 +90,11 @@ internal static class KeptColumns
             void Append(string list, string[] added)
             {
                 foreach (string value in added) json["columns"]![index]![list]!.AsArray().Add((JsonNode)value);
-                if (added.Length > 0) notices.Add($"added {added.Length} value(s) to '{column.Name}', such as {CellText.Quote(added[0])}");
+                if (added.Length > 0)
+                {
+                    notices.Add(NoticeCode.ChangedVocabulary,
+                        $"added {added.Length} value(s) to '{column.Name}', such as {CellText.Quote(added[0])}");
+                }
             }
         }
 

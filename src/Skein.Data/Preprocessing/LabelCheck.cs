@@ -9,7 +9,7 @@ internal static class LabelCheck
 
     /// <summary>Refuses lists, and adds a notice for labels such as <c>a|b</c> that join other labels.</summary>
     /// <exception cref="InvalidDataException">Most labels are lists, tuples or objects.</exception>
-    public static void RefuseLists(string target, Dictionary<string, long> labels, List<string> notices)
+    public static void RefuseLists(string target, Dictionary<string, long> labels, List<Notice> notices)
     {
         string[] lists = [.. labels.Keys.Where(IsList)];
         if (lists.Length * 2 > labels.Count)
@@ -22,7 +22,8 @@ internal static class LabelCheck
         string[] joined = [.. labels.Keys.Where(label => !NumberParser.IsNumber(label)
             && label.Split(['|', ';', ','], StringSplitOptions.TrimEntries) is [_, _, ..] parts && parts.All(labels.ContainsKey))];
         if (joined.Length < FewestCombinations) return;
-        notices.Add($"the target '{target}' joins several labels, as in {CellText.Quote(joined[0])}: each combination is a separate class; "
+        notices.Add(NoticeCode.InferredTarget,
+            $"the target '{target}' joins several labels, as in {CellText.Quote(joined[0])}: each combination is a separate class; "
             + "for independent labels, make a yes/no column for each and train one model per column");
     }
 

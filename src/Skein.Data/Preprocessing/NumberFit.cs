@@ -49,7 +49,7 @@ internal sealed class NumberFit(string name, bool hasFirstRules) : EncoderFit
         offset = rounded.sketch.Quantiles(0.5)[0];
     }
 
-    protected override ColumnSummary? Summarize(long rows, List<string> notices)
+    protected override ColumnSummary? Summarize(long rows, List<Notice> notices)
     {
         if (rounded is not null && !NeedsOffset()) return rounded.Summarize(rows, notices);
         if (sketch.Count == 0 || (sketch.Minimum == sketch.Maximum && sketch.Missing == 0)) return null;

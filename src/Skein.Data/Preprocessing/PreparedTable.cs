@@ -15,7 +15,7 @@ public sealed class PreparedTable
     // A threshold for rare false alarms needs more held-out rows than a metric does.
     private const double SplitWithoutTarget = 0.3;
 
-    private readonly List<string> notices = [], warnings = [];
+    private readonly List<Notice> notices = [];
     private readonly TargetReader targets;
     private readonly bool isFold;
 
@@ -36,7 +36,7 @@ public sealed class PreparedTable
         if (initial is not null) task = KeptColumns.Select(table, task, initial.Columns.Select(static c => (c.Name, c.Type)), notices);
         string name = table.GetColumn(task.Target);
         Profile = Infer(table, task, name);
-        notices.AddRange(Profile.Notices);
+        notices.AddRange(Profile.Findings);
         // Sorted, so that the order of a file's columns, or a column that moved into folder names, does not change the model.
         ColumnProfile[] inputs = [.. Profile.Columns.Where(column => column.Name != name && column.Type != ColumnType.Identifier)
             .OrderBy(static column => LocalFiles.NaturalKey(Csv.NameLookup.Simplify(column.Name)), StringComparer.Ordinal)
@@ -51,15 +51,19 @@ public sealed class PreparedTable
         // Every pass must skip the same rows, so it must convert the same columns.
         Columns = [.. initial?.Inputs ?? inputs.Select(static column => column.ToSpec()), targetSpec];
         IEnumerable<TableBatch> labels = table.Read(table.Options.SkipBadRows ? Columns : [targetSpec]);
-        (Target target, long[] classRows) = TargetFit.Count(targetSpec, labels, table, notices, task, warnings);
+        (Target target, long[] classRows) = TargetFit.Count(targetSpec, labels, table, notices, task);
         targets = new TargetReader(target);
-        if (Profile.Rows > classRows.Sum()) notices.Add($"skipped {Profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
+        if (Profile.Rows > classRows.Sum())
+        {
+            notices.Add(NoticeCode.UnusedRows, $"skipped {Profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
+        }
+
         if (inputs.Length == 0) throw NoInputs();
         var split = new TableSplit(
             table, task with { TestData = TestData?.As(Profile.Reading) }, inputs, [.. Columns.SkipLast(1)], targets, classRows);
         (Split, Keys) = (split.Split, split.Keys);
         notices.AddRange(split.Notices);
-        warnings.AddRange(split.Warnings.Concat(SplitCheck.Run(table, task, Profile, targets)));
+        notices.AddRange(SplitCheck.Run(table, task, Profile, targets));
 
         Preprocessor = Fit(inputs, target, classRows.Length, task).With(task.Numbers);
         if (initial is null) NoteUnusedColumns(unscored);
@@ -89,10 +93,12 @@ public sealed class PreparedTable
     public long TestRows { get; }
 
     /// <summary>Decisions that the user should be shown, such as columns that were left out.</summary>
-    public IReadOnlyList<string> Notices => notices;
+    public IReadOnlyList<string> Notices => notices.Texts(NoticeLevel.Note);
+
+    internal IReadOnlyList<Notice> Findings => notices;
 
     /// <summary>Signs that the model or its metrics will mislead, such as a column that gives away the target.</summary>
-    public IReadOnlyList<string> Warnings => warnings;
+    public IReadOnlyList<string> Warnings => notices.Texts(NoticeLevel.Warning);
 
     internal SplitKeys Keys { get; }
 
@@ -144,7 +150,6 @@ public sealed class PreparedTable
         ReadingGroup group = GroupOf(Table, task);
         FittedColumns[] shares = group.Run(() => FitShare(group.ShareOf(inputs), inputs.Length, target, task));
         notices.AddRange(shares.SelectMany(static share => share.Notices));
-        warnings.AddRange(shares.SelectMany(static share => share.Warnings));
         double count = Split.TrainingRows;
         target = target.IsClassification
             ? target with { Shares = [.. Enumerable.Range(0, classes).Select(label => Split.TrainingRowsOf(label) / count)] }
@@ -159,7 +164,7 @@ public sealed class PreparedTable
     {
         var statistics = new TableStatistics(inputs, task.HasFirstRules, keepsConstants: !task.HasTarget);
         var leakage = new LeakageCheck(Split.TrainingRows, inputs.Length, allInputs);
-        List<string> found = [];
+        List<Notice> found = [];
         TargetStatistics? scale = target.IsClassification ? null : new(target);
         foreach ((LabeledRows rows, int[] training) in TrainingRows())
         {
@@ -179,16 +184,18 @@ public sealed class PreparedTable
         {
             if (encoders[i] is not DateTimeEncoder { FlagsMissing: false } time || !leakage.HasEpisodes(i, time)) continue;
             encoders[i] = time.WithEpisodes();
-            found.Add($"'{target.Name}' changes rarely along '{time.Name}', so the default model is regularized more strongly");
+            found.Add(NoticeCode.ModelChoice,
+                $"'{target.Name}' changes rarely along '{time.Name}', so the default model is regularized more strongly");
         }
 
-        IEnumerable<string> leaks =
+        IEnumerable<Notice> leaks =
             from column in encoders.Index()
             where task.HasTarget && column.Item is not null && leakage.GivesAway(column.Index, column.Item, target.IsClassification)
             where column.Item is not DateTimeEncoder { FlagsMissing: false }
-            select $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
-                + $"not known at prediction time, pass --ignore {column.Item.Name}{(task.Initial is null ? "" : " without --init-from")}";
-        return new([.. encoders.OfType<ColumnEncoder>()], found, [.. leaks], scale?.Fit(task, mayBeSkewed: true));
+            select new Notice(NoticeCode.TargetLeakage,
+                $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
+                + $"not known at prediction time, pass --ignore {column.Item.Name}{(task.Initial is null ? "" : " without --init-from")}");
+        return new([.. encoders.OfType<ColumnEncoder>()], [.. found, .. leaks], scale?.Fit(task, mayBeSkewed: true));
 
         IEnumerable<(LabeledRows Rows, int[] Training)> TrainingRows()
         {
@@ -207,7 +214,7 @@ public sealed class PreparedTable
         {
             string names = string.Join(", ", group.Take(10).Select(static column => $"'{column.Name}'"))
                 + (group.Count() > 10 ? ", …" : "");
-            notices.Add(group.Key
+            notices.Add(NoticeCode.UnusedColumn, group.Key
                 ? $"left out {names}: an identifier does not generalize to new rows; --column NAME:TYPE overrides the type"
                 : $"left out {names}: constant, empty, or without repeated values in the training rows");
         }
@@ -220,11 +227,15 @@ public sealed class PreparedTable
             target.Labels.Where(static label => label.Length > 1).GroupBy(LabelLookup.MeaningOf);
         if (spellings.FirstOrDefault(static same => same.Count() > 1) is { } alike)
         {
-            warnings.Add($"the labels '{alike.First()}' and '{alike.Last()}' are separate classes, but may mean the same");
+            notices.Add(
+                NoticeCode.SuspectLabels, $"the labels '{alike.First()}' and '{alike.Last()}' are separate classes, but may mean the same");
         }
 
         string[] single = [.. target.Labels.Where((_, label) => classRows[label] == 1)];
-        if (single.Length > 0) warnings.Add($"{single.Length} class(es) of '{target.Name}' have only one row, such as '{single[0]}'");
+        if (single.Length > 0)
+        {
+            notices.Add(NoticeCode.RareClass, $"{single.Length} class(es) of '{target.Name}' have only one row, such as '{single[0]}'");
+        }
     }
 
     private long CountTestRows(Table test)
@@ -237,7 +248,12 @@ public sealed class PreparedTable
         }
 
         if (unknown == rows) throw new InvalidDataException($"{test.Name} has no row with a label or value that the model could predict");
-        if (unknown > 0) warnings.Add($"the test metrics leave out {unknown} row(s) of {test.Name} with labels unseen in training");
+        if (unknown > 0)
+        {
+            notices.Add(
+                NoticeCode.UnknownLabels, $"the test metrics leave out {unknown} row(s) of {test.Name} with labels unseen in training");
+        }
+
         return rows - unknown;
     }
 
@@ -246,5 +262,5 @@ public sealed class PreparedTable
         + "a type");
 
     /// <summary>The encoders of some columns, and a regression's target with its scale.</summary>
-    private sealed record FittedColumns(ColumnEncoder[] Encoders, List<string> Notices, string[] Warnings, Target? Scaled);
+    private sealed record FittedColumns(ColumnEncoder[] Encoders, Notice[] Notices, Target? Scaled);
 }

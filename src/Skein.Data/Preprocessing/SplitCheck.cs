@@ -21,7 +21,7 @@ internal static partial class SplitCheck
     /// <param name="profile">The columns that have been inferred. The others count as ignored.</param>
     /// <param name="targets">Reads the target.</param>
     /// <param name="except">A column that is not to be checked, or null.</param>
-    public static List<string> Run(Table table, TableTask task, TableProfile profile, TargetReader targets, string? except = null)
+    public static List<Notice> Run(Table table, TableTask task, TableProfile profile, TargetReader targets, string? except = null)
     {
         if (task is not { TestData: null, GroupColumn: null, TimeColumn: null, Fold: null } || profile.Rows < FewestRows) return [];
         if (table.Window is not null || !task.HasTarget) return [];
@@ -37,18 +37,18 @@ internal static partial class SplitCheck
         bool areClasses = targets.Spec.Kind == ColumnKind.Text;
         if (!areClasses) labels = Ranks(labels);
 
-        List<string> warnings = [];
+        List<Notice> warnings = [];
         string target = targets.Spec.Name;
         if (Strongest(isTime: false) is { } group)
         {
-            warnings.Add(
+            warnings.Add(NoticeCode.GroupLeakage,
                 $"rows with the same '{group}' have a similar '{target}', and a random split puts them on both sides, so the metrics are "
                 + $"too good for a new '{group}': pass --group-column {Quoted(group)}");
         }
 
         if (Strongest(isTime: true) is { } time)
         {
-            warnings.Add(
+            warnings.Add(NoticeCode.TimeLeakage,
                 $"'{target}' drifts with '{time}', so the metrics of a random split are too good for later data: pass --time-column "
                 + Quoted(time));
         }

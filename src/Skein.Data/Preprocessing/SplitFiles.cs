@@ -9,9 +9,9 @@ namespace Skein.Data.Preprocessing;
 internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, DataFile[] Test)
 {
     /// <summary>Sorts the files; returns null if all of them are training data.</summary>
-    public static SplitFiles? Find(string path, string? testPath, List<string> notices)
+    public static SplitFiles? Find(string path, string? testPath, List<Notice> notices)
     {
-        List<string> found = [];
+        List<Notice> found = [];
         IReadOnlyList<DataFile> all = LocalFiles.Find(path, found);
         HashSet<string> named = [.. (testPath is null ? [] : LocalFiles.Find(testPath, [])).Select(PlaceOf)];
         ILookup<bool, DataFile> isNamed = all.ToLookup(file => named.Contains(PlaceOf(file)));
@@ -22,8 +22,12 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
         if (splits[RowRole.Training].Count() == all.Count) return null;
 
         notices.AddRange(found);
-        if (isNamed[true].Any()) notices.Add($"{NameOf(isNamed[true])} is test data, and is not trained on");
-        if (testPath is not null && splits[RowRole.Test].Any()) notices.Add($"left out {NameOf(splits[RowRole.Test])}: it is test data");
+        if (isNamed[true].Any()) notices.Add(NoticeCode.HeldOutRows, $"{NameOf(isNamed[true])} is test data, and is not trained on");
+        if (testPath is not null && splits[RowRole.Test].Any())
+        {
+            notices.Add(NoticeCode.UnusedFile, $"left out {NameOf(splits[RowRole.Test])}: it is test data");
+        }
+
         return new([.. splits[RowRole.Training]], [.. splits[RowRole.Validation]], testPath is null ? [.. splits[RowRole.Test]] : []);
     }
 
@@ -31,7 +35,7 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
     /// <exception cref="InvalidDataException">A file is not a table.</exception>
     public static (Table Table, TableTask Task) Open(string path, string? testPath, TableOptions options, TableTask task)
     {
-        List<string> notices = [];
+        List<Notice> notices = [];
         TableOptions quiet = options with { Progress = null };
         Table? test = testPath is null ? null : Table.Open(testPath, quiet), validation = null;
         if (task.HasFirstRules || Find(path, testPath, notices) is not { } files)
@@ -43,9 +47,10 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
         if (OpenLabeled(files.Test) is { } own) test = Noted(own, "gives the test metrics");
         if (OpenLabeled(files.Validation) is { } held)
         {
+            string option = task.Folds is null ? "--validation-split" : "--folds";
             if (test is null) test = Noted(held, "gives the test metrics");
             else if (task is { Folds: null, ValidationSplit: null }) validation = Noted(held, "decides early stopping");
-            else notices.Add($"left out {held.Name}, because --{(task.Folds is null ? "validation-split" : "folds")} chooses the rows");
+            else notices.Add(NoticeCode.UnusedFile, $"left out {held.Name}, because {option} chooses the rows");
         }
 
         return (
@@ -63,13 +68,13 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
                 return table;
             }
 
-            notices.Add($"left out {table.Name}: it has no values of '{task.Target}'");
+            notices.Add(NoticeCode.UnusedFile, $"left out {table.Name}: it has no values of '{task.Target}'");
             return null;
         }
 
         Table Noted(Table table, string purpose)
         {
-            notices.Add($"{table.Name} {purpose} because of its name, and is not trained on");
+            notices.Add(NoticeCode.HeldOutRows, $"{table.Name} {purpose} because of its name, and is not trained on");
             return table;
         }
     }

@@ -15,7 +15,7 @@ internal sealed class TableSplit
     private const string ByChance =
         "the columns have so few values that new rows will be duplicates too, so duplicates are split like other rows";
 
-    private readonly List<string> notices = [], warnings = [];
+    private readonly List<Notice> notices = [];
     private readonly Table table;
     private readonly TableTask task;
     private readonly ColumnSpec[] inputs;
@@ -49,7 +49,7 @@ internal sealed class TableSplit
                 && (task.TestData ?? table).FindColumn(column.Name) is not null),
         ];
         findsCopies = !task.HasFirstRules && !RepeatByChance(varied, rows);
-        if (!task.HasFirstRules && !findsCopies && varied.Length > 0) notices.Add(ByChance);
+        if (!task.HasFirstRules && !findsCopies && varied.Length > 0) notices.Add(NoticeCode.Duplicates, ByChance);
 
         ColumnSpec? group = task.GroupColumn is { } name ? new(table.GetColumn(name), ColumnKind.Text) : null;
         scan = new([.. inputs.Where(spec => findsCopies && varied.Any(column => column.Name == spec.Name))], group, TimeSpec(), targets);
@@ -61,7 +61,7 @@ internal sealed class TableSplit
         Assign(fraction, targets);
         if (Count(RowRole.LeftOut) - unusable is > 0 and var straddling)
         {
-            notices.Add(
+            notices.Add(NoticeCode.UnusedRows,
                 $"left out {straddling:N0} row(s), so that no {(keys.HasGroups ? "group" : "duplicate")} is both trained on and held out");
         }
 
@@ -75,7 +75,7 @@ internal sealed class TableSplit
         if (keys.HasGroups && task.TestData is null && Count(RowRole.Validation) > 0
             && keys.Of(roles, RowRole.Validation).Units!.Distinct().Count() is < FewGroups and var few)
         {
-            warnings.Add($"only {few} group(s) of '{group!.Name}' are held out, so " + (task.HasTarget
+            notices.Add(NoticeCode.FewHeldOut, $"only {few} group(s) of '{group!.Name}' are held out, so " + (task.HasTarget
                 ? "the metrics are uncertain: --folds K scores all groups"
                 : "the threshold is uncertain, and the detector has not learned their normal state"));
         }
@@ -88,9 +88,7 @@ internal sealed class TableSplit
         : task.TestData is null ? keys.Of(roles, RowRole.Validation)
         : TestKeys());
 
-    public IReadOnlyList<string> Notices => notices;
-
-    public IReadOnlyList<string> Warnings => warnings;
+    public IReadOnlyList<Notice> Notices => notices;
 
     public int Count(RowRole role) => MemoryMarshal.AsBytes(roles.AsSpan()).Count((byte)role);
 
@@ -158,7 +156,7 @@ internal sealed class TableSplit
         if (different < prints.Count && HasFewCombinations(prints.Count, different, unique))
         {
             copies = null;
-            notices.Add(ByChance);
+            notices.Add(NoticeCode.Duplicates, ByChance);
         }
         else if (inTest.Count > 0)
         {
@@ -166,7 +164,12 @@ internal sealed class TableSplit
         }
 
         int repeated = copies?.Where(static (first, row) => first != row).Count() ?? 0;
-        if (repeated > 0) notices.Add($"{repeated:N0} row(s) duplicate the features of another, and stay on its side of the split");
+        if (repeated > 0)
+        {
+            notices.Add(
+                NoticeCode.Duplicates, $"{repeated:N0} row(s) duplicate the features of another, and stay on its side of the split");
+        }
+
         if (groups is null) return new(labels, copies, times);
         NoteGroups(groups);
         // Before FirstRows sorts the hashes.
@@ -191,7 +194,8 @@ internal sealed class TableSplit
         int repeats = testRows.Count(one => counts.ContainsKey(one.Print));
         if (varied.All(IsCoarse) && repeats <= expected + (3 * Math.Sqrt(expected)))
         {
-            notices.Add($"{repeats:N0} test row(s) duplicate a training row, as many as chance explains, so those are trained on");
+            notices.Add(NoticeCode.Duplicates,
+                $"{repeats:N0} test row(s) duplicate a training row, as many as chance explains, so those are trained on");
             return;
         }
 
@@ -214,7 +218,7 @@ internal sealed class TableSplit
 
         int[] joined = [.. Enumerable.Range(0, parents.Length).Select(Root)];
         if (Largest(joined) <= Math.Max(joined.Length / 3, Largest(groups))) return joined;
-        warnings.Add(
+        notices.Add(NoticeCode.DuplicateLeakage,
             $"many groups of '{task.GroupColumn}' share rows with equal features, so such duplicates are on both sides of the split; if "
             + "they are copies, the metrics are too good");
         return groups;
@@ -231,16 +235,20 @@ internal sealed class TableSplit
     private void NoteGroups(ulong[] groups)
     {
         bool isInput = inputs.Any(input => table.FindColumn(input.Name) == table.FindColumn(task.GroupColumn!));
-        notices.Add(isInput
+        notices.Add(NoticeCode.UnusedColumn, isInput
             ? $"'{task.GroupColumn}' groups the rows, and stays an input because the initial model reads it"
             : $"'{task.GroupColumn}' only groups the rows, and is not an input of the model");
         int missing = groups.AsSpan().Count(RowScan.Missing);
         if (missing == groups.Length) throw new InvalidDataException($"--group-column '{task.GroupColumn}' of {table.Name} is empty");
-        if (missing > 0) notices.Add($"{missing:N0} row(s) have no '{task.GroupColumn}', and each is a group of its own");
+        if (missing > 0)
+        {
+            notices.Add(NoticeCode.MissingValues, $"{missing:N0} row(s) have no '{task.GroupColumn}', and each is a group of its own");
+        }
+
         HashSet<ulong> shared = [.. testRows.Select(static row => row.Group).Where(static group => group != RowScan.Missing)];
         shared.IntersectWith(groups);
         if (shared.Count == 0) return;
-        warnings.Add(
+        notices.Add(NoticeCode.GroupLeakage,
             $"{shared.Count:N0} group(s) of '{task.GroupColumn}' are in both {table.Name} and {task.TestData!.Name}, so the test metrics "
             + "do not show how the model does on new groups");
     }
@@ -256,13 +264,13 @@ internal sealed class TableSplit
                     + $"{Array.IndexOf(roles, RowRole.LeftOut) + 1:N0}: fill them in, or pass --skip-bad-rows to leave them out");
             }
 
-            notices.Add($"skipped {timeless:N0} row(s) without a value in '{task.TimeColumn}'");
+            notices.Add(NoticeCode.UnusedRows, $"skipped {timeless:N0} row(s) without a value in '{task.TimeColumn}'");
         }
 
         if (Count(RowRole.Test) is var tested && (tested > 0 || task.TestsOnTrainingFiles))
         {
             bool coversAll = task.TestsOnTrainingFiles || Count(RowRole.Training) < 2;
-            warnings.Add(coversAll
+            notices.Add(NoticeCode.DuplicateLeakage, coversAll
                 ? $"the test data {task.TestData!.Name} duplicates the training data, so the test metrics come from rows that were trained "
                     + "on and are too good: remove --test-data to hold rows out"
                 : $"{tested:N0} row(s) of {table.Name} duplicate the features of a row in {task.TestData!.Name}, and are not trained on");
@@ -273,7 +281,7 @@ internal sealed class TableSplit
         double latest = keys.Of(roles, RowRole.Training).Times!.Max();
         if (testRows.Count(row => row.Time <= latest) is > 0 and var early)
         {
-            warnings.Add(
+            notices.Add(NoticeCode.TimeLeakage,
                 $"{early:N0} row(s) of {task.TestData!.Name} are not later in '{task.TimeColumn}' than the training data, so the test "
                 + "metrics do not show how the model does on later data");
         }
@@ -284,7 +292,7 @@ internal sealed class TableSplit
     {
         string[] untrained = [.. labels.Where((_, label) => classRows[label] > 0 && Split.TrainingRowsOf(label) == 0)];
         if (untrained.Length == 0) return;
-        warnings.Add(
+        notices.Add(NoticeCode.RareClass,
             $"no row of the class(es) {NameLookup.List(untrained)} is trained on, because all are held out or left out, so the model "
             + "cannot learn them: with --folds K, the saved model trains on all rows");
     }
@@ -299,7 +307,7 @@ internal sealed class TableSplit
             else for (int each = 0; each < (usable.Times is null ? 1 : folds); each++) usable.Fold(each, folds, task.Seed);
             if (usable is { HasGroups: true, Times: not null })
             {
-                notices.Add("in each fold, a group with rows before and after the cut keeps only those of one side");
+                notices.Add(NoticeCode.UnusedRows, "in each fold, a group with rows before and after the cut keeps only those of one side");
             }
         }
         else if (task.ValidationData is { } validation)

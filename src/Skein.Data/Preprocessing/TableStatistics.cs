@@ -34,5 +34,5 @@ internal sealed class TableStatistics(IReadOnlyList<ColumnProfile> columns, bool
     }
 
     /// <summary>Returns an encoder for each column, or null for one that tells no rows apart.</summary>
-    public ColumnEncoder?[] Fit(List<string> notices) => Array.ConvertAll(fits, fit => fit.Fit(rows, notices, keepsConstants));
+    public ColumnEncoder?[] Fit(List<Notice> notices) => Array.ConvertAll(fits, fit => fit.Fit(rows, notices, keepsConstants));
 }

@@ -43,7 +43,7 @@ public sealed record TableTask(string Target)
     internal bool TestsOnTrainingFiles { get; init; }
 
     /// <summary>What the user should know about the choice of files.</summary>
-    internal IReadOnlyList<string> Notices { get; init; } = [];
+    internal IReadOnlyList<Notice> Notices { get; init; } = [];
 
     /// <summary>The forms in which the model takes numbers.</summary>
     internal NumberFeatures Numbers { get; init; }

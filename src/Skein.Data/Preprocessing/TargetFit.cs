@@ -12,7 +12,7 @@ internal static class TargetFit
 
     /// <summary>Returns whether a target is to be classified, if the user has not said.</summary>
     /// <exception cref="InvalidDataException">The column cannot be a target.</exception>
-    public static bool IsClassification(ColumnProfile column, long rows, List<string> notices)
+    public static bool IsClassification(ColumnProfile column, long rows, List<Notice> notices)
     {
         if (column.Type is ColumnType.DateTime or ColumnType.Vector)
         {
@@ -28,7 +28,8 @@ internal static class TargetFit
         if (isFew || mayBeCodes)
         {
             (string chosen, string other) = isFew ? ("classes", "regression") : ("quantities", "classification");
-            notices.Add($"the {column.Distinct} whole numbers in '{column.Name}' are treated as {chosen}; otherwise pass --task {other}");
+            notices.Add(NoticeCode.InferredTarget,
+                $"the {column.Distinct} whole numbers in '{column.Name}' are treated as {chosen}; otherwise pass --task {other}");
         }
 
         return isFew;
@@ -38,7 +39,7 @@ internal static class TargetFit
     /// <exception cref="InvalidDataException">A target is missing, all are equal, or nearly all labels differ.</exception>
     /// <exception cref="ArgumentException">The task's positive label does not apply.</exception>
     public static (Target Target, long[] Rows) Count(
-        ColumnSpec column, IEnumerable<TableBatch> batches, Table table, List<string> notices, TableTask task, List<string> warnings)
+        ColumnSpec column, IEnumerable<TableBatch> batches, Table table, List<Notice> notices, TableTask task)
     {
         var numbers = new NumberSketch();
         Dictionary<string, long> spellings = [];
@@ -74,10 +75,14 @@ internal static class TargetFit
             if (range.Least == range.Most) throw Constant(range.Least.ToString(CultureInfo.InvariantCulture));
             if (task.PositiveLabel is not null) throw new ArgumentException($"--positive needs classes, but '{column.Name}' is a number");
             Target target = (task.InitialTarget ?? new(column.Name)) with { Low = null, High = null };
-            return (task.HasFirstRules ? target : TargetStatistics.Check(target, numbers, warnings), [rows]);
+            return (task.HasFirstRules ? target : TargetStatistics.Check(target, numbers, notices), [rows]);
         }
 
-        if (missingWord is not null) notices.Add($"in the target '{column.Name}', {LabelCheck.ExplainMissing(missingWord)}");
+        if (missingWord is not null)
+        {
+            notices.Add(NoticeCode.AmbiguousValues, $"in the target '{column.Name}', {LabelCheck.ExplainMissing(missingWord)}");
+        }
+
         LabelCheck.RefuseLists(column.Name, spellings, notices);
         (string Label, long Rows)[] classes = Classes(spellings, notices);
         if (classes.Length == 1 && task.InitialTarget is null) throw Constant(classes[0].Label);
@@ -102,7 +107,7 @@ internal static class TargetFit
     /// <param name="notices">Receives the new classes.</param>
     /// <exception cref="ArgumentException">The positive label does not apply.</exception>
     public static (Target Target, long[] Rows) Of(
-        string name, (string Label, long Rows)[] classes, Target? initial, string? positive, List<string> notices)
+        string name, (string Label, long Rows)[] classes, Target? initial, string? positive, List<Notice> notices)
     {
         string[] labels = [.. classes.Select(static entry => entry.Label)];
         Target target = initial is null
@@ -125,7 +130,7 @@ internal static class TargetFit
 
     // Numbers and booleans are ordered by value. 1 and 1.0, or Yes, yes and Y, are one class under its most frequent spelling; but among
     // letters alone, F and N stay apart, although both can mean false. So do 1.1 and 1.10, which may be versions or sections.
-    public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings, List<string>? notices = null)
+    public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings, List<Notice>? notices = null)
     {
         (string Label, long Rows)[] all =
             [.. spellings.OrderBy(static e => e.Key, StringComparer.Ordinal).Select(static e => (e.Key, e.Value))];
@@ -140,7 +145,8 @@ internal static class TargetFit
         ];
         if (classes.FirstOrDefault(static same => same.Count() > 1) is { } merged)
         {
-            notices?.Add($"labels of equal value, such as '{merged.First().Label}' and '{merged.Last().Label}', count as one class");
+            notices?.Add(NoticeCode.InferredTarget,
+                $"labels of equal value, such as '{merged.First().Label}' and '{merged.Last().Label}', count as one class");
         }
 
         return [.. classes.Select(static same => (same.MaxBy(static entry => entry.Rows).Label, same.Sum(static entry => entry.Rows)))];
@@ -158,14 +164,20 @@ internal static class TargetFit
             LabelLookup.ValueOf(label) == 1 && (label is not [var letter] || !char.IsLetter(letter) || LabelLookup.ValueOf(other) == 0);
     }
 
-    private static Target Extend(Target initial, string[] labels, List<string> notices)
+    private static Target Extend(Target initial, string[] labels, List<Notice> notices)
     {
         var known = new LabelLookup(initial.Labels);
         string[] added = [.. labels.Where(label => known.IndexOf(label) < 0)];
         string[] absent = [.. initial.Labels.Except(labels.Except(added).Select(label => initial.Labels[known.IndexOf(label)]))];
-        if (absent.Length > 0) notices.Add($"the data lacks the class(es) {NameLookup.List(absent)}, so the model will unlearn them");
+        if (absent.Length > 0)
+        {
+            notices.Add(
+                NoticeCode.ChangedVocabulary, $"the data lacks the class(es) {NameLookup.List(absent)}, so the model will unlearn them");
+        }
+
         if (added.Length == 0) return initial;
-        notices.Add($"added the class(es) {NameLookup.List(added)} to the {initial.Width} of the initial model");
+        notices.Add(
+            NoticeCode.ChangedVocabulary, $"added the class(es) {NameLookup.List(added)} to the {initial.Width} of the initial model");
         return initial with { Labels = [.. initial.Labels, .. added], Shares = [], Threshold = null };
     }
 }

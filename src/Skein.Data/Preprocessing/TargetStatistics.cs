@@ -19,17 +19,19 @@ internal sealed class TargetStatistics(Target target)
     /// <param name="target">A regression's target.</param>
     /// <param name="values">All of its values. An extreme one among the validation rows would decide when training stops.</param>
     /// <param name="warnings">Receives the warnings.</param>
-    public static Target Check(Target target, NumberSketch values, List<string> warnings)
+    public static Target Check(Target target, NumberSketch values, List<Notice> warnings)
     {
         if (values.IsNarrow() && values.Maximum - values.Minimum < 10 * NumberSketch.NarrowestRange * Math.Abs(values.Minimum))
         {
-            warnings.Add($"the values of '{target.Name}' are all close to {Format(values.Minimum)}, but predictions have only 7 "
+            warnings.Add(NoticeCode.TargetRange,
+                $"the values of '{target.Name}' are all close to {Format(values.Minimum)}, but predictions have only 7 "
                 + "significant digits: subtract a constant from the column");
         }
 
         if (target is { IsSkewed: true } && values.Minimum < 0)
         {
-            warnings.Add($"'{target.Name}' has negative values, which the initial model cannot predict: train without --init-from");
+            warnings.Add(NoticeCode.TargetRange,
+                $"'{target.Name}' has negative values, which the initial model cannot predict: train without --init-from");
         }
 
         // The bulk is that of the distinct values, so one common value, such as the zero of most insurance claims, can lie outside it.
@@ -37,7 +39,8 @@ internal sealed class TargetStatistics(Target target)
         string extreme = Format((double)values.Maximum - high > (double)low - values.Minimum ? values.Maximum : values.Minimum);
         // A larger share may be a real group of rows.
         bool clamps = outside <= Math.Max(2, MostExtremeShare * values.Count);
-        warnings.Add($"{outside} value(s) of '{target.Name}', such as {extreme}, are extreme outliers: all others lie between "
+        warnings.Add(NoticeCode.TargetRange,
+            $"{outside} value(s) of '{target.Name}', such as {extreme}, are extreme outliers: all others lie between "
             + $"{Format(low)} and {Format(high)}. {(clamps ? "Training clamps them to that range" : "They will dominate the training")}, "
             + "and the metrics count them in full; if they are errors or placeholders, remove their rows");
         return clamps ? target with { Low = low, High = high } : target;

@@ -11,19 +11,24 @@ internal static class UnscoredColumns
     public static bool Includes(ColumnType type) => type is ColumnType.DateTime or ColumnType.Text or ColumnType.Sequence;
 
     /// <summary>Returns their names, and notes them.</summary>
-    public static string[] Find(Table table, TableTask task, IReadOnlyList<ColumnProfile> columns, List<string> notices)
+    public static string[] Find(Table table, TableTask task, IReadOnlyList<ColumnProfile> columns, List<Notice> notices)
     {
         // The window's time orders the rows even where it does not split them.
         string? name = task.TimeColumn ?? table.Window?.TimeColumn?.Name;
         string? time = task.Initial is null && name is not null ? table.GetColumn(name) : null;
         string[] others = [.. columns.Where(column => column.Name != time && Includes(column.Type)).Select(static column => column.Name)];
-        if (time is not null) notices.Add($"'{time}' only orders the rows, and is not an input of the model");
-        if (others.Length > 0) notices.Add($"left out {NameLookup.List(others)}: --task anomaly scores no dates, texts or sequences");
+        if (time is not null) notices.Add(NoticeCode.UnusedColumn, $"'{time}' only orders the rows, and is not an input of the model");
+        if (others.Length > 0)
+        {
+            notices.Add(NoticeCode.UnusedColumn, $"left out {NameLookup.List(others)}: --task anomaly scores no dates, texts or sequences");
+        }
+
         if (time is not null) others = [time, .. others];
         string[] counters = FindCounters(table, task, [.. columns.ExceptBy(others, static column => column.Name)]);
         if (counters.Length > 0)
         {
-            notices.Add($"left out {NameLookup.List(counters)}: a number that rises from row to row, such as a counter or a timestamp, "
+            notices.Add(NoticeCode.UnusedColumn,
+                $"left out {NameLookup.List(counters)}: a number that rises from row to row, such as a counter or a timestamp, "
                 + "would make later rows anomalies; --column NAME:number keeps it");
         }
 

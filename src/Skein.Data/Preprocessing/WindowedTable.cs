@@ -21,7 +21,8 @@ internal static class WindowedTable
             task = task with
             {
                 TimeColumn = null,
-                Notices = [.. task.Notices, $"'{time}' counts from the start of each '{group}', so it only orders the rows of a series"],
+                Notices = [.. task.Notices, new(
+                    NoticeCode.UnusedColumn, $"'{time}' counts from the start of each '{group}', so it only orders the rows of a series")],
             };
         }
         else if (task is { HasTarget: false, GroupColumn: { } series, TimeColumn: not null })
@@ -31,7 +32,8 @@ internal static class WindowedTable
             {
                 GroupColumn = null,
                 Ignore = [.. task.Ignore, series],
-                Notices = [.. task.Notices, $"'{series}' only separates the series, and is not an input of the model"],
+                Notices = [.. task.Notices, new(
+                    NoticeCode.UnusedColumn, $"'{series}' only separates the series, and is not an input of the model")],
             };
         }
 

@@ -28,7 +28,7 @@ internal static class SchemaInference
         ColumnProfile own = profile.Columns.First(column => column.Name == name);
         bool isClassification = task.IsClassification ?? TargetFit.IsClassification(own, profile.Rows, []);
         var spec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
-        (Target target, _) = TargetFit.Count(spec, table.Read(spec), table, [], task, []);
+        (Target target, _) = TargetFit.Count(spec, table.Read(spec), table, [], task);
 
         own = own with { Type = isClassification ? ColumnType.Identifier : ColumnType.Number };
         SchemaColumn[] columns = Describe(table, [.. profile.Columns.Where(column => column.Name != name), own]);

@@ -10,7 +10,7 @@ internal sealed record SchemaRows(Column[] Inputs, double[] Targets, Column? Sou
 {
     /// <summary>Reads a table that has the schema's columns in any order, and perhaps others.</summary>
     /// <exception cref="InvalidDataException">A column is missing, a label is unknown, or a row is bad.</exception>
-    public static SchemaRows Read(DataSchema schema, Table table, string? sourceColumn, Action<string> notice)
+    public static SchemaRows Read(DataSchema schema, Table table, string? sourceColumn, Action<Notice> notice)
     {
         SchemaColumn[] inputs = [.. schema.Inputs];
         var reader = new TargetReader(schema.ToTarget());
@@ -36,8 +36,8 @@ internal sealed record SchemaRows(Column[] Inputs, double[] Targets, Column? Sou
 
         string withTarget = schema.HasTarget ? $" with a value in '{schema.Target.Name}'" : "";
         if (targets.Count == 0) throw new InvalidDataException($"{table.Name} has no row{withTarget}");
-        foreach (string line in table.Notices) notice(line);
-        if (skipped > 0) notice($"skipped {skipped} bad row(s) of {table.Name}");
+        foreach (Notice found in table.Findings) notice(found);
+        if (skipped > 0) notice.Invoke(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {table.Name}");
         Column[] all = [.. specs.Select((_, index) => Column.Concat(parts.ConvertAll(part => part[index])))];
         return new(all[..inputs.Length], [.. targets], sourceColumn is null ? null : all[inputs.Length]);
 

@@ -5,7 +5,7 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>Converts stored cells to the requested kinds, by the same rules for every format.</summary>
-internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOptions options, DateOrders dateOrders, Action<string> notify)
+internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOptions options, DateOrders dateOrders, Action<Notice> notify)
 {
     private readonly ColumnReading?[] trained = Array.ConvertAll(specs, spec => options.Trained?.Find(spec.Name));
     private readonly bool[] isNoted = new bool[specs.Length];
@@ -166,7 +166,7 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
 
     private void Note(int at, string problem)
     {
-        if (!isNoted[at]) notify($"column '{specs[at].Name}' {problem}");
+        if (!isNoted[at]) notify.Invoke(NoticeCode.ChangedNotation, $"column '{specs[at].Name}' {problem}");
         isNoted[at] = true;
     }
 

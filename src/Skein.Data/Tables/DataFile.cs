@@ -23,7 +23,7 @@ internal static partial class LocalFiles
     // The system keeps these at the root of a volume, and only an administrator may open them.
     private static readonly string[] SystemFolders = ["lost+found", "System Volume Information", "$RECYCLE.BIN"];
 
-    public static IReadOnlyList<DataFile> Find(string path, List<string> notices)
+    public static IReadOnlyList<DataFile> Find(string path, List<Notice> notices)
     {
         var remote = RemoteFiles.Of(path);
         if (remote?.IsSingle ?? File.Exists(LocalPath.Checked(path, "the data"))) return [remote?.Describe("") ?? Describe(path, "")];
@@ -44,7 +44,8 @@ internal static partial class LocalFiles
 
         if (isTable[false].Any())
         {
-            notices.Add($"ignored {isTable[false].Count()} other file(s) in {path}, such as {isTable[false].First()}");
+            notices.Add(
+                NoticeCode.UnusedFile, $"ignored {isTable[false].Count()} other file(s) in {path}, such as {isTable[false].First()}");
         }
 
         return [.. isTable[true].Select(name => remote?.Describe(name) ?? Describe(Join(root, name), FolderOf(name)))];

@@ -24,12 +24,12 @@ public sealed class Table
     private const int MaxReadingNotices = 10;
     private readonly TableSchema schema;
     private readonly DateOrders dateOrders;
-    private readonly string[] openingNotices;
-    private readonly ConcurrentDictionary<string, bool> conversionNotices = [];
+    private readonly Notice[] openingNotices;
+    private readonly ConcurrentDictionary<Notice, bool> conversionNotices = [];
     private readonly Func<TableOptions, Table> reopen;
     private readonly WindowColumns? windows;
 
-    private Table(string name, Func<TableOptions, IReadOnlyList<FileReader>> open, TableOptions options, IReadOnlyList<string> notices)
+    private Table(string name, Func<TableOptions, IReadOnlyList<FileReader>> open, TableOptions options, IReadOnlyList<Notice> notices)
     {
         (Name, Options, reopen) = (name, options, other => new(name, open, other, notices));
         IReadOnlyList<FileReader> readers = open(options);
@@ -61,10 +61,12 @@ public sealed class Table
     /// Decisions that the user should be shown, such as skipped title rows or a dropped index column. Reading may append to them, for
     /// example when it reaches a row of totals.
     /// </summary>
-    public IReadOnlyList<string> Notices =>
+    public IReadOnlyList<string> Notices => Findings.Texts(NoticeLevel.Note);
+
+    internal IReadOnlyList<Notice> Findings =>
     [
         .. openingNotices, .. schema.Readers.SelectMany(static reader => reader.ReadingNotices).Take(MaxReadingNotices),
-        .. conversionNotices.Keys.Order(StringComparer.Ordinal),
+        .. conversionNotices.Keys.OrderBy(static notice => notice.Text, StringComparer.Ordinal),
     ];
 
     /// <summary>The window whose statistics are the last columns, or null. Such columns cannot be read by part.</summary>
@@ -88,7 +90,7 @@ public sealed class Table
     /// <exception cref="InvalidDataException">A file is not a table, or its columns differ from those of the first file.</exception>
     public static Table Open(string path, TableOptions? options = null)
     {
-        var notices = new List<string>();
+        var notices = new List<Notice>();
         return Open(path, options?.Content is { } content ? [content] : LocalFiles.Find(path, notices), options, notices);
     }
 
@@ -240,7 +242,7 @@ public sealed class Table
         foreach (RawBatch batch in batches) yield return converter.Convert(batch);
     }
 
-    private static Table Open(string name, IReadOnlyList<DataFile> files, TableOptions? options, List<string> notices)
+    private static Table Open(string name, IReadOnlyList<DataFile> files, TableOptions? options, List<Notice> notices)
     {
         ArgumentNullException.ThrowIfNull(files);
         options ??= new();

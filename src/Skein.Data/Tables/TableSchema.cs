@@ -47,7 +47,11 @@ internal sealed class TableSchema
                     $"{reader.Name}{difference}, unlike {readers[widest].Name}; all files need the same columns");
             }
 
-            if (absent.Length > 0 && Notices.Count == 0) Notices.Add($"{reader.Name}{difference}; those cells are missing");
+            if (absent.Length > 0 && Notices.Count == 0)
+            {
+                Notices.Add(NoticeCode.MissingValues, $"{reader.Name}{difference}; those cells are missing");
+            }
+
             CheckKinds(reader);
         }
     }
@@ -60,7 +64,7 @@ internal sealed class TableSchema
 
     public MissingValues? Missing { get; }
 
-    public List<string> Notices { get; } = [];
+    public List<Notice> Notices { get; } = [];
 
     /// <summary>Adds columns that no file has, whose cells are missing until the table computes them.</summary>
     /// <exception cref="InvalidDataException">A name is taken.</exception>

@@ -12,7 +12,7 @@ public readonly record struct LabeledText(string Text, double Target);
 /// <summary>One text column of a table with its target, checked, split and held in memory. Immutable.</summary>
 public sealed class PreparedTexts
 {
-    private readonly List<string> notices = [], warnings = [];
+    private readonly List<Notice> notices = [];
 
     /// <summary>
     /// Reads the table. The text column is the one that <see cref="TableTask.ColumnTypes"/> declares as text, or else the only column
@@ -29,24 +29,27 @@ public sealed class PreparedTexts
         string name = table.GetColumn(task.Target);
         (Name, Column) = (table.Name, FindText(table, task, name));
         TableProfile profile = PreparedTable.Infer(table, task with { Ignore = [.. table.ColumnNames.Where(c => c != name)] }, name);
-        notices.AddRange(profile.Notices);
+        notices.AddRange(profile.Findings);
         Reading = profile.Reading with { Target = name, Columns = [new(Column), profile.Reading.Find(name) ?? new(name)] };
         bool isClassification = task.IsClassification ?? TargetFit.IsClassification(profile.Columns[0], profile.Rows, notices);
         var spec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
-        (Target target, long[] classRows) = TargetFit.Count(spec, table.Read(spec), table, notices, task, warnings);
-        if (profile.Rows > classRows.Sum()) notices.Add($"skipped {profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
+        (Target target, long[] classRows) = TargetFit.Count(spec, table.Read(spec), table, notices, task);
+        if (profile.Rows > classRows.Sum())
+        {
+            notices.Add(NoticeCode.UnusedRows, $"skipped {profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
+        }
 
         (var text, var targets) = (new ColumnProfile(Column, ColumnType.Text), new TargetReader(target));
         var split = new TableSplit(table, task, [text], [text.ToSpec()], targets, classRows);
         notices.AddRange(split.Notices);
-        warnings.AddRange(split.Warnings.Concat(SplitCheck.Run(table, task, profile, targets, except: Column)));
+        notices.AddRange(SplitCheck.Run(table, task, profile, targets, except: Column));
         Func<double, RowRole> roleOf = split.Split.StartRoles(Name);
         ILookup<RowRole, LabeledText> parts = Read(table, target).ToLookup(row => roleOf(row.Target));
         (Training, Validation, Keys) = ([.. parts[RowRole.Training]], [.. parts[RowRole.Validation]], split.Keys);
         Target = Fit(target, split.Split, task);
         int empty = parts.SelectMany(static part => part).Count(static row => row.Text.Length == 0);
         if (empty == classRows.Sum()) throw new InvalidDataException($"the column '{Column}' of {Name} is empty in every row");
-        if (empty > 0) notices.Add($"{empty} row(s) have no text in '{Column}'");
+        if (empty > 0) notices.Add(NoticeCode.MissingValues, $"{empty} row(s) have no text in '{Column}'");
         if (task.Fold is not null) Test = [.. parts[RowRole.Test]];
         else if (task.TestData is { } test) Test = ReadTest(test.As(Reading));
     }
@@ -70,10 +73,12 @@ public sealed class PreparedTexts
     public IReadOnlyList<LabeledText>? Test { get; }
 
     /// <summary>Decisions that the user should be shown, such as skipped rows.</summary>
-    public IReadOnlyList<string> Notices => notices;
+    public IReadOnlyList<string> Notices => notices.Texts(NoticeLevel.Note);
+
+    internal IReadOnlyList<Notice> Findings => notices;
 
     /// <summary>Signs that the metrics will mislead, such as a random split of related rows.</summary>
-    public IReadOnlyList<string> Warnings => warnings;
+    public IReadOnlyList<string> Warnings => notices.Texts(NoticeLevel.Warning);
 
     internal SplitKeys Keys { get; }
 
@@ -104,7 +109,11 @@ public sealed class PreparedTexts
                 + NameLookup.List(texts.Length > 0 ? texts : others));
         }
 
-        if (others.Length > 1) notices.Add($"the model reads only '{only}'; --column NAME:text chooses another column");
+        if (others.Length > 1)
+        {
+            notices.Add(NoticeCode.UnusedColumn, $"the model reads only '{only}'; --column NAME:text chooses another column");
+        }
+
         return only;
     }
 
@@ -131,7 +140,12 @@ public sealed class PreparedTexts
     {
         List<LabeledText> rows = [.. Read(test, Target)];
         int unknown = rows.RemoveAll(row => Target.IsClassification && row.Target < 0);
-        if (unknown > 0) notices.Add($"the test metrics leave out {unknown} row(s) of {test.Name} with labels unseen in training");
+        if (unknown > 0)
+        {
+            notices.Add(
+                NoticeCode.UnusedRows, $"the test metrics leave out {unknown} row(s) of {test.Name} with labels unseen in training");
+        }
+
         return rows.Count > 0 ? rows : throw new InvalidDataException($"{test.Name} has no row with a label that the model could predict");
     }
 }

@@ -36,7 +36,7 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
         ArgumentNullException.ThrowIfNull(options);
         Table table = Table.Open(data, options.Table with { Trained = Reading, KeepsEmptyRows = !withTarget });
         ColumnSpec[] copied = TablePredictor.CheckColumns(table, [column], withTarget ? target : null, options);
-        return new(table.Files, copied, Chunks(table, copied, withTarget ? new(target) : null, options.Notice));
+        return new(table.Files, copied, Chunks(table, copied, withTarget ? new(target) : null, options.Notify));
     }
 
     /// <inheritdoc/>
@@ -46,7 +46,7 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
         base.Dispose(disposing);
     }
 
-    private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<string>? notice)
+    private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<Notice>? notice)
     {
         long skipped = 0;
         ColumnSpec[] truth = targets is null ? [] : [targets.Spec];
@@ -63,6 +63,6 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
             }
         }
 
-        if (skipped > 0) notice?.Invoke($"skipped {skipped} bad row(s) of {table.Name}");
+        if (skipped > 0) notice?.Invoke(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {table.Name}");
     }
 }

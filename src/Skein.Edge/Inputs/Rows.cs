@@ -32,7 +32,7 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
     /// <exception cref="InvalidDataException">The file is empty or malformed; the message names the line.</exception>
     public static IEnumerable<Rows> ReadCsv(string path, int batchSize, Action<string>? notify = null)
     {
-        var source = new CsvSource(() => BoundedFile.Open(path), path, new(), notice => notify?.Invoke(notice));
+        var source = new CsvSource(() => BoundedFile.Open(path), path, new(), notice => notify?.Invoke(notice.Text));
         CsvTable table = source.Table;
         foreach (string notice in table.Notices) notify?.Invoke(notice);
         using CsvReader reader = source.Open();

@@ -112,7 +112,7 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
 
     private (AnnotatedImage[] Images, string? Notice) FindImages(TrainedModel model, string? given)
     {
-        if (given is not null) return (AnnotatedImages.OpenHeldOut(given, skipBad: false, static _ => { }, static _ => { }), null);
+        if (given is not null) return (AnnotatedImages.OpenHeldOut(given, skipBad: false, static _ => { }), null);
         try
         {
             var run = TaskOptions.OfRun(model.Folder);

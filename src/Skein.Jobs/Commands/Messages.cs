@@ -29,6 +29,9 @@ public static class Messages
             : error.Message;
     }
 
+    /// <summary>Raises a notice whose text may name a staged run directory, or a URL with a password.</summary>
+    internal static void Warn(NoticeCode code, string text) => NoticeLog.Raise(code, LocalPath.HidePasswords(RunUrl.Show(text)));
+
     /// <summary>Writes a line of progress to standard error, or to the logger of the running <see cref="JobRunner"/>.</summary>
     internal static void Inform(string line) => HostProcess.WriteLine(line);
 

@@ -58,6 +58,7 @@ public sealed record CoordinatorJob : FederatedJob
     /// <inheritdoc/>
     public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
     {
+        NoticeLog.Begin();
         (FederatedTask task, FederatedServerOptions options) = Resolve();
         await InstallLibTorch();
         using var claim = RunClaim.Take(RunDirectory, task.Name);
@@ -70,9 +71,9 @@ public sealed record CoordinatorJob : FederatedJob
         Messages.Inform(
             $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need server.crt and "
             + $"enrolment.token of {server.Folder}");
-        foreach (string warning in PrivacyWarnings.OfServer(Privacy, options.CreatePrivacy?.Invoke(), Rounds, Fraction, options.Clients))
+        foreach (Notice warning in PrivacyWarnings.OfServer(Privacy, options.CreatePrivacy?.Invoke(), Rounds, Fraction, options.Clients))
         {
-            Messages.Report(warning);
+            NoticeLog.Raise(warning);
         }
 
         if (task.Plan is not null) Messages.Inform("the devices' column statistics come before the first round");

@@ -68,19 +68,16 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
         RoundPrivacy? privacy = rounds[^1].Round.Privacy;
         if (rounds.Count < job.Rounds)
         {
-            Messages.Report(
+            NoticeLog.Raise(NoticeCode.BudgetSpent,
                 $"epsilon {privacy!.Epsilon:0.####} is spent after {rounds.Count} rounds, and another would exceed the budget: the "
                 + "training ends here");
         }
 
         server.Model.eval();
         ModelDescription description = agreed ?? ((WorkloadTask)task).Describe(data!, server.DevicesHaveOwnData, privacy is not null);
-        string[] warnings = [];
         if (task is SchemaTask { IsDetector: true })
         {
-            (description, warnings) = FederatedThreshold.OfCoordinator(description, privacy is null ? server.ClientEvaluations.Values : []);
-            // A private run publishes no warnings in its summary.
-            foreach (string warning in privacy is null ? [] : warnings) Messages.Inform($"warning: {warning}");
+            description = FederatedThreshold.OfCoordinator(description, privacy is null ? server.ClientEvaluations.Values : []);
         }
 
         TrainSummary summary = FederatedSummary.Of(
@@ -97,7 +94,6 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
             Task = description.Task,
             ModelDirectory = results.WriteModel(description, server.Model),
         };
-        if (warnings.Length > 0) summary = summary.Warn(warnings);
         summary = await DeviceResults.AddAsync(summary, server, cancellationToken);
         if (task is WorkloadTask workload && !server.DevicesHaveOwnData)
         {

@@ -61,6 +61,7 @@ public sealed record DeviceJob
     /// <exception cref="FederatedException">The coordinator or the device's policy refuses, or the coordinator is unreachable.</exception>
     public async Task<DeviceResult> RunAsync(CancellationToken cancellationToken = default)
     {
+        NoticeLog.Begin();
         Usage.AtLeast("--seed", Seed, 0);
         if (Data is null && TestData is not null) throw new UsageException("--test-data requires --data");
         OwnFiles? files = Data is null ? null : OwnFiles.Find(Data, TestData);
@@ -86,7 +87,8 @@ public sealed record DeviceJob
         ModelFolder.Write(folder, description, client.Model);
         var result = new DeviceResult(
             client.Client!.Value, data.Samples?.Count ?? data.Train.Count, rounds, ParameterChecksum.Of(client.Model), client.Epsilon,
-            directory.FullPath, folder);
+            directory.FullPath, folder)
+        { Notices = NoticeLog.All };
         RunResults.WriteSummary(directory.Writer, result);
         return result;
     }
@@ -116,4 +118,8 @@ public sealed record DeviceJob
 /// <param name="RunDirectory">The absolute path of the run directory.</param>
 /// <param name="ModelDirectory">The absolute path of the model folder.</param>
 public sealed record DeviceResult(
-    int Client, int Samples, int Rounds, string ParameterChecksum, double? Epsilon, string RunDirectory, string ModelDirectory);
+    int Client, int Samples, int Rounds, string ParameterChecksum, double? Epsilon, string RunDirectory, string ModelDirectory)
+{
+    /// <summary>The device's notes and warnings.</summary>
+    public IReadOnlyList<Notice> Notices { get; init; } = [];
+}

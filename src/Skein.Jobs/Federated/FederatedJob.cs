@@ -177,7 +177,10 @@ public abstract record FederatedJob
             (workload.TokensPerSample is not null, nameof(workload.TokensPerSample)),
         ];
         string unused = string.Join(", ", members.Where(static member => member.IsSet).Select(static member => member.Name));
-        if (unused.Length > 0) Messages.Report($"federated training does not use these settings of {workload.Name}: {unused}");
+        if (unused.Length > 0)
+        {
+            NoticeLog.Raise(NoticeCode.UnusedOption, $"federated training does not use these settings of {workload.Name}: {unused}");
+        }
     }
 
     /// <summary>Creates the algorithm for so many clients, and checks it against the optimizer and the privacy.</summary>

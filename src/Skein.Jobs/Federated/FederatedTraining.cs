@@ -19,7 +19,7 @@ internal static class FederatedTraining
 
     public static async Task<JobResult> RunAsync(JobSpec spec, JobRunner runner, CancellationToken cancellationToken)
     {
-        SimulationJob job = Read(spec) with { Verbose = runner.Verbose, InstallLibTorch = LoadLibTorchAsync };
+        SimulationJob job = Read(spec) with { Verbose = runner.Verbose, InstallLibTorch = LoadLibTorchAsync, HasRunner = true };
         if (LacksSchema(job)) job = job with { Schema = DraftSchema(job) };
         job.Validate();
         StrategyTable.ReportUnused(spec, StrategyTable.FederatedKind);

@@ -15,36 +15,38 @@ internal static class PrivacyWarnings
     private const double LoudNoise = FixedPointSum.Limit / 4;
 
     /// <summary>Returns the warnings of a simulation.</summary>
-    public static IEnumerable<string> OfSimulation(SimulationJob job, FederatedSimulation simulation, int clients)
+    public static IEnumerable<Notice> OfSimulation(SimulationJob job, FederatedSimulation simulation, int clients)
     {
         PrivacySettings protection = job.Privacy;
         if (protection.NoiseSeed is { } seed)
         {
-            yield return $"the noise follows from --seed {seed}: anyone who knows the seed can subtract it, so epsilon is not a guarantee";
+            yield return new(NoticeCode.SeededNoise,
+                $"the noise follows from --seed {seed}: anyone who knows the seed can subtract it, so epsilon is not a guarantee");
         }
 
         if (protection is { Scope: PrivacyScope.Samples, DeviceSamples: null })
         {
-            yield return "the sampling rate follows from the exact number of samples, which epsilon therefore does not cover: pass a "
-                + "public estimate as --device-samples";
+            yield return new(NoticeCode.ExactSampleCount,
+                "the sampling rate follows from the exact number of samples, which epsilon therefore does not cover: pass a "
+                + "public estimate as --device-samples");
         }
 
         double? samples = protection.Scope == PrivacyScope.Samples ? simulation.SamplesPerClient : null;
-        foreach (string warning in Of(protection, simulation.Privacy, job.Rounds, job.Fraction, clients, samples))
+        foreach (Notice warning in Of(protection, simulation.Privacy, job.Rounds, job.Fraction, clients, samples))
         {
             yield return warning;
         }
     }
 
     /// <summary>Returns the warnings of a coordinator that expects this many clients.</summary>
-    public static IEnumerable<string> OfServer(
+    public static IEnumerable<Notice> OfServer(
         PrivacySettings protection, DifferentialPrivacy? privacy, int rounds, double fraction, int clients)
     {
-        IEnumerable<string> common = Of(protection, privacy, rounds, fraction, clients, protection.DeviceSamples);
+        IEnumerable<Notice> common = Of(protection, privacy, rounds, fraction, clients, protection.DeviceSamples);
         return privacy is ClientPrivacy { IsLocal: false, Population: null }
-            ? common.Prepend(
+            ? common.Prepend(new(NoticeCode.OutsideGuarantee,
                 "without --clients, sums are divided by the number of connected devices, so the models reveal that number: pass the size "
-                + "of the federation as --clients to hide it")
+                + "of the federation as --clients to hide it"))
             : common;
     }
 
@@ -52,13 +54,14 @@ internal static class PrivacyWarnings
     public static double ChanceOfSmallRound(int rounds, double fraction, int clients) =>
         1 - Math.Pow(1 - Binomial.PMF(fraction, clients, 1) - Binomial.PMF(fraction, clients, 2), rounds);
 
-    private static IEnumerable<string> Of(
+    private static IEnumerable<Notice> Of(
         PrivacySettings protection, DifferentialPrivacy? privacy, int rounds, double fraction, int clients, double? samples)
     {
         if (protection is { SecureAggregation: true, ThreatModel: ThreatModel.Active } && fraction * clients > LargeSum)
         {
-            yield return $"each of a round's {fraction * clients:0} clients masks with all others, which is slow: lower --fraction, or "
-                + "accept the weaker --threat-model honest-but-curious";
+            yield return new(NoticeCode.SlowSecureSum,
+                $"each of a round's {fraction * clients:0} clients masks with all others, which is slow: lower --fraction, or "
+                + "accept the weaker --threat-model honest-but-curious");
         }
 
         if (privacy is null) yield break;
@@ -66,23 +69,28 @@ internal static class PrivacyWarnings
         if (privacy.Delta * units >= 1)
         {
             string unit = samples is null ? "clients" : "samples";
-            yield return $"--delta {privacy.Delta} is not below 1/{units:0}, one over the number of {unit}: such a guarantee allows "
-                + $"publishing the data of some {unit} outright; choose a much smaller delta";
+            yield return new(NoticeCode.LargeDelta,
+                $"--delta {privacy.Delta} is not below 1/{units:0}, one over the number of {unit}: such a guarantee allows "
+                + $"publishing the data of some {unit} outright; choose a much smaller delta");
         }
 
         if (protection.Scope == PrivacyScope.Updates && privacy.NoiseMultiplier * privacy.Clip is > LoudNoise and var deviation)
         {
-            yield return $"the noise has a standard deviation of {deviation:0.#} per parameter, so noisy values are clamped to "
-                + $"±{FixedPointSum.Limit} and the model is unlikely to learn: lower --clip or --rounds, or raise --target-epsilon";
+            yield return new(NoticeCode.LargeNoise,
+                $"the noise has a standard deviation of {deviation:0.#} per parameter, so noisy values are clamped to "
+                + $"±{FixedPointSum.Limit} and the model is unlikely to learn: lower --clip or --rounds, or raise --target-epsilon");
         }
 
         if (protection.Scope != PrivacyScope.Clients) yield break;
-        yield return $"the client counts in this log and the members in {RoundLedger.FileName} are outside the privacy guarantee: do not "
-            + "publish them";
+        yield return new(NoticeCode.OutsideGuarantee,
+            $"the client counts in this log and the members in {RoundLedger.FileName} are outside the privacy guarantee: do not "
+            + "publish them");
         if (protection.SecureAggregation && ChanceOfSmallRound(rounds, fraction, clients) is var chance && chance > privacy.Delta)
         {
-            yield return "epsilon does not cover rounds that select one or two clients, too few for a secure sum; this run has one with a "
-                + $"probability of {chance:g2}, above the delta of {privacy.Delta:g2}: select more than {fraction * clients:0.#} per round";
+            yield return new(NoticeCode.OutsideGuarantee,
+                "epsilon does not cover rounds that select one or two clients, too few for a secure sum; this run has one with a "
+                + $"probability of {chance:g2}, above the delta of {privacy.Delta:g2}: select more than {fraction * clients:0.#} "
+                + "per round");
         }
     }
 }

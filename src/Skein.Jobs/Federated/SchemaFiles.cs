@@ -21,7 +21,7 @@ internal static class SchemaFiles
         string[] unused = hasImages ? ["--target", "--ignore", "--column"] : ["--image-size"];
         foreach (string option in unused.Where(spec.Has))
         {
-            Messages.Report($"{option} has no effect, because {data} holds {(hasImages ? "images" : "a table")}");
+            NoticeLog.Raise(NoticeCode.UnusedOption, $"{option} has no effect, because {data} holds {(hasImages ? "images" : "a table")}");
         }
 
         Usage.OneOf("task", spec.Task ?? "classification", hasImages ? ["classification"] : ["classification", "regression", "anomaly"]);

@@ -67,6 +67,9 @@ public sealed record SimulationJob : FederatedJob
     [EditorBrowsable(EditorBrowsableState.Never)]
     public JobSpec? Specification { get; init; }
 
+    /// <summary>Whether a <see cref="JobRunner"/> runs it, whose notices it continues.</summary>
+    internal bool HasRunner { get; init; }
+
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without loading data or LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
     public void Validate() => Resolve();
@@ -74,6 +77,7 @@ public sealed record SimulationJob : FederatedJob
     /// <inheritdoc/>
     public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
     {
+        if (!HasRunner) NoticeLog.Begin();
         (FederatedTask task, ClientSplit split, LocalTraining local) = Resolve();
         await InstallLibTorch();
         using var claim = RunClaim.Take(RunDirectory, task.Name);

@@ -22,7 +22,7 @@ internal sealed class SimulationRun(
         RunResults.WriteConfiguration(directory.Writer, configuration);
         job.Specification?.Save(Path.Combine(directory.FullPath, RunFiles.Job));
         using var results = new PublishedResults(directory, configuration);
-        foreach (string warning in PrivacyWarnings.OfSimulation(job, simulation, data.Clients.Count)) Messages.Report(warning);
+        foreach (Notice warning in PrivacyWarnings.OfSimulation(job, simulation, data.Clients.Count)) NoticeLog.Raise(warning);
         TrainSummary summary = await TrainAsync(results, cancellationToken);
         simulation.Model.eval();
         using (no_grad()) summary = data.AddMetrics(summary, simulation.Model);
@@ -43,7 +43,8 @@ internal sealed class SimulationRun(
     {
         if (simulation.Privacy is not null)
         {
-            Messages.Report("the clients' personal models are not saved, because epsilon does not cover them; model/ has the shared one");
+            NoticeLog.Raise(NoticeCode.PersonalModels,
+                "the clients' personal models are not saved, because epsilon does not cover them; model/ has the shared one");
             return;
         }
 
@@ -53,7 +54,8 @@ internal sealed class SimulationRun(
             results.WriteModel(description, model, client);
         }
 
-        Messages.Report($"model/ has only what clients share; their personal models are in {PublishedResults.ClientFolder}/CLIENT/model");
+        NoticeLog.Raise(NoticeCode.PersonalModels,
+            $"model/ has only what clients share; their personal models are in {PublishedResults.ClientFolder}/CLIENT/model");
     }
 
     private async Task<TrainSummary> TrainAsync(PublishedResults results, CancellationToken cancellationToken)
@@ -67,7 +69,7 @@ internal sealed class SimulationRun(
         {
             if (!simulation.IsWithinBudget)
             {
-                Messages.Report(
+                NoticeLog.Raise(NoticeCode.BudgetSpent,
                     $"epsilon {simulation.Privacy!.Epsilon:0.####} is spent after {rounds.Count} rounds, and another would exceed "
                     + $"{simulation.Privacy.Budget}: stopping");
                 break;
@@ -85,7 +87,8 @@ internal sealed class SimulationRun(
             results.AddRound(round, evaluation, clock.Elapsed, before: null, served);
             if (!round.IsApplied)
             {
-                Messages.Report($"round {round.Round}: only {round.Arrived} of {round.Selected} updates arrived; model unchanged");
+                NoticeLog.Raise(NoticeCode.SkippedRound,
+                    $"round {round.Round}: only {round.Arrived} of {round.Selected} updates arrived; model unchanged");
             }
 
             if (!job.Verbose && clock.Elapsed < due) continue;

@@ -22,6 +22,7 @@ internal static class JobLaunch
         string directory = rollback.RunDirectory;
         await using IJobView? view = runner.StartView(directory);
         IReadOnlyList<string> command = runner.WorkerCommand ?? runner.TrainCommand();
+        using var notices = new LauncherNotices();
         LaunchOptions launch = options.Strategy.Launch(runner.Command, new LaunchOptions
         {
             Program = command[0],
@@ -31,6 +32,7 @@ internal static class JobLaunch
             {
                 [JobSpec.Variable] = options.Spec.ToJson(),
                 [RunUrl.Variable] = options.RunUrl ?? "",
+                [LauncherNotices.Variable] = notices.FilePath,
             },
             ProcessesPerNode = options.WorldSize,
             RunDirectory = directory,
@@ -42,7 +44,7 @@ internal static class JobLaunch
             Elastic = options.Elastic,
             Restarts = options.Elastic is null ? 0 : LaunchSettings.DefaultRestarts,
             Show = view is null && runner.UseConsole ? null : Show,
-            LossSurvived = view is null ? Messages.Report : message => Show($"{Messages.Prefix}{message}"),
+            LossSurvived = ShowLoss,
             Logger = LauncherEnvironment.CreateLogger(),
         });
         Task<LaunchOutcome> launched = rollback.LaunchAsync(launch, cancellationToken);
@@ -65,6 +67,14 @@ internal static class JobLaunch
             ExitCode = outcome.ExitCode == ExitCodes.BadUsage ? ExitCodes.BadUsage : ExitCodes.Failed,
             Failure = ThreadWorkers.Explain(failure, runner, options.Spec),
         };
+
+        // Every loss is shown, even if its text repeats.
+        void ShowLoss(string message)
+        {
+            var notice = new Notice(NoticeCode.WorkerLost, RunUrl.Show(message));
+            NoticeLog.Record(notice);
+            Show(notice.ToString());
+        }
 
         void Show(string line)
         {

@@ -225,6 +225,7 @@ public sealed class TableModel : IDisposable
         {
             Table = options.Table with { Content = content, HasHeader = true, Separator = ',', DecimalMark = '.' },
             Notice = options.Notice is { } notice ? line => notice(writer.Explain(line, RowsName)) : null,
+            NoticeRaised = found => options.NoticeRaised?.Invoke(found with { Text = writer.Explain(found.Text, RowsName) }),
         };
         return Refusing(() => work(reading), message => writer.Explain(message, RowsName));
     }

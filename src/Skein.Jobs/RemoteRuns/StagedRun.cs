@@ -178,7 +178,11 @@ public sealed record StagedRun(string Url, string? Endpoint)
                 }
                 catch (Exception error) when (error is IOException or UnauthorizedAccessException)
                 {
-                    if (!hasWarned) Messages.Report($"{run.Url} is not up to date, and the job continues: {error.Message}");
+                    if (!hasWarned)
+                    {
+                        Messages.Warn(NoticeCode.Storage, $"{run.Url} is not up to date, and the job continues: {error.Message}");
+                    }
+
                     hasWarned = true;
                 }
 

@@ -92,9 +92,13 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             {
                 DataRules = DataRules.Of(options.Spec),
             },
-            Warned = Messages.Report,
+            Warned = static text => Messages.Warn(NoticeCode.Checkpoint, text),
             // A resume is progress; finding nothing may be a mistake.
-            Resumed = static result => Messages.Inform(result.Step is null ? $"{Messages.Prefix}{result}" : $"{result}"),
+            Resumed = static result =>
+            {
+                if (result.Step is null) Messages.Warn(NoticeCode.NothingToResume, $"{result}");
+                else Messages.Inform($"{result}");
+            },
             Completed = index => Record(runDirectory, index),
         };
 
@@ -107,7 +111,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or ArgumentException)
         {
-            Messages.Report(
+            Messages.Warn(NoticeCode.Storage,
                 $"the checkpoint for step {index.Step} was saved, but could not be recorded in the run directory: {error.Message}");
         }
     }
@@ -119,7 +123,8 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         string file = Path.Combine(run, RunFiles.Job);
         string[] earlier = [.. (File.Exists(file) ? JobSpec.Load(file).Set : null)?.Except(current) ?? []];
         if (earlier.Length == 0) return;
-        Messages.Report($"{run} was trained with other settings: to keep them, resume with --set {string.Join(" --set ", earlier)}");
+        Messages.Warn(NoticeCode.ChangedSettings,
+            $"{run} was trained with other settings: to keep them, resume with --set {string.Join(" --set ", earlier)}");
     }
 
     private static string? RunOf(string? requested) => requested ?? RunFiles.LauncherDirectory;

@@ -8,6 +8,9 @@ public sealed record JobResult(int ExitCode, string? RunDirectory)
     /// <summary>The content of <c>summary.json</c>; null if the job did not finish, and on ranks other than 0.</summary>
     public TrainSummary? Summary { get; init; }
 
+    /// <summary>The notes and warnings of the <see cref="Summary"/>; without one, those that this process has raised.</summary>
+    public IReadOnlyList<Notice> Notices { get => Summary?.Notices ?? field ?? []; internal init; }
+
     /// <summary>Why the job failed; null if it finished or was interrupted.</summary>
     public string? Failure { get; init; }
 

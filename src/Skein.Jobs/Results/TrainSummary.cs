@@ -322,6 +322,9 @@ public sealed record TrainSummary
     /// <summary>For your own data, signs that the model or its metrics will mislead; empty if there are none.</summary>
     public IReadOnlyList<string>? Warnings { get; init; }
 
+    /// <summary>The job's notes and warnings, with their codes. Empty in the summaries of earlier releases.</summary>
+    public IReadOnlyList<Notice> Notices { get => field ?? []; init; }
+
     /// <summary>The name of the task's baseline, such as <c>popularity</c>; null for classification and regression.</summary>
     public string? Baseline { get; init; }
 
@@ -432,8 +435,19 @@ public sealed record TrainSummary
         double? Metric(string name) => metrics is not null && metrics.TryGetValue(name, out double value) ? value : null;
     }
 
-    /// <summary>Adds to the <see cref="Warnings"/>.</summary>
-    internal TrainSummary Warn(params IEnumerable<string> warnings) => this with { Warnings = [.. (Warnings ?? []).Union(warnings)] };
+    /// <summary>Adds notices about the metrics, which <see cref="ForPeople"/> shows.</summary>
+    internal TrainSummary With(IEnumerable<Notice> notices) => this with { Notices = [.. Notices, .. notices], Warnings = [] };
+
+    /// <summary>Raises the summary's own notices, and completes it with all those of the job.</summary>
+    /// <param name="isShown">Whether <see cref="ForPeople"/> is printed next, so that they need only be recorded.</param>
+    internal TrainSummary WithJobNotices(bool isShown = false)
+    {
+        if (isShown) NoticeLog.Record(Notices);
+        foreach (Notice notice in Notices) NoticeLog.Raise(notice);
+        Notice[] all = [.. LauncherNotices.Read().Union(NoticeLog.All)];
+        string[] warnings = all.Where(static notice => !notice.IsOperational).Texts(NoticeLevel.Warning);
+        return this with { Notices = all, Warnings = warnings.Length > 0 ? warnings : Warnings };
+    }
 
     /// <summary>Adds the checkpoint statistics.</summary>
     internal TrainSummary WithCheckpoints(Trainer trainer) => this with
@@ -507,7 +521,7 @@ public sealed record TrainSummary
         ? $"\ninitial model: test loss {loss:0.0000}, perplexity {Math.Exp(loss):0.00}"
         : "";
 
-    private string Cautions => string.Concat((Warnings ?? []).Select(static warning => $"\nwarning: {warning}"));
+    private string Cautions => string.Concat((Warnings ?? []).Select(static warning => $"\n{Notice.WarningPrefix}{warning}"));
 
     private string Tuning =>
         (ValidationMetrics is not { } all ? "" : $"\nvalidation {string.Join(", ", all.Select(static m => $"{m.Key} {m.Value:0.0000}"))}")

@@ -48,6 +48,6 @@ public sealed record ValidationSummary
         string folds = Folds is null
             ? ""
             : $"{(Kind == "file" ? ", after" : ", in")} {Folds} folds; the saved model was trained on all rows";
-        return DataReport.Printable([$"held out: {rows}{folds}"])[0] + (Note is null ? "" : $"\nnote: {Note}");
+        return Notice.Printable($"held out: {rows}{folds}") + (Note is null ? "" : $"\n{new Notice(NoticeCode.ScoreCaveat, Note)}");
     }
 }

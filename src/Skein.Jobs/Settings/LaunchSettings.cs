@@ -82,7 +82,7 @@ public static class LaunchSettings
 
     private static void Print(HangReport report)
     {
-        Messages.Report($"no rank has made progress for {report.Silence.TotalSeconds:0} s");
+        NoticeLog.Raise(NoticeCode.NoProgress, $"no rank has made progress for {report.Silence.TotalSeconds:0} s");
         foreach (Finding finding in report.Findings) Messages.Inform($"  {finding.Cause}: {finding.Evidence}");
         foreach (HungRank rank in report.Ranks)
         {

@@ -54,7 +54,6 @@ internal sealed class PushTraining : TrainStrategy
         SurvivesLossOf = static rank => rank != 0,
         Restarts = restarts,
         // Rank 0 itself says who was lost and who is back.
-        LossSurvived = Messages.Report,
     };
 
     public override TrainConfiguration Describe(TrainConfiguration configuration) =>

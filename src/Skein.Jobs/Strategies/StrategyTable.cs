@@ -41,7 +41,7 @@ internal static class StrategyTable
         if (!LaunchSettings.SpeaksForJob) return;
         foreach (JobOption option in Unused(spec, strategy))
         {
-            Messages.Report($"{option.Name} has no effect with --strategy {strategy.Name}");
+            NoticeLog.Raise(NoticeCode.UnusedOption, $"{option.Name} has no effect with --strategy {strategy.Name}");
         }
     }
 

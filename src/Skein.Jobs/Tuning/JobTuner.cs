@@ -98,7 +98,7 @@ public sealed record JobTuner
         {
             // Release a0b70537 accepted such studies, and they must still resume.
             if (!study.Resume || !StudyFiles.IsStudy(study.Directory!)) throw new UsageException(problem);
-            Messages.Report($"warning: {problem}");
+            NoticeLog.Raise(NoticeCode.ResumedStudy, problem);
         }
 
         // A cluster's nodes may see data that this machine does not.

@@ -21,7 +21,7 @@ internal static class DeviceChoice
         bool areItsOwn = Environment.GetEnvironmentVariable("SLURM_GPUS_PER_TASK") is not null;
         if (count == 1 && localRank == 1 && !areItsOwn && Environment.GetEnvironmentVariable("CUDA_VISIBLE_DEVICES") is null)
         {
-            Messages.Report("--device cuda: this machine has one GPU, so its workers share it");
+            NoticeLog.Raise(NoticeCode.SharedGpu, "--device cuda: this machine has one GPU, so its workers share it");
         }
 
         return new Device(DeviceType.CUDA, IndexOf(localRank, count, areItsOwn));

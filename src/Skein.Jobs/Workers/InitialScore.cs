@@ -33,12 +33,8 @@ internal static class InitialScore
         IReadOnlyDictionary<string, double> before = data.Target is null
             ? await MeasureLossAsync(model.Module.to(worker.Device), worker.Options, data)
             : Measure(model, toInput, data);
-        string?[] warnings =
-        [
-            WarnOfOverlap(initial, toInput, spec, data) ?? WarnOfGroups(initial, spec.GroupColumn, heldOut),
-            WarnIfWorse(summary, before, initial, data.Target),
-        ];
-        return Add(summary, before, warnings);
+        string? overlap = WarnOfOverlap(initial, toInput, spec, data) ?? WarnOfGroups(initial, spec.GroupColumn, heldOut);
+        return Add(summary, before, overlap, WarnIfWorse(summary, before, initial, data.Target));
     }
 
     private static TrainSummary AddScore(TrainSummary summary, IScoredTask task, JobSpec spec, InitialModel initial, TrainingData data)
@@ -51,13 +47,14 @@ internal static class InitialScore
         bool isWorse = maximizes ? now < old - (Tolerance / 2) : now > old * (1 + Tolerance);
         string? overlap =
             data.Test is OpaqueRows ? null : WarnOfOverlap(initial, TaskRegistry.Of(initial.Description).InputOf(initial), spec, data);
-        return Add(summary, before.Metrics, [.. before.Warnings, overlap, isWorse ? Worse(initial, metric, now, old) : null]);
+        return Add(summary.With(before.Doubts), before.Metrics, overlap, isWorse ? Worse(initial, metric, now, old) : null);
     }
 
-    private static TrainSummary Add(TrainSummary summary, IReadOnlyDictionary<string, double> before, string?[] warnings)
+    private static TrainSummary Add(TrainSummary summary, IReadOnlyDictionary<string, double> before, string? overlap, string? worse)
     {
-        foreach (string warning in warnings.OfType<string>().Except(summary.Warnings ?? [])) Messages.Inform($"warning: {warning}");
-        return summary.Warn(warnings.OfType<string>()) with { InitialMetrics = before };
+        if (overlap is not null) NoticeLog.Raise(NoticeCode.AlreadyTrained, overlap);
+        if (worse is not null) NoticeLog.Raise(NoticeCode.WorseThanInitial, worse);
+        return summary with { InitialMetrics = before };
     }
 
     // With its own classes and threshold, as skein evaluate would measure it.
@@ -128,7 +125,8 @@ internal static class InitialScore
             return $"the initial model was probably trained on held-out rows, because they come from its own training data, {Remedy}";
         }
 
-        Messages.Inform("note: the initial model has no record of its training rows; if any are held out now, the metrics are too good");
+        NoticeLog.Raise(NoticeCode.ScoreCaveat,
+            "the initial model has no record of its training rows; if any are held out now, the metrics are too good");
         return null;
     }
 }

@@ -10,7 +10,6 @@ namespace Skein.Jobs;
 internal static class ScoreWarnings
 {
     private const int FewRows = 10, MostNames = 3;
-    private const string Prefix = "warning: ";
 
     /// <param name="summary">The run's summary.</param>
     /// <param name="options">The job.</param>
@@ -19,30 +18,24 @@ internal static class ScoreWarnings
     /// <param name="saved">The source of the summary's test metrics, if it has any.</param>
     public static TrainSummary AddTo(TrainSummary summary, TrainOptions options, TrainingData data, object model, SavedModel saved)
     {
-        // A task's fitted workload has its report at hand, but a custom workload would read its data again.
-        if (DataChoice.NamesData(options.Spec) && options.Workload.InspectData?.Invoke().Report is { } report)
-        {
-            summary = summary.Warn(
-                from line in report where line.StartsWith(Prefix, StringComparison.Ordinal) select line[Prefix.Length..]);
-        }
-
+        if (DataChoice.NamesData(options.Spec)) summary = summary with { Warnings = [] };
         if (model is BlendModel { Unavailable: [_, ..] missing })
         {
-            summary = summary.Warn(
-                $"the blend leaves out {string.Join(" and ", missing)}, because a worker cannot load LightGBM: {LightGbm.Requirement}");
+            summary = summary.With([new(NoticeCode.MissingLibrary,
+                $"the blend leaves out {string.Join(" and ", missing)}, because a worker cannot load LightGBM: {LightGbm.Requirement}")]);
         }
 
         if (model is BlendModel { Skipped: [_, ..] skipped })
         {
-            summary = summary.Warn($"--time-limit left no time for {string.Join(", ", skipped)}: a longer one may give a better model");
+            summary = summary.With([new(NoticeCode.TimeLimit,
+                $"--time-limit left no time for {string.Join(", ", skipped)}: a longer one may give a better model")]);
         }
 
         bool hasTestData = data.HasValidationFiles || data.Test != (data.Validation?.Data ?? data.Train);
         if (saved.Score is { } score)
         {
             ValidationSummary own = Describe(options.Spec, data, data.HasValidationFiles || options.Spec.TestData is not null, score.Rows);
-            return (summary with { Validation = own with { Kind = score.SplitKind ?? own.Kind, Note = score.Note } })
-                .Warn(DataReport.Printable([.. score.Warnings]));
+            return (summary with { Validation = own with { Kind = score.SplitKind ?? own.Kind, Note = score.Note } }).With(score.Notices);
         }
 
         if (saved.Evaluation is not { } evaluation) return summary;
@@ -52,7 +45,9 @@ internal static class ScoreWarnings
         // Such a model has rows of its own to choose a threshold by; only --folds chooses it on the scored rows.
         string? note = model is IValidatedModel && options.Spec.Folds is null ? null : NoteReuse(options, data, evaluation);
         return (summary with { Validation = validation with { Note = note } })
-            .Warn(DataReport.Printable(Scarcity(evaluation, canFold ? "--folds 5 scores more rows" : "add rows")));
+            .With(note is null ? [] : [new(NoticeCode.ScoreCaveat, note)])
+            .With(from text in Scarcity(evaluation, canFold ? "--folds 5 scores more rows" : "add rows")
+                  select new Notice(NoticeCode.FewHeldOut, text));
     }
 
     private static ValidationSummary Describe(JobSpec spec, TrainingData data, bool hasTestData, long rows)

@@ -13,6 +13,7 @@ internal static class WorkerData
         DataInspection data = JobResolver.PrepareData(job, group);
         job = JobResolver.FillDefaults(job, data.Fitted);
         foreach (string line in LaunchSettings.SpeaksForJob ? data.Report : []) Messages.Inform(line);
+        if (group is not { Rank: > 0 }) NoticeLog.Record(DataReport.NoticesIn(data.Report));
         WorkerMemory.Check(job);
         return job;
     }

@@ -70,7 +70,7 @@ internal static class WorkerMemory
 
         if (!LaunchSettings.SpeaksForJob) return;
         Messages.Inform($"  {"memory",-11} {need}");
-        if (needed > free) Messages.Inform($"warning: only {Quantity.FormatBytes(free)} of memory are free: {Remedy(free)}");
+        if (needed > free) NoticeLog.Raise(NoticeCode.LowMemory, $"only {Quantity.FormatBytes(free)} of memory are free: {Remedy(free)}");
 
         string Remedy(double memory)
         {

@@ -185,6 +185,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         RankUsage[] usage = RankUsage.Gather(job.Strategy, report, bytesSent);
         string? table = account is null ? null : AccountTable.Gather(job.Strategy, account);
         int restarts = elastic is null ? 0 : worker.Group!.GatherObjects(worker.Place.Restarts).Sum();
+        if (worker.Group is { WorldSize: > 1 } group) NoticeLog.Record(group.GatherObjects(NoticeLog.All).SelectMany(static own => own));
         // The last moment at which all ranks can still save after a SIGTERM.
         await Trainer.ThrowIfCanceledAsync(cancellationToken);
         SavedModel? saved = SavedModel.Write(directory, worker, job.Strategy, data, quantization, folds);
@@ -203,6 +204,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         if (options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };
         summary = await InitialScore.AddToAsync(summary, worker, data);
         if (DataChoice.NamesData(options.Spec) && data.Train is not OpaqueRows) TrainedSamples.Write(directory, options.Spec, data);
+        summary = summary.WithJobNotices(isShown: options.Runner is { UseConsole: true, Json: false });
         recording.Finish(usage, summary);
         learner?.DiscardCheckpoints();
         await progress!.DisposeAsync();

@@ -73,7 +73,7 @@ internal sealed class AnomalyPredictor : TaskPredictor
         {
             Baseline = ColumnLimits.Name,
             BaselineMetrics = baseline.Metrics(),
-            Warnings = unlabeled == 0 ? [] : [$"left out {unlabeled:N0} row(s) without a value in '{target}'"],
+            Doubts = unlabeled == 0 ? [] : [new(NoticeCode.MissingLabels, $"left out {unlabeled:N0} row(s) without a value in '{target}'")],
             Note = target is null ? "every row counts as normal; if the data has labels, pass --target COLUMN"
                 : anomalies.Count == 0 ? $"'{target}' marks every row as normal"
                 : $"the anomalies are the rows whose '{target}' is {NameLookup.List([.. anomalies])}",

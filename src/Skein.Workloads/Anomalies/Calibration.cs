@@ -40,13 +40,14 @@ internal static class Calibration
     }
 
     /// <summary>Returns a warning if a threshold has come from too few rows.</summary>
-    public static string[] Check(ModelDescription description, double rows)
+    public static Notice[] Check(ModelDescription description, double rows)
     {
         double rate = AnomalySettings.Of(description).FalseAlarmRate;
         return rows * rate >= FewestAlarms ? [] :
         [
-            $"the threshold comes from only {rows:N0} held-out rows, so the false-alarm rate may be far from {rate}: it takes about "
-            + $"{ScoreHistogram.EnoughAlarms / rate:N0} to be sure within a factor of two",
+            new(NoticeCode.FewHeldOut,
+                $"the threshold comes from only {rows:N0} held-out rows, so the false-alarm rate may be far from {rate}: it takes about "
+            + $"{ScoreHistogram.EnoughAlarms / rate:N0} to be sure within a factor of two"),
         ];
     }
 
@@ -79,7 +80,7 @@ internal static class Calibration
             {
                 [AlarmCounts.FalseAlarmRate] = MetricIntervals.OfShare(metrics[AlarmCounts.FalseAlarmRate], rows.Count),
             },
-            Warnings = initialInput is null ? Check(description, heldOut.Count) : [],
+            Doubts = initialInput is null ? Check(description, heldOut.Count) : [],
             Note = NoteOf(AnomalySettings.Of(description), setsThreshold: rows == heldOut),
         };
     }

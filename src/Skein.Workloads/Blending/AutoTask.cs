@@ -25,7 +25,7 @@ internal sealed class AutoTask() : TableLearnerTask(TimeLimit)
             from candidate in Candidate.All
             let reason = candidate.WhyNot(preprocessor)
             where reason is not null
-            select $"the blend leaves out {candidate.Name}, because {reason}");
+            select new Notice(NoticeCode.ModelChoice, $"the blend leaves out {candidate.Name}, because {reason}"));
     }
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>

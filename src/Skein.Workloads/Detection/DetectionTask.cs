@@ -152,19 +152,17 @@ internal sealed class DetectionTask : LearningTask, IScoredTask
             .Append(image.Scanned!.Hash))
         .Aggregate(0u, static (sum, value) => BitOperations.Crc32C(sum, (ulong)value));
 
-    private static string[] Report(PreparedDetection images)
+    private static DataReport Report(PreparedDetection images)
     {
         string test = images.Test.Length == 0 ? "" : $"; {images.Test.Length:N0} test images";
         var counts = images.Training.SelectMany(static image => image.Boxes).CountBy(static box => box.Label).ToDictionary();
         string[] classes = [.. images.Spec.Labels.Select(label => $"{label} {counts.GetValueOrDefault(label):N0}")];
-        return DataReport.Printable(
+        return new(
         [
             $"{images.Name}: {images.Training.Length:N0} training and {images.Validation.Length:N0} validation images{test}",
             $"  {"boxes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
             $"  {"input",-11} {images.Spec.Input.Shape}",
-            .. images.Notices.Select(static notice => $"note: {notice}"),
-            .. images.Warnings.Select(static warning => $"warning: {warning}"),
-        ]);
+        ], images.Notices);
     }
 
     private Detector StartFrom(InitialModel? initial, Detector network)

@@ -64,7 +64,10 @@ internal sealed partial class AnswerFinder
         foreach (string name in chat.Variables.Keys.Where(name => name is "tools" or "documents" || !template.Mentions(name)))
         {
             Conversation without = chat with { Variables = chat.Variables.Where(variable => variable.Key != name).ToDictionary() };
-            if (TryRender(chat) == TryRender(without)) findings.Warn($"the chat template does not use '{name}'; {Remedy}");
+            if (TryRender(chat) == TryRender(without))
+            {
+                findings.Add(NoticeCode.UnusedContent, $"the chat template does not use '{name}'; {Remedy}");
+            }
         }
 
         return (text, answers);
@@ -86,21 +89,23 @@ internal sealed partial class AnswerFinder
         if (!Holds(letters, turn.Content))
         {
             string what = turn.Content!.Contains("</think>", StringComparison.Ordinal) ? "the reasoning" : "text";
-            findings.Warn($"the chat template leaves out {what} of a message with the role {turn.Role}; {Remedy}");
+            findings.Add(NoticeCode.UnusedContent, $"the chat template leaves out {what} of a message with the role {turn.Role}; {Remedy}");
         }
 
         if (!Holds(letters, turn.Fields.GetValueOrDefault(Turn.Reasoning) as string))
         {
-            findings.Warn($"the chat template leaves out an answer's reasoning ('{Turn.Reasoning}'); move it into 'content', or {Remedy}");
+            findings.Add(NoticeCode.UnusedContent,
+                $"the chat template leaves out an answer's reasoning ('{Turn.Reasoning}'); move it into 'content', or {Remedy}");
         }
 
         foreach (string field in turn.Fields.Keys.Except([Turn.Reasoning, "reasoning", "thinking"]).Where(name => !template.Mentions(name)))
         {
-            findings.Note($"the field {Data.Csv.CellText.Quote(field)} of a message is not used");
+            findings.Add(NoticeCode.UnusedColumn, $"the field {Data.Csv.CellText.Quote(field)} of a message is not used");
         }
 
         if (turn.Calls.All(call => Holds(letters, call.Name))) return true;
-        findings.Warn($"the chat template leaves out 'tool_calls', so answers that have them are not learned; {Remedy}");
+        findings.Add(
+            NoticeCode.UnusedContent, $"the chat template leaves out 'tool_calls', so answers that have them are not learned; {Remedy}");
         return false;
     }
 
@@ -123,12 +128,14 @@ internal sealed partial class AnswerFinder
         {
             text = before + content + after;
             answer = Locate(chat, chat.Turns.Count - 1, text);
-            findings.Note("the chat template cuts text, such as reasoning, out of the last answer, which is learned whole instead");
+            findings.Add(NoticeCode.AdjustedExamples,
+                "the chat template cuts text, such as reasoning, out of the last answer, which is learned whole instead");
         }
 
         if (!text.StartsWith(PromptFor(chat, chat.Turns.Count - 1), StringComparison.Ordinal))
         {
-            findings.Warn("the text before the last answer lacks part of the chat template's generation prompt, such as a final <think>");
+            findings.Add(NoticeCode.Tokenization,
+                "the text before the last answer lacks part of the chat template's generation prompt, such as a final <think>");
         }
 
         return leavesLastOpen && text.EndsWith(after, StringComparison.Ordinal)

@@ -32,7 +32,7 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
         };
         if (tokenizer.UnknownToken is { } unknown && !EndTokens.Contains(unknown.Id) && sequence?.Tokens.Contains(unknown.Id) == true)
         {
-            findings.Warn($"the tokenizer lacks some characters, which become {unknown.Text}");
+            findings.Add(NoticeCode.Tokenization, $"the tokenizer lacks some characters, which become {unknown.Text}");
         }
 
         return sequence;
@@ -73,7 +73,7 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
         {
             int[]? apart = Continued(prompt, pair.Completion, tokenizer.Decode(tokens));
             tokens = apart ?? tokens;
-            findings.Warn(
+            findings.Add(NoticeCode.Tokenization,
                 "the prompt's last token merges with the completion's first, "
                 + (apart is null ? "so generation sees other tokens than training" : "so they are tokenized apart, as in generation")
                 + "; end the prompt with a line break, or move its last space into the completion");
@@ -96,17 +96,22 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
             throw new FormatException("the conversation has no assistant message after its first, so there is nothing to learn");
         }
 
-        if (chat.Turns[0].IsLearned) findings.Note("the first message is the assistant's and has no prompt, so it is not learned");
+        if (chat.Turns[0].IsLearned)
+        {
+            findings.Add(NoticeCode.AdjustedExamples, "the first message is the assistant's and has no prompt, so it is not learned");
+        }
+
         if (chat.Turns.SelectMany(static turn => turn.Calls).Any(static call => call.HasNullArgument))
         {
-            findings.Note("a tool call has null arguments, which stay in its text; remove them if they belong to other tools");
+            findings.Add(NoticeCode.AdjustedExamples,
+                "a tool call has null arguments, which stay in its text; remove them if they belong to other tools");
         }
 
         AnswerFinder finder = FinderFor(chat);
         (string text, List<Range> answers) = finder.Render(chat, findings);
         if (answers.Count == 0)
         {
-            findings.Note("no answer is to be learned, so the row is left out");
+            findings.Add(NoticeCode.UnusedRows, "no answer is to be learned, so the row is left out");
             return null;
         }
 
@@ -120,7 +125,8 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
             return Learning(tokens, learned);
         }
 
-        findings.Note("the chat template ends answers with no special token, so the end-of-sequence token follows the last one");
+        findings.Add(NoticeCode.AdjustedExamples,
+            "the chat template ends answers with no special token, so the end-of-sequence token follows the last one");
         tokens = Ended(tokens, findings);
         return Learning(tokens, [.. learned[..^1], learned[^1].Start..tokens.Length]);
 
@@ -132,7 +138,7 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
             int[] prompt = Plain(text[..answer.Start]);
             if (Shared(prompt) < prompt.Length && answer.Equals(answers[^1]))
             {
-                findings.Warn(
+                findings.Add(NoticeCode.Tokenization,
                     "the last token of the chat template's prompt merges with the answer's first, so generation sees other tokens than "
                     + "training; remove the whitespace between them");
             }
@@ -161,7 +167,8 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
     {
         if (tokenizer.EosToken is not { Id: var end })
         {
-            findings.Warn("the model cannot learn to stop without an end-of-sequence token; set eos_token in tokenizer_config.json");
+            findings.Add(NoticeCode.Tokenization,
+                "the model cannot learn to stop without an end-of-sequence token; set eos_token in tokenizer_config.json");
             return tokens;
         }
 

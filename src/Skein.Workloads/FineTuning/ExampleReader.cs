@@ -75,7 +75,10 @@ internal sealed class ExampleReader
                 findings.StartExample(batch.Locate(row));
                 try
                 {
-                    if (ExcludedBy(Cell) is { } mark) findings.Note($"'{mark}' marks the row as unwanted, so it is left out");
+                    if (ExcludedBy(Cell) is { } mark)
+                    {
+                        findings.Add(NoticeCode.UnusedRows, $"'{mark}' marks the row as unwanted, so it is left out");
+                    }
                     else if (convert(Parse(Use)) is { } result) converted.Add(result);
                 }
                 catch (FormatException error)

@@ -62,11 +62,15 @@ public static class FineTuningWorkload
                 DescribeModel = _ => ChatSettings.AddTo(FineTunedModel.Describe(model, context, prepared.Format), prepared),
                 ConfigureLora = lora => outline.ConfigureLora!(lora with { TrainableTokens = [.. lora.TrainableTokens.Union(untrained)] }),
             };
-            List<string> report = [.. prepared.Report];
-            if (data.IsPacked) report.Insert(3, $"  {"packing",-11} {training.Count:N0} rows, {training.MeanLength / context:P0} full");
-            report.AddRange(UntrainedTokens.Notes(untrained, model));
-            if (adapter != continued) report.Add($"note: the base model {adapter!.Base} is gone, so new adapters start on the merged one");
-            return Fit(fitted, report, new(training, test));
+            List<string> lines = [.. prepared.Report.Lines];
+            if (data.IsPacked) lines.Add($"  {"packing",-11} {training.Count:N0} rows, {training.MeanLength / context:P0} full");
+            List<Notice> notices = [.. prepared.Report.Notices, .. UntrainedTokens.Notes(untrained, model)];
+            if (adapter != continued)
+            {
+                notices.Add(NoticeCode.ModelChoice, $"the base model {adapter!.Base} is gone, so new adapters start on the merged one");
+            }
+
+            return Fit(fitted, new(lines, notices), new(training, test));
         });
     }
 
@@ -111,12 +115,9 @@ public static class FineTuningWorkload
             TextDataset? validation = texts.Validation.Count == 0 ? null : new(splits[1], length);
             var data = new TrainingData(training, texts.Test is null ? validation ?? training : new(splits[2], length));
             int truncated = splits.Sum(static split => split.Truncated);
-            string[] report =
-            [
-                .. DataReport.Of(texts, $"{model.Folder} ({model.ModelType})", lengths.Average(), truncated, context, model.Context),
-                .. HeadLabels.Notes(model, texts.Target.Labels),
-                .. new[] { model.Tokenizer.Difference }.OfType<string>().Select(static difference => $"note: {difference}"),
-            ];
+            var report = DataReport.Of(texts, $"{model.Folder} ({model.ModelType})", lengths.Average(), truncated, context, model.Context)
+                .With(HeadLabels.Notes(model, texts.Target.Labels))
+                .With(model.Tokenizer.Difference is { } difference ? [new(NoticeCode.TokenizerDifference, difference)] : []);
             return Fit(
                 fitted, report,
                 data with { Validation = validation is null ? null : new(validation), Target = texts.Target, Split = texts.Keys });
@@ -183,7 +184,7 @@ public static class FineTuningWorkload
         LearningRateSchedule = static (step, steps) => Math.Max(0, 1 - ((double)step / steps)),
     };
 
-    private static Workload Fit(Workload workload, IReadOnlyList<string> report, TrainingData data)
+    private static Workload Fit(Workload workload, DataReport report, TrainingData data)
     {
         Hyperparameters defaults = workload.Defaults;
         int steps = (data.Train.Count + defaults.BatchSize - 1) / defaults.BatchSize;

@@ -15,7 +15,7 @@ internal sealed class PreparedSequences
 
     private readonly PretrainedModel model;
     private readonly int context;
-    private readonly List<string> notes = [];
+    private readonly List<Notice> notes = [];
     private readonly ExampleEncoder encoder;
 
     /// <exception cref="InvalidDataException">The data is bad or too small, or the chat template is missing or unsupported.</exception>
@@ -33,11 +33,11 @@ internal sealed class PreparedSequences
 
         encoder = new(model, TemplateSource is null ? null : ChatTemplate.Of(model, TemplateSource, data.ChatTemplateFile ?? earlier));
         encoder.EndTokens.UnionWith(endTokens);
-        if (model.Tokenizer.Difference is { } difference) notes.Add($"note: {difference}");
+        if (model.Tokenizer.Difference is { } difference) notes.Add(NoticeCode.TokenizerDifference, difference);
         (Format, List<TokenSequence> all) = Read(data.Path, data.Table);
         if (data.ChatTemplateFile is not null && !encoder.UsedTemplate)
         {
-            notes.Add($"note: {data.Path} has no conversations for --chat-template to format");
+            notes.Add(NoticeCode.OptionEffect, $"{data.Path} has no conversations for --chat-template to format");
         }
 
         (IReadOnlyList<TokenSequence> training, IReadOnlyList<TokenSequence> test) = data.TestData == data.Path ? (all, all)
@@ -55,13 +55,12 @@ internal sealed class PreparedSequences
         long tokens = Training.Sum(static sequence => sequence.Tokens.Length - 1L);
         long learned = Training.Sum(static sequence => (long)sequence.LearnedTokens);
         string split = data.TestData == data.Path ? "" : $"training and {Test.Count:N0} test ";
-        Report = DataReport.Printable(
+        Report = new(
         [
             $"{data.Path}: {Training.Count:N0} {split}sequences of up to {context:N0} tokens",
             $"  {"model",-11} {model.Folder} ({model.ModelType})",
             $"  {Format,-11} {tokens:N0} training tokens, with a loss on {(learned == tokens ? "all" : $"{learned:N0} in the answers")}",
-            .. notes,
-        ]);
+        ], notes);
     }
 
     /// <summary><see cref="PlainText"/>, or a format of <see cref="ExampleReader"/>.</summary>
@@ -71,10 +70,7 @@ internal sealed class PreparedSequences
 
     public IReadOnlyList<TokenSequence> Test { get; }
 
-    public IReadOnlyList<string> Report { get; }
-
-    /// <summary>The lines of the report that are notes or warnings.</summary>
-    public IReadOnlyList<string> Notes => DataReport.Printable([.. notes]);
+    public DataReport Report { get; }
 
     /// <summary>The tokens that end the answers and the documents.</summary>
     public IReadOnlyCollection<int> EndTokens => encoder.EndTokens;
@@ -108,7 +104,8 @@ internal sealed class PreparedSequences
         int copies = test.Count(one =>
             trained[SequenceDataset.ChecksumOf(one.Tokens)].Any(other => other.Tokens.SequenceEqual(one.Tokens)));
         if (copies == 0) return;
-        notes.Add($"warning: {copies:N0} of {test.Count:N0} held-out examples have a copy in training, so the test loss is too low");
+        notes.Add(NoticeCode.DuplicateLeakage,
+            $"{copies:N0} of {test.Count:N0} held-out examples have a copy in training, so the test loss is too low");
     }
 
     // Consecutive windows share one token, so that every token but the first is predicted once.
@@ -125,7 +122,8 @@ internal sealed class PreparedSequences
             string text = TextFile.Read(path);
             if (MessageParser.HoldsMessages(text.Split('\n', 2)[0]))
             {
-                notes.Add($"warning: {path} starts with messages in JSON, but is learned as plain text; rename it to .jsonl");
+                notes.Add(
+                    NoticeCode.UnusedContent, $"{path} starts with messages in JSON, but is learned as plain text; rename it to .jsonl");
             }
 
             return (PlainText, [new(encoder.EncodeLong(text), null)]);
@@ -142,19 +140,20 @@ internal sealed class PreparedSequences
             (truncated, longest) = (truncated + 1, Math.Max(longest, whole.Tokens.Length - 1));
             return whole with { Tokens = whole.Tokens[..(context + 1)] };
         }, findings);
-        notes.AddRange([.. table.Notices.Select(static notice => $"note: {notice}"), .. findings.Lines]);
+        notes.AddRange([.. table.Findings, .. findings.Notices]);
         if (reader.Unused is [_, ..] unused)
         {
-            notes.Add($"warning: the column(s) {NameLookup.List(unused)} of {path} are not used; put what matters into the prompt");
+            notes.Add(NoticeCode.UnusedContent,
+                $"the column(s) {NameLookup.List(unused)} of {path} are not used; put what matters into the prompt");
         }
 
         int count = rows.Count, dropped = rows.RemoveAll(static row => row.IsLearned is not null && row.LearnedTokens == 0);
-        if (reader.Skipped > 0) notes.Add($"note: skipped {reader.Skipped:N0} bad row(s) of {path}");
+        if (reader.Skipped > 0) notes.Add(NoticeCode.BadRows, $"skipped {reader.Skipped:N0} bad row(s) of {path}");
         string cut = $"{truncated:N0} of {count:N0} examples of {path} are truncated to {context:N0} tokens (the longest has {longest:N0})"
             + (dropped > 0 ? $", and {dropped:N0} are left out because no answer remains" : "")
             + $"; --context allows up to {model.Context:N0}";
-        if (truncated > 0) notes.Add($"warning: {cut}");
+        if (truncated > 0) notes.Add(NoticeCode.Truncated, cut);
         return rows.Count > 0 ? (reader.Format, rows) : throw new InvalidDataException(
-            truncated > 0 ? cut : string.Join("; ", DataReport.Printable([$"{path} has no usable rows", .. findings.Lines])));
+            truncated > 0 ? cut : string.Join("; ", new DataReport([$"{path} has no usable rows"], findings.Notices)));
     }
 }

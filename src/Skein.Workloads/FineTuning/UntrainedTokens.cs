@@ -25,11 +25,12 @@ internal static class UntrainedTokens
         return WithTwins(head, data.EndTokens.Union(frequent).Where(token => token < head.Shape[0]));
     }
 
-    public static string[] Notes(int[] tokens, PretrainedModel model) => tokens.Length == 0 ? [] : DataReport.Printable(
+    public static Notice[] Notes(int[] tokens, PretrainedModel model) => tokens.Length == 0 ? [] :
     [
-        $"note: the base model never learned {string.Join(", ", tokens.Select(model.Tokenizer.TextOf))}, which the answers need, so "
-            + (tokens.Length == 1 ? "its embedding is" : "their embeddings are") + " trained together with the adapters",
-    ]);
+        new(NoticeCode.ChangedVocabulary,
+            $"the base model never learned {string.Join(", ", tokens.Select(model.Tokenizer.TextOf))}, which the answers need, so "
+            + (tokens.Length == 1 ? "its embedding is" : "their embeddings are") + " trained together with the adapters"),
+    ];
 
     private static int[] WithTwins(SafeTensorsEntry head, IEnumerable<int> tokens)
     {

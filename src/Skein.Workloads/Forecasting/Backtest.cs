@@ -73,7 +73,7 @@ internal sealed class Backtest
     /// <param name="forecaster">The model.</param>
     /// <param name="warnings">The reasons to doubt the metrics that the caller knows of.</param>
     /// <param name="cancellationToken">Stops the backtest.</param>
-    public TaskScore Score(Forecaster forecaster, IEnumerable<string> warnings, CancellationToken cancellationToken = default)
+    public TaskScore Score(Forecaster forecaster, IEnumerable<Notice> warnings, CancellationToken cancellationToken = default)
     {
         int season = plan.Smoothing.Season, span = Forecasts.Max(static own => own is [] ? 0 : own[^1].Origin - own[0].Origin + 1);
         // Forecasts less than a horizon apart have related errors.
@@ -102,12 +102,14 @@ internal sealed class Backtest
 
         OrderedDictionary<string, double> metrics = all.Metrics(), baseline = naive.Metrics();
         baseline.Remove("coverage");
-        string?[] doubts =
+        Notice?[] doubts =
         [
             span < plan.Horizon
-                ? $"the backtest reaches only {span} of the horizon's {plan.Horizon} steps, so the metrics say nothing of the later ones"
+                ? new(NoticeCode.FewHeldOut,
+                    $"the backtest reaches only {span} of the horizon's {plan.Horizon} steps, so the metrics say nothing of the later ones")
                 : null,
-            metrics["mae"] > baseline["mae"] * 1.05 ? "the forecasts are worse than the baseline's in the backtest" : null,
+            metrics["mae"] > baseline["mae"] * 1.05 ? new(
+                NoticeCode.WorseThanBaseline, "the forecasts are worse than the baseline's in the backtest") : null,
         ];
         return new(Count, metrics)
         {
@@ -117,7 +119,7 @@ internal sealed class Backtest
             Baseline = season > 1 ? "seasonal naive" : "naive: the last value",
             BaselineMetrics = baseline,
             Intervals = MetricIntervals.Jackknife(metrics, Array.ConvertAll(blocks, static block => block.Metrics()), "coverage"),
-            Warnings = [.. warnings, .. doubts.OfType<string>()],
+            Doubts = [.. warnings, .. doubts.OfType<Notice>()],
             Charts = new() { ["forecast"] = Chart(forecaster) },
         };
     }

@@ -17,7 +17,7 @@ internal sealed class ForecastData
     private const int FewestTimes = 8, FewestWarmUp = 8, MostCategories = 255;
     private const double StoppingShare = 0.15;
 
-    private readonly List<string> notices = [];
+    private readonly List<Notice> notices = [];
     private readonly TaskOptions options;
     private readonly Table table;
     private readonly TableReading? reading;
@@ -82,18 +82,18 @@ internal sealed class ForecastData
     }
 
     /// <summary>Describes the data for the user.</summary>
-    public string[] Report(IEnumerable<string> notes)
+    public DataReport Report(IEnumerable<Notice> notes)
     {
         string season = Plan.Smoothing.Season == 1 ? "no season" : $"a season of {Plan.Smoothing.Season:N0} steps";
         IEnumerable<string> columns = Plan.Columns.GroupBy(static column => column.Use).OrderBy(static use => use.Key).Select(static use =>
             $"  {(use.Key == ColumnUse.Known ? "in advance" : "past values"),-11} {string.Join(", ", use.Select(static one => one.Name))}");
-        return DataReport.Printable(
+        return new(
         [
             $"{table.Name}: {Series.Length:N0} series of up to {Series.Max(static series => series.Values.Length):N0} steps",
             $"  {"target",-11} {Plan.Target} (forecast of {Plan.Horizon:N0} step(s))",
             $"  {"time",-11} {Plan.Time.Name} (steps of {Plan.Frequency}; {season})",
-            .. columns, .. notices.Concat(notes).Distinct().Select(static notice => $"note: {notice}"),
-        ]);
+            .. columns,
+        ], notices.Concat(notes));
     }
 
     private (ForecastPlan Plan, SeriesRows Rows, TableReading Reading) Outline(Table[] tables)
@@ -114,7 +114,7 @@ internal sealed class ForecastData
         }
 
         TableProfile profile = PreparedTable.Infer(table, task with { Ignore = [.. task.Ignore, time.Name] }, target);
-        notices.AddRange(profile.Notices);
+        notices.AddRange(profile.Findings);
         ForecastColumn[] read =
         [
             .. from column in profile.Columns
@@ -123,7 +123,7 @@ internal sealed class ForecastData
                select new ForecastColumn(column.Name, ColumnUse.Past, column.Type == ColumnType.Number ? null : []),
         ];
         var rows = new SeriesRows(tables, group, time, SeriesFiles.SpecsOf(target, read));
-        if (rows.Skipped > profile.SkippedRows) notices.Add($"skipped {rows.Skipped:N0} bad row(s) in all");
+        if (rows.Skipped > profile.SkippedRows) notices.Add(NoticeCode.BadRows, $"skipped {rows.Skipped:N0} bad row(s) in all");
         int[][] series = rows.Order();
         int horizon = options.Get<int>("--horizon");
         Cut(rows, horizon);
@@ -133,7 +133,8 @@ internal sealed class ForecastData
         string[] used = [target, .. columns.Select(static column => column.Name)];
         if (profile.Columns.Select(static column => column.Name).Except(used).ToArray() is [_, ..] unused)
         {
-            notices.Add($"left out {NameLookup.List(unused)}: a forecast reads numbers and categories that vary (see --column)");
+            notices.Add(NoticeCode.UnusedColumn,
+                $"left out {NameLookup.List(unused)}: a forecast reads numbers and categories that vary (see --column)");
         }
 
         var plan = new ForecastPlan(target, group, time, frequency, horizon, columns)
@@ -186,7 +187,8 @@ internal sealed class ForecastData
 
         if (columns.Where(static one => one.Use == ColumnUse.Optional).Select(static one => one.Name).ToArray() is [_, ..] optional)
         {
-            notices.Add($"the metrics use only past values of {NameLookup.List(optional)}; name those that are known in advance in "
+            notices.Add(NoticeCode.ScoreCaveat,
+                $"the metrics use only past values of {NameLookup.List(optional)}; name those that are known in advance in "
                 + "--known-columns. skein predict also uses any later values that it is given");
         }
 

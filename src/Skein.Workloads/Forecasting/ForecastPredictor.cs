@@ -23,7 +23,7 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
 
     /// <summary>Returns the forecasts of a table that the model was not fitted to, or else all, with a warning.</summary>
     /// <exception cref="InvalidDataException">The table is bad or too short.</exception>
-    public (Backtest Backtest, string[] Warnings) BacktestOf(string[] data, PredictionOptions options)
+    public (Backtest Backtest, Notice[] Warnings) BacktestOf(string[] data, PredictionOptions options)
     {
         TimeSeries[] series = [.. Read(data, options).Series.OrderBy(static one => one.Name, StringComparer.Ordinal)];
         double from = Forecaster.Calibration.HeldOutFrom;
@@ -31,27 +31,29 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
         {
             if (series.Any(one => one.Times[0].Instant < from))
             {
-                options.Notice?.Invoke($"the rows before {Plan.Time.Format(new(from))} are only history: the model was fitted to them");
+                options.Notify(NoticeCode.HeldOutRows,
+                    $"the rows before {Plan.Time.Format(new(from))} are only history: the model was fitted to them");
             }
 
             return (later, []);
         }
 
         return new Backtest(Plan, series, double.NegativeInfinity) is { Count: > 0 } all
-            ? (all, [$"{data[0]} ends before the model's held-out span: if it was trained on these series, the metrics are too good"])
+            ? (all, [new(NoticeCode.AlreadyTrained,
+                $"{data[0]} ends before the model's held-out span: if it was trained on these series, the metrics are too good")])
             : throw new InvalidDataException($"{data[0]} is too short for a backtest: a series needs more than {Plan.WarmUp} steps");
     }
 
     protected override TaskScore Measure(string data, PredictionOptions options)
     {
-        (Backtest backtest, string[] warnings) = BacktestOf([data], options);
+        (Backtest backtest, Notice[] warnings) = BacktestOf([data], options);
         return backtest.Score(Forecaster, warnings, options.CancellationToken);
     }
 
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
     {
         (Table table, TimeSeries[] all) = Read([data], options);
-        foreach (string notice in Forecaster.Notices(all)) options.Notice?.Invoke(notice);
+        foreach (Notice notice in Forecaster.Notices(all)) options.Notify(notice);
         SeriesTime[] times = [.. all.SelectMany(static series => series.Times.TakeLast(series.Times.Length - series.Values.Length + 1))];
         ColumnSpec time = Plan.Time.Notation switch
         {
@@ -78,7 +80,7 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
     {
         TableOptions reading = options.Table with { Trained = TableReading.Of(description.Preprocessing) };
         Table[] tables = Array.ConvertAll(data, path => Table.Open(path, reading));
-        return (tables[0], SeriesFiles.Divide(Plan, SeriesFiles.ReadRows(Plan, tables, options.Notice), options.Notice));
+        return (tables[0], SeriesFiles.Divide(Plan, SeriesFiles.ReadRows(Plan, tables, options.Notify), options.Notify));
     }
 
     private List<Column> ColumnsOf(TimeSeries[] all, ColumnSpec time)

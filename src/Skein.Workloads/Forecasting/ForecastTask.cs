@@ -92,7 +92,7 @@ internal sealed class ForecastTask : LearningTask, ILearnerTask, IScoredTask
                 Preprocessing = data.Preprocessing(),
             };
             var features = TablePreprocessor.FromJson(description.Preprocessing);
-            string[] report = data.Report(settings.Check(features.Target, new(features)));
+            DataReport report = data.Report(settings.Check(features.Target, new(features)));
             ForecastRows training = Rows(double.NegativeInfinity, data.StoppingFrom), stopping = Rows(data.StoppingFrom, data.TestFrom);
             ForecastRows test = Rows(data.TestFrom, double.PositiveInfinity);
             training.PreprocessingDigest = description.DigestPreprocessing();
@@ -138,8 +138,8 @@ internal sealed class ForecastTask : LearningTask, ILearnerTask, IScoredTask
         var forecaster =
             Forecaster.Of(context.Description.Preprocessing, context.Description.Architecture.Options, Running(context.Model));
         bool isSeen = context.Purpose == ScorePurpose.Initial && test.Data.TestFrom < forecaster.Calibration.HeldOutFrom;
-        return test.Backtest.Score(
-            forecaster, isSeen ? ["the initial model was fitted to times that are held out now, so the metrics may be too good"] : []);
+        const string Seen = "the initial model was fitted to times that are held out now, so the metrics may be too good";
+        return test.Backtest.Score(forecaster, isSeen ? [new(NoticeCode.AlreadyTrained, Seen)] : []);
     }
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => Trees.CreateModel(description);

@@ -16,16 +16,16 @@ internal static class SeriesFiles
 
     /// <summary>Reads a plan's columns, and names the others.</summary>
     /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
-    public static SeriesRows ReadRows(ForecastPlan plan, Table[] tables, Action<string>? notice)
+    public static SeriesRows ReadRows(ForecastPlan plan, Table[] tables, Action<Notice>? notice)
     {
         string[] needed = plan.ReadColumns();
         foreach (Table table in tables) TablePredictor.CheckColumns(table, needed, null, new());
         var rows = new SeriesRows(tables, plan.Group, plan.Time, SpecsOf(plan.Target, plan.Columns));
-        foreach (string line in tables.SelectMany(static table => table.Notices)) notice?.Invoke(line);
-        if (rows.Skipped > 0) notice?.Invoke($"skipped {rows.Skipped:N0} bad row(s) of {tables[0].Name}");
+        foreach (Notice found in tables.SelectMany(static table => table.Findings)) notice?.Invoke(found);
+        if (rows.Skipped > 0) notice?.Invoke(NoticeCode.BadRows, $"skipped {rows.Skipped:N0} bad row(s) of {tables[0].Name}");
         if (tables[0].ColumnNames.Except(needed.Select(tables[0].GetColumn)).ToArray() is [_, ..] unused)
         {
-            notice?.Invoke($"the model does not read {Data.Csv.NameLookup.List(unused)}");
+            notice?.Invoke(NoticeCode.UnusedColumn, $"the model does not read {Data.Csv.NameLookup.List(unused)}");
         }
 
         return rows;
@@ -33,7 +33,7 @@ internal static class SeriesFiles
 
     /// <summary>Returns the series of rows that start with the target and have the plan's columns.</summary>
     /// <exception cref="InvalidDataException">A time is repeated or irregular, or a target is infinite.</exception>
-    public static TimeSeries[] Divide(ForecastPlan plan, SeriesRows rows, Action<string>? notice)
+    public static TimeSeries[] Divide(ForecastPlan plan, SeriesRows rows, Action<Notice>? notice)
     {
         double[][] columns =
         [

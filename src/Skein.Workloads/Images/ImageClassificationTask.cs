@@ -147,7 +147,11 @@ internal sealed class ImageClassificationTask : LearningTask
 
         (long Class, byte[]? Pixels)[] decoded = [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image)))];
         var usable = Array.FindAll(decoded, static image => image.Pixels is not null);
-        if (usable.Length < images.Count) file.Notice($"skipped {images.Count - usable.Length} bad image(s) of {file.Path}");
+        if (usable.Length < images.Count)
+        {
+            file.Notice.Invoke(NoticeCode.BadRows, $"skipped {images.Count - usable.Length} bad image(s) of {file.Path}");
+        }
+
         return usable.Length > 0
             ? new([.. usable.Select(static image => (double)image.Class)], (_, samples) => Encode(samples))
             : throw new InvalidDataException($"{file.Path} has no image that can be decoded");

@@ -100,20 +100,26 @@ internal sealed class InteractionLog
     /// <summary>Returns whether a row of <see cref="Data"/> is held out. Its pair is held out only if all its rows are.</summary>
     public bool IsHeldOut(in Interaction row) => holdOut is not null && KeyOf(row.Pair, row.Time) >= cutoff;
 
-    /// <summary>Returns the lines that tell the user what reading has decided or left out.</summary>
-    public IEnumerable<string> Notices()
+    /// <summary>Returns the notes that tell the user what reading has decided or left out.</summary>
+    public IEnumerable<Notice> Notices()
     {
-        foreach (string notice in Data.Table.Notices.Concat(Test?.Table.Notices ?? [])) yield return notice;
-        if (IsShareReduced) yield return "fewer interactions are held out: only those that are later than the model's training data";
-        if (Data.UnusedColumns.Union(Test?.UnusedColumns ?? []).Where(name => name != Data.Columns.Time).ToArray() is [_, ..] unused)
+        foreach (Notice notice in Data.Table.Findings.Concat(Test?.Table.Findings ?? [])) yield return notice;
+        if (IsShareReduced)
         {
-            yield return $"not used: {NameLookup.List(unused)}";
+            yield return new(
+                NoticeCode.HeldOutRows, "fewer interactions are held out: only those that are later than the model's training data");
         }
 
-        if (Skipped > 0) yield return $"skipped {Skipped:N0} bad row(s)";
+        if (Data.UnusedColumns.Union(Test?.UnusedColumns ?? []).Where(name => name != Data.Columns.Time).ToArray() is [_, ..] unused)
+        {
+            yield return new(NoticeCode.UnusedColumn, $"not used: {NameLookup.List(unused)}");
+        }
+
+        if (Skipped > 0) yield return new(NoticeCode.BadRows, $"skipped {Skipped:N0} bad row(s)");
         if (Users.Concat(Items).FirstOrDefault(static name => name is "NA" or "NULL" or "null" or "NaN" or "nan") is { } word)
         {
-            yield return $"'{word}' is read as an identifier; if it stands for a missing value, pass --missing {word}";
+            yield return new(
+                NoticeCode.AmbiguousValues, $"'{word}' is read as an identifier; if it stands for a missing value, pass --missing {word}");
         }
     }
 

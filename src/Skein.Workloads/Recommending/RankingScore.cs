@@ -27,7 +27,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
     public string? Note { get; init; }
 
     /// <summary>Warnings to add to the score.</summary>
-    public string[] Warnings { get; init; } = [];
+    public Notice[] Warnings { get; init; } = [];
 
     private SparseRows Hidden => isTest ? shard.Test : shard.HeldOut;
 
@@ -83,8 +83,9 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
             BaselineMetrics = (total with { Gain = total.PopularGain, Found = total.PopularFound }).Metrics(),
             Intervals = MetricIntervals.Jackknife(total.Metrics(), partial, Ndcg, Recall),
             Note = notes.Any(static note => note is not null) ? string.Join("; ", notes.OfType<string>()) : null,
-            Warnings = total.Users < FewUsers
-                ? [.. Warnings, $"only {total.Users} user(s) were scored, too few for reliable metrics: add rows"]
+            Doubts = total.Users < FewUsers
+                ? [.. Warnings, new(
+                    NoticeCode.FewHeldOut, $"only {total.Users} user(s) were scored, too few for reliable metrics: add rows")]
                 : Warnings,
         };
     }

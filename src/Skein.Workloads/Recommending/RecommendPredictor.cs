@@ -22,7 +22,7 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
     {
         if (options.History is { } history)
         {
-            InteractionTable hidden = Open(data, options with { Notice = null }, time: null);
+            InteractionTable hidden = Open(data, options with { Notice = null, NoticeRaised = null }, time: null);
             return Noted(new(Open(history, options, time: null), hidden, null, ReadingGroup.Alone, []), options);
         }
 
@@ -52,18 +52,20 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         {
             string order = log.Data.Columns.Time is null ? "a random" : "the latest";
             string share = log.IsShareReduced ? "part" : $"{100 * input.HoldOut.Share:0.#}%";
-            options.Notice?.Invoke($"{order} {share} of {data} is hidden and the rest is the history; to find all of it, pass --history");
+            options.Notify(NoticeCode.HeldOutRows,
+                $"{order} {share} of {data} is hidden and the rest is the history; to find all of it, pass --history");
         }
 
-        string[] warnings = log.Test is null && !log.HoldsOutOnlyNewer && (input.HasTestData || input.LearnedUntil is not null)
-            ? ["the model has learned all of its training data, so the metrics are too good if any of it is hidden now: use newer data"]
+        Notice[] warnings = log.Test is null && !log.HoldsOutOnlyNewer && (input.HasTestData || input.LearnedUntil is not null)
+            ? [new(NoticeCode.AlreadyTrained,
+                "the model has learned all of its training data, so the metrics are too good if any of it is hidden now: use newer data")]
             : [];
         return new RankingScore(log, InteractionShard.Read(log), isTest: log.Test is not null) { Warnings = warnings }.Of(ranker, options);
     }
 
     private static InteractionLog Noted(InteractionLog log, PredictionOptions options)
     {
-        foreach (string notice in log.Notices()) options.Notice?.Invoke(notice);
+        foreach (Notice notice in log.Notices()) options.Notify(notice);
         return log;
     }
 
@@ -80,7 +82,7 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         string? Optional(string? column, string consequence)
         {
             if (column is null || table.FindColumn(column) is not null) return column;
-            options.Notice?.Invoke($"{data} has no column '{column}', {consequence}");
+            options.Notify(NoticeCode.MissingValues, $"{data} has no column '{column}', {consequence}");
             return null;
         }
     }
@@ -95,9 +97,16 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         foreach (Column[] batch in InOrder(chunks, options)) yield return batch;
 
         int unknown = log.Items.Where((item, at) => item.Length > 0 && located[at] < 0).Count();
-        if (unknown > 0) options.Notice?.Invoke($"{unknown:N0} item(s) are unknown to the model, and were left out of the histories");
-        if (strangers > 0) options.Notice?.Invoke($"{strangers:N0} user(s) have no known item, and get the popular ones");
-        if (exhausted > 0) options.Notice?.Invoke($"{exhausted:N0} user(s) get fewer than {top} rows, because no other items are left");
+        if (unknown > 0)
+        {
+            options.Notify(NoticeCode.UnseenValues, $"{unknown:N0} item(s) are unknown to the model, and were left out of the histories");
+        }
+
+        if (strangers > 0) options.Notify(NoticeCode.ShortHistory, $"{strangers:N0} user(s) have no known item, and get the popular ones");
+        if (exhausted > 0)
+        {
+            options.Notify(NoticeCode.FewResults, $"{exhausted:N0} user(s) get fewer than {top} rows, because no other items are left");
+        }
 
         Column[] Rank(int[] users)
         {

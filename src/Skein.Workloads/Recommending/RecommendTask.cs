@@ -35,7 +35,7 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
 
     /// <summary>Reads and splits a job's data as training does. The second result has notes about the choice of files.</summary>
     /// <exception cref="InvalidDataException">The data is bad.</exception>
-    public static (InteractionLog Log, IReadOnlyList<string> Notices) Open(TaskOptions options)
+    public static (InteractionLog Log, IReadOnlyList<Notice> Notices) Open(TaskOptions options)
     {
         RecommenderInput? initial = options.Initial is { } model ? RecommenderInput.Of(model.Description) : null;
         TableOptions reading = initial?.Follow(options.Reading) ?? InteractionTable.Verbatim(options.Reading);
@@ -132,21 +132,27 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
 
     private static JsonObject ToJson<T>(T value) => JsonSerializer.SerializeToNode(value, ModelDescription.Json)!.AsObject();
 
-    private static IEnumerable<string> Describe(TaskOptions options, InteractionLog log, IEnumerable<string> notices)
+    private static IEnumerable<string> Describe(InteractionLog log)
     {
         (InteractionColumns columns, string name) = (log.Data.Columns, log.Data.Table.Name);
         yield return $"{name}: {log.Rows:N0} interactions of {log.Users.Length:N0} users with {log.Catalog.Length:N0} items"
             + (log.Test is null ? "" : $"; {log.Test.Table.Name}: {log.TestRows:N0} test interactions");
         if (columns.Weight is not null) yield return $"  {"weight",-11} {columns.Weight} (median {log.TypicalWeight:G5})";
-        foreach (string notice in notices.Concat(log.Notices())) yield return $"note: {notice}";
+    }
+
+    private static IEnumerable<Notice> CheckSplit(TaskOptions options, InteractionLog log)
+    {
+        InteractionColumns columns = log.Data.Columns;
         if (columns.Weight is not null && log.Test is { Columns.Weight: null })
         {
-            yield return $"note: {log.Test.Table.Name} has no column '{columns.Weight}', so all of its interactions are to be found";
+            yield return new(NoticeCode.MissingValues,
+                $"{log.Test.Table.Name} has no column '{columns.Weight}', so all of its interactions are to be found");
         }
 
         if (log.Test is not null && columns.Time is not null && !options.Get<bool>("--validation-metrics"))
         {
-            yield return $"note: '{columns.Time}' is not used, because the test data replaces the latest interactions";
+            yield return new(
+                NoticeCode.UnusedColumn, $"'{columns.Time}' is not used, because the test data replaces the latest interactions");
         }
 
         if (options.Initial is not { } initial || log.Test is not null || log.HoldsOutOnlyNewer) yield break;
@@ -154,13 +160,14 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
         HoldOut now = HoldOutOf(options);
         bool areRandom = columns.Time is null && before is { Columns.Time: null, HasTestData: false };
         if (areRandom && before.HoldOut.Seed == now.Seed && before.HoldOut.Share >= now.Share) yield break;
-        yield return "warning: the initial model may have been trained on the interactions that are held out now, so the metrics of both "
-            + "models may be too good: pass new interactions as --test-data";
+        yield return new(NoticeCode.AlreadyTrained,
+            "the initial model may have been trained on the interactions that are held out now, so the metrics of both "
+            + "models may be too good: pass new interactions as --test-data");
     }
 
     private Workload Fit(Workload outline, TaskOptions options)
     {
-        (InteractionLog log, IReadOnlyList<string> notices) = Open(options);
+        (InteractionLog log, IReadOnlyList<Notice> notices) = Open(options);
         int width = OutlineOf(options, log).Constants.Factors;
         if (log.Rows == 0) throw new InvalidDataException($"{log.Data.Table.Name} has no interactions");
         string[] copied = [log.Data.Columns.User, log.Data.Columns.Item];
@@ -179,7 +186,7 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
             LearnedUntil = learnedBefore > log.Latest ? learnedBefore : log.Latest,
         };
         var description = new ModelDescription { Architecture = new(Name, Model), Task = Name, Preprocessing = ToJson(input) };
-        string[] report = DataReport.Printable([.. Describe(options, log, notices)]);
+        var report = new DataReport(Describe(log), [.. notices, .. log.Notices(), .. CheckSplit(options, log)]);
         string digest = $"{log.Checksum:x16} {log.Catalog.Length} {width} {input.HoldOut} {log.Data.Columns.Time} {log.Test is null}";
         Workload fitted = outline;
         return fitted = outline with

@@ -26,7 +26,7 @@ internal abstract class TableLearnerTask(params string[] own) : TabularTask, ILe
     /// <param name="create">Builds the unfitted model.</param>
     /// <param name="check">Checks the options against the table, and returns notes for the user.</param>
     protected Workload CreateWorkload(
-        TaskOptions options, Func<TablePreprocessor, nn.Module<Tensor, Tensor>> create, Func<TablePreprocessor, IEnumerable<string>> check)
+        TaskOptions options, Func<TablePreprocessor, nn.Module<Tensor, Tensor>> create, Func<TablePreprocessor, IEnumerable<Notice>> check)
     {
         // The model's options do not change the rows, so all trials of a study share them.
         Workload table = base.Create(options with { ValueOf = option => own.Contains(option) ? null : options.ValueOf(option) });
@@ -44,7 +44,7 @@ internal abstract class TableLearnerTask(params string[] own) : TabularTask, ILe
             DataInspection data = table.InspectData!();
             ModelDescription description = data.Fitted.DescribeModel!(TableModels.Names[0]) with { Architecture = new(Name, Name) };
             var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
-            string[] report = [.. data.Report, .. check(preprocessor).Select(static note => $"note: {note}")];
+            DataReport report = ((DataReport)data.Report).With(check(preprocessor));
             Workload fitted = outline;
             return fitted = outline with
             {

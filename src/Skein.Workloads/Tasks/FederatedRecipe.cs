@@ -42,7 +42,7 @@ internal sealed record FederatedRecipe(
 /// <param name="Options">How to read tables, and whether to skip bad rows or images.</param>
 /// <param name="SourceColumn">The column that names each row's client in a simulation; null for none.</param>
 /// <param name="Notice">Takes notes for the user, such as the number of skipped rows.</param>
-internal sealed record PartyFile(string Path, TableOptions Options, string? SourceColumn, Action<string> Notice)
+internal sealed record PartyFile(string Path, TableOptions Options, string? SourceColumn, Action<Notice> Notice)
 {
     public SchemaRows ReadTable(DataSchema schema) => SchemaRows.Read(schema, Table.Open(Path, Options), SourceColumn, Notice);
 }

@@ -11,7 +11,7 @@ namespace Skein.Workloads.FineTuning;
 internal static class HeadLabels
 {
     /// <summary>Says what becomes of the stored head, unless every label is in it.</summary>
-    public static IEnumerable<string> Notes(PretrainedModel model, IReadOnlyList<string> labels)
+    public static IEnumerable<Notice> Notes(PretrainedModel model, IReadOnlyList<string> labels)
     {
         int[] rows = RowsOf(model, labels);
         if (model.Labels.Count == 0 || !rows.Contains(-1)) return [];
@@ -19,7 +19,8 @@ internal static class HeadLabels
             ? "their rows of the head are trained anew"
             : "the head's rows go to the labels in sorted order; rename the labels if that is wrong";
         string unknown = NameLookup.List([.. labels.Where((_, at) => rows[at] < 0)]);
-        return DataReport.Printable([$"note: the model's id2label has {NameLookup.List(model.Labels)} but not {unknown}, so {outcome}"]);
+        return [new(
+            NoticeCode.ChangedVocabulary, $"the model's id2label has {NameLookup.List(model.Labels)} but not {unknown}, so {outcome}")];
     }
 
     /// <summary>Rearranges the head of a classifier that <paramref name="model"/> has just created.</summary>

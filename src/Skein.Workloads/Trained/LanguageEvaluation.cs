@@ -60,7 +60,7 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
         PretrainedModel model, LanguageData data, FineTuningOptions settings, PredictionOptions options)
     {
         PreparedSequences prepared = PreparedSequences.Whole(model, data, settings);
-        foreach (string note in prepared.Notes) options.Notice?.Invoke(note.Split(": ", 2)[1]);
+        foreach (Notice notice in prepared.Report.Notices) options.Notify(notice);
         return prepared;
     }
 

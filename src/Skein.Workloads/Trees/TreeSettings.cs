@@ -13,9 +13,9 @@ internal sealed class TreeSettings
     private readonly Dictionary<TreeOption, string> given;
 
     // Notes on values that were replaced or inherited.
-    private readonly List<string> origins;
+    private readonly List<Notice> origins;
 
-    private TreeSettings(int? rounds, Dictionary<TreeOption, string> given, long seed, List<string> origins)
+    private TreeSettings(int? rounds, Dictionary<TreeOption, string> given, long seed, List<Notice> origins)
     {
         (this.rounds, this.given, this.seed, this.origins) = (rounds, given, seed, origins);
         CheckPairs();
@@ -43,17 +43,18 @@ internal sealed class TreeSettings
     public bool IsInvariant => !Changed.Any(static option => option.Effect is OptionEffect.Objective or OptionEffect.PerRank);
 
     /// <summary>Says which options are replaced, inherited or without effect, and which give up a guarantee of equal results.</summary>
-    public IEnumerable<string> Notes => [.. origins, .. NotesOnUnused(), .. NotesOnEquality];
+    public IEnumerable<Notice> Notes =>
+        [.. origins, .. NotesOnUnused().Select(static text => new Notice(NoticeCode.OptionEffect, text)), .. NotesOnEquality];
 
-    private IEnumerable<string> NotesOnEquality =>
+    private IEnumerable<Notice> NotesOnEquality =>
         from option in Changed
         where option.Effect != OptionEffect.None
-        select $"with --tree-option {option.Name}={given[option]}, " + option.Effect switch
+        select new Notice(NoticeCode.NotReproducible, $"with --tree-option {option.Name}={given[option]}, " + option.Effect switch
         {
             OptionEffect.Distributed => "the trees are the same on any number of workers, but may differ from one LightGBM process's",
             OptionEffect.PerRun => "a run that resumes or changes its workers draws other features than an uninterrupted run",
             _ => "the trees depend on the number of workers, and only one worker gives LightGBM's usual result",
-        };
+        });
 
     private IEnumerable<TreeOption> Changed => given.Where(static one => !one.Key.IsNeutral(one.Value)).Select(static one => one.Key);
 
@@ -64,7 +65,7 @@ internal sealed class TreeSettings
     public static TreeSettings Parse(int? rounds, IEnumerable<string> options, long seed)
     {
         Dictionary<TreeOption, string> given = [];
-        List<string> origins = [];
+        List<Notice> origins = [];
         foreach (string text in options)
         {
             if (text.Split('=', 2, StringSplitOptions.TrimEntries) is not [{ Length: > 0 } name, { Length: > 0 } value])
@@ -76,7 +77,8 @@ internal sealed class TreeSettings
             string read = option.Check(value);
             if (given.TryGetValue(option, out string? earlier) && earlier != read)
             {
-                origins.Add($"--tree-option {name}={value} replaces the earlier value of {option.Name}, {earlier}");
+                origins.Add(
+                    NoticeCode.OptionEffect, $"--tree-option {name}={value} replaces the earlier value of {option.Name}, {earlier}");
             }
 
             given[option] = read;
@@ -111,7 +113,7 @@ internal sealed class TreeSettings
     /// <exception cref="ArgumentException">The job sets another objective.</exception>
     public TreeSettings Continuing(IEnumerable<string> parameters)
     {
-        (Dictionary<TreeOption, string> all, List<string> notes) = (new(given), [.. origins]);
+        (Dictionary<TreeOption, string> all, List<Notice> notes) = (new(given), [.. origins]);
         foreach (string[] parts in parameters.Select(static line => line.Trim('[', ']').Split(": ")))
         {
             if (parts is not [var name, var value] || TreeOption.Find(name) is not { IsInherited: true } option) continue;
@@ -121,7 +123,7 @@ internal sealed class TreeSettings
             }
 
             if (option.IsNeutral(value) || !all.TryAdd(option, option.Check(value))) continue;
-            notes.Add($"--tree-option {name}={value} is kept from the initial model");
+            notes.Add(NoticeCode.OptionEffect, $"--tree-option {name}={value} is kept from the initial model");
         }
 
         return new(rounds, all, seed, notes);
@@ -131,7 +133,7 @@ internal sealed class TreeSettings
 
     /// <summary>Checks the options against a table, and returns all notes for the user.</summary>
     /// <exception cref="ArgumentException">An option does not suit the table.</exception>
-    public IEnumerable<string> Check(Target target, TreeFeatures features)
+    public IEnumerable<Notice> Check(Target target, TreeFeatures features)
     {
         string objective = ObjectiveOf(target);
         if (!ObjectivesOf(target).Contains(objective))
@@ -158,7 +160,7 @@ internal sealed class TreeSettings
         IEnumerable<string> constraints = signs.Zip(features.All).Where(static one => one.First != "0")
             .Select(static one => $"{(one.First == "1" ? "rises" : "falls")} with {one.Second.Name}");
         string note = $"--tree-option monotone_constraints lists the columns sorted by name, so the score {string.Join(", ", constraints)}";
-        return constraints.Any() ? Notes.Append(note) : Notes;
+        return constraints.Any() ? Notes.Append(new(NoticeCode.OptionEffect, note)) : Notes;
     }
 
     /// <summary>Returns the parameters that decide the trees. With them, LightGBM in one process grows the same ones.</summary>

@@ -32,7 +32,7 @@ internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
         TreeSettings settings = SettingsOf(options);
         return CreateWorkload(options, static preprocessor => new TreeModel(preprocessor), table =>
         {
-            IEnumerable<string> notes = settings.Check(table.Target, new(table));
+            IEnumerable<Notice> notes = settings.Check(table.Target, new(table));
             string objective = settings.ObjectiveOf(table.Target);
             if (TreeSettings.IsExponential(objective)) options.PreparingTable((data, task) => CheckAmounts(data, task.Target, objective))();
             return notes;

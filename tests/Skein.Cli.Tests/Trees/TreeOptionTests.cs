@@ -18,7 +18,7 @@ public sealed class TreeOptionTests : IDisposable
     [InlineData("early_stopping_round=0 early_stopping_min_delta=0.1", "early_stopping_min_delta has no effect")]
     [InlineData("verbose=1", "verbosity has no effect")]
     public void An_option_without_effect_gets_a_note(string options, string note) =>
-        Assert.Contains(note, Assert.Single(TreeSettings.Parse(null, options.Split(' '), 0).Notes));
+        Assert.Contains(note, Assert.Single(TreeSettings.Parse(null, options.Split(' '), 0).Notes).Text);
 
     [Fact]
     public void Options_that_agree_with_each_other_and_with_the_defaults_get_no_note() =>
@@ -66,7 +66,7 @@ public sealed class TreeOptionTests : IDisposable
         Assert.Contains("[alpha: 0.2]", text.Parameters);
         Assert.Equal(
             "--tree-option monotone_constraints=1,-1 is kept from the initial model",
-            TreeSettings.Parse(null, [], 0).Continuing(["[objective: binary]", "[monotone_constraints: 1,-1]"]).Notes.First());
+            TreeSettings.Parse(null, [], 0).Continuing(["[objective: binary]", "[monotone_constraints: 1,-1]"]).Notes.First().Text);
     }
 
     [Theory]

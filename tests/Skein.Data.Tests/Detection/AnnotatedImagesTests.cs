@@ -97,7 +97,7 @@ public sealed class AnnotatedImagesTests : IDisposable
         string[] stems = ["train/a_jpg.rf.1", "train/b_jpg.rf.2", "valid/a_jpg.rf.3"];
         Write([.. stems.SelectMany(static stem => (string[])[$"{stem}.png", $"{stem}.txt"])]);
 
-        string warning = Assert.Single(new PreparedDetection(root, new(), initial: null).Warnings);
+        string warning = Assert.Single(new PreparedDetection(root, new(), initial: null).Notices.Texts(NoticeLevel.Warning));
 
         Assert.StartsWith("1 training image(s)", warning, StringComparison.Ordinal);
         Assert.Contains("a_jpg.rf.1.png", warning, StringComparison.Ordinal);
@@ -212,7 +212,8 @@ public sealed class AnnotatedImagesTests : IDisposable
             """;
     }
 
-    private AnnotatedImage[] Open(string path, bool skipBad = false) => AnnotatedImages.Open(path, skipBad, notices.Add, notices.Add);
+    private AnnotatedImage[] Open(string path, bool skipBad = false) =>
+        AnnotatedImages.Open(path, skipBad, notice => notices.Add(notice.Text));
 
     private string Write(params string[] files)
     {

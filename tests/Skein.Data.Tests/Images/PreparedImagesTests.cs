@@ -57,7 +57,7 @@ public sealed class PreparedImagesTests : IDisposable
     {
         Save(one, 1, 2, 3);
         Save(other, 4, 5, 6);
-        Assert.Equal(warns, new PreparedImages(root).Warnings.Any(static warning => warning.Contains("name of a split")));
+        Assert.Equal(warns, new PreparedImages(root).Findings.Any(static notice => notice.Code == "suspect-labels"));
     }
 
     [Fact]

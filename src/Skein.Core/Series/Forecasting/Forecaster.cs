@@ -81,11 +81,12 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
     }
 
     /// <summary>Says what the forecasts of some series lack, and which of their later values are not read.</summary>
-    public IEnumerable<string> Notices(TimeSeries[] all)
+    public IEnumerable<Notice> Notices(TimeSeries[] all)
     {
         if (all.Count(series => series.Values.Length < plan.WarmUp) is > 0 and var few)
         {
-            yield return $"{few:N0} series have fewer than {plan.WarmUp} steps of history, so their forecasts and intervals are rough";
+            yield return new(NoticeCode.ShortHistory,
+                $"{few:N0} series have fewer than {plan.WarmUp} steps of history, so their forecasts and intervals are rough");
         }
 
         foreach ((int at, ForecastColumn column) in plan.Columns.Index())
@@ -96,12 +97,14 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
             string name = CellText.Quote(column.Name);
             if (column.Use == ColumnUse.Known && (long)all.Length * plan.Horizon - given is > 0 and var absent)
             {
-                yield return $"{absent:N0} forecast(s) lack a usable value of {name}, which the model knows in advance, and are less "
-                    + $"exact: add rows with their times and an empty '{plan.Target}'";
+                yield return new(NoticeCode.MissingValues,
+                    $"{absent:N0} forecast(s) lack a usable value of {name}, which the model knows in advance, and are less "
+                    + $"exact: add rows with their times and an empty '{plan.Target}'");
             }
             else if (column.Use == ColumnUse.Past && given > 0 && !isRepeated)
             {
-                yield return $"the model reads only past values of {name}: to use its later ones, train with --known-columns";
+                yield return new(NoticeCode.UnusedColumn,
+                    $"the model reads only past values of {name}: to use its later ones, train with --known-columns");
             }
         }
     }

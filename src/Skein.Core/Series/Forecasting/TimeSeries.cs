@@ -94,7 +94,7 @@ internal sealed class TimeSeries
 
     /// <summary>Returns the series that have a known target, in the order of their first rows.</summary>
     /// <exception cref="InvalidDataException">A time is repeated or does not fit the frequency, or no target is known.</exception>
-    public static TimeSeries[] Of(ForecastPlan plan, History history, Action<string>? notice)
+    public static TimeSeries[] Of(ForecastPlan plan, History history, Action<Notice>? notice)
     {
         if (Array.FindIndex(history.Targets, static value => float.IsInfinity((float)value)) is >= 0 and var huge)
         {
@@ -107,12 +107,26 @@ internal sealed class TimeSeries
         TimeSeries[] series = [.. known.Where(static rows => rows.Length > 0).Select(rows => new TimeSeries(plan, history, rows, counts))];
         if (series.Length == 0) throw new InvalidDataException($"no row has a value of '{plan.Target}': a forecast needs the past values");
         string[] empty = [.. all.Where((_, at) => known[at].Length == 0).Select(rows => history.Series[rows[0]])];
-        if (empty.Length > 0) notice?.Invoke($"left out the series {NameLookup.List(empty)}, which have no value of '{plan.Target}'");
-        if (counts.Gaps > 0) notice?.Invoke($"{counts.Gaps:N0} step(s) of {plan.Frequency} have no '{plan.Target}', and count as gaps");
-        if (counts.Beyond > 0) notice?.Invoke($"left out {counts.Beyond:N0} row(s) beyond the horizon of {plan.Horizon} step(s)");
+        if (empty.Length > 0)
+        {
+            notice?.Invoke(NoticeCode.UnusedRows, $"left out the series {NameLookup.List(empty)}, which have no value of '{plan.Target}'");
+        }
+
+        if (counts.Gaps > 0)
+        {
+            notice?.Invoke(
+                NoticeCode.MissingValues, $"{counts.Gaps:N0} step(s) of {plan.Frequency} have no '{plan.Target}', and count as gaps");
+        }
+
+        if (counts.Beyond > 0)
+        {
+            notice?.Invoke(NoticeCode.UnusedRows, $"left out {counts.Beyond:N0} row(s) beyond the horizon of {plan.Horizon} step(s)");
+        }
+
         if (counts.Repeated > 0)
         {
-            notice?.Invoke($"{counts.Repeated:N0} local time(s) are repeated where daylight saving time ends, and the later row counts");
+            notice?.Invoke(NoticeCode.UnusedRows,
+                $"{counts.Repeated:N0} local time(s) are repeated where daylight saving time ends, and the later row counts");
         }
 
         return series;

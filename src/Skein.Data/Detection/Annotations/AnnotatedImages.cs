@@ -14,10 +14,9 @@ internal static class AnnotatedImages
     /// <param name="path">As for <see cref="AnnotatedFolder"/>.</param>
     /// <param name="skipBad">Whether to skip and count bad boxes, bad annotation files, and missing or bad images.</param>
     /// <param name="notice">Takes what the user should be told.</param>
-    /// <param name="warn">Takes reasons to distrust the result.</param>
     /// <exception cref="FileNotFoundException">The path does not exist.</exception>
     /// <exception cref="InvalidDataException">There are no annotations, or one is bad; the message names its file.</exception>
-    public static AnnotatedImage[] Open(string path, bool skipBad, Action<string> notice, Action<string> warn)
+    public static AnnotatedImage[] Open(string path, bool skipBad, Action<Notice> notice)
     {
         var findings = new AnnotationFindings(skipBad);
         var folder = new AnnotatedFolder(path, findings);
@@ -28,7 +27,8 @@ internal static class AnnotatedImages
         IEnumerable<string> sidecars = folder.With(".json", ".xml", ".txt").Where(folder.HasImageNamedLike);
         foreach (string other in sidecars.Where(file => Path.GetExtension(file) != kind))
         {
-            findings.Note($"read the {kind} annotations, and ignored # file(s) of another format", folder.PathOf(other));
+            findings.Note(
+                NoticeCode.UnusedFile, $"read the {kind} annotations, and ignored # file(s) of another format", folder.PathOf(other));
         }
 
         Dictionary<string, RowRole> listed = all.Any(static one => one.Split is not null) ? [] : SplitLists.Read(folder);
@@ -42,11 +42,12 @@ internal static class AnnotatedImages
         int bare = chosen.Count(static one => one.File == "");
         if (2 * bare > chosen.Length)
         {
-            warn($"{bare:N0} of {chosen.Length:N0} images have no annotation file, and count as empty: remove those not labeled yet");
+            notice.Invoke(NoticeCode.MissingLabels,
+                $"{bare:N0} of {chosen.Length:N0} images have no annotation file, and count as empty: remove those not labeled yet");
         }
 
         AnnotatedImage[] images = [.. Check(folder, chosen)];
-        foreach (string line in findings.Notices) notice(line);
+        foreach (Notice found in findings.Notices) notice(found);
         return images;
 
         RowRole? SplitOf(Annotation one) => listed.TryGetValue(one.Image, out RowRole split)
@@ -56,23 +57,24 @@ internal static class AnnotatedImages
         bool IsListed(Annotation one)
         {
             if (one.Split is not null || !listsAll) return true;
-            findings.Note("left out # image(s) that no split lists", folder.PathOf(one.Image));
+            findings.Note(NoticeCode.UnusedRows, "left out # image(s) that no split lists", folder.PathOf(one.Image));
             return false;
         }
     }
 
     /// <summary>Returns the images to evaluate on: the test split, or else the validation split, or else all.</summary>
     /// <inheritdoc cref="Open"/>
-    public static AnnotatedImage[] OpenHeldOut(string path, bool skipBad, Action<string> notice, Action<string> warn)
+    public static AnnotatedImage[] OpenHeldOut(string path, bool skipBad, Action<Notice> notice)
     {
-        AnnotatedImage[] all = Open(path, skipBad, notice, warn);
+        AnnotatedImage[] all = Open(path, skipBad, notice);
         ILookup<RowRole?, AnnotatedImage> parts = all.ToLookup(static image => image.Split);
         AnnotatedImage[][] choices = [[.. parts[RowRole.Test]], [.. parts[RowRole.Validation]], all];
         AnnotatedImage[] chosen = Array.Find(choices, AnnotatedImage.HasObjects)
             ?? throw new InvalidDataException($"{path} has no image with a box, so it cannot measure a detector: add annotations");
         if (chosen.Length < all.Length)
         {
-            notice($"of {all.Length:N0} images in several splits, only {chosen.Length:N0} are used, such as {chosen[0].Entry.Path}");
+            notice.Invoke(NoticeCode.UnusedRows,
+                $"of {all.Length:N0} images in several splits, only {chosen.Length:N0} are used, such as {chosen[0].Entry.Path}");
         }
 
         return chosen;
@@ -97,7 +99,7 @@ internal static class AnnotatedImages
         foreach (string image in folder.Images.Except(all.Select(static one => one.Image)).Where(folder.IsChosen))
         {
             bool isEmpty = omitsEmptyImages && annotated.Contains(AnnotatedFolder.FolderOf(image));
-            folder.Findings.Note(
+            folder.Findings.Note(isEmpty ? NoticeCode.AdjustedAnnotations : NoticeCode.UnusedRows,
                 isEmpty ? "assumed no objects in # image(s) without an annotation file" : "left out # image(s) without annotations",
                 folder.PathOf(image));
             if (isEmpty) yield return new("", image, []);
@@ -136,7 +138,7 @@ internal static class AnnotatedImages
         int orientation = (height, width) != size && (width, height) == size ? entry.ReadOrientation() : 1;
         if (orientation >= 5)
         {
-            folder.Findings.Note("rotated the boxes of # image(s) by the EXIF orientation", entry.Path);
+            folder.Findings.Note(NoticeCode.AdjustedAnnotations, "rotated the boxes of # image(s) by the EXIF orientation", entry.Path);
         }
         else if (Math.Abs((width * size.Height / (height * size.Width)) - 1) is not <= AspectTolerance)
         {
@@ -145,7 +147,8 @@ internal static class AnnotatedImages
         }
         else if ((height, width) != size)
         {
-            folder.Findings.Note("scaled the boxes of # image(s) that were resized after their annotation", entry.Path);
+            folder.Findings.Note(
+                NoticeCode.AdjustedAnnotations, "scaled the boxes of # image(s) that were resized after their annotation", entry.Path);
         }
 
         return
@@ -174,7 +177,7 @@ internal static class AnnotatedImages
         string corners = $"({written.Left:0.###}, {written.Top:0.###}) to ({written.Right:0.###}, {written.Bottom:0.###})";
         string unit = annotation.IsRelative ? ", in fractions of the image," : "";
         // A click without a drag leaves a box without an area, and well-known datasets have some.
-        if (problem is null) folder.Findings.Note("left out # box(es) without an area", place);
+        if (problem is null) folder.Findings.Note(NoticeCode.UnusedRows, "left out # box(es) without an area", place);
         else folder.Findings.BadBox(place, $"the box from {corners}{unit} {problem}");
         return null;
     }

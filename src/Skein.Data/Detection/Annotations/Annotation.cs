@@ -34,18 +34,18 @@ internal sealed class AnnotationFindings(bool skipBad)
 {
     private const string SkipRemedy = ", or pass --skip-bad-rows";
 
-    private readonly OrderedDictionary<string, (int Count, string First)> counts = [];
+    private readonly OrderedDictionary<(NoticeCode Code, string Text), (int Count, string First)> counts = [];
     private readonly HashSet<string> missing = [];
 
-    /// <summary>One line for each kind of finding, with its count and its first example.</summary>
-    public IEnumerable<string> Notices =>
+    /// <summary>One note for each kind of finding, with its count and its first example.</summary>
+    public IEnumerable<Notice> Notices =>
         from one in counts
-        let parts = one.Key.Split('#', 2)
-        select $"{parts[0]}{one.Value.Count:N0}{parts[1]}, such as {one.Value.First}";
+        let parts = one.Key.Text.Split('#', 2)
+        select new Notice(one.Key.Code, $"{parts[0]}{one.Value.Count:N0}{parts[1]}, such as {one.Value.First}");
 
     /// <summary>Counts a finding, in whose text <c>#</c> stands for the count.</summary>
-    public void Note(string finding, string example) =>
-        counts[finding] = counts.TryGetValue(finding, out var known) ? (known.Count + 1, known.First) : (1, example);
+    public void Note(NoticeCode code, string finding, string example) =>
+        counts[(code, finding)] = counts.TryGetValue((code, finding), out var known) ? (known.Count + 1, known.First) : (1, example);
 
     /// <exception cref="InvalidDataException">Bad input is not to be skipped.</exception>
     public void BadBox(string place, string problem) => Reject("bad box(es)", $"{place}: {problem}", "correct or remove it");
@@ -65,8 +65,10 @@ internal sealed class AnnotationFindings(bool skipBad)
     public bool IsMissing(string image) => missing.Contains(AnnotatedFolder.StemOf(image));
 
     /// <inheritdoc cref="BadBox"/>
-    public void BadImage(string path, InvalidDataException error) => Note("skipped # bad image(s)", skipBad ? path : throw error);
+    public void BadImage(string path, InvalidDataException error) => Note(
+        NoticeCode.BadRows, "skipped # bad image(s)", skipBad ? path : throw error);
 
     private void Reject(string kind, string problem, string remedy) =>
-        Note($"skipped # {kind}", skipBad ? problem : throw new InvalidDataException($"{problem}; {remedy}{SkipRemedy}"));
+        Note(NoticeCode.BadRows,
+            $"skipped # {kind}", skipBad ? problem : throw new InvalidDataException($"{problem}; {remedy}{SkipRemedy}"));
 }

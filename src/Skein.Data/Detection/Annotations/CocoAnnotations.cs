@@ -16,7 +16,11 @@ internal static class CocoAnnotations
         // COCO has captions and keypoints of the same images, and datasets often keep the file from which their splits were cut.
         string[] files = Prefer(all, static file => Path.GetFileName(file).StartsWith("instances", StringComparison.OrdinalIgnoreCase));
         if (files.Any(file => SplitOf(file) == RowRole.Training)) files = Prefer(files, file => SplitOf(file) is not null);
-        foreach (string file in all.Except(files)) folder.Findings.Note("ignored # other COCO file(s)", folder.PathOf(file));
+        foreach (string file in all.Except(files))
+        {
+            folder.Findings.Note(NoticeCode.UnusedFile, "ignored # other COCO file(s)", folder.PathOf(file));
+        }
+
         return files.Length == 0 ? null : [.. files.SelectMany(file => Read(folder, file, SplitOf(file)))];
 
         RowRole? SplitOf(string file) => SplitNames.LastIn(AnnotatedFolder.StemOf(file)) ?? folder.SplitOf(file);

@@ -25,7 +25,7 @@ internal static class VocAnnotations
             XElement? root = Parse(folder, file);
             if (root is { Name.LocalName: not "annotation" })
             {
-                folder.Findings.Note("ignored # XML file(s) of another format", path);
+                folder.Findings.Note(NoticeCode.UnusedFile, "ignored # XML file(s) of another format", path);
                 continue;
             }
 
@@ -43,7 +43,11 @@ internal static class VocAnnotations
             IEnumerable<WrittenBox> ReadBox(XElement item, int index)
             {
                 string place = $"object {index + 1}";
-                if (Text(item, "difficult") == "1") folder.Findings.Note("used # 'difficult' object(s) like the others", path);
+                if (Text(item, "difficult") == "1")
+                {
+                    folder.Findings.Note(NoticeCode.AdjustedAnnotations, "used # 'difficult' object(s) like the others", path);
+                }
+
                 if ((Text(item, "name"), item.Element("bndbox")) is ({ Length: > 0 } label, { } box))
                 {
                     return [new(place, label, Number(box, "xmin"), Number(box, "ymin"), Number(box, "xmax"), Number(box, "ymax"))];

@@ -30,7 +30,12 @@ internal static class YoloAnnotations
             if (folder.FindImage(file, AnnotatedFolder.StemOf(file)) is not { } image) continue;
             // labelImg writes a list into each folder, and their orders may differ.
             Classes? classes = lists.MaxBy(list => Closeness(list.File, file));
-            if (classes is null) folder.Findings.Note("no data.yaml or classes.txt names the classes of # file(s)", folder.PathOf(file));
+            if (classes is null)
+            {
+                folder.Findings.Note(
+                    NoticeCode.AdjustedAnnotations, "no data.yaml or classes.txt names the classes of # file(s)", folder.PathOf(file));
+            }
+
             WrittenBox[] boxes = [.. lines.SelectMany((words, index) => ReadBox(folder, file, $"line {index + 1}", words, classes))];
             annotations.Add(new(file, image, boxes) { IsRelative = true });
         }
@@ -74,7 +79,7 @@ internal static class YoloAnnotations
             return [new(place, label, x - (width / 2), y - (height / 2), x + (width / 2), y + (height / 2))];
         }
 
-        folder.Findings.Note("used the bounding boxes of # polygon(s)", $"{folder.PathOf(file)}, {place}");
+        folder.Findings.Note(NoticeCode.AdjustedAnnotations, "used the bounding boxes of # polygon(s)", $"{folder.PathOf(file)}, {place}");
         double[] xs = [.. values.Where(static (_, at) => at % 2 == 1)], ys = [.. values.Where(static (_, at) => at > 0 && at % 2 == 0)];
         return [new(place, label, xs.Min(), ys.Min(), xs.Max(), ys.Max())];
     }

@@ -24,7 +24,7 @@ internal static class TableImportance
         long unknown = 0;
         bool hasTarget = false;
         LabeledRows? sample = Sample(chunks.Select(Usable), most);
-        if (unknown > 0) options.Notice?.Invoke($"left out {unknown} row(s) with labels that the model does not know");
+        if (unknown > 0) options.Notify(NoticeCode.UnusedRows, $"left out {unknown} row(s) with labels that the model does not know");
         if (sample is not { Targets.Length: > 1 and var rows })
         {
             throw new InvalidDataException($"{table.Name} needs at least 2 rows to shuffle; to explain one row, use predict --explain");
@@ -86,7 +86,7 @@ internal static class TableImportance
         IEnumerable<string> used = preprocessor.Columns.Select(static column => column.Name).Append(preprocessor.Target.Name);
         string[] unused = [.. table.ColumnNames.Except(used.Select(table.FindColumn)).Select(static name => $"'{name}'")];
         if (unused.Length == 0) return;
-        options.Notice?.Invoke($"the model does not read {string.Join(", ", unused.Take(MostNames))}"
+        options.Notify(NoticeCode.UnusedColumn, $"the model does not read {string.Join(", ", unused.Take(MostNames))}"
             + (unused.Length > MostNames ? $" and {unused.Length - MostNames} more" : ""));
     }
 }

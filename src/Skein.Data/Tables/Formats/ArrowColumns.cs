@@ -42,14 +42,14 @@ internal static class ArrowColumns
     /// Returns the fields that are columns, with their names. As in a CSV file, pandas' unnamed index is left out if it holds row numbers,
     /// and is otherwise <c>column_1</c>.
     /// </summary>
-    public static (int[] Fields, string[] Names, string? Index, List<string> Notices) ColumnsOf(IReadOnlyList<Field> all, string file)
+    public static (int[] Fields, string[] Names, string? Index, List<Notice> Notices) ColumnsOf(IReadOnlyList<Field> all, string file)
     {
         int[] fields = [.. Enumerable.Range(0, all.Count).Where(at => !IsIndex(all[at]) || all[at].DataType is not IntegerType)];
-        List<string> notices = fields.Length < all.Count ? [$"left out the pandas index of {file}"] : [];
+        List<Notice> notices = fields.Length < all.Count ? [new(NoticeCode.UnusedColumn, $"left out the pandas index of {file}")] : [];
         string[] names = Csv.NameLookup.MakeUnique(
             [.. fields.Select(at => IsIndex(all[at]) ? Csv.TableHeader.NameOf(0) : all[at].Name.Trim())], file, notices);
         string? index = names.Where((_, at) => IsIndex(all[fields[at]])).FirstOrDefault();
-        if (index is not null) notices.Add($"the pandas index of {file} is called {index}");
+        if (index is not null) notices.Add(NoticeCode.RenamedColumn, $"the pandas index of {file} is called {index}");
         return (fields, names, index, notices);
     }
 

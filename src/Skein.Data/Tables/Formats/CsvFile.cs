@@ -23,7 +23,7 @@ internal sealed class CsvFile : FileReader
         };
         source = new(file.Open, Name, settings, Notify);
         TableHeader header = source.Table.Header;
-        (Names, Notices, IndexColumn, UnnamedFields) = (header.Names, source.Table.Notices, header.IndexColumn, header.UnnamedFields);
+        (Names, Notices, IndexColumn, UnnamedFields) = (header.Names, source.Table.Findings, header.IndexColumn, header.UnnamedFields);
     }
 
     public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)

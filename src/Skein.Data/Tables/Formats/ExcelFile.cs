@@ -60,18 +60,20 @@ internal sealed class ExcelFile : FileReader
         header = new(sheets[sheet].Sample, Name, options.HasHeader, quotesFirstField: false, keepsRowNames: true, options.Trained);
         (Names, IndexColumn, UnnamedFields) = (header.Names, header.IndexColumn, header.UnnamedFields);
         Notices = sheets.Count == 1 || options.Sheet is not null
-            ? header.Notices
-            : [$"reading the sheet '{sheets[sheet].Name}' of {Name}, which has {all} (--sheet selects another)", .. header.Notices];
+            ? header.Findings
+            : [new(NoticeCode.TableLayout,
+                $"reading the sheet '{sheets[sheet].Name}' of {Name}, which has {all} (--sheet selects another)"), .. header.Findings];
         footer = new(
             () => DataRows(keepsEmpty: false).Select(static row => (row.Number, Array.ConvertAll(row.Cells, Spell))),
-            (row, what) => Notify($"skipped {what} at the end of {Name} (row {row})"));
+            (row, what) => Notify(new(NoticeCode.TableLayout, $"skipped {what} at the end of {Name} (row {row})")));
         string[][] sample = sheets[sheet].Sample[header.Records..];
         marks = DetectMarks(sample);
         string[] empty = [.. Names.Where((_, at) => sample.Length > 0 && sample.All(row => row[header.Fields[at]] == ""))];
         if (empty.Length == 0) return;
         // Libraries such as openpyxl write formulas without their results.
-        Notices = [.. Notices, $"the first rows of {Name} have no values for {NameLookup.List(empty)}; if those cells are formulas, "
-            + "save the workbook in a spreadsheet program to store their results"];
+        Notices = [.. Notices, new(
+            NoticeCode.MissingValues, $"the first rows of {Name} have no values for {NameLookup.List(empty)}; if those cells are formulas, "
+            + "save the workbook in a spreadsheet program to store their results")];
     }
 
     public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)

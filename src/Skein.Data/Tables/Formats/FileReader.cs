@@ -8,7 +8,7 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 {
     protected const int BatchRows = 8192;
     private readonly ConcurrentDictionary<int, NumberParser> parsers = [];
-    private readonly ConcurrentDictionary<string, bool> readingNotices = [];
+    private readonly ConcurrentDictionary<Notice, bool> readingNotices = [];
 
     public string Name => name;
 
@@ -16,10 +16,10 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 
     public IReadOnlyList<string> Names { get; protected init; } = [];
 
-    public IReadOnlyList<string> Notices { get; protected init; } = [];
+    public IReadOnlyList<Notice> Notices { get; protected init; } = [];
 
     /// <summary>The decisions that reading has taken so far.</summary>
-    public IEnumerable<string> ReadingNotices => readingNotices.Keys.Order(StringComparer.Ordinal);
+    public IEnumerable<Notice> ReadingNotices => readingNotices.Keys.OrderBy(static notice => notice.Text, StringComparer.Ordinal);
 
     /// <summary>Each column's stored kind, or null where the format has none. Empty if rows may leave columns out.</summary>
     public IReadOnlyList<ColumnKind?>? Kinds { get; protected init; }
@@ -84,7 +84,7 @@ internal abstract class FileReader(string name, TableOptions options, string fol
         }
     }
 
-    protected void Notify(string notice) => readingNotices.TryAdd(notice, true);
+    protected void Notify(Notice notice) => readingNotices.TryAdd(notice, true);
 
     /// <summary>Counts a bad row, or throws unless such rows are to be skipped.</summary>
     protected void Skip(string problem, ref int skipped) => skipped += options.SkipBadRows ? 1 : throw BatchConverter.BadRow(problem);
@@ -99,7 +99,8 @@ internal abstract class FileReader(string name, TableOptions options, string fol
         }
 
         if (kept is null) return times;
-        Notify($"column '{times.Name}' of {name} has timestamps outside the years 1 to 9999, which are read as missing");
+        Notify(new(NoticeCode.MissingValues,
+            $"column '{times.Name}' of {name} has timestamps outside the years 1 to 9999, which are read as missing"));
         return new(times.Name, ColumnKind.DateTime, kept);
     }
 }

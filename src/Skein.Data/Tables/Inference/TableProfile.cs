@@ -5,8 +5,8 @@ namespace Skein.Data;
 /// <summary>The row count of a table, and the types and statistics of its columns.</summary>
 public sealed class TableProfile
 {
-    private TableProfile(long rows, long skippedRows, ColumnProfile[] columns, string[] notices) =>
-        (Rows, SkippedRows, Columns, Notices) = (rows, skippedRows, columns, notices);
+    private TableProfile(long rows, long skippedRows, ColumnProfile[] columns, Notice[] notices) =>
+        (Rows, SkippedRows, Columns, Findings) = (rows, skippedRows, columns, notices);
 
     /// <summary>The number of rows, without skipped ones.</summary>
     public long Rows { get; }
@@ -18,7 +18,9 @@ public sealed class TableProfile
     public IReadOnlyList<ColumnProfile> Columns { get; }
 
     /// <summary>Decisions that the user should be shown, including <see cref="Table.Notices"/>.</summary>
-    public IReadOnlyList<string> Notices { get; }
+    public IReadOnlyList<string> Notices => Findings.Texts(NoticeLevel.Note);
+
+    internal IReadOnlyList<Notice> Findings { get; }
 
     /// <summary>Whether the type of each of <see cref="Columns"/> was given instead of inferred.</summary>
     internal bool[] IsOverridden { get; private init; } = [];
@@ -66,7 +68,8 @@ public sealed class TableProfile
             shares[0].Rows, shares[0].Skipped, [.. shares.SelectMany(static share => share.Columns)],
             [
                 .. shares.SelectMany(static share => share.Notices).Distinct(),
-                .. unseen.Select(value => $"no cell of {table.Name} is {CellText.Quote(value)}, which --missing names"),
+                .. unseen.Select(value => new Notice(
+                    NoticeCode.OptionEffect, $"no cell of {table.Name} is {CellText.Quote(value)}, which --missing names")),
             ])
         {
             IsOverridden = [.. shares.SelectMany(static share => share.IsOverridden)],
@@ -82,7 +85,7 @@ public sealed class TableProfile
         int[] indices = [.. Enumerable.Range(0, types.Length).Except((ignore ?? []).Select(table.IndexOf))];
         (ColumnStatistics[] statistics, long rows, long skipped) = Scan(table, indices, null);
 
-        var notices = new List<string>(table.Notices);
+        var notices = new List<Notice>(table.Findings);
         ColumnType[] chosen = [.. statistics.Select((column, at) => types[indices[at]]
             ?? (column.Name == table.IndexColumn ? TypeRules.ChooseForIndex(column, notices) : TypeRules.Choose(column, notices)))];
         ColumnProfile[] columns = Summarize();
@@ -93,12 +96,15 @@ public sealed class TableProfile
             columns = Summarize();
         }
 
-        notices.AddRange(statistics.Where((column, at) => column.Infinite > 0 && chosen[at] == ColumnType.Number)
-            .Select(static column => $"column '{column.Name}' has {column.Infinite} infinite value(s), which its statistics leave out"));
-        notices.AddRange(statistics
-            .Select((column, at) => column.Notation.FindProblem(chosen[at]) is { } problem ? $"column '{column.Name}' {problem}" : null)
-            .OfType<string>());
-        if (skipped > 0) notices.Add($"skipped {skipped} bad row(s) of {table.Name}");
+        foreach ((ColumnStatistics column, ColumnType type) in statistics.Zip(chosen))
+        {
+            string name = $"column '{column.Name}'";
+            if (column.Notation.FindProblem(type) is { } problem) notices.Add(NoticeCode.AmbiguousValues, $"{name} {problem}");
+            if (column.Infinite == 0 || type != ColumnType.Number) continue;
+            notices.Add(NoticeCode.OutOfRange, $"{name} has {column.Infinite} infinite value(s), which its statistics leave out");
+        }
+
+        if (skipped > 0) notices.Add(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {table.Name}");
         return new(
             rows, skipped, columns, notices, [.. indices.Select(at => types[at] is not null)],
             [.. statistics.Select((column, at) => column.Notation.ToReading(columns[at], table.Options.DecimalMark))],
@@ -126,6 +132,6 @@ public sealed class TableProfile
     }
 
     private sealed record Share(
-        long Rows, long Skipped, ColumnProfile[] Columns, List<string> Notices, bool[] IsOverridden, ColumnReading[] Readings,
+        long Rows, long Skipped, ColumnProfile[] Columns, List<Notice> Notices, bool[] IsOverridden, ColumnReading[] Readings,
         string[] UnseenMissing);
 }

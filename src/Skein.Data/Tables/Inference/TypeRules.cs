@@ -5,7 +5,7 @@ namespace Skein.Data;
 /// <summary>Chooses a column's type from its statistics and name. docs/reference/data-formats.md states the rules.</summary>
 internal static partial class TypeRules
 {
-    public static ColumnType Choose(ColumnStatistics column, List<string> notices)
+    public static ColumnType Choose(ColumnStatistics column, List<Notice> notices)
     {
         long known = column.Known;
         if (known == 0) return ColumnType.Category;
@@ -13,7 +13,8 @@ internal static partial class TypeRules
         if (column.Vectors == known || IsMostly(column.Vectors)) return ColumnType.Vector;
         if (column.Dates == known && column.HasUnclearShortDates)
         {
-            notices.Add($"column '{column.Name}' is read as a category, since dates like 03/01/09 are ambiguous (see --date-order)");
+            notices.Add(NoticeCode.ColumnType,
+                $"column '{column.Name}' is read as a category, since dates like 03/01/09 are ambiguous (see --date-order)");
             return ColumnType.Category;
         }
 
@@ -38,22 +39,24 @@ internal static partial class TypeRules
         ColumnType type = ChooseForText(column, isNamedAsKey, isNearlyUnique);
         if (column.AmountInCurrency is { } amount)
         {
-            notices.Add($"column '{column.Name}' is read as {type.ToName()}, because its amounts name a currency, as in {amount}: convert "
+            notices.Add(NoticeCode.ColumnType,
+                $"column '{column.Name}' is read as {type.ToName()}, because its amounts name a currency, as in {amount}: convert "
                 + "them to one currency, and write only the numbers");
         }
         else if (!column.HasCodes && (column.Numbers + column.Dates) * 2 >= known && column.FirstOther is { } other)
         {
-            notices.Add($"column '{column.Name}' is read as {type.ToName()}, although it has many numbers or dates: {other.Description}");
+            notices.Add(NoticeCode.ColumnType,
+                $"column '{column.Name}' is read as {type.ToName()}, although it has many numbers or dates: {other.Description}");
         }
 
-        if (column.Spellings.FindProblem(type) is { } problem) notices.Add($"column '{column.Name}' {problem}");
+        if (column.Spellings.FindProblem(type) is { } problem) notices.Add(NoticeCode.AmbiguousValues, $"column '{column.Name}' {problem}");
         return type;
 
         bool IsMostly(long count) => (known - count == 1 && count >= 4) || (count >= 0.95 * known && column.Distinct > 20);
     }
 
     /// <summary>Chooses the type of pandas' index or R's row names, which name their rows unless they are dates or measurements.</summary>
-    public static ColumnType ChooseForIndex(ColumnStatistics column, List<string> notices)
+    public static ColumnType ChooseForIndex(ColumnStatistics column, List<Notice> notices)
     {
         ColumnType type = Choose(column, notices);
         bool namesRows = column.IsInteger || (type is ColumnType.Category or ColumnType.Text && column.Distinct >= 0.9 * column.Values);

@@ -11,10 +11,10 @@ internal sealed class WindowColumns
 {
     private readonly Table table;
     private readonly SeriesWindow window;
-    private readonly Action<string> notify;
+    private readonly Action<Notice> notify;
     private readonly Lazy<Column[]> added;
 
-    public WindowColumns(Table table, SeriesWindow window, Action<string> notify) =>
+    public WindowColumns(Table table, SeriesWindow window, Action<Notice> notify) =>
         (this.table, this.window, this.notify, added) = (table, window, notify, new(Compute));
 
     /// <summary>Puts the cells of the added columns into a batch.</summary>
@@ -47,7 +47,8 @@ internal sealed class WindowColumns
         int partial = all.Sum(series => Math.Min(series.Length, window.Rows - 1));
         if (2 * partial > rows.Times.Count)
         {
-            notify($"{partial:N0} of the {rows.Times.Count:N0} rows of {table.Name} have a window of fewer than {window.Rows} rows, "
+            notify.Invoke(NoticeCode.ShortHistory,
+                $"{partial:N0} of the {rows.Times.Count:N0} rows of {table.Name} have a window of fewer than {window.Rows} rows, "
                 + "because their series start there: include the earlier rows if there are any");
         }
 

@@ -117,7 +117,6 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
         InMemoryDataset heldOut = own ?? Samples.Test;
         description = Calibration.Apply(description!, Calibration.Count(model, heldOut));
         TaskScore score = Calibration.Measure(description, model, new(Samples.Train, Samples.Test) { Validation = new(heldOut) });
-        Messages.Inform($"note: {score.Note}");
         return (summary with
         {
             TestMetrics = score.Metrics,
@@ -126,7 +125,7 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
             TestIntervals = score.Intervals,
             TestRows = score.Rows,
             TestUnit = score.Unit,
-        }).Warn([.. score.Warnings]);
+        }).With(score.Notices);
     }
 
     private static void WarnOfDuplicates(Selection train, Selection test)
@@ -139,8 +138,8 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
         HashSet<ulong> seen = [.. train.Rows.Select(row => RowScan.PrintOf(trained.Inputs, row))];
         int repeated = test.Rows.Count(row => seen.Contains(RowScan.PrintOf(tested.Inputs, row)));
         if (repeated == 0) return;
-        Messages.Inform(
-            $"warning: {repeated:N0} of the {test.Rows.Length:N0} test rows duplicate a client's row, which flatters the test metrics: "
+        NoticeLog.Raise(NoticeCode.DuplicateLeakage,
+            $"{repeated:N0} of the {test.Rows.Length:N0} test rows duplicate a client's row, which flatters the test metrics: "
             + "pass --test-data with other rows, outside the training folder");
     }
 

@@ -81,6 +81,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
     /// <summary>Writes <c>summary.json</c>.</summary>
     public FederatedResult Finish(RoundPrivacy? privacy, TrainSummary summary)
     {
+        summary = summary.WithJobNotices();
         object result = summary;
         if (privacy is not null)
         {
@@ -88,6 +89,11 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
             fields["loss_history"] = new JsonArray(new JsonNode?[summary.LossHistory.Count]);
             fields["privacy"] = JsonSerializer.SerializeToNode(privacy.Scope);
             fields["noise_is_seeded"] = privacy.NoiseIsSeeded;
+            // The warning about delta quotes the number of samples.
+            bool isCountPrivate = summary.Notices.Any(static notice => notice.Kind == NoticeCode.ExactSampleCount);
+            fields["notices"] = JsonSerializer.SerializeToNode(
+                summary.Notices.Where(notice => notice.FollowsFromSettings && !(isCountPrivate && notice.Kind == NoticeCode.LargeDelta)),
+                TrainSummary.Json);
             result = fields;
         }
 

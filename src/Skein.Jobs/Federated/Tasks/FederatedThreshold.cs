@@ -34,25 +34,24 @@ internal static class FederatedThreshold
     public static ModelDescription OfDevice(ModelDescription agreed, ScoreHistogram own)
     {
         ModelDescription description = Calibration.Apply(agreed, own);
-        Messages.Inform(
-            $"note: the threshold of this copy, {AnomalySettings.ThresholdOf(description):G4}, comes from {own.Rows:N0} of this device's "
+        NoticeLog.Raise(NoticeCode.DeviceThreshold,
+            $"the threshold of this copy, {AnomalySettings.ThresholdOf(description):G4}, comes from {own.Rows:N0} of this device's "
             + "rows, and no privacy guarantee covers it");
-        foreach (string warning in Calibration.Check(description, own.Rows)) Messages.Inform($"warning: {warning}");
+        foreach (Notice warning in Calibration.Check(description, own.Rows)) NoticeLog.Raise(warning);
         return description;
     }
 
-    /// <summary>Returns the description of the coordinator's model, and warnings about its threshold.</summary>
+    /// <summary>Returns the description of the coordinator's model, and warns about its threshold.</summary>
     /// <param name="agreed">The description that the devices received.</param>
     /// <param name="reports">Their reports on the final model; none under differential privacy.</param>
-    public static (ModelDescription Description, string[] Warnings) OfCoordinator(
-        ModelDescription agreed, IEnumerable<EvaluationReport> reports)
+    public static ModelDescription OfCoordinator(ModelDescription agreed, IEnumerable<EvaluationReport> reports)
     {
         var pooled = new ScoreHistogram();
         foreach (EvaluationReport report in reports) pooled.Add(report.Metrics);
-        return (Calibration.Apply(agreed, pooled), pooled.Rows > 0 ? Calibration.Check(agreed, pooled.Rows) :
-        [
+        var assumed = new Notice(NoticeCode.AssumedThreshold,
             "no device has reported its scores, as is intended with differential privacy or secure aggregation, so this model's threshold "
-            + "assumes Gaussian data: use a device's copy, whose threshold comes from its own rows",
-        ]);
+            + "assumes Gaussian data: use a device's copy, whose threshold comes from its own rows");
+        foreach (Notice warning in pooled.Rows > 0 ? Calibration.Check(agreed, pooled.Rows) : [assumed]) NoticeLog.Raise(warning);
+        return Calibration.Apply(agreed, pooled);
     }
 }

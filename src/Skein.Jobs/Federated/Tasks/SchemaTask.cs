@@ -79,7 +79,7 @@ internal sealed class SchemaTask : FederatedTask
     /// <summary>Reads and checks labeled data; <see cref="PartyFile"/> describes the arguments.</summary>
     /// <exception cref="UsageException">A column is missing, a label is unknown, or a row is bad; names the file.</exception>
     public PartySamples Read(string path, TableOptions options, string? sourceColumn = null) =>
-        BadInput.Refuse(() => recipe.Read(new(path, options, sourceColumn, Messages.Report)));
+        BadInput.Refuse(() => recipe.Read(new(path, options, sourceColumn, NoticeLog.Raise)));
 
     /// <summary>Returns the content of <c>model.json</c>, given the statistics of <see cref="Plan"/> if there is one.</summary>
     public ModelDescription Describe(PooledStatistics? statistics)

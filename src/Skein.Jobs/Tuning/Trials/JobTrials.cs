@@ -37,7 +37,8 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         if (journal.Trials.Count == 0) return;
         foreach (string path in data.Unverifiable(journal.Header[StudyHeader.DataKey] as JsonObject))
         {
-            Messages.Report($"warning: this study has no checksum of {path} to compare with; if the data has changed, start a new study");
+            Messages.Warn(NoticeCode.ResumedStudy,
+                $"this study has no checksum of {path} to compare with; if the data has changed, start a new study");
         }
     }
 

@@ -37,14 +37,14 @@ internal sealed class EncodedTable
         (Preprocessor, counts, Report, copy, keys) = (file.Preprocessor, file.Counts, file.Report, file.CopyTo, new(file.ReadKeys));
         if (Bytes <= budget) return;
         streamed = file;
-        Report = [.. Report, $"note: streaming {Quantity.FormatBytes(Bytes)} of encoded rows from {cache.Folder}"];
+        Report = Report.With([new(NoticeCode.Streaming, $"streaming {Quantity.FormatBytes(Bytes)} of encoded rows from {cache.Folder}")]);
     }
 
     public TablePreprocessor Preprocessor { get; }
 
     public int TrainingRows => counts[0];
 
-    public IReadOnlyList<string> Report { get; }
+    public DataReport Report { get; }
 
     private long Bytes => counts.Sum(static rows => (long)rows) * RowFile.RowBytes(Preprocessor.Width);
 

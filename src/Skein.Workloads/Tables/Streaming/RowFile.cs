@@ -30,7 +30,7 @@ internal sealed class RowFile
     public int[] Counts => footer.Counts;
 
     /// <summary>The table's <see cref="DataReport"/>.</summary>
-    public IReadOnlyList<string> Report => footer.Report;
+    public DataReport Report => new(footer.Lines, footer.Notices);
 
     public static int RowBytes(int width) => (width + 1) * sizeof(float);
 
@@ -72,7 +72,8 @@ internal sealed class RowFile
                 keys.Add(file.Position);
             }
 
-            var footer = new Footer(table.Preprocessor.ToJson(), counts, checksum, DataReport.Of(table), [.. keys]);
+            var report = DataReport.Of(table);
+            var footer = new Footer(table.Preprocessor.ToJson(), counts, checksum, report.Lines, report.Notices, [.. keys]);
             byte[] json = JsonSerializer.SerializeToUtf8Bytes(footer);
             file.Write(json);
             file.Write(BitConverter.GetBytes(json.Length));
@@ -125,7 +126,8 @@ internal sealed class RowFile
             && first == OffsetOf(opened.Counts, opened.Counts.Length, opened.Preprocessor.Width) ? opened : throw damaged;
     }
 
-    private sealed record Footer(JsonObject Preprocessing, int[] Counts, uint Checksum, IReadOnlyList<string> Report, long[] KeyOffsets);
+    private sealed record Footer(
+        JsonObject Preprocessing, int[] Counts, uint Checksum, string[] Lines, Notice[] Notices, long[] KeyOffsets);
 
     private sealed class SplitWriter(FileStream file, long position, int width)
     {

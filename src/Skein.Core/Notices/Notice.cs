@@ -1,0 +1,69 @@
+using System.Text.Json;
+using System.Text.Json.Serialization;
+
+namespace Skein;
+
+/// <summary>The severity of a <see cref="Notice"/>.</summary>
+[JsonConverter(typeof(JsonStringEnumConverter<NoticeLevel>))]
+public enum NoticeLevel
+{
+    /// <summary>A decision that the user should know of, such as a column that was left out.</summary>
+#if NET9_0_OR_GREATER
+    [JsonStringEnumMemberName("note")]
+#endif
+    Note,
+
+    /// <summary>A problem that did not stop the job, such as metrics that will mislead.</summary>
+#if NET9_0_OR_GREATER
+    [JsonStringEnumMemberName("warning")]
+#endif
+    Warning,
+}
+
+/// <summary>A note or a warning of a job or a prediction. Immutable.</summary>
+/// <param name="Code">A stable name for programs, such as <c>target-leakage</c>; see <c>docs/reference/errors.md</c>.</param>
+/// <param name="Level">The severity, which is the same for all notices of a code.</param>
+/// <param name="Text">The message for people. Its wording may change between releases.</param>
+[method: JsonConstructor]
+public sealed record Notice(string Code, NoticeLevel Level, string Text)
+{
+    internal const string NotePrefix = "note: ", WarningPrefix = "warning: ";
+
+    internal Notice(NoticeCode code, string text)
+        : this(
+            JsonNamingPolicy.KebabCaseLower.ConvertName(code.ToString()),
+            code < NoticeCode.TargetLeakage ? NoticeLevel.Note : NoticeLevel.Warning, Printable(text))
+    {
+    }
+
+    /// <summary>The <see cref="Code"/>; null if this release does not know it.</summary>
+    internal NoticeCode? Kind =>
+        Enum.TryParse(Code.Replace("-", "", StringComparison.Ordinal), ignoreCase: true, out NoticeCode code) ? code : null;
+
+    /// <summary>Whether it concerns how the job ran, rather than its data, model or metrics.</summary>
+    internal bool IsOperational => Kind >= NoticeCode.SharedGpu;
+
+    /// <summary>Whether it reveals nothing about the data or the participants, so that a private run may publish it.</summary>
+    internal bool FollowsFromSettings => Kind is >= NoticeCode.UnusedOption or NoticeCode.AssumedThreshold;
+
+    private string Prefix => Level == NoticeLevel.Note ? NotePrefix
+        : !IsOperational ? WarningPrefix
+        : Kind is NoticeCode.RuntimeEvent or NoticeCode.ResumedStudy ? $"skein: {WarningPrefix}" : "skein: ";
+
+    /// <summary>Returns the line that <c>skein</c> prints: a prefix and the text, without control characters.</summary>
+    public override string ToString() => Prefix + Printable(Text);
+
+    // Names and labels come from files, and must not control the terminal.
+    internal static string Printable(string line) => string.Concat(line.Select(static letter => char.IsControl(letter) ? ' ' : letter));
+}
+
+/// <summary>Adds notices to lists and callbacks, and reads them as strings.</summary>
+internal static class NoticeExtensions
+{
+    public static void Add(this List<Notice> notices, NoticeCode code, string text) => notices.Add(new(code, text));
+
+    public static void Invoke(this Action<Notice> notify, NoticeCode code, string text) => notify(new(code, text));
+
+    public static string[] Texts(this IEnumerable<Notice> notices, NoticeLevel level) =>
+        [.. from notice in notices where notice.Level == level select notice.Text];
+}
