@@ -130,9 +130,8 @@ internal sealed class PreparedDetection
             .. images.GroupBy(static image => image.Scanned!.Hash).GroupBy(static copies => SourceOf(copies.First()) ?? (object)copies.Key)
                 .Select(static group => group.SelectMany(static copies => copies).ToArray()),
         ];
-        long[] counts = ValidationSplit.CountClasses(groups.Select(StratumOf), rarity.Count + 1);
         (AnnotatedImage[][] training, AnnotatedImage[][] validation) =
-            ValidationSplit.Of(counts, task.ValidationSplit, Test.Length > 0, task.Seed).Divide(groups, StratumOf, Name);
+            HoldOut.Of(task.ValidationSplit, task.Seed, Test.Length > 0).Stratified(groups, StratumOf, rarity.Count + 1);
         return ([.. training.SelectMany(static group => group)], [.. validation.SelectMany(static group => group)]);
 
         double StratumOf(AnnotatedImage[] group) => group[0].Boxes.Select(box => rarity[box.Label]).Append(rarity.Count).Min();

@@ -56,13 +56,12 @@ public sealed class PreparedImages
                 + "classes: choose another --target");
         }
 
-        (Target target, long[] classRows) =
-            TargetFit.Of(task.Table?.Target ?? "label", classes, task.Initial?.Target, task.PositiveLabel, notices);
+        (Target target, _) = TargetFit.Of(task.Table?.Target ?? "label", classes, task.Initial?.Target, task.PositiveLabel, notices);
         Func<string, int> classOf = new TargetReader(target).ClassOf;
         all = [.. all.OrderBy(image => classOf(image.Entry.Label!))];
         (ScannedImage[] training, ScannedImage[] validation) = splits.Validation.Length == 0
-            ? ValidationSplit.Of(classRows, task.ValidationSplit, splits.Test.Length > 0, task.Seed)
-                .Divide(all, image => classOf(image.Entry.Label!), Name)
+            ? HoldOut.Of(task.ValidationSplit, task.Seed, splits.Test.Length > 0)
+                .Stratified(all, image => classOf(image.Entry.Label!), target.Width)
             : (all, HeldOut(splits.Validation));
         if (validation.Length == 0) throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
         ScannedImage[] test = splits.Test.Length == 0 ? [] : HeldOut(splits.Test);

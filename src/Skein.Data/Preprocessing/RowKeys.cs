@@ -21,41 +21,34 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
     /// <summary>The most <see cref="Blocks"/> of units, and of time.</summary>
     public const int UnitBlocks = 100, TimeBlocks = 10;
 
-    private const double StoppingShare = 0.1;
-
     public int Count => Labels.Length;
 
     /// <summary>The hashes of the groups' names.</summary>
     public IEnumerable<int> Groups => (Units ?? []).Where(static unit => unit < 0).Distinct();
 
-    /// <summary>Holds out the latest rows, or else a stratified random share of the units, as validation rows.</summary>
+    /// <summary>Holds out about so many of the latest rows.</summary>
     /// <exception cref="InvalidDataException">There are too few groups or times.</exception>
-    public RowRole[] HoldOut(double fraction, long seed)
-    {
-        if (Times is not null) return Later(Cuts([Count - Math.Max(1, (long)Math.Round(Count * fraction))])[0], null, seed);
-        if (Units is not null) return Array.ConvertAll(Assign([1 - fraction, fraction], seed), static part => (RowRole)part);
-        Func<double, RowRole> roleOf = new ValidationSplit(ClassRows(), fraction, seed).StartRoles("the data");
-        return Array.ConvertAll(Labels, label => roleOf(label));
-    }
+    public RowRole[] Latest(long rows, long seed) => Later(Cuts([Count - rows])[0], null, seed);
 
     /// <summary>Holds out a tenth for early stopping. No score comes from it, so too few groups or times give a random tenth.</summary>
     public RowRole[] HoldOutForStopping(long seed)
     {
+        var tenth = new HoldOut(HoldOut.DefaultShare, seed);
         try
         {
             // Separating groups as well as times can cost half of the rows.
-            return (Times is null ? this : this with { Units = null }).HoldOut(StoppingShare, seed);
+            return tenth.Roles(Times is null ? this : this with { Units = null });
         }
         catch (InvalidDataException)
         {
-            return new RowKeys(Labels).HoldOut(StoppingShare, seed);
+            return tenth.Roles(new(Labels));
         }
     }
 
     /// <summary>Returns each row's fold, with whole units and similar shares of the classes in all folds. Times play no part.</summary>
     /// <exception cref="InvalidDataException">There are fewer units than folds.</exception>
     public int[] Folds(int count, long seed) =>
-        count <= Count ? Assign([.. Enumerable.Repeat(1.0 / count, count)], seed) : throw TooFew(Count, count);
+        count <= Count ? WholeUnits([.. Enumerable.Repeat(1.0 / count, count)], seed) : throw TooFew(Count, count);
 
     /// <summary>
     /// Returns one fold as test rows, and a tenth of the others as validation rows. With times, the rows are cut into one more block than
@@ -169,10 +162,9 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
         }
     }
 
-    private static double Random(long seed, int unit) =>
-        (ValidationSplit.Mix(ValidationSplit.Mix((ulong)seed) + (ulong)unit) >> 11) / (double)(1L << 53);
+    private static double Random(long seed, int unit) => HoldOut.Draw((ulong)unit, seed);
 
-    private long[] ClassRows()
+    public long[] ClassRows()
     {
         var rows = new long[Count == 0 ? 1 : Labels.Max() + 1];
         foreach (short label in Labels) rows[label]++;
@@ -197,7 +189,7 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
     }
 
     // Each unit goes to the part that is furthest from its share of the unit's classes. Small units come last, and even out the rest.
-    private int[] Assign(double[] shares, long seed)
+    public int[] WholeUnits(double[] shares, long seed)
     {
         ArraySegment<int>[] units = Members();
         if (units.Length < shares.Length) throw TooFew(units.Length, shares.Length);

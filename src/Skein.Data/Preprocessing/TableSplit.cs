@@ -38,7 +38,7 @@ internal sealed class TableSplit
         Table table, TableTask task, IReadOnlyList<ColumnProfile> profiles, ColumnSpec[] inputs, TargetReader targets, long[] classRows)
     {
         (this.table, this.task, this.inputs) = (table, task, inputs);
-        double fraction = ValidationSplit.FractionOf(task.ValidationSplit, task.TestData is not null);
+        var holdOut = HoldOut.Of(task.ValidationSplit, task.Seed, task.TestData is not null);
         int rows = classRows.Sum() <= Array.MaxLength
             ? (int)classRows.Sum()
             : throw new InvalidDataException($"{table.Name} has {classRows.Sum():N0} rows, and the limit is {Array.MaxLength:N0}");
@@ -58,7 +58,7 @@ internal sealed class TableSplit
         keys = ReadKeys(task is { GroupColumn: null, TimeColumn: null } ? 1 + (rows / SampledRows) : 1);
         NoteUnusable();
         int unusable = Count(RowRole.LeftOut);
-        Assign(fraction, targets);
+        Assign(holdOut, targets);
         if (Count(RowRole.LeftOut) - unusable is > 0 and var straddling)
         {
             notices.Add(NoticeCode.UnusedRows,
@@ -297,7 +297,7 @@ internal sealed class TableSplit
             + "cannot learn them: with --folds K, the saved model trains on all rows");
     }
 
-    private void Assign(double fraction, TargetReader targets)
+    private void Assign(HoldOut holdOut, TargetReader targets)
     {
         if (task.Folds is { } folds)
         {
@@ -323,7 +323,7 @@ internal sealed class TableSplit
         else
         {
             bool onlyStops = task is { TestData: not null, ValidationSplit: null };
-            keys.Divide(roles, usable => onlyStops ? usable.HoldOutForStopping(task.Seed) : usable.HoldOut(fraction, task.Seed));
+            keys.Divide(roles, usable => onlyStops ? usable.HoldOutForStopping(task.Seed) : holdOut.Roles(usable));
         }
     }
 

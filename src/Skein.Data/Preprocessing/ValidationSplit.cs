@@ -10,8 +10,6 @@ namespace Skein.Data.Preprocessing;
 /// </summary>
 public sealed class ValidationSplit
 {
-    private const double DefaultBesideTestData = 0.1;
-
     private readonly long[] rows, heldOut;
     private readonly long seed;
 
@@ -88,14 +86,6 @@ public sealed class ValidationSplit
             count <= int.MaxValue ? ((value * factor) + added) / divisor : (long)((((Int128)value * factor) + added) / divisor);
     }
 
-    /// <summary>Plans the split of a run. A null <paramref name="fraction"/> holds out 0.2, or 0.1 beside test data.</summary>
-    internal static ValidationSplit Of(IReadOnlyList<long> classRows, double? fraction, bool hasTestData, long seed) =>
-        new(classRows, FractionOf(fraction, hasTestData), seed);
-
-    /// <summary>Returns the share of rows that a run holds out.</summary>
-    internal static double FractionOf(double? fraction, bool hasTestData) =>
-        Check(fraction ?? (hasTestData ? DefaultBesideTestData : PreparedTable.DefaultSplit));
-
     /// <summary>Returns the number of rows of each class, given their targets; one class stands for a regression.</summary>
     internal static long[] CountClasses(IEnumerable<double> targets, int classes)
     {
@@ -106,23 +96,16 @@ public sealed class ValidationSplit
 
     /// <summary>Starts a pass over the rows. The result takes each row's target in order, and returns the row's role.</summary>
     /// <param name="source">Names the data in the <see cref="InvalidDataException"/> for a row that was not counted.</param>
-    internal Func<double, RowRole> StartRoles(string source)
+    /// <param name="offsets">For a pass over a part of the rows, the number of rows of each class before that part.</param>
+    internal Func<double, RowRole> StartRoles(string source, long[]? offsets = null)
     {
-        var seen = new long[rows.Length];
+        long[] seen = offsets is null ? new long[rows.Length] : [.. offsets];
         return target => (rows.Length == 1 ? 0 : (int)target) is >= 0 and var label && label < rows.Length && seen[label] < rows[label]
             ? RoleOf(label, seen[label]++)
             : throw Changed(source);
 
         RowRole RoleOf(int label, long earlier) =>
             roles?[label][earlier] ?? (IsHeldOut(label, earlier) ? RowRole.Validation : RowRole.Training);
-    }
-
-    /// <summary>Divides all rows, keeping their order.</summary>
-    internal (T[] Training, T[] Validation) Divide<T>(IEnumerable<T> all, Func<T, double> targetOf, string source)
-    {
-        Func<double, RowRole> roleOf = StartRoles(source);
-        ILookup<RowRole, T> parts = all.ToLookup(row => roleOf(targetOf(row)));
-        return ([.. parts[RowRole.Training]], [.. parts[RowRole.Validation]]);
     }
 
     internal static InvalidDataException Changed(string source) =>
@@ -138,7 +121,7 @@ public sealed class ValidationSplit
         return value ^ (value >> 31);
     }
 
-    private static double Check(double fraction) => fraction is > 0 and < 1
+    internal static double Check(double fraction) => fraction is > 0 and < 1
         ? fraction
         : throw new ArgumentOutOfRangeException(nameof(fraction), $"the validation split is {fraction}: it must be above 0 and below 1");
 }

@@ -73,7 +73,7 @@ internal sealed class TableFormat : InputFormat
         IEnumerable<double> targets = table.Read(run.SkipBadRows ? [reader.Spec, .. preprocessor.Inputs] : [reader.Spec])
             .TakeWhile(_ => !cancellationToken.IsCancellationRequested).SelectMany(batch => reader.Read(batch[0]));
         long[] counts = ValidationSplit.CountClasses(targets.Where(static truth => !double.IsNaN(truth)), preprocessor.Target.Width);
-        Func<double, RowRole> roleOf = ValidationSplit.Of(counts, run.ValidationSplit, hasTestData: false, run.Seed).StartRoles(run.Data);
+        Func<double, RowRole> roleOf = HoldOut.Of(run.ValidationSplit, run.Seed).Stratified(counts).StartRoles(run.Data);
         return Task.FromResult(Read(table, limit, truth => roleOf(truth) == RowRole.Training == split.IsTraining, cancellationToken));
     }
 

@@ -11,8 +11,6 @@ internal sealed class PreparedSequences
 {
     public const string PlainText = "text";
 
-    private const double DefaultSplit = 0.1;
-
     private readonly PretrainedModel model;
     private readonly int context;
     private readonly List<Notice> notes = [];
@@ -22,8 +20,7 @@ internal sealed class PreparedSequences
     public PreparedSequences(PretrainedModel model, LanguageData data, int context)
     {
         (this.model, this.context) = (model, context);
-        double fraction = data.ValidationSplit ?? DefaultSplit;
-        if (fraction is not (> 0 and < 1)) throw new ArgumentException($"the validation split is {fraction}, not between 0 and 1");
+        var holdOut = HoldOut.Of(data.ValidationSplit ?? HoldOut.DefaultShare, data.Seed);
         string earlier = data.Initial?.Folder ?? model.Folder;
         (int[] endTokens, TemplateSource) = ChatSettings.Read(earlier);
         if (data.ChatTemplateFile is { } file)
@@ -42,8 +39,8 @@ internal sealed class PreparedSequences
 
         (IReadOnlyList<TokenSequence> training, IReadOnlyList<TokenSequence> test) = data.TestData == data.Path ? (all, all)
             : data.TestData is { } path ? (all, Read(path, data.Table).Rows)
-            : Format == PlainText ? SplitText(all[0].Tokens, fraction)
-            : new ValidationSplit([all.Count], fraction, data.Seed).Divide(all, static _ => 0, data.Path);
+            : Format == PlainText ? CutAt(all[0].Tokens, holdOut.LatestTokens(all[0].Tokens.Length, least: 2))
+            : holdOut.Stratified(all, static _ => 0, classes: 1);
         (Training, Test) = ([.. training.SelectMany(Windows)], [.. test.SelectMany(Windows)]);
         if (Training.Count == 0 || Test.Count == 0)
         {
@@ -92,11 +89,8 @@ internal sealed class PreparedSequences
     private static bool IsPlainText(string path) =>
         File.Exists(path) && Path.GetExtension(path).ToUpperInvariant() is ".TXT" or ".TEXT" or ".MD" or ".RST" or "";
 
-    private static (IReadOnlyList<TokenSequence>, IReadOnlyList<TokenSequence>) SplitText(int[] tokens, double fraction)
-    {
-        int test = Math.Min(tokens.Length, Math.Max(2, (int)(tokens.Length * fraction)));
-        return ([new(tokens[..^test], null)], [new(tokens[^test..], null)]);
-    }
+    private static (IReadOnlyList<TokenSequence>, IReadOnlyList<TokenSequence>) CutAt(int[] tokens, int position) =>
+        ([new(tokens[..position], null)], [new(tokens[position..], null)]);
 
     private void WarnOfCopies(IReadOnlyList<TokenSequence> training, IReadOnlyList<TokenSequence> test)
     {

@@ -36,7 +36,7 @@ internal sealed class ForecastData
         {
             Plan = ForecastPlan.Of(initial.Description.Preprocessing);
             rows = SeriesFiles.ReadRows(Plan, tables, notices.Add);
-            Cut(rows, Plan.Horizon);
+            PlanBacktest(rows, Plan.Horizon);
         }
         else
         {
@@ -126,7 +126,7 @@ internal sealed class ForecastData
         if (rows.Skipped > profile.SkippedRows) notices.Add(NoticeCode.BadRows, $"skipped {rows.Skipped:N0} bad row(s) in all");
         int[][] series = rows.Order();
         int horizon = options.Get<int>("--horizon");
-        Cut(rows, horizon);
+        PlanBacktest(rows, horizon);
         Frequency frequency = Frequency.Infer([.. series.Select(own => Array.ConvertAll(own, row => rows.Times[row]))], time.AreDates)
             ?? throw new InvalidDataException($"no series of {table.Name} has two rows: check --group-column");
         ForecastColumn[] columns = ChooseColumns(read, rows, series, frequency, horizon);
@@ -201,45 +201,32 @@ internal sealed class ForecastData
         ];
     }
 
-    private void Cut(SeriesRows rows, int horizon)
+    private void PlanBacktest(SeriesRows rows, int horizon)
     {
         int[] known = [.. Enumerable.Range(0, rows.Times.Count).Where(row => !rows.Columns[0].IsMissing(row))];
         double[] all = [.. known.Select(row => rows.Times[row].Instant).Order()], times = [.. all.Distinct()];
-        int test;
         if (options.TestData is null)
         {
-            double share = options.ValidationSplit ?? PreparedTable.DefaultSplit;
-            test = Before(times.Length, share, options.ValidationSplit is null ? horizon : 1);
+            TestFrom = HoldOut.Of(options.ValidationSplit).LatestSteps(all, options.ValidationSplit is null ? horizon : 1);
         }
         else
         {
             int[] later = [.. known.Where(row => row >= rows.FirstOfLastTable)];
-            double first = later.Select(row => rows.Times[row].Instant).DefaultIfEmpty(double.NegativeInfinity).Min();
-            if (all.Count(time => time >= first) != later.Length)
+            TestFrom = later.Select(row => rows.Times[row].Instant).DefaultIfEmpty(double.NegativeInfinity).Min();
+            if (all.Count(time => time >= TestFrom) != later.Length)
             {
                 throw new InvalidDataException($"the test data {options.TestData} must continue the series: it needs targets, all of them "
                     + $"later than those of {table.Name}");
             }
-
-            test = Array.BinarySearch(times, first);
         }
 
-        if (times.Length < FewestTimes || test < FewestTimes / 2)
+        if (times.Length < FewestTimes || Array.BinarySearch(times, TestFrom) < FewestTimes / 2)
         {
             throw new InvalidDataException(
                 $"{table.Name} has {times.Length} time(s) with a value of '{rows.Columns[0].Name}', too few for a backtest: it needs "
                 + $"{FewestTimes}, of which {FewestTimes / 2} are not held out");
         }
 
-        (TestFrom, StoppingFrom) = (times[test], times[Before(test, StoppingShare, horizon)]);
-
-        // The index of the time that has a share of the rows after it, and if possible a whole horizon.
-        int Before(int end, double share, int steps)
-        {
-            if (end == 0) return 0;
-            int count = end == times.Length ? all.Length : Array.IndexOf(all, times[end]);
-            int byRows = Array.BinarySearch(times, all[Math.Clamp((int)Math.Round(count * (1 - share)), 0, count - 1)]);
-            return Math.Max(Math.Min(2, end - 1), Math.Min(byRows, end - Math.Clamp(end / 3, 1, steps)));
-        }
+        StoppingFrom = HoldOut.Of(StoppingShare).LatestSteps([.. all.TakeWhile(time => time < TestFrom)], horizon);
     }
 }

@@ -1,5 +1,6 @@
 using System.IO.Compression;
 using System.Text;
+using Skein.Data.Preprocessing;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -17,7 +18,7 @@ internal static class TextWindows
     internal static WorkloadData Load(string? file, TextTokenizer tokenizer, int context)
     {
         string text = file is null ? ReadBible() : TextFile.Read(file);
-        return Split(TokenCache.Encode(text, tokenizer), context, file ?? "the Bible");
+        return FromTokens(TokenCache.Encode(text, tokenizer), context, file ?? "the Bible");
     }
 
     internal static string ReadBible()
@@ -28,9 +29,9 @@ internal static class TextWindows
     }
 
     /// <exception cref="InvalidDataException">Either part is too short for one window.</exception>
-    internal static WorkloadData Split(IReadOnlyList<int> tokens, int context, string name)
+    internal static WorkloadData FromTokens(IReadOnlyList<int> tokens, int context, string name)
     {
-        int test = tokens.Count / TestEvery;
+        int test = tokens.Count - HoldOut.Of(1.0 / TestEvery).LatestTokens(tokens.Count);
         if (test <= context)
         {
             throw new InvalidDataException(

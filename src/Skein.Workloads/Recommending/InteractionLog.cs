@@ -4,14 +4,6 @@ using Skein.Data.Preprocessing;
 
 namespace Skein.Workloads.Recommending;
 
-/// <summary>Which interactions are held out: a share of the pairs of a user and an item, the latest ones if there are times.</summary>
-/// <param name="Share">Above 0 and below 1.</param>
-/// <param name="Seed">Selects random pairs.</param>
-internal sealed record HoldOut(double Share, long Seed)
-{
-    public const double DefaultShare = 0.1;
-}
-
 /// <summary>
 /// Checked interactions with numbered users and items, and the rule that splits them. It holds no rows: <see cref="InteractionShard"/>
 /// reads them again. A pair's side of a random split depends only on its identifiers and the seed, so it stays held out next month.
@@ -46,7 +38,14 @@ internal sealed class InteractionLog
         (Rows, TestRows) = (own.Sizes.Sum(static size => (long)size), test is null ? 0 : all[1].Sizes.Sum(static size => (long)size));
         (Skipped, Checksum) = (all.Sum(static census => census.Skipped), own.Checksum);
         Latest = data.Columns.Time is null ? null : own.Latest;
-        if (holdOut is not null) cutoff = FindCutoff([.. own.Sample.Select(pair => KeyOf(pair.Hash, pair.Time)).Order()]);
+        if (holdOut is not null)
+        {
+            double[] keys = [.. own.Sample.Select(pair => KeyOf(pair.Hash, pair.Time)).Order()];
+            cutoff = (Latest is null ? holdOut.Hashed(keys) : holdOut.Latest(keys)) ?? throw new InvalidDataException(keys.Length < 2
+                ? $"{Data.Table.Name} has {keys.Length} pair(s) of a user and an item, too few to hold out any: add interactions"
+                : $"--time-column '{Data.Columns.Time}' has one value in {Data.Table.Name}, so no interaction is later: remove the option");
+        }
+
         HoldsOutOnlyNewer = holdOut is not null && Latest is not null && own.Sample.Any(pair => pair.Time > learnedUntil);
         if (HoldsOutOnlyNewer && cutoff <= learnedUntil) (cutoff, IsShareReduced) = (Math.BitIncrement(learnedUntil.Value), true);
         float[] weights =
@@ -124,23 +123,5 @@ internal sealed class InteractionLog
     }
 
     // The rows with the largest keys are held out.
-    private double KeyOf(ulong pair, double time) => Data.Columns.Time is not null
-        ? time
-        : (ValidationSplit.Mix(pair + ValidationSplit.Mix((ulong)(holdOut?.Seed ?? 0))) >> 11) / (double)(1UL << 53);
-
-    private double FindCutoff(double[] keys)
-    {
-        if (keys.Length == 0 || keys[0] == keys[^1])
-        {
-            throw new InvalidDataException(keys.Length < 2
-                ? $"{Data.Table.Name} has {keys.Length} pair(s) of a user and an item, too few to hold out any: add interactions"
-                : $"--time-column '{Data.Columns.Time}' has one value in {Data.Table.Name}, so no interaction is later: remove the option");
-        }
-
-        double wanted = Data.Columns.Time is null
-            ? 1 - holdOut!.Share
-            : keys[Math.Min(keys.Length - 1, (int)Math.Round(keys.Length * (1 - holdOut!.Share)))];
-        // Neither side may be empty.
-        return Math.Clamp(wanted, Array.Find(keys, key => key > keys[0]), keys[^1]);
-    }
+    private double KeyOf(ulong pair, double time) => Data.Columns.Time is not null ? time : HoldOut.Draw(pair, holdOut?.Seed ?? 0);
 }

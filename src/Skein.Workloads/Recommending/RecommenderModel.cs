@@ -2,6 +2,7 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Csv;
+using Skein.Data.Preprocessing;
 using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

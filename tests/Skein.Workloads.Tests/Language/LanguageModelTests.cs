@@ -66,11 +66,11 @@ public sealed class LanguageModelTests : IDisposable
     [Fact]
     public void A_text_for_just_one_window_is_enough()
     {
-        using WorkloadData data = TextWindows.Split([.. Enumerable.Range(0, 40)], context: 3, "it");
+        using WorkloadData data = TextWindows.FromTokens([.. Enumerable.Range(0, 40)], context: 3, "it");
         Assert.Equal([33L, 34, 35], data.Train.Features[^1].data<long>().ToArray().Select(static value => value + 3).ToArray());
         Assert.Equal([36L, 37, 38], data.Test.Features[0].data<long>().ToArray());
         Assert.Equal([37L, 38, 39], data.Test.Labels[0].data<long>().ToArray());
-        var error = Assert.Throws<InvalidDataException>(() => TextWindows.Split([.. Enumerable.Range(0, 39)], context: 3, "it"));
+        var error = Assert.Throws<InvalidDataException>(() => TextWindows.FromTokens([.. Enumerable.Range(0, 39)], context: 3, "it"));
         MessageAssert.Names("at least 40", error.Message);
     }
 

@@ -1,4 +1,5 @@
 using System.Text;
+using Skein.Data.Preprocessing;
 using Skein.Federated;
 using Skein.Federated.Devices;
 using Skein.Federated.Statistics;
@@ -72,7 +73,12 @@ internal sealed record DeviceData(
     {
         PartySamples train = task.Read(files.Train, job.TableOptions);
         PartySamples? test = files.Test is null ? null : task.Read(files.Test, job.TableOptions);
-        (int[] kept, int[] heldOut) = task.IsDetector ? FederatedThreshold.HoldOut(train.Rows!, files.Train) : (train.All, []);
+        (int[] kept, int[] heldOut) = task.IsDetector ? HoldOut.Hashed(train.Rows!.Inputs, oneIn: 4) : (train.All, []);
+        if (task.IsDetector && (kept.Length == 0 || heldOut.Length == 0))
+        {
+            throw new UsageException($"{files.Train} has too few rows to hold some out for the threshold: add rows");
+        }
+
         LocalColumns? columns = task.Plan is null ? null : ColumnPooling.ColumnsOf(task.Schema, train.Rows!, kept);
         ModelDescription description = columns is null ? task.Describe(null) : ModelDescription.Parse(
             Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, columns, cancellationToken)),

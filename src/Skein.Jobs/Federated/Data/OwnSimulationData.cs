@@ -38,11 +38,11 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
 
         PartySamples all = task.Read(files.Train, job.TableOptions, split.Column);
         (Selection train, Selection test) = files.Test is null || job.ValidationSplit is not null
-            ? HoldOut(all, task.Schema.ToTarget().Width, job)
+            ? SelectSides(all, task.Schema.ToTarget().Width, job)
             : (new Selection(all), new Selection(task.Read(files.Test, job.TableOptions)));
         // Test data may hold anomalies, but under differential privacy no other rows are public.
         Selection? calibration = null;
-        if (task.IsDetector && test.Samples != all && job.Privacy.Scope is null) (train, calibration) = HoldOut(all, classes: 1, job);
+        if (task.IsDetector && test.Samples != all && job.Privacy.Scope is null) (train, calibration) = SelectSides(all, classes: 1, job);
         // A count of private rows would be outside the guarantee.
         if (job.Privacy.Scope is null) WarnOfDuplicates(train, test);
         if (split.Column is null)
@@ -143,11 +143,10 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
             + "pass --test-data with other rows, outside the training folder");
     }
 
-    private static (Selection Train, Selection Test) HoldOut(PartySamples all, int classes, SimulationJob job)
+    private static (Selection Train, Selection Test) SelectSides(PartySamples all, int classes, SimulationJob job)
     {
-        long[] counts = ValidationSplit.CountClasses(all.Targets, classes);
-        (int[] kept, int[] heldOut) = Usage.Of(() => ValidationSplit.Of(counts, job.ValidationSplit, hasTestData: false, job.Seed))
-            .Divide(all.All, row => all.Targets[row], job.Data!);
+        HoldOut holdOut = Usage.Of(() => HoldOut.Of(job.ValidationSplit, job.Seed));
+        (int[] kept, int[] heldOut) = holdOut.Stratified(all.All, row => all.Targets[row], classes);
         return heldOut.Length > 0
             ? (new Selection(all, kept), new Selection(all, heldOut))
             : throw new UsageException("the data has too few samples to hold any out: add more, or pass --test-data");

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing;
-using Skein.Data.Schemas;
 using Skein.Training;
 using Skein.Workloads;
 using Skein.Workloads.Anomalies;
@@ -12,24 +10,6 @@ namespace Skein.Jobs;
 /// </summary>
 internal static class FederatedThreshold
 {
-    private const int OneIn = 4;
-
-    /// <summary>Divides a device's rows. Adding a row changes no other row's side, as the privacy of samples requires.</summary>
-    /// <exception cref="UsageException">There are too few rows.</exception>
-    public static (int[] Training, int[] HeldOut) HoldOut(SchemaRows table, string source)
-    {
-        Dictionary<ulong, ulong> copies = [];
-        ILookup<bool, int> rows = Enumerable.Range(0, table.Targets.Length).ToLookup(row =>
-        {
-            // Rows of a few categories repeat by chance, and each combination must be trained on.
-            ulong print = RowScan.PrintOf(table.Inputs, row);
-            return ValidationSplit.Mix(print + (copies[print] = copies.GetValueOrDefault(print) + 1)) % OneIn == 0;
-        });
-        return rows.Count == 2
-            ? ([.. rows[false]], [.. rows[true]])
-            : throw new UsageException($"{source} has too few rows to hold some out for the threshold: add rows");
-    }
-
     /// <summary>Returns the description of a device's copy of the final model.</summary>
     public static ModelDescription OfDevice(ModelDescription agreed, ScoreHistogram own)
     {
