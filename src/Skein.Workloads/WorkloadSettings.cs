@@ -6,7 +6,7 @@ namespace Skein.Workloads;
 internal static class WorkloadSettings
 {
     /// <summary>Returns each of a workload's settings as <c>NAME=VALUE</c>; null if it has none.</summary>
-    public static string[]? Format(Workload workload) => workload.Settings.Count == 0
+    public static string[]? Format(Workload? workload) => workload is not { Settings.Count: > 0 }
         ? null
         : [.. workload.Settings.Select(static one => FormattableString.Invariant($"{one.Key}={Spelled(one.Value)}"))];
 

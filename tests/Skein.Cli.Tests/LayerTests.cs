@@ -1,4 +1,6 @@
+using System.Text.RegularExpressions;
 using Skein.TestKit;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests;
 
@@ -37,6 +39,27 @@ public sealed class LayerTests
         ".");
 
     [Fact]
+    public void Jobs_names_no_task()
+    {
+        // The language task's folder also holds the transformer and the options of the built-in workload.
+        string[] folders = [.. TaskRegistry.All.Select(static task => task.GetType().Namespace!).Except(["Skein.Workloads.Language"])];
+        // From the sources, because constants leave no reference in an assembly.
+        IEnumerable<string> names =
+            from type in typeof(LearningTask).Assembly.GetTypes()
+            where !type.IsNested && type != typeof(NamedTask) && type.IsSubclassOf(typeof(LearningTask))
+            select type.Name;
+        var task =
+            new Regex($@"\b({string.Join('|', [.. names, .. folders.Select(static name => name["Skein.".Length..])])})\b|ModelTasks\.");
+
+        Assert.Matches(task, "using Skein.Workloads.Blending;");
+        Assert.Empty(
+            from file in Directory.GetFiles(Repository.PathOf("src/Skein.Jobs"), "*.cs", SearchOption.AllDirectories)
+            from line in File.ReadLines(file)
+            where task.IsMatch(line)
+            select $"{Path.GetFileName(file)}: {line}");
+    }
+
+    [Fact]
     public void Folders_of_Jobs_use_only_lower_layers()
     {
         string[] upward = FolderLayers.Violations(
@@ -63,7 +86,7 @@ public sealed class LayerTests
             "Workers/ThreadWorkers uses ./JobRunner",
             "Workers/TrainProgress uses ./JobRunner",
             "Workers/TrainWorker uses ./JobRunner",
-            "Workers/WorkerTraining uses ./JobRunner",
+            "Workers/WorkerFit uses ./JobRunner",
             // The public JobSpec.Validate runs the first stage.
             "Specification/JobSpec uses Federated/FederatedTraining",
             "Specification/JobSpec uses Resolving/JobResolver",

@@ -30,7 +30,8 @@ internal static class RunTable
     {
         string of = state.Steps is { } steps ? Text($"/{steps}") : "";
         string epoch = state.Epoch is { } number ? Text($"epoch {number}/{state.Epochs}  ") : "";
-        return Text($"{epoch}step {state.Step}{of}  loss {state.Loss:0.0000}  {state.SamplesPerSecond ?? 0:0} samples/s");
+        string speed = state.SamplesPerSecond is { } samples ? Text($"  {samples:0} samples/s") : "";
+        return Text($"{epoch}step {state.Step}{of}  loss {state.Loss:0.0000}{speed}");
     }
 
     /// <summary>All of it.</summary>

@@ -29,9 +29,13 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     /// <param name="images">At least one has an object.</param>
     /// <param name="options">The threshold and the number of threads.</param>
     /// <param name="withCharts">Whether to add the report's charts.</param>
-    public TaskScore Score(AnnotatedImage[] images, PredictionOptions options, bool withCharts = false)
+    /// <param name="peers">The processes that divide the images; null for this one alone.</param>
+    public TaskScore Score(AnnotatedImage[] images, PredictionOptions options, bool withCharts = false, ReadingGroup? peers = null)
     {
-        Box[][] found = [.. Run(images, options, chunk => detect(Pixels(chunk), options.Threshold)).SelectMany(static boxes => boxes)];
+        // Whole chunks, so that an image is in the same batch on any number of processes.
+        var share = (peers ??= ReadingGroup.Alone).ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
+        Box[][] found =
+            Merge([.. Run(share, options, chunk => detect(Pixels(chunk), options.Threshold)).SelectMany(static boxes => boxes)], peers);
         AveragePrecision own = new(), baseline = new();
         foreach ((AnnotatedImage image, Box[] boxes) in images.Zip(found))
         {
@@ -122,6 +126,16 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
 
         Column Numbers(int column, Func<AnnotatedImage, Box, float> valueOf) =>
             Column.FromNumbers(Columns[column].Name, Array.ConvertAll(rows, row => Widen(valueOf(row.Image, row.Box))));
+    }
+
+    private Box[][] Merge(Box[][] own, ReadingGroup peers)
+    {
+        var ids = spec.Labels.Index().ToDictionary(static label => label.Item, static label => label.Index);
+        Box[] all = Array.ConvertAll(
+            peers.Concat([.. from image in own from b in image select (Id: ids[b.Label], b.Left, b.Top, b.Right, b.Bottom, b.Score)]),
+            b => new Box(spec.Labels[b.Id], b.Left, b.Top, b.Right, b.Bottom, b.Score));
+        int end = 0;
+        return Array.ConvertAll(peers.Concat(Array.ConvertAll(own, static image => image.Length)), count => all[end..(end += count)]);
     }
 
     private IEnumerable<T[]> Chunks<T>(IEnumerable<T> images) => images.Chunk(Math.Clamp(ChunkBytes / Shape.Length, 1, MostChunkImages));

@@ -126,8 +126,19 @@ public sealed class Evaluation
     /// <summary>Returns whether <see cref="TuneThreshold"/> may change a target.</summary>
     internal static bool HasRareClass(Target target) => target.Shares.Count == 2 && target.Shares[target.PositiveClass] < RareClassShare;
 
-    /// <summary>Some rows of a regression, for <see cref="ResidualCharts"/>.</summary>
-    internal ResidualSample ResidualSample { get; } = new();
+    /// <summary>Adds the rows of the other processes, all of which call it.</summary>
+    internal void Merge(ReadingGroup peers)
+    {
+        if (peers.Size == 1) return;
+        KeyValuePair<(int, int), long>[] cells = peers.Concat(confusion.ToArray());
+        confusion.Clear();
+        foreach (((int, int) cell, long rows) in cells) confusion[cell] = confusion.GetValueOrDefault(cell) + rows;
+        foreach (ScoreCurve curve in curves.Values) curve.Merge(peers);
+        (Rows, RowsWithoutTarget) = (peers.Concat(Rows).Sum(), peers.Concat(RowsWithoutTarget).Sum());
+        residuals = peers.Concat(residuals).Aggregate(Residuals.Merge);
+        baselineResiduals = peers.Concat(baselineResiduals).Aggregate(Residuals.Merge);
+        Intervals?.Merge(peers);
+    }
 
     /// <summary>Returns a point for every distinct probability of a class that has a <see cref="Curve"/>, from the highest.</summary>
     internal IEnumerable<CurvePoint> Points(int label) => curves[label].Points();
@@ -153,7 +164,6 @@ public sealed class Evaluation
     private void AddNumber(float predicted, double actual)
     {
         Rows++;
-        ResidualSample.Add(predicted, actual);
         residuals.Add(predicted, actual);
         baselineResiduals.Add(Target.Baseline, actual);
     }
@@ -162,6 +172,16 @@ public sealed class Evaluation
     {
         private long count;
         private double squares, absolutes, mean, spread;
+
+        // Chan, Golub and LeVeque 1979.
+        public static Residuals Merge(Residuals a, Residuals b) => a.count == 0 ? b : new()
+        {
+            count = a.count + b.count,
+            squares = a.squares + b.squares,
+            absolutes = a.absolutes + b.absolutes,
+            mean = a.mean + ((b.mean - a.mean) * b.count / (a.count + b.count)),
+            spread = a.spread + b.spread + (Math.Pow(b.mean - a.mean, 2) * a.count * b.count / (a.count + b.count)),
+        };
 
         public void Add(double predicted, double actual)
         {

@@ -19,8 +19,14 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks)
     private readonly int interval = 1 + (rows / Math.Max(FewestRows, MostScores / target.Width));
     // One group says nothing about the next, but its rows still give a lower bound of the uncertainty.
     private readonly byte[]? dependent = blocks?.Length == rows && blocks.Distinct().Count() > 1 ? blocks : null;
-    private readonly List<float> scores = [];
-    private readonly List<(double Truth, int Decision, int Block)> kept = [];
+    private List<float> scores = [];
+    private List<(double Truth, int Decision, int Block)> kept = [];
+
+    /// <summary>The rows of a regression that were kept.</summary>
+    public IEnumerable<(float Predicted, double Residual)> Residuals => scores.Zip(kept, static (score, row) => (score, row.Truth - score));
+
+    /// <summary>Adds the rows of the other processes.</summary>
+    public void Merge(ReadingGroup peers) => (scores, kept) = ([.. peers.Concat(scores.ToArray())], [.. peers.Concat(kept.ToArray())]);
 
     /// <summary>Adds rows, given by their indices, like <see cref="Evaluation.Add"/>. Every row must have a known target.</summary>
     public void Add(ReadOnlySpan<long> indices, ReadOnlySpan<float> predictions, ReadOnlySpan<double> truth)

@@ -8,12 +8,15 @@ namespace Skein.Data.Prediction;
 /// <param name="Histogram">The rows in equal bins from -<paramref name="Limit"/> to +Limit. The outer bins also count those beyond.</param>
 public sealed record ResidualCharts(IReadOnlyList<ResidualGroup> ByPrediction, double Limit, IReadOnlyList<int> Histogram)
 {
-    private const int MostGroups = 20, FewestGroupRows = 20, Bins = 21;
+    private const int MostRows = 10_000, MostGroups = 20, FewestGroupRows = 20, Bins = 21;
 
-    /// <summary>Returns the charts of an evaluation; null for classes, or if there are no rows.</summary>
+    /// <summary>Returns the charts of an evaluation; null for classes, or if it has kept no rows.</summary>
     internal static ResidualCharts? Of(Evaluation evaluation)
     {
-        (float Predicted, double Residual)[] rows = [.. evaluation.ResidualSample.Rows.OrderBy(static row => row.Predicted)];
+        if (evaluation is not { Target.IsClassification: false, Intervals: { } kept }) return null;
+        (float Predicted, double Residual)[] rows = [.. kept.Residuals.Where(static row => float.IsFinite(row.Predicted))];
+        if (rows.Length > MostRows) new SplitMix64(0, 0).Shuffle(rows.AsSpan());
+        rows = [.. rows.Take(MostRows).OrderBy(static row => row.Predicted)];
         if (rows.Length == 0) return null;
         int groups = Math.Clamp(rows.Length / FewestGroupRows, 1, MostGroups);
         double limit = Quantile([.. rows.Select(static row => Math.Abs(row.Residual)).Order()], 0.99);
@@ -46,22 +49,3 @@ public sealed record ResidualCharts(IReadOnlyList<ResidualGroup> ByPrediction, d
 /// <param name="Median">The median residual.</param>
 /// <param name="High">The 90th percentile of the residuals.</param>
 public sealed record ResidualGroup(float Prediction, double Low, double Median, double High);
-
-/// <summary>A uniform sample of a regression's rows, in bounded memory (Vitter 1985, algorithm R).</summary>
-internal sealed class ResidualSample
-{
-    private const int MostRows = 10_000;
-
-    private readonly List<(float Predicted, double Residual)> rows = [];
-    private SplitMix64 random = new(0, 0);
-    private long seen;
-
-    public IReadOnlyList<(float Predicted, double Residual)> Rows => rows;
-
-    public void Add(float predicted, double actual)
-    {
-        if (!float.IsFinite(predicted)) return;
-        if (++seen <= MostRows) rows.Add((predicted, actual - predicted));
-        else if (random.NextDouble() * seen is < MostRows and var place) rows[(int)place] = (predicted, actual - predicted);
-    }
-}

@@ -19,17 +19,14 @@ internal sealed class ScoreCurve(int capacity)
     /// <summary>Whether rows of both kinds were seen, without which no curve is defined.</summary>
     public bool IsDefined => positives > 0 && negatives > 0;
 
-    public void Add(float score, bool isPositive, long rows)
+    public void Add(float score, bool isPositive, long rows) => Add(NumberSketch.OrderedBits(score), isPositive ? (rows, 0) : (0, rows));
+
+    /// <summary>Adds the rows of the other processes. The result does not depend on how the rows were divided.</summary>
+    public void Merge(ReadingGroup peers)
     {
-        (long Positives, long Negatives) added = isPositive ? (rows, 0) : (0, rows);
-        (positives, negatives, sorted) = (positives + added.Positives, negatives + added.Negatives, null);
-        Add(counts, NumberSketch.OrderedBits(score) >> shift, added);
-        for (; counts.Count > capacity; shift++)
-        {
-            Dictionary<uint, (long, long)> coarser = new(capacity + 1);
-            foreach ((uint key, (long, long) count) in counts) Add(coarser, key >> 1, count);
-            counts = coarser;
-        }
+        (uint, (long, long))[] all = peers.Concat([.. counts.Select(one => (one.Key << shift, one.Value))]);
+        (counts, positives, negatives, shift) = ([], 0, 0, peers.Concat(shift).Max());
+        foreach ((uint bits, (long, long) rows) in all) Add(bits, rows);
     }
 
     /// <summary>Returns the area under the ROC curve and the average precision, as scikit-learn defines them.</summary>
@@ -57,6 +54,18 @@ internal sealed class ScoreCurve(int capacity)
             (uint key, (long own, long others)) = (keys[at], rows[at]);
             (found, wrong) = (found + own, wrong + others);
             yield return new(NumberSketch.FromOrderedBits(key << shift), wrong / negatives, found / positives, found / (found + wrong));
+        }
+    }
+
+    private void Add(uint bits, (long Positives, long Negatives) added)
+    {
+        (positives, negatives, sorted) = (positives + added.Positives, negatives + added.Negatives, null);
+        Add(counts, bits >> shift, added);
+        for (; counts.Count > capacity; shift++)
+        {
+            Dictionary<uint, (long, long)> coarser = new(capacity + 1);
+            foreach ((uint key, (long, long) count) in counts) Add(coarser, key >> 1, count);
+            counts = coarser;
         }
     }
 

@@ -7,6 +7,13 @@ public sealed class TaskScore
 {
     internal TaskScore(long rows, IReadOnlyDictionary<string, double> metrics) => (Rows, Metrics) = (rows, metrics);
 
+    internal TaskScore(Evaluation evaluation)
+        : this(evaluation.Rows, evaluation.Metrics())
+    {
+        (Evaluation, Target, Intervals) = (evaluation, evaluation.Target.Name, evaluation.Intervals?.Around(Metrics));
+        (Baseline, BaselineMetrics) = (MetricTable.BaselineOf(Metrics), evaluation.BaselineMetrics());
+    }
+
     /// <summary>The number of rows or images that were scored.</summary>
     public long Rows { get; }
 
@@ -28,7 +35,7 @@ public sealed class TaskScore
     /// <summary>The <see cref="Warnings"/> with their codes, and any note on how to read the metrics.</summary>
     public IReadOnlyList<Notice> Notices => Note is null ? Doubts : [new(NoticeCode.ScoreCaveat, Note), .. Doubts];
 
-    internal IReadOnlyList<Notice> Doubts { get; init; } = [];
+    internal IReadOnlyList<Notice> Doubts { get; set; } = [];
 
     /// <summary>What <see cref="Rows"/> counts, in the plural.</summary>
     internal string Unit { get; init; } = "rows";
@@ -39,11 +46,17 @@ public sealed class TaskScore
     /// <summary>The loss of a model that no trainer evaluates; null if it has none.</summary>
     internal double? Loss { get; init; }
 
-    /// <summary>How the rows were held out, such as <c>time</c>; null if the job's options say so.</summary>
-    internal string? SplitKind { get; init; }
+    /// <summary>The counts behind the metrics of a classifier or a regression model; null for another.</summary>
+    internal Evaluation? Evaluation { get; }
+
+    /// <summary>The importance of a table model's columns, or null.</summary>
+    internal ImportanceReport? Importance { get; set; }
+
+    /// <summary>The models that the scored one combines, with their weights and validation metrics; null for a single model.</summary>
+    internal (string Model, double Weight, IReadOnlyDictionary<string, double> Metrics)[]? Parts { get; set; }
 
     /// <summary>Says what else a reader must know about the held-out rows, or null.</summary>
-    internal string? Note { get; init; }
+    internal string? Note { get; set; }
 
     /// <summary>The data of the task's own charts in the report, or null.</summary>
     internal JsonObject? Charts { get; init; }

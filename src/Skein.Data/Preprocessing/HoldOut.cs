@@ -1,3 +1,5 @@
+using Skein.Training;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
@@ -36,6 +38,15 @@ internal sealed record HoldOut(double Share, long Seed = 0)
     {
         Func<double, RowRole> roleOf = Stratified(ValidationSplit.CountClasses(rows.Select(targetOf), classes)).StartRoles("the data");
         return Divide(rows, row => roleOf(targetOf(row)) == RowRole.Validation);
+    }
+
+    /// <summary>Holds out at most so many random positions of samples whose classes are unknown.</summary>
+    public (long[] Training, long[] HeldOut) Shuffled(int count, int most)
+    {
+        long[] order = [.. Enumerable.Sequence(0L, count - 1, 1)];
+        new SplitMix64(Seed, 0).Shuffle(order.AsSpan());
+        int held = Math.Clamp((int)(count * Share), 1, most);
+        return ([.. order[held..].Order()], [.. order[..held].Order()]);
     }
 
     /// <summary>Returns the first held-out time of sorted times; null if they are all equal.</summary>

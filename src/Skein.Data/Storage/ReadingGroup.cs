@@ -1,10 +1,11 @@
 using System.ComponentModel;
+using System.Runtime.InteropServices;
 
 namespace Skein.Data;
 
 /// <summary>
-/// The processes that prepare the same data together, each doing a share of the work. All must make the same calls in the same order.
-/// The prepared data is the same as that of one process alone.
+/// The processes that prepare or score the same data together, each doing a share of the work. All must make the same calls in the same
+/// order. The result is that of one process alone.
 /// </summary>
 /// <param name="rank">This process's index, from 0.</param>
 /// <param name="size">The number of processes.</param>
@@ -19,6 +20,21 @@ public abstract class ReadingGroup(int rank, int size)
 
     /// <summary>Returns every process's value in rank order. Values are serializable as JSON.</summary>
     public abstract T[] AllGather<T>(T value);
+
+    /// <summary>Returns the values of all processes in rank order. Statistics merge through this.</summary>
+    internal T[] Concat<T>(params T[] own)
+        where T : unmanaged =>
+        size == 1 ? own : [.. MemoryMarshal.Cast<byte, T>(ConcatBytes(MemoryMarshal.AsBytes(own.AsSpan())))];
+
+    /// <summary>Replaces each value by its sum over all processes.</summary>
+    internal void Sum(double[] values)
+    {
+        double[] all = [.. Concat(values)];
+        Array.Clear(values);
+        for (int at = 0; at < all.Length; at++) values[at % values.Length] += all[at];
+    }
+
+    internal virtual byte[] ConcatBytes(ReadOnlySpan<byte> own) => [.. AllGather(own.ToArray()).SelectMany(static bytes => bytes)];
 
     /// <summary>Returns this process's share of the items: consecutive, in rank order, and possibly empty.</summary>
     internal T[] ShareOf<T>(T[] items) => items[(int)((long)items.Length * rank / size)..(int)((long)items.Length * (rank + 1) / size)];

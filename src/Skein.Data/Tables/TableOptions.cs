@@ -6,7 +6,7 @@ namespace Skein.Data;
 /// <summary>Settings for files that detection cannot decide. The defaults suit nearly all files.</summary>
 public sealed record TableOptions
 {
-    /// <summary>The command-line options that <see cref="Parse"/> reads.</summary>
+    /// <summary>The command-line options that <see cref="Parse(Func{string, string})"/> reads.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public static IReadOnlyList<string> Flags { get; } =
         ["--separator", "--decimal", "--date-order", "--header", "--encoding", "--sheet", "--missing"];
@@ -75,24 +75,31 @@ public sealed record TableOptions
     public static TableOptions Parse(Func<string, string?> valueOf)
     {
         ArgumentNullException.ThrowIfNull(valueOf);
+        string?[] given = [.. Flags.Select(valueOf)];
+        return Parse(given[0], given[1], given[2], given[3], given[4], given[5], given[6]);
+    }
+
+    internal static TableOptions Parse(
+        string? separator, string? decimalMark, string? dateOrder, string? header, string? encoding, string? sheet, string? missing)
+    {
         return new()
         {
-            Separator = valueOf("--separator") switch
+            Separator = separator switch
             {
                 null => null,
                 "tab" or "\\t" or "\t" => '\t',
-                [>= ' ' and <= '~' and not '"' and var separator] => separator,
+                [>= ' ' and <= '~' and not '"' and var letter] => letter,
                 var other => throw new FormatException($"--separator must be one ASCII character or 'tab', but is '{other}'"),
             },
-            DecimalMark = Choose("--decimal", ".", ",") is { } isPoint ? isPoint ? '.' : ',' : null,
-            DayFirst = Choose("--date-order", "dmy", "mdy"),
-            HasHeader = Choose("--header", "true", "false"),
-            Encoding = valueOf("--encoding") is { } name ? CheckEncoding(name) : null,
-            Sheet = valueOf("--sheet"),
-            Missing = valueOf("--missing")?.Split(',', StringSplitOptions.TrimEntries) ?? [],
+            DecimalMark = Choose("--decimal", decimalMark, ".", ",") is { } isPoint ? isPoint ? '.' : ',' : null,
+            DayFirst = Choose("--date-order", dateOrder, "dmy", "mdy"),
+            HasHeader = Choose("--header", header, "true", "false"),
+            Encoding = encoding is null ? null : CheckEncoding(encoding),
+            Sheet = sheet,
+            Missing = missing?.Split(',', StringSplitOptions.TrimEntries) ?? [],
         };
 
-        bool? Choose(string option, string first, string second) => valueOf(option)?.ToLowerInvariant() switch
+        static bool? Choose(string option, string? text, string first, string second) => text?.ToLowerInvariant() switch
         {
             null => null,
             var value when value == first || value == second => value == first,

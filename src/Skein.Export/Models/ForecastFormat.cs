@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Onnx;
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Series;
 using Skein.Edge;
@@ -51,7 +52,8 @@ internal sealed class ForecastFormat(ModelDescription description) : TaskFormat
         };
 
         IReadOnlyDictionary<string, double> MetricsOf(ForecastPredictor predictor) =>
-            backtest?.Score(predictor.Forecaster, [], options.CancellationToken).Metrics ?? new Dictionary<string, double>();
+            backtest?.Score(predictor.Forecaster, [], ReadingGroup.Alone, options.CancellationToken).Metrics
+            ?? new Dictionary<string, double>();
 
         float[] Compared(float[] features, int rows)
         {

@@ -54,7 +54,7 @@ internal abstract class InputFormat
     {
         try
         {
-            LearningTask task = TaskRegistry.Of(description);
+            TaskTraits task = TaskRegistry.Of(description).Traits;
             return task.ExportedInput switch
             {
                 _ when description.PreprocessingKind is { } kind && kind != task.PreprocessingKind =>

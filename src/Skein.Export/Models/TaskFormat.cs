@@ -67,7 +67,7 @@ internal abstract class TaskFormat
         OriginalAndExport<double> latency = ModelComparison.Time(check.RunOriginal, check.RunExport);
         options.CancellationToken.ThrowIfCancellationRequested();
         DurableFile.Write(path, file => file.Write(content));
-        IEnumerable<string> files = Workloads.Tasks.TaskRegistry.Of(model.Description).Files.Append(ModelFolder.WeightsFile);
+        var files = Workloads.Tasks.TaskRegistry.Of(model.Description).Traits.Files.Append(ModelFolder.WeightsFile);
         return new ModelExportResult
         {
             Bytes = content.Length,

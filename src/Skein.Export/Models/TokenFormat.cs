@@ -32,13 +32,13 @@ internal sealed class TokenFormat(ModelDescription description) : TensorFormat(d
     public override Tensor Example(Batch synthetic) => synthetic.Features().narrow(1, 0, Math.Min(Context, TracedLength));
 
     public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) =>
-        ReadSplitAsync(new(new(data, static _ => null), Workload.Find(Description.Architecture.Workload)), limit, cancellationToken);
+        ReadSplitAsync(new(new() { Data = data }, Workload.Find(Description.Architecture.Workload)), limit, cancellationToken);
 
     public override Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {
         if (split.Workload is { Language: not null } workload)
         {
-            string? text = split.Run.Data is [_, ..] data ? data : split.Run.Get<string>("--text");
+            string? text = split.Run.Data is [_, ..] data ? data : split.Run.Text;
             LanguageOptions options = LanguageModel.OptionsOf(Description) with { TextFile = text };
             split = split with { Workload = workload.WithLanguage(Description.Architecture.Model, options) };
         }

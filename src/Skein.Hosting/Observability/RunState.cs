@@ -117,7 +117,8 @@ public sealed class RunState
             Epochs = (int?)Number(asked, "epochs"),
             Loss = Number(result, "test_loss") ?? last?.Loss,
             Accuracy = Number(result, "test_accuracy") ?? last?.TestAccuracy,
-            SamplesPerSecond = Number(result, "samples_per_second")
+            // A task without batches, such as trees, has no such throughput.
+            SamplesPerSecond = Number(asked, "batch_size") == 0 ? null : Number(result, "samples_per_second")
                 ?? (step > 0 ? Mean(static line => line.Samples) / step : null),
             Elapsed = TimeSpan.FromSeconds(Number(result, "wall_seconds") ?? last?.ElapsedSeconds ?? 0),
             Remaining = goesOn && step > 0 && steps > done ? TimeSpan.FromSeconds((steps.Value - done) * step) : null,
@@ -157,7 +158,7 @@ public sealed class RunState
         double? most = Number(asked, "max_steps") ?? Number(asked, "planned_steps") ?? Number(asked, "rounds");
         double? whole = Number(asked, "epochs")
             * Math.Ceiling((Number(asked, "train_samples") / Number(asked, "batch_size")) ?? double.NaN);
-        return (long?)(whole is > 0 ? Math.Min(whole.Value, most ?? double.MaxValue) : most);
+        return (long?)(whole is > 0 and < double.PositiveInfinity ? Math.Min(whole.Value, most ?? double.MaxValue) : most);
     }
 
     private static double? Number(JsonElement from, string name) =>

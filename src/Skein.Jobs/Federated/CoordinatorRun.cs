@@ -17,32 +17,20 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
 
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
-        // Edge devices have no tokenizer and need labels, and their traced loss cannot have a weight that depends on the batch.
-        if (job.CreateTrainingPackage is not null && task.Custom?.Objective.Sum is null
-            && task is not (SchemaTask { IsPretrained: true } or SchemaTask { IsDetector: true }))
+        if (job.CreateTrainingPackage is not null && task.SuitsEdgeDevices) options = options with { CreateTrainingPackage = Package };
+        data = await task.LoadPublicAsync(cancellationToken);
+        if (data is not null) options = options with { TestData = data.Test, SkipsTestDataForOwnData = true };
+        try
         {
-            options = options with { CreateTrainingPackage = CreateTrainingPackage };
+            return await (task.Plan is { } plan
+                ? FederatedServer.StartWithStatisticsAsync(
+                    new(plan, pooled => (Prepare(pooled), SchemaTask.TextOf(agreed!))), task.Loss, options, cancellationToken)
+                : FederatedServer.StartAsync(Prepare(null), task.Loss, options, cancellationToken));
         }
-
-        if (task is SchemaTask own)
+        catch (ArgumentException error)
         {
-            try
-            {
-                return await (task.Plan is { } plan
-                    ? FederatedServer.StartWithStatisticsAsync(
-                        new(plan, pooled => Prepare(own, pooled)), task.Loss, options, cancellationToken)
-                    : FederatedServer.StartAsync(Prepare(own, null).Model, task.Loss, options, cancellationToken));
-            }
-            catch (ArgumentException error)
-            {
-                throw new UsageException(Messages.Describe(error));
-            }
+            throw new UsageException(Messages.Describe(error));
         }
-
-        var workload = (WorkloadTask)task;
-        data = await workload.LoadDataAsync(cancellationToken);
-        options = options with { TestData = data.Test, SkipsTestDataForOwnData = true };
-        return await FederatedServer.StartAsync(workload.CreateModel(job.Seed), task.Loss, options, cancellationToken);
     }
 
     public async Task<FederatedResult> CoordinateAsync(
@@ -74,10 +62,11 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
         }
 
         server.Model.eval();
-        ModelDescription description = agreed ?? ((WorkloadTask)task).Describe(data!, server.DevicesHaveOwnData, privacy is not null);
-        if (task is SchemaTask { IsDetector: true })
+        ModelDescription description = task.Describe(agreed, data, server.DevicesHaveOwnData, privacy is not null);
+        if (task.Calibration is { } calibration)
         {
-            description = FederatedThreshold.OfCoordinator(description, privacy is null ? server.ClientEvaluations.Values : []);
+            var sums = server.ClientEvaluations.Values.Select(static report => report.Metrics);
+            description = calibration.Apply(description, privacy is null ? sums : [], false);
         }
 
         TrainSummary summary = FederatedSummary.Of(
@@ -95,9 +84,9 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
             ModelDirectory = results.WriteModel(description, server.Model),
         };
         summary = await DeviceResults.AddAsync(summary, server, cancellationToken);
-        if (task is WorkloadTask workload && !server.DevicesHaveOwnData)
+        if (data is not null && !server.DevicesHaveOwnData)
         {
-            using (no_grad()) summary = workload.AddMetrics(summary, server.Model, data!);
+            using (no_grad()) summary = task.AddMetrics(summary, server.Model, data);
         }
 
         // An audit compares the ledger with the summary.
@@ -109,18 +98,11 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
     public void Dispose() => data?.Dispose();
 
     // Edge devices always bring their own data.
-    private byte[] CreateTrainingPackage(string? preprocessing)
+    private byte[] Package(string? preprocessing)
     {
-        using nn.Module<Tensor, Tensor> model = task is SchemaTask own
-            ? own.CreateModel(agreed!, job.Seed)
-            : ((WorkloadTask)task).CreateModel(job.Seed);
-        return job.CreateTrainingPackage!(
-            model, task.Loss, agreed ?? ((WorkloadTask)task).Describe(data!, hasOwnData: true, isPrivate: false));
+        using nn.Module<Tensor, Tensor> model = task.CreateModel(agreed, job.Seed);
+        return job.CreateTrainingPackage!(model, task.Loss, task.Describe(agreed, data, hasOwnData: true, isPrivate: false));
     }
 
-    private (nn.Module<Tensor, Tensor> Model, string Preprocessing) Prepare(SchemaTask own, PooledStatistics? statistics)
-    {
-        agreed = own.Describe(statistics);
-        return (own.CreateModel(agreed, job.Seed), SchemaTask.TextOf(agreed));
-    }
+    private nn.Module<Tensor, Tensor> Prepare(PooledStatistics? statistics) => task.CreateModel(agreed = task.Agree(statistics), job.Seed);
 }

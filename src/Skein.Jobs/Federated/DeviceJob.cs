@@ -4,7 +4,6 @@ using Skein.Federated;
 using Skein.Training;
 using Skein.Training.Recording;
 using Skein.Workloads;
-using Skein.Workloads.Anomalies;
 
 namespace Skein.Jobs;
 
@@ -68,12 +67,12 @@ public sealed record DeviceJob
         FederatedTask task = await FindTaskAsync(cancellationToken);
         await InstallLibTorch();
         using var claim = RunClaim.Take(RunDirectory, task.Name);
-        using DeviceData data = await DeviceData.LoadAsync(this, task, files, cancellationToken);
+        using DeviceData data = await task.LoadAsync(this, files, cancellationToken);
         using var client = new FederatedClient(data.Model, task.Loss, data.Train, Options, data.Samples)
         {
             TestData = data.Test,
             TestSamples = data.TestSamples,
-            FinalMetrics = data.Calibration is { } heldOut ? model => Calibration.Count(model, heldOut).ToMetrics() : null,
+            FinalMetrics = data.Calibration is { } heldOut ? model => task.Calibration!.Count(model, heldOut) : null,
         };
         int rounds = await client.RunAsync(cancellationToken);
 
@@ -83,7 +82,7 @@ public sealed record DeviceJob
         client.Model.eval();
         ModelDescription description = data.Calibration is null
             ? data.Description
-            : FederatedThreshold.OfDevice(data.Description, Calibration.Count(client.Model, data.Calibration));
+            : task.Calibration!.Apply(data.Description, [task.Calibration.Count(client.Model, data.Calibration)], true);
         ModelFolder.Write(folder, description, client.Model);
         var result = new DeviceResult(
             client.Client!.Value, data.Samples?.Count ?? data.Train.Count, rounds, ParameterChecksum.Of(client.Model), client.Epsilon,

@@ -30,7 +30,7 @@ internal static class SchemaFiles
             throw new UsageException($"--task anomaly learns without labels: replace --target with --ignore {labels}");
         }
 
-        TaskOptions options = DataChoice.ValuesOf(spec with { Workload = data, TestData = null });
+        TaskOptions options = (spec with { Workload = data, TestData = null }).ToTaskOptions();
         return hasImages
             ? DataSchema.Infer(data, new ImageTask { Size = spec.ImageSize, SkipBadImages = spec.SkipBadRows })
             : options.PreparingTable(static (table, task) => DataSchema.Infer(table, task))();

@@ -81,9 +81,7 @@ public sealed record SimulationJob : FederatedJob
         (FederatedTask task, ClientSplit split, LocalTraining local) = Resolve();
         await InstallLibTorch();
         using var claim = RunClaim.Take(RunDirectory, task.Name);
-        using SimulationData data = task is SchemaTask schema
-            ? OwnSimulationData.Read(this, schema, split)
-            : await SimulationData.LoadAsync((WorkloadTask)task, split, cancellationToken);
+        using SimulationData data = await task.LoadAsync(this, split, cancellationToken);
         int clients = data.Clients.Count;
         FederatedStrategy strategy = StrategyFor(clients);
         double samples = Privacy.DeviceSamples ?? data.Clients.Average(static own => (double)own.Count);
@@ -128,7 +126,7 @@ public sealed record SimulationJob : FederatedJob
             throw new UsageException("--validation-split cannot be used with --test-data or differential privacy, which needs test data");
         }
 
-        ClientSplit split = ClientSplit.Of((task as WorkloadTask)?.Workload, Partition, Clients, Seed);
+        ClientSplit split = task.SplitOf(this);
         LocalTraining local = Resolve(task);
         if (Selection == "capability" && Speeds == 1)
         {

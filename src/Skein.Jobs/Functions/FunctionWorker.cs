@@ -4,6 +4,7 @@ using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.LibTorch;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs.Functions;
@@ -69,9 +70,8 @@ internal sealed class FunctionWorker : IDisposable
         }
 
         using var invocation = new InvocationTraining(request, new RoundFiles(job.Storage, request.JobId), timeLeft);
-        await using WorkerTraining training = await WorkerTraining.JoinAsync(
-            job.Options with { Strategy = invocation }, new ProcessGroupOptions(), null, CPU, job.Data, isSuccessor: false,
-            cancellationToken);
+        await using NetworkFit training =
+            await NetworkFit.JoinAsync(new(job.Options with { Strategy = invocation }, new(), null, CPU), cancellationToken);
         TrainingReport report = await training.FitAsync(cancellationToken);
         invocation.Save(training.Trainer);
         return new() { Status = 200, Outcomes = invocation.Outcomes, TrainingSeconds = report.WallTime.TotalSeconds };
@@ -91,8 +91,9 @@ internal sealed class FunctionWorker : IDisposable
         CheckpointStorage storage = CheckpointLocation.Open(request.Storage, request.S3Endpoint);
         TrainOptions options = Inspect(spec);
         NativeLibTorch.Load();
-        TrainingData data = await WorkerData.LoadAsync(options, cancellationToken);
-        string found = LocalSgdDriver.Identify(data.Train);
+        options = await WorkerData.LoadAsync(options, cancellationToken);
+        TaskData data = options.Data!;
+        string found = LocalSgdDriver.Identify(data.Splits!.Train);
         if (found != request.Data)
         {
             data.Dispose();
@@ -100,15 +101,14 @@ internal sealed class FunctionWorker : IDisposable
                 $"the function read {found}, but the driver {request.Data}: give both the same data and the same version of Skein");
         }
 
-        return last = new LoadedJob(key, JobResolver.FillDefaults(options, data.Fitted), data, storage);
+        return last = new LoadedJob(key, options, data, storage);
     }
 
     private static TrainOptions Inspect(JobSpec spec)
     {
         try
         {
-            TrainOptions job = JobResolver.Validate(spec, spec.Workers ?? 1);
-            return JobResolver.FillDefaults(job, JobResolver.PrepareData(job).Fitted);
+            return JobResolver.PrepareData(JobResolver.Validate(spec, spec.Workers ?? 1));
         }
         catch (UsageException error) when (DataChoice.NamesData(spec) && !DataChoice.IsRemote(spec))
         {
@@ -117,5 +117,5 @@ internal sealed class FunctionWorker : IDisposable
     }
 
     private sealed record LoadedJob(
-        (long, string, string, string, string?) Key, TrainOptions Options, TrainingData Data, CheckpointStorage Storage);
+        (long, string, string, string, string?) Key, TrainOptions Options, TaskData Data, CheckpointStorage Storage);
 }

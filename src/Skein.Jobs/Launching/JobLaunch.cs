@@ -15,7 +15,7 @@ internal static class JobLaunch
         await runner.InstallLibTorch();
         using (var interruption = new Interruption(cancellationToken: cancellationToken))
         {
-            await ExternalFiles.FetchAsync(options.Workload, interruption.Token);
+            if (options.Network is { } network) await ExternalFiles.FetchAsync(network, interruption.Token);
         }
 
         using StartRollback rollback = StartRollback.For(options, options.RunDirectory, options.WorldSize);

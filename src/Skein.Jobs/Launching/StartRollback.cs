@@ -114,7 +114,7 @@ public sealed class StartRollback : IDisposable
     }
 
     internal static StartRollback For(TrainOptions options, string? directory, int ranks) =>
-        new(directory, options.Workload.Name, ranks, (options.Checkpoints.Storage as FolderStorage)?.Name);
+        new(directory, options.Task.Name, ranks, (options.Checkpoints.Storage as FolderStorage)?.Name);
 
     private void SetAsideRank(int rank)
     {

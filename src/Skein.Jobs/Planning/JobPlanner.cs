@@ -3,7 +3,6 @@ using Skein.Collectives;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Training.Planning;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -35,12 +34,12 @@ public sealed class JobPlanner
         ArgumentNullException.ThrowIfNull(spec);
         int workers = (int)Usage.AtLeast("--workers", spec.Workers ?? 1, 1);
         options = JobResolver.Validate(spec, worldSize: 1);
-        if (TaskRegistry.Named(options.Workload.Name) is ILearnerTask)
+        if (options.Task.Traits.Strategies is not null)
         {
             throw new UsageException($"--model {options.Model} has only one way to use several workers: pass --workers to skein train");
         }
 
-        options = JobResolver.FillDefaults(options, JobResolver.PrepareData(options).Fitted);
+        options = JobResolver.PrepareData(options);
         Spec = spec with
         {
             Workload = spec.Workload ?? WorkloadChoice.Default,

@@ -7,6 +7,7 @@ using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using Skein.Training.Planning;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -19,11 +20,11 @@ internal static class PlanWorker
     public static async Task RunAsync(TrainOptions training, int workers)
     {
         NativeLibTorch.Load();
-        using TrainingData data = await WorkerData.LoadAsync(training, CancellationToken.None);
-        training = JobResolver.FillDefaults(training, data.Fitted);
+        training = await WorkerData.LoadAsync(JobResolver.PrepareData(training), CancellationToken.None);
+        using TrainingData data = training.Data!.Splits!;
         using nn.Module<Tensor, Tensor> model = training.Workload.CreateModel(training.Model, training.Seed);
         await using ProcessGroup group = await ProcessGroup.InitializeAsync(LauncherEnvironment.Read());
-        using InMemoryDataset sample = DataSample.Of(data.Train, training.BatchSize);
+        using InMemoryDataset sample = NetworkData.SampleOf(data.Train, training.BatchSize);
         TensorParallelPlan? rules = training.Workload.Choice(training.Model).TensorPlan?.Invoke(model);
         ModelProfile profile = await ModelProfiler.MeasureAsync(
             group, model, training.Workload.Loss, data.Train as InMemoryDataset ?? sample,

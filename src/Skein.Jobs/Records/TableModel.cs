@@ -144,7 +144,7 @@ public sealed class TableModel : IDisposable
         run,
         // A language model that was tuned on rows has no predictor, but its training has not failed.
         run is null ? null : Open(run, endpoint, static folder =>
-            TaskRegistry.Of(ModelFolder.Describe(folder)).PredictsFiles ? TrainedModel.LoadPredictor(folder) : null),
+            TaskRegistry.Of(ModelFolder.Describe(folder)).Traits.PredictsFiles ? TrainedModel.LoadPredictor(folder) : null),
         summary, rows);
 
     private static Predictor? Open(string path, string? endpoint, Func<string, Predictor?> load)

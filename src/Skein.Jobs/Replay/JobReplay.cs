@@ -54,7 +54,7 @@ public sealed class JobReplay
         }
 
         // Only a batch size that follows the world size has to be known here.
-        if (spec.ElasticBatch is not null) options = JobResolver.FillDefaults(options, JobResolver.PrepareData(options).Fitted);
+        if (spec.ElasticBatch is not null) options = JobResolver.PrepareData(options);
         jobs = [.. segments.Select((segment, index) => JobOf(options, segment, segments.ElementAtOrDefault(index + 1)?.From))];
         foreach (JobSpec job in jobs) job.Validate();
     }

@@ -87,7 +87,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             Keep = options.Spec.Keep ?? (options.Spec.Functions is null ? null : 2),
             KeepEvery = options.Spec.KeepEvery,
             Note = new CheckpointNote(
-                options.Workload.Name, options.Model, string.Join(' ', ThisCommand.Read().Arguments[ThisCommand.HostArguments..]),
+                options.Task.Name, options.Model, string.Join(' ', ThisCommand.Read().Arguments[ThisCommand.HostArguments..]),
                 options.Strategy.Name, TrainConfiguration.Of(options).Mesh)
             {
                 DataRules = DataRules.Of(options.Spec),
@@ -119,7 +119,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     // A setting can change what a model computes without changing the shapes by which a checkpoint is checked.
     private static void WarnOfChangedSettings(TrainOptions options)
     {
-        if (options.RunDirectory is not { } run || WorkloadSettings.Format(options.Workload) is not { } current) return;
+        if (options.RunDirectory is not { } run || WorkloadSettings.Format(options.Network) is not { } current) return;
         string file = Path.Combine(run, RunFiles.Job);
         string[] earlier = [.. (File.Exists(file) ? JobSpec.Load(file).Set : null)?.Except(current) ?? []];
         if (earlier.Length == 0) return;

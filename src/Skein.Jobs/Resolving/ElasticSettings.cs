@@ -50,7 +50,7 @@ internal static class ElasticSettings
         }
 
         // With --elastic-batch, the batch size is already scaled to the current workers.
-        return options.BatchSize >= (spec.ElasticBatch is null ? size.Most : options.WorldSize)
+        return options.Network is null || options.BatchSize >= (spec.ElasticBatch is null ? size.Most : options.WorldSize)
             ? options
             : throw new UsageException($"a batch of {options.BatchSize} is too small for the {size.Most} workers of --elastic {size}: "
                 + $"use --batch-size {size.Most} or more");

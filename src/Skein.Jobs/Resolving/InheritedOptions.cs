@@ -3,7 +3,6 @@ using System.Text.Json;
 using Skein.Data.Csv;
 using Skein.Data.Series;
 using Skein.Workloads;
-using Skein.Workloads.FineTuning;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -71,21 +70,23 @@ internal static class InheritedOptions
 
     // Rows that needed a split by group or time need one next month too.
     private static JobSpec WithSplit(JobSpec spec, TaskOptions earlier) => spec is { GroupColumn: null, TimeColumn: null, TestData: null }
-        ? spec with { GroupColumn = earlier.Get<string>("--group-column"), TimeColumn = earlier.Get<string>("--time-column") }
+        ? spec with { GroupColumn = earlier.GroupColumn, TimeColumn = earlier.TimeColumn }
         : spec;
+
+    private static string? BaseOf(ModelDescription description) => TaskRegistry.Of(description).BaseOf(description);
 
     // The command of a fine-tuning run may be repeated with its original --model.
     private static bool Agrees(string option, string given, string kept, InitialModel initial) => given == kept || option switch
     {
         "--target" => NameLookup.Simplify(given) == NameLookup.Simplify(kept),
-        "--model" => PretrainedChoice.PathOf(given) is { } path && (path == kept || path == FineTunedModel.BaseOf(initial.Description)),
+        "--model" => PretrainedChoice.PathOf(given) is { } path && (path == kept || path == BaseOf(initial.Description)),
         _ => false,
     };
 
     // Only a fine-tuned transformer's weights mean the same under newly fitted preprocessing.
     private static JobSpec RefuseAsPretrained(JobSpec spec) =>
         PretrainedChoice.PathOf(spec) is { } folder && File.Exists(Path.Combine(folder, ModelFolder.DescriptionFile))
-        && FineTunedModel.BaseOf(ModelFolder.Describe(folder)) is null
+        && BaseOf(ModelFolder.Describe(folder)) is null
             ? throw new UsageException($"--model {spec.Model} is a trained model with preprocessing of its own: pass it as --init-from")
             : spec;
 }

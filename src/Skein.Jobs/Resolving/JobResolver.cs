@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -33,17 +34,16 @@ internal static class JobResolver
         StrategyKind strategy = StrategyTable.Find(spec.Strategy ?? (isAlone ? SingleTraining.Kind : DataParallelTraining.Kind).Name);
         StrategyTable.Check(spec, strategy);
         spec = InheritedOptions.Apply(spec);
-        Workload workload = WorkloadChoice.Of(spec);
-        string model = WorkloadChoice.ModelOf(workload, spec);
+        (LearningTask task, Workload? network, string model) = WorkloadChoice.Of(spec);
         ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);
         int processes = Math.Max(worldSize, elastic?.Most ?? 1);
         CheckSparsity(spec, strategy);
         var asked = new TrainOptions
         {
             Spec = spec,
-            Workload = workload,
+            Task = task,
+            Network = network,
             Model = model,
-            Defaults = workload.DefaultsOf(model),
             StrategyKind = strategy,
             WorldSize = worldSize,
             Elastic = elastic,
@@ -65,18 +65,20 @@ internal static class JobResolver
             RunDirectory = spec.RunDirectory,
         };
         PrecisionSettings.Check(asked, IsInLockstep(spec, strategy));
-        return CheckpointSettings.Checked(PlannedPause.Checked(WithDefaults(asked, workload)));
+        return CheckpointSettings.Checked(PlannedPause.Checked(WithDefaults(asked, network)));
     });
 
-    /// <summary>Stage 2: reads and checks the user's data, if the job has any, and fits the workload to it.</summary>
+    /// <summary>Stages 2 and 3: reads and checks the user's data, if the job has any, and fills in the defaults that suit them.</summary>
     /// <param name="job">The validated job.</param>
     /// <param name="group">The ranks that divide the reading; null reads alone.</param>
-    public static DataInspection PrepareData(TrainOptions job, ProcessGroup? group = null)
+    /// <param name="fold">The fold to hold out, whose whole model one worker trains; null for the job itself.</param>
+    public static TrainOptions PrepareData(TrainOptions job, ProcessGroup? group = null, int? fold = null)
     {
         try
         {
-            Workload workload = group is null ? job.Workload : WorkloadChoice.Of(job.Spec, new SharedReading(group));
-            return workload.InspectData?.Invoke() ?? new(workload, []);
+            TaskOptions options = job.Spec.ToTaskOptions(SharedReading.Of(group));
+            if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
+            return FillDefaults(job with { Data = job.Task.Prepare(options) });
         }
         catch (Exception error) when (Usage.IsBadData(error) || error is ArgumentException)
         {
@@ -84,21 +86,19 @@ internal static class JobResolver
         }
     }
 
-    /// <summary>Stage 3: gives the options that the user left out the defaults of the workload as fitted to its data.</summary>
-    /// <param name="job">The validated job.</param>
-    /// <param name="fitted">The fitted workload. If it is null or the job's own, no default depends on the data.</param>
-    public static TrainOptions FillDefaults(TrainOptions job, Workload? fitted) =>
-        fitted is null || ReferenceEquals(fitted, job.Workload) ? job : Usage.Of(() => WithDefaults(job, fitted));
+    /// <summary>Stage 3: gives the options that the user left out the defaults of the network as fitted to its data.</summary>
+    public static TrainOptions FillDefaults(TrainOptions job) =>
+        ReferenceEquals(job.Data!.Network, job.Network) ? job : Usage.Of(() => WithDefaults(job, job.Data.Network));
 
     /// <summary>Recomputes only what depends on the world size: the elastic batch size and learning rate, and the strategy.</summary>
     public static TrainOptions Resize(TrainOptions job, int worldSize) =>
         worldSize == job.WorldSize ? job : Usage.Of(() => Sized(Unsized(job), worldSize));
 
-    private static TrainOptions WithDefaults(TrainOptions job, Workload workload)
+    private static TrainOptions WithDefaults(TrainOptions job, Workload? workload)
     {
+        if (workload is null) return Sized(job, job.WorldSize);
         JobSpec spec = job.Spec;
-        if (job.Workload.Settings.Count > workload.Settings.Count) workload = workload with { Settings = job.Workload.Settings };
-        job = Unsized(job) with { Workload = workload };
+        job = Unsized(job) with { Network = workload };
         Hyperparameters defaults = workload.DefaultsOf(job.Model);
         if (job.HasOwnData && defaults.Optimizer == "adamw")
         {
@@ -136,6 +136,7 @@ internal static class JobResolver
     private static TrainOptions Unsized(TrainOptions job) => (job.Unsized ?? job) with
     {
         WorldSize = job.WorldSize,
+        Data = job.Data,
         Runner = job.Runner,
         RunDirectory = job.RunDirectory,
         UsesThreads = job.UsesThreads,

@@ -22,7 +22,7 @@ public static class OptimizerChoice
     internal static optim.Optimizer Create(TrainOptions asked, IReadOnlyList<Parameter> parameters)
     {
         double rate = asked.LearningRate;
-        double? decay = asked.Defaults.WeightDecay;
+        double? decay = asked.Defaults!.WeightDecay;
         return asked.Optimizer switch
         {
             "sgd" => optim.SGD(parameters, rate, weight_decay: decay ?? 0),

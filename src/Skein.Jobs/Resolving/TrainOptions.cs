@@ -6,6 +6,7 @@ using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Training.Elastic;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -17,13 +18,22 @@ internal sealed record TrainOptions
 
     public JobRunner Runner { get; init; } = new();
 
-    public required Workload Workload { get; init; }
+    public required LearningTask Task { get; init; }
+
+    /// <summary>The job's data in this process; null until they are prepared.</summary>
+    public TaskData? Data { get; init; }
+
+    /// <summary>What the trainer fits. Null for a task with a learner, whose job has none of the trainer's options.</summary>
+    public required Workload? Network { get; init; }
+
+    /// <summary>The <see cref="Network"/>, for code that only a trainer runs.</summary>
+    public Workload Workload => Network!;
 
     /// <summary>The name of one of the workload's models.</summary>
     public required string Model { get; init; }
 
-    /// <summary>The settings that train the model well.</summary>
-    public required Hyperparameters Defaults { get; init; }
+    /// <summary>The settings that train the network well.</summary>
+    public Hyperparameters? Defaults { get; init; }
 
     public required StrategyKind StrategyKind { get; init; }
 
@@ -40,13 +50,13 @@ internal sealed record TrainOptions
     public required Redundancy? Redundancy { get; init; }
 
     /// <summary>The number of passes over the training data, 1 or more.</summary>
-    public int Epochs { get; init; }
+    public int Epochs { get; init; } = 1;
 
     /// <summary>The number of samples per optimizer step over all workers; those that share it divide it.</summary>
     public int BatchSize { get; init; }
 
     /// <summary>The optimizer, one of <see cref="OptimizerChoice.Names"/>.</summary>
-    public string Optimizer { get; init; } = "";
+    public string Optimizer { get; init; } = "none";
 
     /// <summary>The learning rate after the workload's warm-up, above 0.</summary>
     public double LearningRate { get; init; }
@@ -103,7 +113,7 @@ internal sealed record TrainOptions
     public string? RunUrl => RemoteRuns.RunUrl.OfJob(Spec.RunDirectory);
 
     /// <summary>Whether the job trains on the user's own data, from which Skein chooses the default hyperparameters.</summary>
-    public bool HasOwnData => Workload.InspectData is not null;
+    public bool HasOwnData => !Task.Traits.HasFixedDefaults;
 
     /// <summary>Whether the workers are threads of this process; see <see cref="ThreadWorkers"/>.</summary>
     public bool UsesThreads { get; init; }
@@ -121,7 +131,7 @@ internal sealed record TrainOptions
         Elastic = Elastic?.ToString(),
         Seed = Seed,
         DataRules = DataRules.Of(Spec),
-        Set = WorkloadSettings.Format(Workload),
+        Set = WorkloadSettings.Format(Network),
         // Resuming from the run's own checkpoint gives the result of an uninterrupted run.
         ResumeFrom = Checkpoints.ResumeFrom?.IsIn(Checkpoints.StorageOf(directory)) == true ? null : Spec.ResumeFrom,
     }).ToRepeatable();
@@ -155,6 +165,7 @@ internal sealed record TrainOptions
     /// <exception cref="UsageException">They cannot; shows the arithmetic.</exception>
     public TrainOptions Checked()
     {
+        if (Network is null) return this;
         int sharing = Strategy.DataWorkers(WorldSize);
         int share = ShareOf(sharing);
         return GradientAccumulation <= share

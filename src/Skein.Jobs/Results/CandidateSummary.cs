@@ -1,5 +1,3 @@
-using Skein.Workloads.Blending;
-
 namespace Skein.Jobs;
 
 /// <summary>One of the models that <c>--model auto</c> has tried.</summary>
@@ -14,18 +12,12 @@ public sealed record CandidateSummary
     /// <summary>Its metrics on the rows that chose the blend. They are optimistic: those rows also stopped its training.</summary>
     public required IReadOnlyDictionary<string, double> ValidationMetrics { get; init; }
 
-    /// <summary>Returns the candidates of a blend that has just been fitted; null for another model.</summary>
-    internal static CandidateSummary[]? Of(object model) => model is BlendModel blend
-        ? [.. blend.Parts.Select(static part =>
-            new CandidateSummary { Model = part.Candidate.Name, Weight = part.Weight, ValidationMetrics = part.ValidationMetrics! })]
-        : null;
-
-    /// <summary>Returns a table of the candidates, with a line break before each row.</summary>
-    internal static string Format(IReadOnlyList<CandidateSummary>? candidates)
+    /// <summary>Returns a table of the candidates; null if there are none.</summary>
+    internal static string? Format(IReadOnlyList<CandidateSummary>? candidates)
     {
-        if (candidates is not [var first, ..]) return "";
+        if (candidates is not [var first, ..]) return null;
         string[] metrics = [.. first.ValidationMetrics.Keys.Where(static name => name is "accuracy" or "auc" or "rmse" or "mae")];
-        return $"\ncandidate   weight  validation {string.Join(", ", metrics)}" + string.Concat(candidates.Select(one =>
+        return $"candidate   weight  validation {string.Join(", ", metrics)}" + string.Concat(candidates.Select(one =>
             $"\n{one.Model,-10}  {one.Weight,6:0.00}  {string.Join(", ", metrics.Select(name => $"{one.ValidationMetrics[name]:G4}"))}"));
     }
 }

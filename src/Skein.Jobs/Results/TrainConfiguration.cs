@@ -54,9 +54,9 @@ internal sealed record TrainConfiguration
 
     public static TrainConfiguration Of(TrainOptions asked) => asked.Strategy.Describe(new TrainConfiguration
     {
-        Workload = asked.Workload.Name,
+        Workload = asked.Task.Name,
         Model = asked.Model,
-        Language = asked.Workload.Language,
+        Language = asked.Network?.Language,
         Strategy = asked.Strategy.Name,
         WorldSize = asked.WorldSize,
         Elastic = asked.Elastic?.ToString(),
@@ -66,11 +66,11 @@ internal sealed record TrainConfiguration
         BatchSize = asked.BatchSize,
         Optimizer = asked.Optimizer,
         LearningRate = asked.LearningRate,
-        WarmupSteps = asked.Defaults.WarmupSteps,
+        WarmupSteps = asked.Defaults?.WarmupSteps ?? 0,
         LrSchedule = asked.Spec.LrSchedule,
         Lora = asked.Lora,
-        WeightDecay = asked.Defaults.WeightDecay,
-        MaxGradientNorm = asked.Strategy is ServerTraining ? null : asked.Defaults.MaxGradientNorm,
+        WeightDecay = asked.Defaults?.WeightDecay,
+        MaxGradientNorm = asked.Strategy is ServerTraining ? null : asked.Defaults?.MaxGradientNorm,
         Precision = asked.Precision,
         GradientAccumulation = asked.GradientAccumulation,
         ActivationCheckpointing = asked.Spec.ActivationCheckpointing ? true : null,

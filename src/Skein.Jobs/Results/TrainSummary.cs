@@ -45,6 +45,9 @@ public sealed record TrainSummary
     /// <summary>The number of optimizer steps.</summary>
     public required long Steps { get; init; }
 
+    /// <summary>What <see cref="Steps"/> counts in a task without an optimizer, such as <c>boosting rounds</c>; otherwise null.</summary>
+    public string? StepUnit { get; init; }
+
     /// <summary>The samples per step across all workers.</summary>
     public required int GlobalBatchSize { get; init; }
 
@@ -380,14 +383,13 @@ public sealed record TrainSummary
         }
     }
 
-    /// <summary>Returns the fields that any training has; its strategy adds the rest.</summary>
+    /// <summary>Returns the fields that any training has; its fit, strategy and score add the rest.</summary>
     internal static TrainSummary Of(
-        TrainOptions asked, ProcessGroup? group, long parameterCount, TrainingReport report, EvaluationReport evaluation,
-        IReadOnlyDictionary<string, double>? metrics, IReadOnlyList<RankUsage> usage, string checksum, string directory)
+        TrainOptions asked, ProcessGroup? group, TrainingReport report, IReadOnlyList<RankUsage> usage, string checksum, string directory)
     {
         return new TrainSummary
         {
-            Workload = asked.Workload.Name,
+            Workload = asked.Task.Name,
             Model = asked.Model,
             Strategy = asked.Strategy.Name,
             Workers = usage.Count,
@@ -396,10 +398,10 @@ public sealed record TrainSummary
             Epochs = report.Epochs,
             Steps = report.Steps,
             GlobalBatchSize = asked.BatchSize,
-            ParameterCount = parameterCount,
+            ParameterCount = 0,
             TrainLoss = report.TrainLoss,
-            TestLoss = evaluation.Loss,
-            TestAccuracy = evaluation.Accuracy,
+            TestLoss = double.NaN,
+            TestAccuracy = null,
             LossHistory = report.LossHistory,
             SamplesPerSecond = report.SamplesPerSecond,
             WallSeconds = report.WallTime.TotalSeconds,
@@ -412,8 +414,30 @@ public sealed record TrainSummary
             Algorithm = group?.AlgorithmName,
             Compression = "none",
             RunDirectory = directory,
-        }.WithMetrics(evaluation, metrics);
+            PausedAt = report.End == FitEnd.Paused ? asked.Spec.PauseAt : null,
+        };
     }
+
+    /// <summary>Adds a task's score on the test rows.</summary>
+    internal TrainSummary With(TaskScore score) => With(score.Notices) with
+    {
+        TestMetrics = score.Metrics,
+        TestIntervals = score.Intervals,
+        TestLoss = score.Loss ?? TestLoss,
+        TestAccuracy = score.Metrics.TryGetValue("accuracy", out double accuracy) ? accuracy : null,
+        TestRows = score.Rows,
+        TestUnit = score.Evaluation is null ? score.Unit : null,
+        Target = score.Target,
+        Baseline = score.Evaluation is null ? score.Baseline : null,
+        BaselineMetrics = score.BaselineMetrics,
+        DecisionThreshold = score.Evaluation?.Target.Threshold,
+        TestCharts = score.Evaluation is null ? null : EvaluationCharts.Of(score.Evaluation),
+        TestResiduals = score.Evaluation is null ? null : ResidualCharts.Of(score.Evaluation),
+        TaskCharts = score.Charts,
+        ColumnImportance = score.Importance,
+        Candidates = score.Parts?.Select(static part =>
+            new CandidateSummary { Model = part.Model, Weight = part.Weight, ValidationMetrics = part.Metrics }).ToArray(),
+    };
 
     /// <summary>Adds the metrics of the workload's objective, and those of its <see cref="Workloads.Workload.Evaluate"/>.</summary>
     internal TrainSummary WithMetrics(EvaluationReport evaluation, IReadOnlyDictionary<string, double>? evaluated) =>
@@ -449,14 +473,6 @@ public sealed record TrainSummary
         return this with { Notices = all, Warnings = warnings.Length > 0 ? warnings : Warnings };
     }
 
-    /// <summary>Adds the checkpoint statistics.</summary>
-    internal TrainSummary WithCheckpoints(Trainer trainer) => this with
-    {
-        ResumedFromStep = trainer.ResumedFromStep,
-        CheckpointsWritten = trainer.CheckpointsWritten,
-        CheckpointPauseSeconds = trainer.CheckpointPause.TotalSeconds,
-    };
-
     /// <summary>Adds the costs of resizing; the times then cover all generations.</summary>
     internal TrainSummary WithGenerations(ElasticReport elastic)
     {
@@ -485,67 +501,6 @@ public sealed record TrainSummary
         CompressionError = statistics.RelativeError,
     };
 
-    private string OwnMetrics =>
-        WorkloadMetrics is { } own ? $"\ntest {string.Join(", ", own.Select(static m => $"{m.Key} {m.Value:G6}"))}"
-        : TestRmse is null ? ""
-        : $"\ntest RMSE {TestRmse:0.0000} (global-mean baseline {BaselineRmseGlobalMean:0.0000}, biases only {BaselineRmseBiases:0.0000}), "
-            + $"recall at 10 {RecallAt10:0.0000}";
-
-    private string Federation => Rounds is null
-        ? ""
-        : $"\n{Rounds} rounds with {ClientsPerRound} of {Clients} clients, {BytesUp / 1e6:0.0} MB up, {BytesDown / 1e6:0.0} MB down"
-            + (WorstDecileAccuracy is { } worst
-                ? $"; client accuracy {ClientAccuracies!.Average():0.0000} on average, {worst:0.0000} for the worst 10%"
-                : "")
-            + (BytesSavedByLora is { } saved
-                ? $"\nLoRA exchanged {TrainableParameters:N0} of {ParameterCount:N0} parameters, which saved {saved / 1e6:N1} MB"
-                : "")
-            + (Epsilon is { } spent ? $"\nepsilon {spent:0.####} at delta {Delta}, noise multiplier {NoiseMultiplier:0.#####}" : "");
-
-    private string Functions => Invocations is null
-        ? ""
-        : $"\n{Invocations} invocations ({Retries} retries): {FunctionSeconds:0.0} function-seconds{Cost(FunctionCost)}; "
-            + $"on processes about {ProcessSeconds:0.0} process-seconds{Cost(ProcessCost)}";
-
-    private static string Cost(double? cost) => cost is null ? "" : $", cost {cost:0.######}";
-
-    private string Quality => TestMetrics is null || (BaselineMetrics is null && TestUnit is null)
-        ? ""
-        : CandidateSummary.Format(Candidates)
-            + "\n" + MetricTable.Format(
-                $"{TestRows:N0} held-out {TestUnit ?? "rows"}", TestMetrics, BaselineMetrics, TestIntervals, InitialMetrics, Baseline)
-            + (Validation is null ? "" : $"\n{Validation.ForPeople()}")
-            + (DecisionThreshold is { } least ? $"\nthe positive class is predicted from a probability of {least:G3}" : "");
-
-    private string Initial => InitialMetrics?.TryGetValue("loss", out double loss) == true
-        ? $"\ninitial model: test loss {loss:0.0000}, perplexity {Math.Exp(loss):0.00}"
-        : "";
-
-    private string Cautions => string.Concat((Warnings ?? []).Select(static warning => $"\n{Notice.WarningPrefix}{warning}"));
-
-    private string Tuning =>
-        (ValidationMetrics is not { } all ? "" : $"\nvalidation {string.Join(", ", all.Select(static m => $"{m.Key} {m.Value:0.0000}"))}")
-        + (PausedAt is null ? "" : $"\npaused after step {Steps}: continue with --resume");
-
-    private string Language => Perplexity is null
-        ? ""
-        : $"\nperplexity {Perplexity:0.00} ({TestLoss / Math.Log(2):0.000} bits per token); {TokensPerSecond:0} tokens/s"
-            + (ModelFlopsUtilization is null ? "" : $", {ModelFlopsUtilization:P0} model FLOPs utilization");
-
     /// <summary>Returns the main results as a few lines of text.</summary>
-    public string ForPeople()
-    {
-        string workers = $"{Workers} worker{(Workers == 1 ? "" : "s")}";
-        string accuracy = TestAccuracy is { } right ? $", test accuracy {right:0.0000}" : "";
-        string test = Rounds is not null && double.IsNaN(TestLoss)
-            ? ", not tested"
-            : TestUnit is not null && double.IsNaN(TestLoss) ? ""
-            : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
-        string trained = Workload == Model ? Model : $"{Workload} {Model}";
-        return $"""
-            {trained}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
-            train loss {TrainLoss:0.0000}{test}{OwnMetrics}{Language}{Federation}{Functions}{Quality}{Initial}{Tuning}{Cautions}
-            results in {RunDirectory}
-            """;
-    }
+    public string ForPeople() => string.Join('\n', SummaryText.LinesOf(this).OfType<string>());
 }

@@ -1,4 +1,5 @@
-using Skein.Workloads;
+using Skein.Data.Prediction;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -25,14 +26,14 @@ public sealed record ValidationSummary
     /// <summary>Says what else these rows decided, such as the threshold, which makes the metrics optimistic; null if nothing.</summary>
     public string? Note { get; init; }
 
-    internal static ValidationSummary Of(JobSpec spec, bool hasTestData, long rows) => new()
+    internal static ValidationSummary Of(TaskData data, TaskScore score) => new()
     {
-        Kind = hasTestData ? "file" : spec.TimeColumn is not null ? "time" : spec.GroupColumn is not null ? "group" : "random",
-        Rows = rows,
-        Folds = spec.Folds,
-        // A forecast is scored on the later rows of the same series.
-        GroupColumn = spec.Task == ModelTasks.Forecast ? null : spec.GroupColumn,
-        TimeColumn = spec.TimeColumn,
+        Kind = data.HeldOut.Kind,
+        Rows = score.Rows,
+        Folds = data.Options.Folds,
+        GroupColumn = data.HeldOut.GroupColumn,
+        TimeColumn = data.Options.TimeColumn,
+        Note = score.Note,
     };
 
     internal string ForPeople()

@@ -1,13 +1,11 @@
 using Skein.Collectives.Files;
-using Skein.Collectives.Rendezvous;
 using Skein.Data;
 using Skein.Workloads;
-using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
-/// <summary>Finds the task of a job that trains on the user's own data, and creates its workload.</summary>
+/// <summary>Finds the task of a job that trains on the user's own data.</summary>
 internal static class DataChoice
 {
     // What a job without gradients can use, beside its task's options.
@@ -34,9 +32,9 @@ internal static class DataChoice
     public static bool IsRemote(JobSpec spec) =>
         (LocalPath.SchemeOf(spec.Workload ?? "") ?? LocalPath.SchemeOf(spec.TestData ?? "")) is not null;
 
-    /// <summary>Checks the data options, and returns a workload that has not read its data yet.</summary>
+    /// <summary>Returns the task, once it is known to accept all options. Reads no data.</summary>
     /// <exception cref="UsageException">An option is invalid, or does not apply to the task.</exception>
-    public static Workload Of(JobSpec spec, ReadingGroup group, int? fold = null) => PretrainedChoice.Opening(() =>
+    public static LearningTask TaskOf(JobSpec spec) => PretrainedChoice.Opening(() =>
     {
         if (spec.Task is not null) Usage.OneOf("task", spec.Task, TaskRegistry.Goals);
         if (spec is { TestData: not null, ValidationSplit: not null })
@@ -46,29 +44,20 @@ internal static class DataChoice
 
         CheckFolds(spec);
         if (IsRemote(spec)) S3Data.Register(spec.S3Endpoint);
-        TaskOptions options = OptionsOf(spec, group);
-        // One worker trains a fold's whole model.
-        if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
+        TaskOptions options = spec.ToTaskOptions(ReadingGroup.Alone);
         PretrainedChoice.CheckKept(options.Pretrained, spec.RunDirectory);
         LearningTask task = options.Initial is { } initial
             ? TaskRegistry.Of(initial.Description)
             : TaskRegistry.All.First(one => one.Claims(options));
-        if (RefusedBy(task, spec) is not { } refused) return task.Create(options);
-        LearningTask? taker =
-            TaskRegistry.TableModels.FirstOrDefault(one => one.Options.Except(new TabularTask().Options).Contains(refused));
-        throw new UsageException(task is TabularTask && taker is not null
+        if (RefusedBy(task.Traits, spec) is not { } refused) return task;
+        string remedy = refused == $"--strategy {spec.Strategy}" ? $"; --workers divides its {task.Traits.Partition}" : "";
+        throw new UsageException(TaskRegistry.AlternativesTo(task).FirstOrDefault(one => one.Traits.Options.Contains(refused)) is { } taker
             ? $"{refused} needs --model {taker.Name}"
-            : $"{refused} does not apply to {options.Data}: {task.Summary}");
+            : $"{refused} does not apply to {options.Data}: {task.Traits.Summary}{remedy}");
     });
 
     /// <exception cref="UsageException">An option's value is invalid.</exception>
-    public static TableOptions ReadingOptions(JobSpec spec) => Usage.Of(() => ValuesOf(spec).Reading);
-
-    /// <summary>Returns a job's options as a task reads them.</summary>
-    public static TaskOptions ValuesOf(JobSpec spec) => new(spec.Workload ?? "", option => JobOption.Get(option).ValueIn(spec))
-    {
-        Initial = spec.InitFrom is { } model ? InitialModel.Open(ModelFolder.Find(model)) : null,
-    };
+    public static TableOptions ReadingOptions(JobSpec spec) => Usage.Of(() => spec.ToTaskOptions().Reading);
 
     private static void CheckFolds(JobSpec spec)
     {
@@ -87,31 +76,14 @@ internal static class DataChoice
     }
 
     /// <summary>Returns the first of a job's options that a task does not accept, or null.</summary>
-    private static string? RefusedBy(LearningTask task, JobSpec spec)
+    private static string? RefusedBy(TaskTraits task, JobSpec spec)
     {
-        IEnumerable<string> others = task is ILearnerTask
+        IEnumerable<string> others = task.Learner is not null
             ? JobOption.All.Select(static option => option.Name).Except(LearnerOptions)
             : TaskRegistry.Options.Concat(LanguageOptions);
         if (others.Except(task.Options).FirstOrDefault(spec.Has) is { } option) return option;
-        if (task is ILearnerTask && spec.Device is not (null or "cpu")) return $"--device {spec.Device}";
+        if (spec.Device is { } device && task.Devices?.Contains(device) == false) return $"--device {device}";
         if (spec.Task is { } goal && !task.Goals.Contains(goal)) return $"--task {goal}";
-        return task is ILearnerTask && spec.Strategy is not (null or "single" or "ddp") ? $"--strategy {spec.Strategy}" : null;
-    }
-
-    private static TaskOptions OptionsOf(JobSpec spec, ReadingGroup group)
-    {
-        int workers = Math.Max(spec.Workers ?? 1, LaunchSettings.ReadElastic(spec, null)?.Most ?? 1);
-        Collectives.ProcessGroupOptions? place = LauncherEnvironment.HasRank() ? LauncherEnvironment.Read() : null;
-        return ValuesOf(spec) with
-        {
-            Pretrained = PretrainedChoice.PathOf(spec),
-            Group = group,
-            Workers = (place?.LocalWorldSize ?? workers, Math.Max(workers, place?.WorldSize ?? 1)),
-            NeedsFixedShapes = spec.SequenceParallel || spec.Strategy == MeshTraining.Pipeline
-                || (spec.Mesh is { } mesh && Training.MeshShape.Parse(mesh)[Training.MeshShape.Pipeline] > 1),
-            // Moving a model to another device needs its weights.
-            DefersWeights = spec is { Strategy: MeshTraining.Sharded or MeshTraining.Pipeline or MeshTraining.Mesh, Device: null or "cpu" },
-            Progress = new ReadingLines(spec.Workload!).Report,
-        };
+        return spec.Strategy is { } strategy && task.Strategies?.Contains(strategy) == false ? $"--strategy {strategy}" : null;
     }
 }

@@ -1,7 +1,6 @@
 using System.ComponentModel;
 using Skein.Data;
 using Skein.Workloads;
-using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -23,16 +22,21 @@ public static class WorkloadChoice
     public static string ModelOf(Workload workload, string? name) =>
         Usage.OneOf($"model of {workload.Name}", name ?? workload.Models[0].Name, workload.Models.Select(static known => known.Name));
 
-    /// <summary>Returns the name of a job's model. A pretrained model's name is its absolute path.</summary>
-    internal static string ModelOf(Workload workload, JobSpec spec) =>
-        workload.Name == TableModels.WorkloadName && DataChoice.NamesData(spec) && spec.Model is { } name
-        ? Usage.OneOf("model of table", name, [.. TableModels.Names, .. TaskRegistry.TableModels.Select(static task => task.Name)])
-        : ModelOf(workload, PretrainedChoice.PathOf(spec) ?? spec.Model);
-
-    /// <summary>Returns a job's workload, configured by the job's options. Loads no data.</summary>
-    internal static Workload Of(JobSpec spec, ReadingGroup? group = null)
+    /// <summary>Returns a job's task, the outline of any network, and the model's name or absolute path. Loads no data.</summary>
+    internal static (LearningTask Task, Workload? Network, string Model) Of(JobSpec spec)
     {
-        if (DataChoice.NamesData(spec)) return DataChoice.Of(spec, group ?? ReadingGroup.Alone).With(spec.Set);
+        LearningTask task = DataChoice.NamesData(spec) ? DataChoice.TaskOf(spec) : new NamedTask(Named(spec));
+        Workload? network = PretrainedChoice.Opening(() => task.Check(spec.ToTaskOptions(ReadingGroup.Alone)));
+        // No task has settings, so this refuses any.
+        if (DataChoice.NamesData(spec)) network?.With(spec.Set);
+        string[] own = network is null ? [task.Traits.Learner!.Value.Model] : [.. network.Models.Select(static known => known.Name)];
+        return (task, network, Usage.OneOf(
+            $"model of {task.Name}", PretrainedChoice.PathOf(spec) ?? spec.Model ?? own[0],
+            own.Concat(TaskRegistry.AlternativesTo(task).Select(static other => other.Name))));
+    }
+
+    private static Workload Named(JobSpec spec)
+    {
         Workload workload = Find(spec.Workload ?? Default).With(spec.Set);
         if (DataChoice.Options.Append("--data-rules").FirstOrDefault(spec.Has) is { } option)
         {
@@ -46,7 +50,7 @@ public static class WorkloadChoice
                 $"--model {spec.Model} is fine-tuned on your own data, and {workload.Name} is a workload: name a file");
         }
 
-        string model = ModelOf(workload, spec);
+        string model = ModelOf(workload, spec.Model);
         if (workload.Language is not null)
         {
             return workload.WithLanguage(model, new() { TextFile = spec.Text, Tokenizer = spec.Tokenizer, Context = spec.Context });

@@ -30,7 +30,7 @@ internal sealed class ServerTraining : TrainStrategy
             // The servers' optimizer makes the step.
             if (server.Optimizer is { } optimizer && spec.LearningRate is null)
             {
-                asked = asked with { LearningRate = OptimizerChoice.LearningRateOf(optimizer, asked.Defaults) };
+                asked = asked with { LearningRate = OptimizerChoice.LearningRateOf(optimizer, asked.Defaults!) };
             }
 
             return asked with { Redundancy = null, Strategy = new ServerTraining(server, spec.Coordinator, asked) };
@@ -57,7 +57,7 @@ internal sealed class ServerTraining : TrainStrategy
 
         if (server.Balance) asked.RefuseEvaluations("--balance");
         settings = server.ToSettings(
-            asked.WorldSize, asked.Optimizer, asked.Defaults.WeightDecay ?? 0, asked.Seed, ShardServerOptions.ReadTimeout());
+            asked.WorldSize, asked.Optimizer, asked.Defaults!.WeightDecay ?? 0, asked.Seed, ShardServerOptions.ReadTimeout());
         this.server = server;
         this.coordinator = coordinator;
         // Behind those of the ranks.

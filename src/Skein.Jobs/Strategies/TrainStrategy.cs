@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.Hosting;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -34,6 +35,9 @@ internal abstract class TrainStrategy(string name)
     /// <summary>True when every worker learns the losses of all in every step.</summary>
     public virtual bool SharesLosses => false;
 
+    /// <summary>True when every worker ends with the whole model and is still there, so that they can divide the scoring.</summary>
+    public virtual bool ScoresTogether => false;
+
     /// <summary>True when a step with a non-finite loss is skipped.</summary>
     public virtual bool LeavesOutNonFinite => false;
 
@@ -65,12 +69,20 @@ internal abstract class TrainStrategy(string name)
 /// <param name="Place">Its place in the job.</param>
 /// <param name="Group">The workers, if the strategy says that they are one.</param>
 /// <param name="Device">Where it computes.</param>
-/// <param name="Model">The whole model.</param>
-/// <param name="Data">What it is trained on.</param>
-internal sealed record Worker(
-    TrainOptions Options, ProcessGroupOptions Place, ProcessGroup? Group, Device Device,
-    nn.Module<Tensor, Tensor> Model, Dataset<(Tensor Features, Tensor Labels)> Data)
+internal sealed record Worker(TrainOptions Options, ProcessGroupOptions Place, ProcessGroup? Group, Device Device)
 {
+    /// <summary>The whole model, which is set before the worker joins a strategy.</summary>
+    public nn.Module<Tensor, Tensor> Model { get; init; } = null!;
+
+    /// <summary>The samples that a network is trained on.</summary>
+    public Dataset<(Tensor Features, Tensor Labels)> Data => Options.Data!.Splits!.Train;
+
+    /// <summary>Whether an earlier generation of this elastic job has trained.</summary>
+    public bool IsSuccessor { get; init; }
+
+    /// <summary>The folds that were trained before the fit, which a resumed run reuses; or null.</summary>
+    public OutOfFold? Folds { get; init; }
+
     /// <summary>The step after which training ends: the job's limit, or an earlier one that cross-validation has found.</summary>
     public long? MaxSteps { get; init; } = Options.Spec.MaxSteps;
 

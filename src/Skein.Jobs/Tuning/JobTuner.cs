@@ -103,16 +103,16 @@ public sealed record JobTuner
 
         // A cluster's nodes may see data that this machine does not.
         TrainOptions first = jobs[0];
-        if (Cluster is null || Path.Exists(spec.Workload)) first = JobResolver.FillDefaults(first, JobResolver.PrepareData(first).Fitted);
+        if (Cluster is null || Path.Exists(spec.Workload)) first = JobResolver.PrepareData(first);
         metric.CheckAvailable(first);
         if (Cluster is null)
         {
             await Runner.InstallLibTorch();
-            await ExternalFiles.FetchAsync(first.Workload, cancellationToken);
+            if (first.Network is { } network) await ExternalFiles.FetchAsync(network, cancellationToken);
         }
 
         var data = new StudyData(spec, isOnCluster: Cluster is not null);
-        study = study with { Directory = study.Directory ?? RunWriter.CreateDefaultDirectory($"tune-{first.Workload.Name}") };
+        study = study with { Directory = study.Directory ?? RunWriter.CreateDefaultDirectory($"tune-{first.Task.Name}") };
         // SSH hosts may have disks of their own, where a deleted study of the same path has left its trials.
         JobTuner tuner = Cluster?.Backend is SshBackend ? this with { TrialDirectory = TrialDirectory ?? study.Directory } : this;
         TrialRunner trials = Cluster is null

@@ -1,18 +1,17 @@
 using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Collectives.Chaos;
+using Skein.Data;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.Telemetry;
-using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Takes the trainer's place for a task without gradients: records its learner's steps, saves its state, and stops it.</summary>
-internal sealed class LearnerFit(
-    ILearnerTask task, Worker worker, Strategy strategy, RunRecording recording, TrainProgress? progress, CheckpointOptions saving)
+/// <summary>Fits a task's model with its <see cref="ILearner"/>: records the steps, saves the state, and stops it.</summary>
+internal sealed class LearnerFit(Worker worker, JoinedStrategy job) : WorkerFit(worker, job)
 {
     private const string StateKind = "learner";
 
@@ -20,34 +19,35 @@ internal sealed class LearnerFit(
     private TrainingCheckpoints? checkpoints;
     private bool areCheckpointsSpent;
 
-    /// <summary>Saves after the current step. Thread-safe.</summary>
-    public void RequestCheckpoint() => request.Set();
+    private Strategy Strategy => Job.Strategy;
 
-    /// <summary>Learns to the end, or to <c>--max-steps</c>. All workers call it.</summary>
-    /// <exception cref="TrainingCanceledException">Any rank was cancelled.</exception>
-    public async Task<TrainingReport> RunAsync(TrainingData data, CancellationToken cancellationToken)
+    public static Task<LearnerFit> JoinAsync(Worker worker, CancellationToken cancellationToken) =>
+        JoinAsync(worker, null, static (joined, job) => new LearnerFit(joined, job), cancellationToken);
+
+    public override void RequestCheckpoint() => request.Set();
+
+    public override async Task<TrainingReport> FitAsync(CancellationToken cancellationToken)
     {
-        await using ProcessGroup? alone = worker.Group is null ? await ProcessGroup.InitializeAsync(worker.Place, cancellationToken) : null;
-        return Run(data, worker.Group ?? alone!, null, cancellationToken)!;
+        await using ProcessGroup? alone = Worker.Group is null ? await ProcessGroup.InitializeAsync(Worker.Place, cancellationToken) : null;
+        return Fit(Worker.Group ?? alone!, null, cancellationToken)!;
     }
 
     /// <summary>Learns with one group; returns null if an elastic job must first let new ranks in.</summary>
     /// <exception cref="TrainingCanceledException">Any rank was cancelled.</exception>
-    public TrainingReport? Run(TrainingData data, ProcessGroup group, ElasticLearner? elastic, CancellationToken cancellationToken)
+    public TrainingReport? Fit(ProcessGroup group, ElasticLearner? elastic, CancellationToken cancellationToken)
     {
-        (JobSpec spec, LearnerState? kept) = (worker.Options.Spec, elastic?.Kept);
+        (JobSpec spec, CheckpointOptions saving, LearnerState? kept) = (Options.Spec, Saving!, elastic?.Kept);
         using TrainingCheckpoints held = checkpoints =
-            TrainingCheckpoints.Begin(saving, strategy, isSuccessor: elastic?.Log.IsFirst == false, isNew: kept is null);
-        held.Order = SampleOrder.Of(data.Train, data.Train.Count, worker.Options.Seed, shuffle: false);
-        using ILearner learner = Start(new(
-            DataChoice.ValuesOf(spec), worker.Model, data, group, recording.OwnedDirectory,
-            kept?.State ?? (saving.Resumes ? Restore() : null), cancellationToken));
+            TrainingCheckpoints.Begin(saving, Strategy, isSuccessor: elastic?.Log.IsFirst == false, isNew: kept is null);
+        held.Order = new(Options.Seed, Shuffle: false, Data.Rows, Data.Identity.Checksum) { Preprocessing = Data.Identity.Preprocessing };
+        using ILearner learner =
+            Start(new(Data, Worker.Model, group, kept?.State ?? (saving.Resumes ? Restore() : null), cancellationToken));
         long step = kept?.Step ?? held.ResumedFrom ?? 0, first = step;
-        double? pause = (spec.PauseAt * Math.Min(learner.PlannedSteps ?? double.NaN, worker.MaxSteps ?? long.MaxValue)) - 1e-6;
+        double? pause = (spec.PauseAt * Math.Min(learner.PlannedSteps ?? double.NaN, Worker.MaxSteps ?? long.MaxValue)) - 1e-6;
         elastic?.Log.Begin(PositionAt(step));
-        recording.Start(PositionAt(step), elastic?.Log.Current);
-        progress?.Start();
-        (long start, TimeSpan waited) = (Stopwatch.GetTimestamp(), strategy.CollectiveTime);
+        Recording.Start(PositionAt(step), elastic?.Log.Current);
+        Progress?.Start();
+        (long start, TimeSpan waited) = (Stopwatch.GetTimestamp(), Strategy.CollectiveTime);
         List<float> losses = [.. kept?.Losses ?? []];
         (bool stops, bool resizes) = (false, false);
         try
@@ -60,11 +60,11 @@ internal sealed class LearnerFit(
                 // A SIGTERM requests its checkpoint before it cancels, so they are read in the other order.
                 int isCancelled = cancellationToken.IsCancellationRequested ? 1 : 0;
                 CheckpointRequest asked = elastic?.Request ?? request;
-                double[][] wishes = strategy.Gather([isCancelled, asked.IsSet ? 1 : 0, elastic?.Log.HasNewcomers == true ? 1 : 0]);
+                double[][] wishes = Strategy.Gather([isCancelled, asked.IsSet ? 1 : 0, elastic?.Log.HasNewcomers == true ? 1 : 0]);
                 (stops, resizes) = (wishes.Any(static rank => rank[0] > 0), wishes.Any(static rank => rank[2] > 0));
                 bool isRequested = wishes.Any(static rank => rank[1] > 0);
                 if (isRequested || step % (saving.EverySteps ?? learner.CheckpointEvery) == 0) Save(learner, step);
-                if (wishes[strategy.Rank][1] > 0 && !stops) asked.Clear();
+                if (wishes[Strategy.Rank][1] > 0 && !stops) asked.Clear();
             }
 
             if (step >= pause && !IsDone()) Save(learner, step);
@@ -78,13 +78,13 @@ internal sealed class LearnerFit(
         }
 
         if (resizes && !stops) return null;
-        (TimeSpan wall, waited) = (Stopwatch.GetElapsedTime(start), strategy.CollectiveTime - waited);
+        (TimeSpan wall, waited) = (Stopwatch.GetElapsedTime(start), Strategy.CollectiveTime - waited);
         if (!stops) learner.Finish();
         var report = new TrainingReport
         {
             Steps = step,
             Epochs = 1,
-            Samples = (step - first) * data.Train.Count,
+            Samples = (step - first) * Data.Rows,
             TrainLoss = losses.LastOrDefault(float.NaN),
             LossHistory = losses,
             WallTime = wall,
@@ -95,34 +95,47 @@ internal sealed class LearnerFit(
         long? saved = held.Stored == step ? step : null;
         return stops ? throw new TrainingCanceledException("training was cancelled", report, saved, cancellationToken) : report;
 
-        bool IsDone() => learner.IsFinished || step >= worker.MaxSteps;
+        bool IsDone() => learner.IsFinished || step >= Worker.MaxSteps;
 
-        TrainingPosition PositionAt(long steps) => new() { TotalSteps = steps, TotalSamples = steps * data.Train.Count };
+        TrainingPosition PositionAt(long steps) => new() { TotalSteps = steps, TotalSamples = steps * Data.Rows };
     }
 
-    /// <summary>Returns the summary with the checkpoint statistics.</summary>
-    public TrainSummary AddTo(TrainSummary summary) => summary with
-    {
-        ParameterCount = ICountedModel.Count(worker.Model),
-        ResumedFromStep = checkpoints!.ResumedFrom,
-        CheckpointsWritten = checkpoints.Written,
-        CheckpointPauseSeconds = checkpoints.Pause.TotalSeconds,
-    };
+    protected override Task<Func<TrainSummary, TrainSummary>> MeasureAsync(TrainingReport report, CancellationToken cancellationToken) =>
+        Task.FromResult<Func<TrainSummary, TrainSummary>>(summary => summary with
+        {
+            StepUnit = Options.Task.Traits.Learner!.Value.Steps,
+            GlobalBatchSize = Data.Rows,
+            ParameterCount = Options.Task.CountValues(Worker.Model),
+            ResumedFromStep = checkpoints!.ResumedFrom,
+            CheckpointsWritten = checkpoints.Written,
+            CheckpointPauseSeconds = checkpoints.Pause.TotalSeconds,
+        });
 
-    /// <summary>Once the model is saved, deletes the checkpoints that nobody asked for. They would block the next run there.</summary>
-    public void DiscardCheckpoints()
+    protected override Task ThrowIfCanceledAsync(CancellationToken cancellationToken) =>
+        Strategy.Gather([cancellationToken.IsCancellationRequested ? 1 : 0]).Any(static rank => rank[0] > 0)
+            ? throw new OperationCanceledException("the job was cancelled", cancellationToken)
+            : Task.CompletedTask;
+
+    protected override Task<SavedModel> SaveAsync(string? folder, ReadingGroup? peers) =>
+        Task.FromResult(SavedModel.Write(folder, new(Data, Data.Describe(Options.Model), Worker.Model, peers!) { Folds = Worker.Folds }));
+
+    // Checkpoints that nobody asked for would block the next run there.
+    protected override void Conclude()
     {
         if (areCheckpointsSpent) checkpoints!.DeleteAll();
     }
 
-    // A learner that shards its own data finds some faults only now.
+    // A learner that reads its own share of the data finds some faults only now.
     private ILearner Start(LearnerContext context)
     {
         try
         {
-            return task.Start(context);
+            // The ranks' shares would otherwise not add up to any of their tables.
+            string checksum = Data.Identity.Checksum?.ToString("x8", null) ?? $"'{Data.Identity.Preprocessing}'";
+            SharedReading.Of(context.Group).CheckSame(Data.Options.Data, $"{Data.Rows:N0} training rows with the checksum {checksum}");
+            return Options.Task.Fit(context);
         }
-        catch (InvalidDataException error) when (context.Data.Train is OpaqueRows)
+        catch (InvalidDataException error)
         {
             throw new UsageException(error.Message);
         }
@@ -138,27 +151,27 @@ internal sealed class LearnerFit(
     {
         if (checkpoints!.Find() is not { } found) return null;
         SavedTensor saved = found.Index.Tensors.FirstOrDefault(static one => one.Name == StateTensor.NameOf(StateKind))
-            ?? throw new InvalidDataException($"{found.Name} is not a checkpoint of the model {worker.Options.Model}");
+            ?? throw new InvalidDataException($"{found.Name} is not a checkpoint of the model {Options.Model}");
         using Tensor state = empty([.. saved.Shape], uint8);
-        checkpoints.Take(found.State, [new(StateKind, "", state, Placement.Whole(state.shape))], worker.Model);
+        checkpoints.Take(found.State, [new(StateKind, "", state, Placement.Whole(state.shape))], Worker.Model);
         return state.bytes.ToArray();
     }
 
     private float TakeStep(ILearner learner, long step)
     {
         InjectedFaults.OfThisProcess.BeforeStep(step, static _ => "no bit, because the model has no replicated parameters");
-        (long start, TimeSpan waited) = (Stopwatch.GetTimestamp(), strategy.CollectiveTime);
+        (long start, TimeSpan waited) = (Stopwatch.GetTimestamp(), Strategy.CollectiveTime);
         float loss = (float)learner.Step();
-        waited = strategy.CollectiveTime - waited;
+        waited = Strategy.CollectiveTime - waited;
         TimeSpan computed = Stopwatch.GetElapsedTime(start) - waited;
-        var info = new StepInfo(step, 0, loss, worker.Data.Count, 0, null, computed, waited)
+        var info = new StepInfo(step, 0, loss, Data.Rows, 0, null, computed, waited)
         {
             Phases = new() { Optimizer = computed, Communication = waited },
-            OwnSamples = worker.Data.Count / strategy.WorldSize,
+            OwnSamples = Data.Rows / Strategy.WorldSize,
         };
         TrainingInstruments.Record(info);
-        recording.Add(info, learner.ValidationLoss is { } held ? new(step, 0, new(held, null, 0), held, learner.KeptSteps == step) : null);
-        progress?.Show(info, learner.PlannedSteps, learner.ValidationLoss);
+        Recording.Add(info, learner.ValidationLoss is { } held ? new(step, 0, new(held, null, 0), held, learner.KeptSteps == step) : null);
+        Progress?.Show(info, learner.PlannedSteps, learner.ValidationLoss);
         return loss;
     }
 }

@@ -14,8 +14,7 @@ namespace Skein.Jobs;
 /// <param name="worker">The worker.</param>
 /// <param name="job">Its strategy.</param>
 /// <param name="directory">The run directory; null on a rank that has none.</param>
-/// <param name="isSuccessor">Whether an earlier generation of this elastic job has trained.</param>
-internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? directory, bool isSuccessor) : IRunRecorder, IDisposable
+internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? directory) : IRunRecorder, IDisposable
 {
     private readonly RunWriter? writer = directory is null ? null : new RunWriter(directory);
     private Stream? metrics;
@@ -25,9 +24,6 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
 
     /// <summary>The run directory's absolute path, on rank 0 only.</summary>
     public string? OwnedDirectory => worker.RankIn(job) == 0 ? writer?.FullPath : null;
-
-    /// <summary>The folds that were trained before the fit, which a resumed run reuses; or null.</summary>
-    public CrossValidation? Folds { get; init; }
 
     public void OnFitStart(FitContext fit)
     {
@@ -50,23 +46,23 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     {
         if (hasBegun) return;
         // Some checks run on rank 0 only, and no rank may write before they have passed.
-        if (!isSuccessor) worker.Group?.GatherObjects(true);
+        if (!worker.IsSuccessor) worker.Group?.GatherObjects(true);
         hasBegun = true;
         worker.Group?.PublishFlightRecorder();
         TrainOptions options = worker.Options;
-        bool appends = isSuccessor || options.Checkpoints.Continues(options.RunDirectory);
+        bool appends = worker.IsSuccessor || options.Checkpoints.Continues(options.RunDirectory);
         if (OwnedDirectory is { } run)
         {
-            if (isSuccessor && options.RunUrl is { } url) new StagedRun(url, options.Spec.S3Endpoint).Inherit(run);
+            if (worker.IsSuccessor && options.RunUrl is { } url) new StagedRun(url, options.Spec.S3Endpoint).Inherit(run);
             writer!.Begin(appends, worker.Group?.Processes ?? (options.WorldSize > 1 ? Enumerable.Range(0, options.WorldSize) : []));
-            JsonObject configuration = RunJson.ConfigurationOf(TrainConfiguration.Of(options) with { TrainSamples = worker.Data.Count });
-            if (!isSuccessor || !File.Exists(writer.PathOf(RunFiles.Job)))
+            JsonObject configuration = RunJson.ConfigurationOf(TrainConfiguration.Of(options) with { TrainSamples = options.Data!.Rows });
+            if (!worker.IsSuccessor || !File.Exists(writer.PathOf(RunFiles.Job)))
             {
                 options.ToRecord(run).Save(writer.PathOf(RunFiles.Job));
                 RunResults.WriteConfiguration(writer, configuration);
             }
 
-            Folds?.Save(run);
+            if (worker.Folds is { } folds) writer.Write(CrossValidation.FileName, folds);
             events = new RunEvents(configuration, run);
         }
 

@@ -37,18 +37,16 @@ internal static class TrainWorker
         NativeLibTorch.Load();
         Device device = DeviceChoice.Find(options.Device, place.LocalRank);
 
-        if (place.Elastic is null && !options.UsesThreads) return await TrainAsync(options, place, device, null, interruption);
-        using TrainingData data = await WorkerData.LoadAsync(options, interruption.Token);
-        options = await FitToAsync(options, data);
-        bool learns = TaskRegistry.Named(options.Workload.Name) is ILearnerTask;
+        if (place.Elastic is null && !options.UsesThreads) return await TrainAsync(options, place, device, interruption);
+        using TaskData data = options.Data!;
+        var worker = new Worker(options = await LoadAsync(options, interruption.Token), place, null, device);
         return options.UsesThreads
-            ? await ThreadWorkers.RunAsync(options.WorldSize, place, rank => TrainAsync(options, rank, device, data, interruption))
-            : learns ? await LearnElasticAsync(options, place, device, data, interruption)
-            : await TrainElasticAsync(options, place, device, data, interruption);
+            ? await ThreadWorkers.RunAsync(options.WorldSize, place, rank => TrainAsync(options, rank, device, interruption))
+            : await (options.Network is null ? LearnElasticAsync(worker, interruption) : TrainElasticAsync(worker, interruption));
     }
 
     private static async Task<TrainSummary?> TrainAsync(
-        TrainOptions options, ProcessGroupOptions place, Device device, TrainingData? shared, Interruption interruption)
+        TrainOptions options, ProcessGroupOptions place, Device device, Interruption interruption)
     {
         ProcessGroup? group = null;
         try
@@ -61,11 +59,12 @@ internal static class TrainWorker
             }
 
             // Otherwise before the rendezvous, so that every rank reports missing data at once.
-            using TrainingData? own = shared is null ? await WorkerData.LoadAsync(options, interruption.Token) : null;
-            if (own is not null) options = await FitToAsync(options, own);
+            using TaskData? own = options.UsesThreads ? null : options.Data;
+            if (own is not null) options = await LoadAsync(options, interruption.Token);
             if (options.Strategy.HasGroup) group ??= await ProcessGroup.InitializeAsync(place, interruption.Token);
-            await using WorkerTraining training =
-                await WorkerTraining.JoinAsync(options, place, group, device, own ?? shared!, isSuccessor: false, interruption.Token);
+            await using WorkerFit training = options.Network is null
+                ? await LearnerFit.JoinAsync(new(options, place, group, device), interruption.Token)
+                : await NetworkFit.JoinAsync(new(options, place, group, device), interruption.Token);
             using IDisposable? save = SaveOnSignal(training.RequestCheckpoint, interruption);
             TrainingReport report = await training.FitAsync(interruption.Token);
             TrainSummary? summary = await training.ReportAsync(report, null, interruption.Token);
@@ -83,10 +82,9 @@ internal static class TrainWorker
         }
     }
 
-    private static async Task<TrainSummary?> TrainElasticAsync(
-        TrainOptions options, ProcessGroupOptions place, Device device, TrainingData data, Interruption interruption)
+    private static async Task<TrainSummary?> TrainElasticAsync(Worker worker, Interruption interruption)
     {
-        WorkerTraining? training = null;
+        (TrainOptions options, ProcessGroupOptions place, NetworkFit? training) = (worker.Options, worker.Place, null);
         ElasticTrainer<(Tensor Features, Tensor Labels)>? job = null;
         int together = options.WorldSize / options.Strategy.DataWorkers(options.WorldSize);
         await using var trainer = job = new ElasticTrainer<(Tensor Features, Tensor Labels)>(
@@ -94,8 +92,7 @@ internal static class TrainWorker
             {
                 // The first group may have failed before its first step.
                 bool isSuccessor = job!.Report.Generations.Count > 0;
-                TrainOptions sized = ForGeneration(options, group, isSuccessor);
-                training = await WorkerTraining.JoinAsync(sized, place, group, device, data, isSuccessor, interruption.Token);
+                training = await NetworkFit.JoinAsync(InGeneration(worker, group, isSuccessor), interruption.Token);
                 return training.Trainer;
             },
             place with { Elastic = place.Elastic! with { Multiple = together } })
@@ -106,51 +103,50 @@ internal static class TrainWorker
         using IDisposable? save = SaveOnSignal(trainer.RequestCheckpoint, interruption);
         TrainSummary? summary = null;
         await trainer.FitAsync(
-            data.Train, options.Epochs, async report => summary = await training!.ReportAsync(report, trainer.Report, interruption.Token),
+            worker.Data, options.Epochs, async report => summary = await training!.ReportAsync(report, trainer.Report, interruption.Token),
             interruption.Token);
         return summary;
     }
 
-    private static async Task<TrainSummary?> LearnElasticAsync(
-        TrainOptions options, ProcessGroupOptions place, Device device, TrainingData data, Interruption interruption)
+    private static async Task<TrainSummary?> LearnElasticAsync(Worker worker, Interruption interruption)
     {
-        (WorkerTraining? training, TrainSummary? summary) = (null, null);
-        await using var elastic = new ElasticLearner(place);
+        (LearnerFit? training, TrainSummary? summary) = (null, null);
+        await using var elastic = new ElasticLearner(worker.Place);
         using IDisposable? save = SaveOnSignal(elastic.Request.Set, interruption);
         await elastic.RunAsync(RunAsync, () => Interlocked.Exchange(ref training, null)?.DisposeAsync() ?? default, interruption.Token);
         return summary;
 
         async Task<bool> RunAsync(ProcessGroup group)
         {
-            TrainOptions sized = ForGeneration(options, group, isSuccessor: !elastic.Log.IsFirst);
-            training = await WorkerTraining.JoinAsync(sized, place, group, device, data, !elastic.Log.IsFirst, interruption.Token);
-            if (training.Fit(elastic, interruption.Token) is not { } report) return false;
+            training = await LearnerFit.JoinAsync(InGeneration(worker, group, isSuccessor: !elastic.Log.IsFirst), interruption.Token);
+            if (training.Fit(group, elastic, interruption.Token) is not { } report) return false;
             summary = await training.ReportAsync(report, elastic.Log.Report, interruption.Token);
             return true;
         }
     }
 
-    private static TrainOptions ForGeneration(TrainOptions options, ProcessGroup group, bool isSuccessor)
+    private static Worker InGeneration(Worker worker, ProcessGroup group, bool isSuccessor)
     {
-        TrainOptions sized = JobResolver.Resize(options, group.WorldSize);
+        TrainOptions sized = JobResolver.Resize(worker.Options, group.WorldSize);
         // Every worker that had trained may have failed at once, leaving only checkpoints.
-        return !isSuccessor && group.Generation > 0 && group.GatherObjects(HasTrained(options))[0]
-            ? sized with { Checkpoints = sized.Checkpoints with { Resume = true } }
-            : sized;
+        bool resumes = !isSuccessor && group.Generation > 0 && group.GatherObjects(HasTrained(sized))[0];
+        if (resumes) sized = sized with { Checkpoints = sized.Checkpoints with { Resume = true } };
+        return worker with { Options = sized, Group = group, IsSuccessor = isSuccessor };
     }
 
-    private static async Task<TrainOptions> FitToAsync(TrainOptions options, TrainingData data)
+    private static async Task<TrainOptions> LoadAsync(TrainOptions options, CancellationToken cancellationToken)
     {
-        options = JobResolver.FillDefaults(options, data.Fitted);
-        await CheckCustomWorkloadAsync(options, data);
+        options = await WorkerData.LoadAsync(options, cancellationToken);
+        if (Workload.Registered.Any(known => known.Name == options.Spec.Workload)) await CheckCustomWorkloadAsync(options);
         return options;
     }
 
     /// <summary>Evaluates a few samples, so that a model that does not fit its data or loss is refused before any file changes.</summary>
-    private static async Task CheckCustomWorkloadAsync(TrainOptions options, TrainingData data)
+    private static async Task CheckCustomWorkloadAsync(TrainOptions options)
     {
+        TrainingData data = options.Data!.Splits!;
         // Embedding tables that belong on parameter servers may not fit into this process.
-        if (!Workload.Registered.Any(known => known.Name == options.Workload.Name) || options.Strategy.Embedding is not null) return;
+        if (options.Strategy.Embedding is not null) return;
         if (options.Workload.Evaluate is not null && (data.Train, data.Test) is not (InMemoryDataset, InMemoryDataset))
         {
             throw new UsageException($"{options.Workload.Name} sets Evaluate, which needs both splits as {nameof(InMemoryDataset)}s");
@@ -168,7 +164,7 @@ internal static class TrainWorker
         using Strategy strategy = trainer.Strategy;
         try
         {
-            using InMemoryDataset sample = DataSample.Of(data.Train, 2);
+            using InMemoryDataset sample = NetworkData.SampleOf(data.Train, 2);
             await trainer.EvaluateAsync(sample);
         }
         catch (Exception error) when (error is ExternalException or ArgumentException or InvalidOperationException)

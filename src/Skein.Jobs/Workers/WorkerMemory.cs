@@ -5,7 +5,6 @@ using Skein.Core.Units;
 using Skein.Data;
 using Skein.Training;
 using Skein.Training.LibTorch;
-using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
@@ -54,7 +53,7 @@ internal static class WorkerMemory
     /// <exception cref="UsageException">It exceeds the memory of the machine or container.</exception>
     public static void Check(TrainOptions job)
     {
-        if (job.Workload.EstimateMemory is not { } estimate) return;
+        if (job.Network?.EstimateMemory is not { } estimate) return;
         MemoryUse use = UseOf(job);
         int workers = LocalWorkers(job);
         double needed = workers * estimate(use);
@@ -99,7 +98,7 @@ internal static class WorkerMemory
         LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalWorldSize : job.WorldSize;
 
     private static bool IsShortOfMemory(TrainOptions job) =>
-        job.Workload.Name == FineTuningWorkload.Name && (job.Spec.ActivationCheckpointing
+        job.Task.Traits.HasLargeModels && (job.Spec.ActivationCheckpointing
         || job.Workload.EstimateMemory?.Invoke(UseOf(job)) > Math.Min(LargeJob, Available().Free / LocalWorkers(job) / Fragmentation));
 
     // Those that leave the losses unchanged come first.

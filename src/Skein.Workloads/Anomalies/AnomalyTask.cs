@@ -10,88 +10,65 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Anomalies;
 
 /// <summary>Learns what the rows of a table without labels look like, and scores how strange a new one is.</summary>
-internal sealed class AnomalyTask : LearningTask, IScoredTask
+internal sealed class AnomalyTask : RowTask
 {
-    public const string Model = "density", RateOption = "--false-alarm-rate";
+    public const string Model = "density";
 
     private const double LearningRate = 0.04, FederatedRate = 0.02;
 
-    private static readonly UnlabeledRows Rows = new();
+    private static readonly TaskTraits Labeled = TraitsOf(
+        ModelTasks.Anomaly,
+        "--task anomaly learns from normal rows without labels; leave a column of labels out with --ignore, and pass it to skein evaluate");
 
-    public override string Name => ModelTasks.Anomaly;
+    public override TaskTraits Traits { get; } = Labeled with
+    {
+        Goals = [ModelTasks.Anomaly],
+        Options = [.. Labeled.Options.Except(["--target", "--positive", "--folds"]), "--false-alarm-rate"],
+        Metrics = [TaskMetric.Loss],
+    };
 
-    public override string Summary =>
-        "--task anomaly learns from normal rows without labels; leave a column of labels out with --ignore, and pass it to skein evaluate";
+    public override Workload Check(TaskOptions options)
+    {
+        Opening(options);
+        return Outline(TableWorkload.Unfitted);
+    }
 
-    public override IReadOnlyList<string> Goals => [ModelTasks.Anomaly];
-
-    public override IReadOnlyList<string> Options => [.. Rows.Options, RateOption];
-
-    public override string PreprocessingKind => TablePreprocessor.Kind;
-
-    public override ExportedInput ExportedInput => ExportedInput.Table;
-
-    public override bool PredictsFiles => true;
-
-    public IReadOnlyList<TaskMetric> Metrics => [new("loss", Maximizes: false)];
-
-    public override bool Claims(TaskOptions options) => options.Goal == ModelTasks.Anomaly;
-
-    public override Workload Create(TaskOptions options)
+    public override TaskData Prepare(TaskOptions options)
     {
         AnomalySettings? initial = options.Initial is null ? null : AnomalySettings.Of(options.Initial.Description);
-        var settings = new AnomalySettings(options.Get<double?>(RateOption) ?? initial?.FalseAlarmRate ?? AnomalySettings.DefaultRate);
-        Workload table = Rows.Create(options with { WindowStatistics = [WindowStatistic.Mean, WindowStatistic.Std] });
-        var outline = new Workload
+        var settings = new AnomalySettings(options.FalseAlarmRate ?? initial?.FalseAlarmRate ?? AnomalySettings.DefaultRate);
+        EncodedTable table = Opening(options with { WindowStatistics = [WindowStatistic.Mean, WindowStatistic.Std] }, NumberFeatures.Raw)();
+        TablePreprocessor preprocessor = table.Preprocessor;
+        // A table that is too wide is refused before any worker starts.
+        _ = AnomalyFeatures.Of(preprocessor);
+        Workload network = Outline(TableWorkload.DefaultsFor(preprocessor, table.TrainingRows)) with
         {
-            Name = Name,
-            Description = "finds the rows of a table that are unlike the normal ones",
-            Models = [new(Model, static _ => throw new InvalidOperationException("the model depends on its data: use the fitted one"))],
-            Defaults = DefaultsFor(table),
-            Loss = AnomalyModel.Loss,
-            LearningRateSchedule = TableWorkload.CosineDecay,
+            Models = [new(Model, _ => Start(preprocessor, settings, options.Initial))],
+            DescribeModel = _ => settings.Describe(preprocessor),
         };
-        return outline.FittedBy(() =>
+        return new NetworkData(this, options, network.WithData(table.Report, cancellationToken =>
         {
-            DataInspection rows = table.InspectData!();
-            var preprocessor = TablePreprocessor.FromJson(rows.Fitted.DescribeModel!(TableModels.Names[0]).Preprocessing!);
-            // A table that is too wide is refused before any worker starts.
-            _ = AnomalyFeatures.Of(preprocessor);
-            return Fitted(settings);
-
-            Workload Fitted(AnomalySettings chosen) => outline with
-            {
-                Models = [new(Model, _ => Start(preprocessor, chosen, options.Initial))],
-                Defaults = DefaultsFor(rows.Fitted),
-                DescribeModel = _ => chosen.Describe(preprocessor),
-                InspectData = () => new(Fitted(chosen), rows.Report),
-                PrepareAsync = async cancellationToken =>
-                {
-                    TrainingData data = await rows.Fitted.LoadAsync(cancellationToken).ConfigureAwait(false);
-                    IReadOnlyDictionary<string, float> drift =
-                        initial?.Drift ?? Drift.Of(preprocessor, data.Train, data.Split!.Of(RowRole.Training).Times);
-                    // The held-out rows set the threshold, so they must not also choose the model by early stopping.
-                    data = data with { Target = null, Validation = new(data.Validation!.Data) };
-                    return data with { Fitted = Fitted(chosen with { Drift = drift }) };
-                },
-            };
-        });
+            TrainingData data = table.Load(cancellationToken);
+            double[]? times = data.Split!.Of(RowRole.Training).Times;
+            settings = settings with { Drift = initial?.Drift ?? Drift.Of(preprocessor, data.Train, times) };
+            // The held-out rows set the threshold, so they must not also choose the model by early stopping.
+            return data with { Target = null, Validation = new(data.Validation!.Data) };
+        }));
     }
 
     public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial) =>
         new Dictionary<string, object?> { ["--task"] = ModelTasks.Anomaly, ["--model"] = Model };
 
-    public override Func<Tensor, Tensor> InputOf(InitialModel initial) => Rows.InputOf(initial);
-
-    public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained)
+    public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options)
     {
         if (schema.HasTarget) return null;
-        if (model is not (null or Model)) throw new ArgumentException($"--task anomaly has only the model {Model}: omit --model");
-        return Rows.Federate(schema, null, null)! with
+        if (options.Model is not (null or Model)) throw new ArgumentException($"--task anomaly has only the model {Model}: omit --model");
+        var settings = new AnomalySettings(options.FalseAlarmRate ?? AnomalySettings.DefaultRate);
+        return RecipeOf(schema, Model) with
         {
-            Model = Model,
             Loss = AnomalyModel.Loss,
-            Describe = static pooled => new AnomalySettings(AnomalySettings.DefaultRate).Describe(pooled!.With(NumberFeatures.Raw)),
+            Describe = pooled => settings.Describe(pooled!.With(NumberFeatures.Raw)),
+            Calibration = new(static (model, rows) => Calibration.Count(model, rows, ReadingGroup.Alone), Calibration.OfFederation),
             Defaults = new(Epochs: 2, BatchSize: 32, "adam", FederatedRate),
             SgdRate = FederatedRate,
         };
@@ -112,15 +89,22 @@ internal sealed class AnomalyTask : LearningTask, IScoredTask
         }
     }
 
-    public ModelDescription Calibrate(ScoreContext context) =>
-        Calibration.Apply(context.Description, Calibration.Count(context.Model, context.Data.Validation!.Data));
+    public override ModelDescription Calibrate(ScoreContext context) => Calibration.Apply(
+        context.Description,
+        new(context.Peers.AllGather(Calibration.Count(context.Model, context.Splits.Validation!.Data, context.Peers))));
 
-    public TaskScore Score(ScoreContext context) => Calibration.Measure(
-        context.Description, context.Model, context.Data,
-        context.Purpose == ScorePurpose.Initial ? InputOf(context.Options.Initial!) : null);
+    public override TaskScore Score(ScoreContext context) =>
+        Calibration.Measure(context, context.Purpose == ScorePurpose.Initial ? InputOf(context.Options.Initial!) : null);
 
-    private static Hyperparameters DefaultsFor(Workload table) =>
-        new(table.Defaults.Epochs, table.Defaults.BatchSize, "adam", LearningRate, WarmupSteps: 10);
+    private Workload Outline(Hyperparameters ofTable) => new()
+    {
+        Name = Name,
+        Description = "finds the rows of a table that are unlike the normal ones",
+        Models = [new(Model, DeferredWorkload.Unfitted)],
+        Defaults = new(ofTable.Epochs, ofTable.BatchSize, "adam", LearningRate, WarmupSteps: 10),
+        Loss = AnomalyModel.Loss,
+        LearningRateSchedule = TableWorkload.CosineDecay,
+    };
 
     private AnomalyModel Start(TablePreprocessor preprocessor, AnomalySettings settings, InitialModel? initial)
     {
@@ -129,13 +113,5 @@ internal sealed class AnomalyTask : LearningTask, IScoredTask
         using var trained = (AnomalyModel)initial.LoadInto(CreateModel(initial.Description));
         model.StartFrom(trained);
         return model;
-    }
-
-    /// <summary>Reads, splits and caches the table as any other.</summary>
-    private sealed class UnlabeledRows : TabularTask
-    {
-        public override IReadOnlyList<string> Options => [.. base.Options.Except(["--target", "--positive", "--folds"])];
-
-        protected override NumberFeatures Numbers => NumberFeatures.Raw;
     }
 }

@@ -1,7 +1,9 @@
+using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;
@@ -9,7 +11,7 @@ namespace Skein.Workloads.Anomalies;
 /// <summary>Sets a detector's threshold from normal rows that it was not trained on, and measures it on such rows.</summary>
 internal static class Calibration
 {
-    private const int BatchRows = 256, FewestAlarms = 3;
+    private const int FewestAlarms = 3;
 
     /// <summary>Returns the scores and the losses of a batch of raw features, from a model in evaluation mode. Thread-safe.</summary>
     public static (float[] Scores, float[] Losses) Run(nn.Module<Tensor, Tensor> model, Tensor features)
@@ -20,12 +22,35 @@ internal static class Calibration
         return (outputs.select(1, 0).contiguous().data<float>().ToArray(), outputs.select(1, 1).contiguous().data<float>().ToArray());
     }
 
-    /// <summary>Counts the scores of a model in evaluation mode.</summary>
-    public static ScoreHistogram Count(nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows)
+    /// <summary>Counts the scores of a model in evaluation mode, on this rank's share of the rows.</summary>
+    public static IReadOnlyDictionary<string, double> Count(
+        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers)
     {
         var histogram = new ScoreHistogram();
-        ForEachBatch(rows, features => Array.ForEach(Run(model, features).Scores, histogram.Add));
-        return histogram;
+        ForEachBatch(rows, peers, features => Array.ForEach(Run(model, features).Scores, histogram.Add));
+        return histogram.ToMetrics();
+    }
+
+    /// <summary>
+    /// Sets the threshold of a device's copy from its own scores, or that of the coordinator's model from the devices' histograms, which
+    /// they send only in a run without differential privacy and secure aggregation.
+    /// </summary>
+    public static ModelDescription OfFederation(ModelDescription agreed, IEnumerable<IReadOnlyDictionary<string, double>> sums, bool isOwn)
+    {
+        var scores = new ScoreHistogram(sums);
+        ModelDescription description = Apply(agreed, scores);
+        if (isOwn)
+        {
+            NoticeLog.Raise(NoticeCode.DeviceThreshold,
+                $"the threshold of this copy, {AnomalySettings.ThresholdOf(description):G4}, comes from {scores.Rows:N0} of this device's "
+                + "rows, and no privacy guarantee covers it");
+        }
+
+        var assumed = new Notice(NoticeCode.AssumedThreshold,
+            "no device has reported its scores, as is intended with differential privacy or secure aggregation, so this model's threshold "
+            + "assumes Gaussian data: use a device's copy, whose threshold comes from its own rows");
+        foreach (Notice warning in scores.Rows > 0 ? Check(agreed, scores.Rows) : [assumed]) NoticeLog.Raise(warning);
+        return description;
     }
 
     /// <summary>Returns the description with the threshold for these scores. Without any, the threshold is theoretical.</summary>
@@ -52,30 +77,28 @@ internal static class Calibration
     }
 
     /// <summary>Measures a calibrated model and the baseline on the test rows, which count as normal.</summary>
-    /// <param name="description">The model's description.</param>
-    /// <param name="detector">The model, in evaluation mode.</param>
-    /// <param name="data">The rows.</param>
+    /// <param name="context">The model and the rows.</param>
     /// <param name="initialInput">For the model of <c>--init-from</c>, turns the rows into its input; otherwise null.</param>
-    public static TaskScore Measure(
-        ModelDescription description, nn.Module<Tensor, Tensor> detector, TrainingData data, Func<Tensor, Tensor>? initialInput = null)
+    public static TaskScore Measure(ScoreContext context, Func<Tensor, Tensor>? initialInput)
     {
-        Dataset<(Tensor Features, Tensor Labels)> rows = data.Test, heldOut = data.Validation!.Data;
-        (AlarmCounts model, AlarmCounts baseline) = (new(AnomalySettings.ThresholdOf(description)), new(ColumnLimits.Threshold));
+        Dataset<(Tensor Features, Tensor Labels)> rows = context.Rows, heldOut = context.Splits.Validation!.Data;
+        (ModelDescription description, float threshold) = (context.Description, AnomalySettings.ThresholdOf(context.Description));
         var limits = new ColumnLimits(TablePreprocessor.FromJson(description.Preprocessing!));
-        double sum = 0;
-        ForEachBatch(rows, features =>
+        var sums = new double[3];
+        ForEachBatch(rows, context.Peers, features =>
         {
-            (float[] scores, float[] losses) = Run(detector, initialInput?.Invoke(features) ?? features);
-            foreach (float score in scores) model.Add(score);
-            foreach (float score in limits.Score(features.data<float>().ToArray())) baseline.Add(score);
-            sum += losses.Sum(static loss => (double)loss);
+            (float[] scores, float[] losses) = Run(context.Model, initialInput?.Invoke(features) ?? features);
+            sums[0] += scores.Count(score => score >= threshold);
+            sums[1] += losses.Sum(static loss => (double)loss);
+            sums[2] += limits.Score(features.data<float>().ToArray()).Count(static score => score >= ColumnLimits.Threshold);
         });
-        OrderedDictionary<string, double> metrics = model.Metrics();
-        metrics["loss"] = sum / rows.Count;
+        context.Peers.Sum(sums);
+        OrderedDictionary<string, double> metrics =
+            new() { [AlarmCounts.FalseAlarmRate] = sums[0] / rows.Count, ["loss"] = sums[1] / rows.Count };
         return new(rows.Count, metrics)
         {
             Baseline = ColumnLimits.Name,
-            BaselineMetrics = baseline.Metrics(),
+            BaselineMetrics = new Dictionary<string, double> { [AlarmCounts.FalseAlarmRate] = sums[2] / rows.Count },
             Intervals = new Dictionary<string, double[]>
             {
                 [AlarmCounts.FalseAlarmRate] = MetricIntervals.OfShare(metrics[AlarmCounts.FalseAlarmRate], rows.Count),
@@ -92,9 +115,9 @@ internal static class Calibration
             ? $"; {NameLookup.List(drifting)} drifted during training, so only a large change there raises an alarm"
             : "");
 
-    private static void ForEachBatch(Dataset<(Tensor Features, Tensor Labels)> rows, Action<Tensor> use)
+    private static void ForEachBatch(Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Action<Tensor> use)
     {
-        foreach (long[] batch in Enumerable.Sequence(0L, rows.Count - 1, 1).Chunk(BatchRows))
+        foreach (long[] batch in BatchScorer.Share(rows, peers))
         {
             using var scope = NewDisposeScope();
             use(rows.Gather(batch, CPU).Features);

@@ -18,14 +18,10 @@ internal sealed class ScoreHistogram
     // By the negated bin, so that the highest scores come first.
     private readonly SortedDictionary<int, double> counts = [];
 
-    public double Rows { get; private set; }
-
-    public void Add(float score) => Add((int)Math.Floor(Math.Log(Math.Clamp(score, LeastScore, GreatestScore)) * BinsPerUnit), 1);
-
-    /// <summary>Adds the result of another site's <see cref="ToMetrics"/>, without its invalid entries.</summary>
-    public void Add(IReadOnlyDictionary<string, double> metrics)
+    /// <summary>Merges the results of <see cref="ToMetrics"/>, without its invalid entries.</summary>
+    public ScoreHistogram(params IEnumerable<IReadOnlyDictionary<string, double>> shares)
     {
-        foreach ((string name, double rows) in metrics)
+        foreach ((string name, double rows) in shares.SelectMany(static share => share))
         {
             if (name.StartsWith(BinPrefix, StringComparison.Ordinal) && rows is >= 1 and <= int.MaxValue
                 && short.TryParse(name.AsSpan(BinPrefix.Length), CultureInfo.InvariantCulture, out short bin))
@@ -34,6 +30,10 @@ internal sealed class ScoreHistogram
             }
         }
     }
+
+    public double Rows { get; private set; }
+
+    public void Add(float score) => Add((int)Math.Floor(Math.Log(Math.Clamp(score, LeastScore, GreatestScore)) * BinsPerUnit), 1);
 
     public IReadOnlyDictionary<string, double> ToMetrics() => counts.ToDictionary(
         static bin => string.Create(CultureInfo.InvariantCulture, $"{BinPrefix}{-bin.Key}"), static bin => bin.Value);

@@ -1,32 +1,60 @@
 using Skein.Core.Units;
+using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
 
 /// <summary>Predicts one column of a table from the others, with a blend of linear, tree and network models.</summary>
-internal sealed class AutoTask() : TableLearnerTask(TimeLimit)
+internal sealed class AutoTask : TableLearnerTask
 {
-    private const string TimeLimit = "--time-limit";
+    private const string Model = "auto", TimeLimit = "--time-limit";
 
-    public override string Name => "auto";
+    public override TaskTraits Traits { get; } =
+        TraitsOf(Model, $"--model auto chooses the settings of its models itself, within any {TimeLimit}", TimeLimit)
+            .WithLearner(Model, "candidates");
 
-    public override string Summary => $"--model auto chooses the settings of its models itself, within any {TimeLimit}";
+    public override Workload? Check(TaskOptions options)
+    {
+        SecondsOf(options);
+        return base.Check(options);
+    }
 
-    protected override NumberFeatures Numbers => NumberFeatures.Both;
-
-    public override Workload Create(TaskOptions options)
+    public override TaskData Prepare(TaskOptions options)
     {
         // Reading the table counts toward the limit.
         var budget = new TimeBudget(SecondsOf(options));
-        return CreateWorkload(options, preprocessor => new BlendModel(preprocessor) { Budget = budget }, static preprocessor =>
+        EncodedTable table = Opening(options, NumberFeatures.Both)();
+        IEnumerable<Notice> notes =
             from candidate in Candidate.All
-            let reason = candidate.WhyNot(preprocessor)
+            let reason = candidate.WhyNot(table.Preprocessor)
             where reason is not null
-            select new Notice(NoticeCode.ModelChoice, $"the blend leaves out {candidate.Name}, because {reason}"));
+            select new Notice(NoticeCode.ModelChoice, $"the blend leaves out {candidate.Name}, because {reason}");
+        return DataOf(options, table, notes, () => new BlendModel(table.Preprocessor) { Budget = budget });
     }
+
+    public override ILearner Fit(LearnerContext context) => new BlendLearner(context);
+
+    // The blend may have trained on the job's validation rows.
+    public override ModelDescription Calibrate(ScoreContext context) =>
+        TargetScore.Calibrate(context, ((BlendModel)context.Model).Validation);
+
+    public override TaskScore Score(ScoreContext context)
+    {
+        var blend = (BlendModel)context.Model;
+        TaskScore score = base.Score(context with { IsShortOfTime = blend.IsShortOfTime });
+        // Only --folds chooses its threshold on the scored rows.
+        if (context.Folds is null) score.Note = null;
+        score.Parts = [.. blend.Parts.Select(static part => (part.Candidate.Name, part.Weight, part.ValidationMetrics!))];
+        score.Doubts = [.. Omissions(blend), .. score.Doubts];
+        return score;
+    }
+
+    public override long CountValues(nn.Module model) =>
+        ((BlendModel)model).Members.Sum(member => (member.Model as TreeModel)?.ValueCount ?? base.CountValues(member.Model));
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
         new BlendModel(TablePreprocessor.FromJson(description.Preprocessing!));
@@ -35,17 +63,28 @@ internal sealed class AutoTask() : TableLearnerTask(TimeLimit)
 
     public override void Write(ModelToSave saved) => base.Write(BlendFiles.WithMembers(saved));
 
-    public override ILearner Start(LearnerContext context) => new BlendLearner(context);
+    private static IEnumerable<Notice> Omissions(BlendModel blend)
+    {
+        if (blend.Skipped is [_, ..] skipped)
+        {
+            yield return new(
+                NoticeCode.TimeLimit, $"{TimeLimit} left no time for {string.Join(", ", skipped)}: a longer one may give a better model");
+        }
+
+        if (blend.Unavailable is not [_, ..] missing) yield break;
+        yield return new(NoticeCode.MissingLibrary,
+            $"the blend leaves out {string.Join(" and ", missing)}, because a worker cannot load LightGBM: {LightGbm.Requirement}");
+    }
 
     private static double SecondsOf(TaskOptions options)
     {
-        if (options.Get<string>(TimeLimit) is not { } text) return double.PositiveInfinity;
+        if (options.TimeLimit is not { } text) return double.PositiveInfinity;
         if (Quantity.ParseTimeLimit(text) is not (> 0 and var seconds))
         {
             throw new ArgumentException($"{TimeLimit} is '{text}': pass a duration above 0, such as 90s, 10m or 2h");
         }
 
         // The fit on all rows gets whatever the folds leave.
-        return options.Fold is null ? seconds : seconds / (options.Get<int?>("--folds")!.Value + 1);
+        return options.Fold is null ? seconds : seconds / (options.Folds!.Value + 1);
     }
 }

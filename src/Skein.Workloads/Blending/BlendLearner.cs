@@ -29,7 +29,7 @@ internal sealed class BlendLearner : ILearner
         (this.context, blend) = (context, (BlendModel)context.Model);
         (preprocessor, budget) = (blend.Preprocessor, blend.Budget.Take(BlendModel.FittingShare));
         candidates = [.. Candidate.All.Where(candidate => candidate.WhyNot(preprocessor) is null)];
-        splits = new(context.Data, preprocessor.Width, context.Options.Seed, context.Options.Get<bool>("--validation-metrics"));
+        splits = new(context.Splits, preprocessor.Width, context.Options.Seed, context.Options.ValidationMetrics);
         try
         {
             if (context.Options.Initial is { } earlier) initial = BlendFiles.Read(earlier.Folder, earlier.Description);
@@ -64,7 +64,7 @@ internal sealed class BlendLearner : ILearner
     {
         using var stream = new MemoryStream();
         using var writer = new BinaryWriter(stream);
-        writer.Write(context.Data.Train.Checksum ?? 0);
+        writer.Write(context.Splits.Train.Checksum ?? 0);
         writer.Write(splits.All.Count);
         foreach (byte[] member in steps.SelectMany(static packed => packed))
         {
@@ -84,7 +84,7 @@ internal sealed class BlendLearner : ILearner
     private void Restore(byte[] saved)
     {
         using var reader = new BinaryReader(new MemoryStream(saved));
-        if (reader.ReadUInt32() != (context.Data.Train.Checksum ?? 0) || reader.ReadInt32() != splits.All.Count)
+        if (reader.ReadUInt32() != (context.Splits.Train.Checksum ?? 0) || reader.ReadInt32() != splits.All.Count)
         {
             throw new InvalidDataException(
                 "the checkpoint's models were fitted to other rows: resume with the same data and options, or pass --init-from");

@@ -24,7 +24,7 @@ internal sealed record BlendPart(Candidate Candidate, double Weight, IReadOnlyLi
 /// so they are not submodules: the only parameter is their hash, which lets checksums of the model cover them.
 /// <see cref="forward"/> is thread-safe.
 /// </summary>
-internal sealed class BlendModel : nn.Module<Tensor, Tensor>, IValidatedModel, ICountedModel, ITimedModel
+internal sealed class BlendModel : nn.Module<Tensor, Tensor>
 {
     /// <summary>The share of a time limit that is for fitting. The rest is for scoring and saving the model.</summary>
     public const double FittingShare = 0.85;
@@ -76,8 +76,7 @@ internal sealed class BlendModel : nn.Module<Tensor, Tensor>, IValidatedModel, I
         from member in part.Members
         select (part.Weight / part.Members.Count, member);
 
-    public long ValueCount => Members.Sum(static member => ICountedModel.Count(member.Model));
-
+    /// <summary>Its results on rows that it was not trained on, which choose its decision threshold; null in a loaded model.</summary>
     public Evaluation? Validation { get; set; }
 
     public override Tensor forward(Tensor input)

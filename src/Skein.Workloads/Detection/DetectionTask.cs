@@ -11,7 +11,7 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Detection;
 
 /// <summary>Finds the objects in images, from scratch or from a pretrained ResNet.</summary>
-internal sealed class DetectionTask : LearningTask, IScoredTask
+internal sealed class DetectionTask : LearningTask
 {
     private const int Batch = 12, UsualSteps = 1000, FewestEpochs = 12, MostEpochs = 200, Validations = 10, FineTuningSpeedup = 2;
     private const double FineTuningRate = 3e-4;
@@ -20,20 +20,14 @@ internal sealed class DetectionTask : LearningTask, IScoredTask
     private static readonly Hyperparameters Unfitted =
         new(FewestEpochs, Batch, "adamw", 3e-3, WarmupSteps: 120, WeightDecay: 0.05) { MaxGradientNorm = 10 };
 
-    public override string Name => ModelTasks.Detection;
-
-    public override string Summary => "a detector learns from the boxes in its annotation files";
-
-    public override IReadOnlyList<string> Goals => [ModelTasks.Detection];
-
-    public override IReadOnlyList<string> Options => ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment"];
-
-    public override string PreprocessingKind => ImagePreprocessing.Kind;
-
-    public override bool PredictsFiles => true;
-
-    public IReadOnlyList<TaskMetric> Metrics =>
-        [new(AveragePrecision.Map50, Maximizes: true), new(AveragePrecision.Map50To95, Maximizes: true)];
+    public override TaskTraits Traits { get; } = new(ModelTasks.Detection, "a detector learns from the boxes in its annotation files")
+    {
+        Goals = [ModelTasks.Detection],
+        Options = ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment"],
+        Metrics = [new(AveragePrecision.Map50, Maximizes: true), new(AveragePrecision.Map50To95, Maximizes: true)],
+        Partition = "images",
+        PreprocessingKind = ImagePreprocessing.Kind,
+    };
 
     /// <exception cref="InvalidDataException">The description is damaged.</exception>
     public static DetectorSpec SpecOf(ModelDescription description) => DetectorSpec.FromJson(description.Preprocessing, description.Labels);
@@ -44,7 +38,7 @@ internal sealed class DetectionTask : LearningTask, IScoredTask
         TestData = options.TestData,
         ValidationSplit = options.ValidationSplit,
         Group = options.Group,
-        Size = options.Get<int?>("--image-size"),
+        Size = options.ImageSize,
         SkipBadImages = options.SkipBadRows,
         Seed = options.Seed,
     };
@@ -67,58 +61,53 @@ internal sealed class DetectionTask : LearningTask, IScoredTask
             BoxSelection.Select(Run(module, spec, pixels), pixels.Length / spec.Input.Shape.Length, spec.Labels, threshold),
         owned);
 
-    public override bool Claims(TaskOptions options) => options.Goal == ModelTasks.Detection;
-
-    public override Workload Create(TaskOptions options)
+    public override Workload Check(TaskOptions options)
     {
-        var augmentation = Enum.Parse<ImageAugmentation>(options.Get<string>("--augment") ?? "flip", ignoreCase: true);
-        ModelDescription? initial = options.Initial?.Description;
-        ResNetWeights? pretrained = initial is null && options.Pretrained is { } weights ? ResNetWeights.Open(weights) : null;
-        string model = initial?.Architecture.Model ?? pretrained?.Architecture ?? ImageModels.Cnn, choice = pretrained?.Path ?? model;
-        var outline = new Workload
+        (string model, ResNetWeights? pretrained) = BackboneOf(options);
+        return new()
         {
             Name = Name,
             Description = "finds objects in images",
-            Models = [new(choice, static _ => throw new InvalidOperationException("a detector depends on its data"))],
+            Models = [new(pretrained?.Path ?? model, DeferredWorkload.Unfitted)],
             Defaults = model == ImageModels.Cnn ? Unfitted : Unfitted with { LearningRate = FineTuningRate },
             LearningRateSchedule = TableWorkload.CosineDecay,
         };
-        return outline.FittedBy(Fit);
+    }
 
-        Workload Fit()
+    public override TaskData Prepare(TaskOptions options)
+    {
+        ((string model, ResNetWeights? pretrained), Workload outline) = (BackboneOf(options), Check(options));
+        InitialModel? initial = options.Initial;
+        var images = new PreparedDetection(options.Data, SettingsOf(options), initial is null ? null : SpecOf(initial.Description));
+        (DetectorSpec spec, int steps) = (images.Spec, (images.Training.Length + Batch - 1) / Batch);
+        int epochs = Math.Clamp(UsualSteps / steps, FewestEpochs, MostEpochs) / (model == ImageModels.Cnn ? 1 : FineTuningSpeedup);
+        var loss = new DetectionLoss(spec, images.Training.SelectMany(static image => image.Boxes));
+        Workload network = outline with
         {
-            var images = new PreparedDetection(options.Data, SettingsOf(options), initial is null ? null : SpecOf(initial));
-            (DetectorSpec spec, int steps) = (images.Spec, (images.Training.Length + Batch - 1) / Batch);
-            int epochs = Math.Clamp(UsualSteps / steps, FewestEpochs, MostEpochs) / (model == ImageModels.Cnn ? 1 : FineTuningSpeedup);
-            var loss = new DetectionLoss(spec, images.Training.SelectMany(static image => image.Boxes));
-            Workload fitted = outline;
-            return fitted = outline with
+            Models = [new(outline.Models[0].Name, _ => initial?.Start(Create(), CreateModel) ?? Create())],
+            Defaults = (initial?.Adjust(outline.Defaults, spec.Labels.Count) ?? outline.Defaults) with { Epochs = epochs },
+            Objective = new Objective(loss.Of),
+            SampleShape = [3, spec.Input.Shape.Height, spec.Input.Shape.Width],
+            DescribeModel = _ => Describe(spec, model),
+        };
+        return new NetworkData(this, options, network.WithData(Report(images), _ =>
+        {
+            var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? "flip", ignoreCase: true);
+            var validation = new DetectionDataset(images.Validation, spec.Input, loss);
+            var training = new DetectionDataset(images.Training, spec.Input, loss, augmentation)
             {
-                Models = [new(choice, _ => StartFrom(options.Initial, Detector.Create(model, spec.Labels.Count, pretrained)))],
-                Defaults = (options.Initial?.Adjust(outline.Defaults, spec.Labels.Count) ?? outline.Defaults) with { Epochs = epochs },
-                Objective = new Objective(loss.Of),
-                SampleShape = [3, spec.Input.Shape.Height, spec.Input.Shape.Width],
-                DescribeModel = _ => Describe(spec, model),
-                InspectData = () => new DataInspection(fitted, Report(images)),
-                PrepareAsync = _ =>
-                {
-                    var validation = new DetectionDataset(images.Validation, spec.Input, loss);
-                    DetectionDataset test = images.Test.Length == 0 ? validation : new(images.Test, spec.Input, loss);
-                    var training = new DetectionDataset(images.Training, spec.Input, loss, augmentation)
-                    {
-                        Checksum = ChecksumOf(images.Training),
-                        PreprocessingDigest = Describe(spec with { Baseline = [] }, model).DigestPreprocessing(),
-                    };
-                    return Task.FromResult(new TrainingData(training, test)
-                    {
-                        // It only draws a curve and chooses no epoch, so the score on these images is not optimistic.
-                        Validation = new(validation) { EverySteps = steps * Math.Max(1, epochs / Validations) },
-                        HasValidationFiles = images.HasValidationFiles || images.Test.Length > 0,
-                        Fitted = fitted,
-                    });
-                },
+                Checksum = ChecksumOf(images.Training),
+                PreprocessingDigest = Describe(spec with { Baseline = [] }, model).DigestPreprocessing(),
             };
-        }
+            return new(training, images.Test.Length == 0 ? validation : new(images.Test, spec.Input, loss))
+            {
+                // It only draws a curve and chooses no epoch, so the score on these images is not optimistic.
+                Validation = new(validation) { EverySteps = steps * Math.Max(1, epochs / Validations) },
+                HasValidationFiles = images.HasValidationFiles,
+            };
+        }));
+
+        Detector Create() => Detector.Create(model, spec.Labels.Count, pretrained);
     }
 
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
@@ -138,11 +127,11 @@ internal sealed class DetectionTask : LearningTask, IScoredTask
     public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
         PredictorOf(module, SpecOf(description), module);
 
-    public TaskScore Score(ScoreContext context)
+    public override TaskScore Score(ScoreContext context)
     {
         using DetectionPredictor predictor = PredictorOf(context.Model, SpecOf(context.Description));
-        AnnotatedImage[] images = ((DetectionDataset)context.Data.Test).Images;
-        TaskScore score = predictor.Score(images, new(), withCharts: context.Purpose == ScorePurpose.Test);
+        AnnotatedImage[] images = ((DetectionDataset)context.Rows).Images;
+        TaskScore score = predictor.Score(images, new(), withCharts: context.Purpose == ScorePurpose.Test, context.Peers);
         // Warnings about the initial model's classes would read as if they were about the new model's.
         return context.Purpose == ScorePurpose.Initial ? new(score.Rows, score.Metrics) : score;
     }
@@ -165,13 +154,10 @@ internal sealed class DetectionTask : LearningTask, IScoredTask
         ], images.Notices);
     }
 
-    private Detector StartFrom(InitialModel? initial, Detector network)
-    {
-        if (initial is null) return network;
-        using nn.Module trained = initial.LoadInto(CreateModel(initial.Description));
-        InitialModel.Copy(trained, network, []);
-        return network;
-    }
+    private static (string Model, ResNetWeights? Pretrained) BackboneOf(TaskOptions options) =>
+        options is { Initial: null, Pretrained: { } path } && ResNetWeights.Open(path) is var weights
+            ? (weights.Architecture, weights)
+            : (options.Initial?.Description.Architecture.Model ?? ImageModels.Cnn, null);
 
     private ModelDescription Describe(DetectorSpec spec, string model) => new()
     {

@@ -11,10 +11,9 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>A task that starts from a Hugging Face folder, and writes a <see cref="FineTunedModel"/>.</summary>
 internal abstract class FineTuningTask : LearningTask
 {
-    public override string Name => FineTuningWorkload.Name;
+    public override TaskData Prepare(TaskOptions options) => new NetworkData(this, options, Check(options)!);
 
-    public override IReadOnlyList<string> Files =>
-        [PretrainedModel.ConfigFile, GenerationConfig.Name, AdapterWriter.FolderName, .. PretrainedTokenizer.Files];
+    public override string? BaseOf(ModelDescription description) => FineTunedModel.BaseOf(description);
 
     public override nn.Module<Tensor, Tensor>? Load(string folder, ModelDescription description)
     {
@@ -79,19 +78,25 @@ internal abstract class FineTuningTask : LearningTask
     public override int CountStatePasses(ModelDescription description, nn.Module model) =>
         FineTunedModel.BaseOf(description) is not null && Lora.IsApplied(model) ? 2 : 1;
 
+    protected static TaskTraits TraitsOf(string summary) => new(FineTuningWorkload.Name, summary)
+    {
+        HasLargeModels = true,
+        Files = [PretrainedModel.ConfigFile, GenerationConfig.Name, AdapterWriter.FolderName, .. PretrainedTokenizer.Files],
+    };
+
     /// <summary>Opens the job's pretrained model. A missing folder is reported as the user wrote it.</summary>
     protected static PretrainedModel Open(TaskOptions options) =>
-        PretrainedModel.Open(Path.Exists(options.Pretrained) ? options.Pretrained : options.Get<string>("--model")!);
+        PretrainedModel.Open(Path.Exists(options.Pretrained) ? options.Pretrained : options.Model!);
 
     protected static FineTuningOptions SettingsOf(TaskOptions options) => new()
     {
-        Context = options.Get<int?>("--context"),
-        ForLora = options.ValueOf("--lora") is not null,
+        Context = options.Context,
+        ForLora = options.Lora is not null,
         HasFixedLength = options.NeedsFixedShapes,
         DefersWeights = options.DefersWeights,
         HasFirstRules = options.HasFirstRules,
-        WeightDtype = options.Get<string>("--precision") == "bf16" ? WeightDtype.BFloat16
-            : options.ValueOf("--lora") is null ? WeightDtype.Float32
+        WeightDtype = options.Precision == "bf16" ? WeightDtype.BFloat16
+            : options.Lora is null ? WeightDtype.Float32
             : WeightDtype.AsStored,
     };
 

@@ -189,11 +189,7 @@ public static class FineTuningWorkload
         Hyperparameters defaults = workload.Defaults;
         int steps = (data.Train.Count + defaults.BatchSize - 1) / defaults.BatchSize;
         int epochs = data.Target is null ? defaults.Epochs : Math.Clamp(FewestSteps / steps, defaults.Epochs, MostEpochs);
-        return workload = workload with
-        {
-            Defaults = defaults with { Epochs = epochs, WarmupSteps = (int)Math.Min(MostWarmup, (long)epochs * steps / 20) },
-            InspectData = () => new(workload, report),
-            PrepareAsync = _ => Task.FromResult(data with { Fitted = workload }),
-        };
+        defaults = defaults with { Epochs = epochs, WarmupSteps = (int)Math.Min(MostWarmup, (long)epochs * steps / 20) };
+        return (workload with { Defaults = defaults }).WithData(report, _ => data);
     }
 }

@@ -5,17 +5,18 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>Fine-tunes a pretrained causal language model.</summary>
 internal sealed class LanguageFineTuningTask : FineTuningTask
 {
-    public override string Summary =>
+    private const string Summary =
         "a causal language model learns from text, prompts and completions, or messages; to classify text, use a BERT model";
 
-    public override IReadOnlyList<string> Goals => [ModelTasks.LanguageModel];
+    private static readonly string[] OfTargets = ["--target", "--ignore", "--column", "--positive"];
 
-    public override IReadOnlyList<string> Options =>
-        [.. TaskOptions.OfTables.Except(["--target", "--ignore", "--column", "--positive"]), "--context", "--chat-template", "--packing"];
-
-    public override string PreprocessingKind => FineTuningWorkload.Name;
-
-    public override ExportedInput ExportedInput => ExportedInput.None;
+    public override TaskTraits Traits { get; } = TraitsOf(Summary) with
+    {
+        Goals = [ModelTasks.LanguageModel],
+        Options = [.. TaskOptions.OfTables.Except(OfTargets), "--context", "--chat-template", "--packing"],
+        PreprocessingKind = FineTuningWorkload.Name,
+        PredictsFiles = false,
+    };
 
     public override bool Claims(TaskOptions options) => options.Pretrained is not null;
 
@@ -29,7 +30,7 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
         return options;
     }
 
-    public override Workload Create(TaskOptions options)
+    public override Workload Check(TaskOptions options)
     {
         var data = new LanguageData(options.Data)
         {
@@ -37,8 +38,8 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
             ValidationSplit = options.ValidationSplit,
             Seed = options.Seed,
             Table = options.Reading,
-            ChatTemplateFile = options.Get<string>("--chat-template"),
-            IsPacked = options.Get<bool>("--packing"),
+            ChatTemplateFile = options.ChatTemplate,
+            IsPacked = options.Packing,
             Initial = options.Initial,
         };
         FineTuningOptions settings = SettingsOf(options);

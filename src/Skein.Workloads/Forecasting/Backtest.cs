@@ -1,4 +1,5 @@
 using System.Text.Json.Nodes;
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Series;
@@ -69,18 +70,24 @@ internal sealed class Backtest
     public static double NaiveError(double[] values, int season) => values.Zip(values.Skip(season), static (a, b) => Math.Abs(b - a))
         .Where(static change => !double.IsNaN(change)).DefaultIfEmpty(double.NaN).Average();
 
+    /// <summary>Returns this rank's share of the series that have forecasts.</summary>
+    public (TimeSeries Series, ForecastCase[] Cases)[] ShareOf(ReadingGroup peers) =>
+        peers.ShareOf([.. Series.Zip(Forecasts).Where(static one => one.Second.Length > 0)]);
+
     /// <summary>Measures a model and the seasonal naive forecast.</summary>
     /// <param name="forecaster">The model.</param>
     /// <param name="warnings">The reasons to doubt the metrics that the caller knows of.</param>
+    /// <param name="peers">The ranks that divide the series.</param>
     /// <param name="cancellationToken">Stops the backtest.</param>
-    public TaskScore Score(Forecaster forecaster, IEnumerable<Notice> warnings, CancellationToken cancellationToken = default)
+    public TaskScore Score(
+        Forecaster forecaster, IEnumerable<Notice> warnings, ReadingGroup peers, CancellationToken cancellationToken = default)
     {
         int season = plan.Smoothing.Season, span = Forecasts.Max(static own => own is [] ? 0 : own[^1].Origin - own[0].Origin + 1);
         // Forecasts less than a horizon apart have related errors.
         Errors[] blocks =
             [.. Enumerable.Range(0, Math.Min(span, Math.Clamp(span / plan.Horizon, 2, MostBlocks))).Select(static _ => new Errors())];
         Errors all = new(), naive = new();
-        foreach ((TimeSeries series, ForecastCase[] cases) in Series.Zip(Forecasts).Where(static one => one.Second.Length > 0))
+        foreach ((TimeSeries series, ForecastCase[] cases) in ShareOf(peers))
         {
             cancellationToken.ThrowIfCancellationRequested();
             // MASE divides by the baseline's error before the backtest (Hyndman and Koehler 2006).
@@ -100,6 +107,7 @@ internal sealed class Backtest
             }
         }
 
+        foreach (Errors errors in (Errors[])[all, naive, .. blocks]) errors.Merge(peers);
         OrderedDictionary<string, double> metrics = all.Metrics(), baseline = naive.Metrics();
         baseline.Remove("coverage");
         Notice?[] doubts =
@@ -157,6 +165,13 @@ internal sealed class Backtest
             (count, absolute, squared) = (count + 1, absolute + Math.Abs(error), squared + (error * error));
             if (isCovered) covered++;
             if (unit > 0) (scaled, scaledCount) = (scaled + (Math.Abs(error) / unit), scaledCount + 1);
+        }
+
+        public void Merge(ReadingGroup peers)
+        {
+            double[] sums = [count, absolute, squared, covered, scaled, scaledCount];
+            peers.Sum(sums);
+            (count, absolute, squared, covered, scaled, scaledCount) = (sums[0], sums[1], sums[2], sums[3], sums[4], sums[5]);
         }
 
         // Series that have never changed have no MASE.

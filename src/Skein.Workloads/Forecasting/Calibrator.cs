@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Series;
 
 namespace Skein.Workloads.Forecasting;
@@ -24,17 +25,18 @@ internal static class Calibrator
     /// <param name="data">The series.</param>
     /// <param name="stopping">The forecasts between the training span and the test span.</param>
     /// <param name="forecaster">Runs the trees.</param>
-    public static ForecastCalibration Run(ForecastData data, Backtest stopping, Forecaster forecaster)
+    /// <param name="peers">The ranks that divide the series.</param>
+    public static ForecastCalibration Run(ForecastData data, Backtest stopping, Forecaster forecaster, ReadingGroup peers)
     {
         ForecastPlan plan = data.Plan;
-        double[] widths = WidthsOf(plan, new(plan, data.Series, double.NegativeInfinity, data.TestFrom));
+        double[] widths = WidthsOf(plan, new(plan, data.Series, double.NegativeInfinity, data.TestFrom), peers);
         TreeEffect plain = Fit(ahead: 0);
         return new(data.TestFrom, widths, plain, plan.Columns.Any(static one => one.Use != ColumnUse.Past) ? Fit(ulong.MaxValue) : plain);
 
         TreeEffect Fit(ulong ahead)
         {
             List<(double Error, double Correction, double Width)> rows = [];
-            foreach ((TimeSeries series, ForecastCase[] own) in stopping.Series.Zip(stopping.Forecasts))
+            foreach ((TimeSeries series, ForecastCase[] own) in stopping.ShareOf(peers))
             {
                 var features = new ForecastFeatures(plan, series);
                 ForecastCase[] cases =
@@ -44,6 +46,7 @@ internal static class Calibrator
                     (widths[forecast.Step - 1] * SpreadOf(features.Smoothed, forecast)) + 1e-9)));
             }
 
+            rows = [.. peers.Concat(rows.ToArray())];
             double best = Weights.MinBy(ErrorWith);
             if (ErrorWith(best) >= (1 - (LeastGain / stopping.Horizons)) * ErrorWith(0)) return new(0, 1);
             // The more the trees explain, the less the smoothing's errors say about theirs, and the more their own quantile counts.
@@ -62,18 +65,20 @@ internal static class Calibrator
     private static double SpreadOf(SmoothedSeries series, ForecastCase forecast) =>
         series.Spreads[forecast.Origin] / series.Scales[forecast.Origin];
 
-    private static double[] WidthsOf(ForecastPlan plan, Backtest backtest)
+    private static double[] WidthsOf(ForecastPlan plan, Backtest backtest, ReadingGroup peers)
     {
-        List<double>[] errors = [.. Enumerable.Range(0, plan.Horizon).Select(static _ => new List<double>())];
-        foreach ((TimeSeries series, ForecastCase[] cases) in backtest.Series.Zip(backtest.Forecasts))
+        List<(int Step, double Error)> own = [];
+        foreach ((TimeSeries series, ForecastCase[] cases) in backtest.ShareOf(peers))
         {
             var smoothed = new SmoothedSeries(series.Values, plan.Smoothing);
             foreach (ForecastCase forecast in cases.Where(one => smoothed.HasErrors(one.Origin)))
             {
-                errors[forecast.Step - 1].Add(Math.Abs(ForecastRows.ErrorOf(smoothed, forecast)) / SpreadOf(smoothed, forecast));
+                own.Add((forecast.Step, Math.Abs(ForecastRows.ErrorOf(smoothed, forecast)) / SpreadOf(smoothed, forecast)));
             }
         }
 
+        List<double>[] errors = [.. Enumerable.Range(0, plan.Horizon).Select(static _ => new List<double>())];
+        foreach ((int step, double error) in peers.Concat(own.ToArray())) errors[step - 1].Add(error);
         var widths = new double[plan.Horizon];
         for (int at = 0; at < widths.Length; at++)
         {

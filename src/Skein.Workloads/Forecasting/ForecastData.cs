@@ -98,13 +98,13 @@ internal sealed class ForecastData
 
     private (ForecastPlan Plan, SeriesRows Rows, TableReading Reading) Outline(Table[] tables)
     {
-        var task = new TableTask(options.Get<string>("--target")!)
+        var task = new TableTask(options.Target!)
         {
             IsClassification = false,
-            GroupColumn = options.Get<string>("--group-column"),
-            TimeColumn = options.Get<string>("--time-column"),
-            Ignore = [.. options.ColumnsIn("--ignore", table)],
-            ColumnTypes = ColumnTypes.ParseOverrides(options.Get<IReadOnlyList<string>>("--column") ?? []),
+            GroupColumn = options.GroupColumn,
+            TimeColumn = options.TimeColumn,
+            Ignore = [.. TaskOptions.ColumnsIn(options.Ignore, table)],
+            ColumnTypes = ColumnTypes.ParseOverrides(options.Column),
         }.WithSplitColumns(table);
         TimeColumn time = SeriesRows.InferTime(table, task.TimeColumn!, task.ColumnTypes);
         (string target, string? group) = (table.GetColumn(task.Target), task.GroupColumn is { } name ? table.GetColumn(name) : null);
@@ -125,7 +125,7 @@ internal sealed class ForecastData
         var rows = new SeriesRows(tables, group, time, SeriesFiles.SpecsOf(target, read));
         if (rows.Skipped > profile.SkippedRows) notices.Add(NoticeCode.BadRows, $"skipped {rows.Skipped:N0} bad row(s) in all");
         int[][] series = rows.Order();
-        int horizon = options.Get<int>("--horizon");
+        int horizon = options.Horizon!.Value;
         PlanBacktest(rows, horizon);
         Frequency frequency = Frequency.Infer([.. series.Select(own => Array.ConvertAll(own, row => rows.Times[row]))], time.AreDates)
             ?? throw new InvalidDataException($"no series of {table.Name} has two rows: check --group-column");
@@ -148,7 +148,7 @@ internal sealed class ForecastData
 
     private ForecastColumn[] ChooseColumns(ForecastColumn[] read, SeriesRows rows, int[][] series, Frequency frequency, int horizon)
     {
-        string[] declared = [.. options.ColumnsIn("--known-columns", table).Select(table.GetColumn)];
+        string[] declared = [.. TaskOptions.ColumnsIn(options.KnownColumns, table).Select(table.GetColumn)];
         if (declared.Except(read.Select(static column => column.Name)).FirstOrDefault() is { } other)
         {
             throw new ArgumentException($"--known-columns names '{other}', which is not a further column of numbers or categories");

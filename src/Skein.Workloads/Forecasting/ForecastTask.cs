@@ -12,35 +12,24 @@ namespace Skein.Workloads.Forecasting;
 /// Forecasts many series with one model: exponential smoothing follows each series' level, trend and season, which trees cannot
 /// extrapolate, and the trees of <see cref="TreeTask"/> correct it. The step is a feature, so no forecast is fed back into another.
 /// </summary>
-internal sealed class ForecastTask : LearningTask, ILearnerTask, IScoredTask
+internal sealed class ForecastTask : LearningTask
 {
     private static readonly TreeTask Trees = new();
 
     // Forecasts of the same time have nearly the same error, so the rows are far fewer observations than they seem.
     private static readonly string[] TreeDefaults = ["early_stopping_round=30", "lambda_l2=30"];
 
-    public override string Name => ModelTasks.Forecast;
-
-    public override string Summary =>
-        "--task forecast takes no gradient steps, and is configured by --horizon, --known-columns, --trees and --tree-option";
-
-    public override IReadOnlyList<string> Goals => [ModelTasks.Forecast];
-
-    public override IReadOnlyList<string> Options =>
-    [
-        .. TaskOptions.OfTables.Except(["--positive"]), "--group-column", "--time-column", "--horizon", "--known-columns", "--trees",
-        "--tree-option",
-    ];
-
-    public override string PreprocessingKind => ForecastPlan.Kind;
-
-    public override ExportedInput ExportedInput => ExportedInput.None;
-
-    public override bool PredictsFiles => true;
-
-    public override IReadOnlyList<string> Files => Trees.Files;
-
-    public IReadOnlyList<TaskMetric> Metrics { get; } = [new("mae", false), new("rmse", false), new("mase", false)];
+    public override TaskTraits Traits { get; } = new TaskTraits(
+        ModelTasks.Forecast,
+        "--task forecast takes no gradient steps, and is configured by --horizon, --known-columns, --trees and --tree-option")
+    {
+        Goals = [ModelTasks.Forecast],
+        Options = [.. Trees.Traits.Options.Except(["--positive", "--folds", "--window"]), "--horizon", "--known-columns"],
+        Metrics = [new("mae", false), new("rmse", false), new("mase", false)],
+        Partition = "series",
+        PreprocessingKind = ForecastPlan.Kind,
+        Files = Trees.Traits.Files,
+    }.WithLearner(TreeTask.Model, "boosting rounds");
 
     /// <summary>Returns the function that runs a model's trees for a <see cref="Forecaster"/>.</summary>
     public static Func<float[], int, float[]> Running(nn.Module<Tensor, Tensor> model) => (features, rows) =>
@@ -48,8 +37,6 @@ internal sealed class ForecastTask : LearningTask, ILearnerTask, IScoredTask
         using var scope = NewDisposeScope();
         return model.call(tensor(features, [rows, features.Length / rows])).data<float>().ToArray();
     };
-
-    public override bool Claims(TaskOptions options) => options.Goal == ModelTasks.Forecast;
 
     public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial)
     {
@@ -64,83 +51,68 @@ internal sealed class ForecastTask : LearningTask, ILearnerTask, IScoredTask
         };
     }
 
-    public override Workload Create(TaskOptions options)
+    public override Workload? Check(TaskOptions options)
     {
-        Check(options);
-        var settings =
-            TreeSettings.Parse(options.Get<int?>("--trees"), options.Get<IReadOnlyList<string>>("--tree-option") ?? [], options.Seed);
-        if (TreeSettings.IsExponential(settings.ObjectiveOf(new(Name))))
+        if (((string[])["--target", "--time-column", "--horizon"]).Except(options.Given).FirstOrDefault() is { } absent)
         {
-            throw new ArgumentException("a forecast's trees predict errors of either sign: use objective=regression or huber");
+            throw new ArgumentException(
+                $"--task forecast needs {absent}, as in --target sales --time-column day --horizon 14 [--group-column store]");
         }
 
-        var outline = new Workload
+        if (options.Threshold is not null) throw new ArgumentException("--threshold does not apply to --task forecast");
+        if (options.Initial is not null
+            && options.Given.Intersect(["--known-columns", "--ignore", "--column"]).FirstOrDefault() is { } kept)
         {
-            Name = Name,
-            Description = "forecasts series",
-            Models = [new(TreeTask.Model, static _ => throw new InvalidOperationException("the model depends on its data"))],
-            Defaults = new(Epochs: 1, BatchSize: 4096, "sgd", LearningRate: 0.1),
-            Loss = TableModels.Loss,
-        };
-        return outline.FittedBy(() =>
-        {
-            var data = new ForecastData(options);
-            var description = new ModelDescription
-            {
-                Architecture = new(Name, TreeTask.Model),
-                Task = Name,
-                Preprocessing = data.Preprocessing(),
-            };
-            var features = TablePreprocessor.FromJson(description.Preprocessing);
-            DataReport report = data.Report(settings.Check(features.Target, new(features)));
-            ForecastRows training = Rows(double.NegativeInfinity, data.StoppingFrom), stopping = Rows(data.StoppingFrom, data.TestFrom);
-            ForecastRows test = Rows(data.TestFrom, double.PositiveInfinity);
-            training.PreprocessingDigest = description.DigestPreprocessing();
-            Workload fitted = outline;
-            return fitted = outline with
-            {
-                Models = [new(TreeTask.Model, _ => CreateModel(description))],
-                DescribeModel = _ => description,
-                InspectData = () => new(fitted, report),
-                PrepareAsync = _ => Task.FromResult(new TrainingData(training, test) { Validation = new(stopping), Fitted = fitted }),
-            };
+            throw new ArgumentException($"{kept} contradicts --init-from, whose model keeps its columns: remove the option");
+        }
 
-            ForecastRows Rows(double from, double until) => new Backtest(data.Plan, data.Series, from, until) is { Count: > 0 } backtest
-                ? new(data, backtest)
-                : throw new InvalidDataException(
-                    $"{options.Data} is too short for a backtest: its training, early-stopping and test spans each need a series with "
-                    + $"two known values in them, after {data.Plan.WarmUp} step(s) of history");
-        });
+        return TreeSettings.IsExponential(SettingsOf(options).ObjectiveOf(new(Name)))
+            ? throw new ArgumentException("a forecast's trees predict errors of either sign: use objective=regression or huber")
+            : null;
     }
 
-    public ILearner Start(LearnerContext context) => Trees.Start(context with
+    public override TaskData Prepare(TaskOptions options)
     {
-        Options = context.Options with
-        {
-            ValueOf = option => option == "--tree-option"
-                ? (string[])[.. TreeDefaults, .. context.Options.Get<IReadOnlyList<string>>(option) ?? []]
-                : context.Options.ValueOf(option),
-        },
-    });
+        var data = new ForecastData(options);
+        ModelDescription description =
+            new() { Architecture = new(Name, TreeTask.Model), Task = Name, Preprocessing = data.Preprocessing() };
+        var features = TablePreprocessor.FromJson(description.Preprocessing);
+        DataReport report = data.Report(SettingsOf(options).Check(features.Target, new(features)));
+        ForecastRows training = Rows(double.NegativeInfinity, data.StoppingFrom), stopping = Rows(data.StoppingFrom, data.TestFrom);
+        training.PreprocessingDigest = description.DigestPreprocessing();
+        var splits = new TrainingData(training, Rows(data.TestFrom, double.PositiveInfinity)) { Validation = new(stopping) };
+        return new Backtests(this, options, description, splits) { Report = report };
 
-    public ModelDescription Calibrate(ScoreContext context)
+        ForecastRows Rows(double from, double until) => new Backtest(data.Plan, data.Series, from, until) is { Count: > 0 } backtest
+            ? new(data, backtest)
+            : throw new InvalidDataException(
+                $"{options.Data} is too short for a backtest: its training, early-stopping and test spans each need a series with "
+                + $"two known values in them, after {data.Plan.WarmUp} step(s) of history");
+    }
+
+    public override ILearner Fit(LearnerContext context) =>
+        Trees.Fit(context with { Options = context.Options with { TreeOption = [.. TreeDefaults, .. context.Options.TreeOption] } });
+
+    public override ModelDescription Calibrate(ScoreContext context)
     {
-        var stopping = (ForecastRows)context.Data.Validation!.Data;
+        var stopping = (ForecastRows)context.Splits.Validation!.Data;
         var plain = new ForecastCalibration(0, [], new(1, 1), new(1, 1));
         ForecastCalibration calibration =
-            Calibrator.Run(stopping.Data, stopping.Backtest, new(stopping.Data.Plan, plain, Running(context.Model)));
+            Calibrator.Run(stopping.Data, stopping.Backtest, new(stopping.Data.Plan, plain, Running(context.Model)), context.Peers);
         return context.Description with { Architecture = context.Description.Architecture with { Options = calibration.ToJson() } };
     }
 
-    public TaskScore Score(ScoreContext context)
+    public override TaskScore Score(ScoreContext context)
     {
-        var test = (ForecastRows)context.Data.Test;
+        const string Seen = "the initial model was fitted to times that are held out now, so the metrics may be too good";
+        var test = (ForecastRows)context.Rows;
         var forecaster =
             Forecaster.Of(context.Description.Preprocessing, context.Description.Architecture.Options, Running(context.Model));
         bool isSeen = context.Purpose == ScorePurpose.Initial && test.Data.TestFrom < forecaster.Calibration.HeldOutFrom;
-        const string Seen = "the initial model was fitted to times that are held out now, so the metrics may be too good";
-        return test.Backtest.Score(forecaster, isSeen ? [new(NoticeCode.AlreadyTrained, Seen)] : []);
+        return test.Backtest.Score(forecaster, isSeen ? [new(NoticeCode.AlreadyTrained, Seen)] : [], context.Peers);
     }
+
+    public override long CountValues(nn.Module model) => Trees.CountValues(model);
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => Trees.CreateModel(description);
 
@@ -151,19 +123,12 @@ internal sealed class ForecastTask : LearningTask, ILearnerTask, IScoredTask
     public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
         new ForecastPredictor(description, Running(module), module);
 
-    private static void Check(TaskOptions options)
-    {
-        if (((string[])["--target", "--time-column", "--horizon"]).FirstOrDefault(option => options.ValueOf(option) is null) is { } absent)
-        {
-            throw new ArgumentException(
-                $"--task forecast needs {absent}, as in --target sales --time-column day --horizon 14 [--group-column store]");
-        }
+    private static TreeSettings SettingsOf(TaskOptions options) => TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed);
 
-        if (options.ValueOf("--threshold") is not null) throw new ArgumentException("--threshold does not apply to --task forecast");
-        if (options.Initial is not null
-            && ((string[])["--known-columns", "--ignore", "--column"]).FirstOrDefault(one => options.ValueOf(one) is not null) is { } kept)
-        {
-            throw new ArgumentException($"{kept} contradicts --init-from, whose model keeps its columns: remove the option");
-        }
+    private sealed class Backtests(ForecastTask task, TaskOptions options, ModelDescription description, TrainingData splits)
+        : DescribedData(task, options, description, _ => splits)
+    {
+        // A forecast is scored on the later rows of the same series.
+        public override HeldOutRows HeldOut => HeldOutRows.Of(Options, Options.TestData is not null) with { GroupColumn = null };
     }
 }

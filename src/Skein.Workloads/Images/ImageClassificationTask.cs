@@ -18,20 +18,14 @@ internal sealed class ImageClassificationTask : LearningTask
 
     private static readonly string[] OfTables = ["--target", "--ignore", .. TableOptions.Flags];
 
-    public override string Name => ImageWorkload.Name;
-
-    public override string Summary => "its images are labeled by their class folders or shards";
-
-    public override IReadOnlyList<string> Goals => [ModelTasks.Classification];
-
-    public override IReadOnlyList<string> Options =>
-        ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment", "--image-column", "--positive", .. OfTables];
-
-    public override string PreprocessingKind => ImagePreprocessing.Kind;
-
-    public override ExportedInput ExportedInput => ExportedInput.Image;
-
-    public override bool PredictsFiles => true;
+    public override TaskTraits Traits { get; } = new(ImageWorkload.Name, "its images are labeled by their class folders or shards")
+    {
+        Goals = [ModelTasks.Classification],
+        Options = [.. TaskOptions.OfTables.Except(["--column"]), "--image-size", "--augment", "--image-column"],
+        Partition = "images",
+        PreprocessingKind = ImagePreprocessing.Kind,
+        ExportedInput = ExportedInput.Image,
+    };
 
     /// <summary>Returns how a job's images are read and split.</summary>
     public static ImageTask SettingsOf(TaskOptions options) => new()
@@ -39,40 +33,40 @@ internal sealed class ImageClassificationTask : LearningTask
         TestData = options.TestData,
         ValidationSplit = options.ValidationSplit,
         Group = options.Group,
-        Size = options.Get<int?>("--image-size"),
+        Size = options.ImageSize,
         MatchesImageNet = options.Pretrained is not null,
         SkipBadImages = options.SkipBadRows,
         Seed = options.Seed,
-        PositiveLabel = options.Get<string>("--positive"),
+        PositiveLabel = options.Positive,
         Initial = options.Initial?.Description is { } kept ? (ImagePreprocessing.FromJson(kept.Preprocessing), kept.ReadTarget()) : null,
         Table = TableOf(options),
         HasFirstRules = options.HasFirstRules,
     };
 
     // A target implies a table, so that validating a job needs no request to its storage.
-    public override bool Claims(TaskOptions options) => options.ValueOf("--image-column") is not null
-        || ((options.ValueOf("--target") is null || LocalPath.SchemeOf(options.Data) is null) && ImageSet.Holds(options.Data))
-        || (options.Get<IReadOnlyList<string>>("--column") is null or [] && TableOf(options)?.HasOnlyPaths(options.Data) == true);
+    public override bool Claims(TaskOptions options) => options.ImageColumn is not null
+        || ((options.Target is null || LocalPath.SchemeOf(options.Data) is null) && ImageSet.Holds(options.Data))
+        || (options.Column is [] && TableOf(options)?.HasOnlyPaths(options.Data) == true);
 
-    public override Workload Create(TaskOptions options)
+    public override Workload Check(TaskOptions options)
     {
-        if (TableOf(options) is null && OfTables.Prepend("--image-column").FirstOrDefault(IsSet) is { } option)
+        if (TableOf(options) is null && OfTables.Prepend("--image-column").FirstOrDefault(options.Given.Contains) is { } option)
         {
             throw new ArgumentException(option == "--image-column"
                 ? "--image-column needs a local table file as DATA, and --target with the column of labels"
-                : $"{option} does not apply to {options.Data}: {Summary}; for labels in a table, pass that table as DATA");
+                : $"{option} does not apply to {options.Data}: {Traits.Summary}; for labels in a table, pass that table as DATA");
         }
 
-        var augmentation = Enum.Parse<ImageAugmentation>(options.Get<string>("--augment") ?? "shift", ignoreCase: true);
-        if (options.Initial is { } initial) return ImageWorkload.Retrain(initial, Prepare, augmentation);
+        var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? "shift", ignoreCase: true);
+        if (options.Initial is { } initial) return ImageWorkload.Retrain(initial, Open, augmentation);
         return options.Pretrained is { } weights
-            ? ImageWorkload.FineTune(ResNetWeights.Open(weights), Prepare, augmentation)
-            : ImageWorkload.Create(Prepare, augmentation);
+            ? ImageWorkload.FineTune(ResNetWeights.Open(weights), Open, augmentation)
+            : ImageWorkload.Create(Open, augmentation);
 
-        PreparedImages Prepare() => new(options.Data, SettingsOf(options));
-
-        bool IsSet(string name) => options.ValueOf(name) is not (null or false or IReadOnlyList<string> { Count: 0 });
+        PreparedImages Open() => new(options.Data, SettingsOf(options));
     }
+
+    public override TaskData Prepare(TaskOptions options) => new NetworkData(this, options, Check(options));
 
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
     {
@@ -85,11 +79,12 @@ internal sealed class ImageClassificationTask : LearningTask
         };
     }
 
-    public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained)
+    public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options)
     {
-        if (schema.Image is not { } shape || pretrained is not null) return null;
+        if (schema.Image is not { } shape || options.Pretrained is not null) return null;
         // ResNet-18 has batch normalization, whose running statistics clients cannot share.
-        if (model is not (null or ImageModels.Cnn)) throw new ArgumentException($"unknown federated image model '{model}'; choose cnn");
+        string model = options.Model ?? ImageModels.Cnn;
+        if (model != ImageModels.Cnn) throw new ArgumentException($"unknown federated image model '{model}'; choose cnn");
         var preprocessing = new ImagePreprocessing(
             shape, [.. Enumerable.Repeat(FederatedMean, shape.Channels)], [.. Enumerable.Repeat(FederatedDeviation, shape.Channels)]);
         return new(
@@ -119,12 +114,11 @@ internal sealed class ImageClassificationTask : LearningTask
 
     private static ImageTable? TableOf(TaskOptions options)
     {
-        string? target = options.Get<string>("--target") ?? options.Initial?.Description.ReadTarget().Name;
+        string? target = options.Target ?? options.Initial?.Description.ReadTarget().Name;
         if (target is null || !ImageTable.IsOne(options.Data)) return null;
-        IEnumerable<string> ignored = options.Get<IReadOnlyList<string>>("--ignore") ?? [];
-        return new(options.Reading, target, options.Get<string>("--image-column"))
+        return new(options.Reading, target, options.ImageColumn)
         {
-            Ignored = [.. ignored.SelectMany(static names => names.Split(',').Append(names))],
+            Ignored = [.. options.Ignore.SelectMany(static names => names.Split(',').Append(names))],
         };
     }
 

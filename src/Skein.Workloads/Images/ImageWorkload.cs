@@ -77,9 +77,8 @@ public static class ImageWorkload
     internal static Workload Retrain(InitialModel initial, Func<PreparedImages> prepare, ImageAugmentation augmentation) =>
         Deferred(() => Fit(prepare(), augmentation, start: null, initial), start: null, initial);
 
-    private static Workload Deferred(Func<Workload> fit, ResNetWeights? start, InitialModel? initial = null) => Outline(
-        static _ => throw new InvalidOperationException("an image model depends on its data: use the fitted workload"), start, initial)
-        .FittedBy(fit);
+    private static Workload Deferred(Func<Workload> fit, ResNetWeights? start, InitialModel? initial = null) =>
+        Outline(DeferredWorkload.Unfitted, start, initial).FittedBy(fit);
 
     private static Workload Fit(PreparedImages images, ImageAugmentation augmentation, ResNetWeights? start, InitialModel? initial = null)
     {
@@ -95,39 +94,30 @@ public static class ImageWorkload
         int classes = target.Labels.Count;
         Workload workload = Outline(model => start?.CreateModel(classes) ?? ImageModels.Create(model, shape, classes), start, initial);
         Hyperparameters defaults = initial?.Adjust(workload.Defaults, classes) ?? workload.Defaults;
-        return workload = workload with
+        workload = workload with
         {
             Defaults = defaults with { Epochs = epochs },
             SampleShape = [shape.Channels, shape.Height, shape.Width],
             DescribeModel = model => Describe(preprocessing, target, start?.Architecture ?? model),
-            InspectData = () => new DataInspection(workload, DataReport.Of(images)),
-            PrepareAsync = _ =>
-            {
-                var validation = new ImageDataset(images.Validation, preprocessing, ImageAugmentation.None);
-                ImageDataset test = images.Test is null ? validation : new(images.Test, preprocessing, ImageAugmentation.None);
-                return Task.FromResult(new TrainingData(new ImageDataset(images.Training, preprocessing, augmentation), test)
-                {
-                    Validation = new(validation) { Patience = 3 + (epochs / 3), KeepBest = true },
-                    HasValidationFiles = images.HasValidationFiles,
-                    Target = target,
-                    Fitted = workload,
-                });
-            },
         };
-    }
-
-    private static nn.Module<Tensor, Tensor> StartFrom(InitialModel initial, nn.Module<Tensor, Tensor> network)
-    {
-        using nn.Module trained = initial.LoadInto(CreateModel(initial.Description));
-        InitialModel.Copy(trained, network, []);
-        return network;
+        return workload.WithData(DataReport.Of(images), _ =>
+        {
+            var validation = new ImageDataset(images.Validation, preprocessing, ImageAugmentation.None);
+            ImageDataset test = images.Test is null ? validation : new(images.Test, preprocessing, ImageAugmentation.None);
+            return new(new ImageDataset(images.Training, preprocessing, augmentation), test)
+            {
+                Validation = new(validation) { Patience = 3 + (epochs / 3), KeepBest = true },
+                HasValidationFiles = images.HasValidationFiles,
+                Target = target,
+            };
+        });
     }
 
     private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create, ResNetWeights? start, InitialModel? initial) => new()
     {
         Name = Name,
         Description = "classifies images",
-        Models = initial?.Description.Architecture.Model is { } kept ? [new(kept, _ => StartFrom(initial, create(kept)))]
+        Models = initial?.Description.Architecture.Model is { } kept ? [new(kept, _ => initial.Start(create(kept), CreateModel))]
             : start is not null ? [new(start.Path, _ => create(start.Path))]
             : [new(ImageModels.Cnn, _ => create(ImageModels.Cnn)), new(ImageModels.ResNet, _ => create(ImageModels.ResNet))],
         Defaults = start is null && initial?.Description.Architecture.Model is null or ImageModels.Cnn or ImageModels.ResNet

@@ -8,34 +8,34 @@ internal sealed class LanguageModelTask : LearningTask
 {
     private const string TokenizerFile = "tokenizer.tiktoken";
 
-    public override string Name => ModelTasks.LanguageModel;
-
-    public override string Summary => "a built-in language model learns from the whole text, and is tested on its last tenth";
-
-    public override IReadOnlyList<string> Goals => [ModelTasks.LanguageModel];
-
-    public override IReadOnlyList<string> Options => ["--tokenizer", "--context"];
-
-    public override string PreprocessingKind => LanguageModel.PreprocessingKind;
-
-    public override ExportedInput ExportedInput => ExportedInput.Tokens;
-
-    public override IReadOnlyList<string> Files => [TokenizerFile];
+    public override TaskTraits Traits { get; } =
+        new(ModelTasks.LanguageModel, "a built-in language model learns from the whole text, and is tested on its last tenth")
+        {
+            Goals = [ModelTasks.LanguageModel],
+            Options = ["--tokenizer", "--context"],
+            PreprocessingKind = LanguageModel.PreprocessingKind,
+            ExportedInput = ExportedInput.Tokens,
+            PredictsFiles = false,
+            HasFixedDefaults = true,
+            Files = [TokenizerFile],
+        };
 
     public override bool Claims(TaskOptions options) => options is { Goal: ModelTasks.LanguageModel, Pretrained: null };
 
-    public override Workload Create(TaskOptions options)
+    public override Workload Check(TaskOptions options)
     {
-        Workload workload = LanguageModel.Create(options.Get<string>("--model"), new LanguageOptions
+        Workload workload = LanguageModel.Create(options.Model, new LanguageOptions
         {
             TextFile = LocalPath.Checked(options.Data, "the text of a language model"),
-            Tokenizer = options.Get<string>("--tokenizer"),
-            Context = options.Get<int?>("--context"),
+            Tokenizer = options.Tokenizer,
+            Context = options.Context,
         });
         if (options.Initial is not { } initial) return workload;
         ModelChoice kept = workload.Choice(initial.Description.Architecture.Model);
         return workload with { Models = [kept with { Create = embedding => initial.LoadInto(kept.Create(embedding)) }] };
     }
+
+    public override TaskData Prepare(TaskOptions options) => new NetworkData(this, options, Check(options));
 
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
     {

@@ -7,16 +7,6 @@ using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Recommending;
 
-/// <summary>A job's interactions, and what its learner has chosen and measured with all ranks, for rank 0 to save and report.</summary>
-internal sealed class AlsRun(InteractionLog log)
-{
-    public InteractionLog Log => log;
-
-    public RecommenderOptions? Options { get; set; }
-
-    public IReadOnlyDictionary<ScorePurpose, TaskScore>? Scores { get; set; }
-}
-
 /// <summary>
 /// Implicit alternating least squares. Each rank holds the interactions of a range of users and of a range of items. A step solves the
 /// rank's users, all-gathers their vectors, and does the same for the items. Every vector is computed by one rank from the same values in
@@ -31,7 +21,7 @@ internal sealed class AlsLearner : ILearner
     private const int RowsPerChunk = 64, FinalSteps = 3;
 
     private readonly LearnerContext context;
-    private readonly AlsRun run;
+    private readonly RecommendData data;
     private readonly InteractionLog log;
     private readonly RecommenderOptions options;
     private readonly FoldInRanker? initial;
@@ -44,9 +34,10 @@ internal sealed class AlsLearner : ILearner
     private int activeUsers, steps;
 
     /// <exception cref="InvalidDataException">The data has changed, or has nothing to learn from or to score.</exception>
-    public AlsLearner(LearnerContext context, AlsRun run, RecommenderOptions outline)
+    public AlsLearner(LearnerContext context, RecommenderOptions outline)
     {
-        (this.context, this.run, log, width) = (context, run, run.Log, outline.Constants.Factors);
+        (this.context, data) = (context, (RecommendData)context.Data);
+        (log, width) = (data.Log, outline.Constants.Factors);
         Read(holdsOut: true);
         foreach (bool isTest in Splits) new RankingScore(log, byUser, isTest).Choose(Group);
         options = Complete(outline);
@@ -60,11 +51,11 @@ internal sealed class AlsLearner : ILearner
 
     public bool IsFinished => steps >= PlannedSteps;
 
-    public long? PlannedSteps => context.Options.Get<int?>("--iterations") ?? DefaultIterations;
+    public long? PlannedSteps => context.Options.Iterations ?? DefaultIterations;
 
     private ProcessGroup Group => context.Group;
 
-    private bool[] Splits => log.Test is null ? [false] : context.Options.Get<bool>("--validation-metrics") ? [true, false] : [true];
+    private bool[] Splits => log.Test is null ? [false] : context.Options.ValidationMetrics ? [true, false] : [true];
 
     /// <summary>Returns the objective as a share of that of vectors of zeros.</summary>
     public double Step()
@@ -90,7 +81,7 @@ internal sealed class AlsLearner : ILearner
         }
 
         ((RecommenderModel)context.Model).Set(items, PopularShares());
-        if (Group.Rank == 0) (run.Options, run.Scores) = (options, scores);
+        (data.Chosen, data.Scores) = (options, scores);
     }
 
     public byte[] Save() => [.. BitConverter.GetBytes(steps), .. MemoryMarshal.AsBytes(items.AsSpan())];

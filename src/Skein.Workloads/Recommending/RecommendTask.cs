@@ -9,29 +9,23 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Recommending;
 
 /// <summary>Recommends items to users, from a table of clicks or purchases.</summary>
-internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
+internal sealed class RecommendTask : LearningTask
 {
     private const string Model = "als", UserOption = "--user-column", ItemOption = "--item-column";
 
-    public override string Name => ModelTasks.Recommend;
-
-    public override string Summary => "--task recommend reads a user, an item, a weight and a time, and takes no gradient steps";
-
-    public override IReadOnlyList<string> Goals => [ModelTasks.Recommend];
-
-    public override IReadOnlyList<string> Options =>
-    [
-        UserOption, ItemOption, "--target", "--time-column", "--test-data", "--validation-split", "--skip-bad-rows", .. TableOptions.Flags,
-        "--factors", "--iterations", "--confidence", "--regularization",
-    ];
-
-    public override string PreprocessingKind => RecommenderInput.Name;
-
-    public override ExportedInput ExportedInput => ExportedInput.None;
-
-    public override bool PredictsFiles => true;
-
-    public IReadOnlyList<TaskMetric> Metrics => [new(RankingScore.Ndcg, Maximizes: true), new(RankingScore.Recall, Maximizes: true)];
+    public override TaskTraits Traits { get; } = new TaskTraits(
+        ModelTasks.Recommend, "--task recommend reads a user, an item, a weight and a time, and takes no gradient steps")
+    {
+        Goals = [ModelTasks.Recommend],
+        Options =
+        [
+            UserOption, ItemOption, "--target", "--time-column", "--test-data", "--validation-split", "--skip-bad-rows",
+            .. TableOptions.Flags, "--factors", "--iterations", "--confidence", "--regularization",
+        ],
+        Metrics = [new(RankingScore.Ndcg, Maximizes: true), new(RankingScore.Recall, Maximizes: true)],
+        Partition = "users",
+        PreprocessingKind = RecommenderInput.Name,
+    }.WithLearner(Model, "iterations");
 
     /// <summary>Reads and splits a job's data as training does. The second result has notes about the choice of files.</summary>
     /// <exception cref="InvalidDataException">The data is bad.</exception>
@@ -47,12 +41,10 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
         InteractionTable? test = files.TestData is not { } separate
             ? null
             : new(separate, columns with { Weight = columns.Weight is null ? null : separate.FindColumn(columns.Weight), Time = null });
-        bool holdsOut = test is null || options.Get<bool>("--validation-metrics");
-        string? identity = options.Workers.Total == 1 ? null : JsonSerializer.Serialize<object?[]>(
-        [
-            DataVersion.Of(options.Data), table.Files, columns, options.SkipBadRows, options.Initial?.Identity,
-            .. TableOptions.Flags.Select(options.ValueOf),
-        ]);
+        bool holdsOut = test is null || options.ValidationMetrics;
+        string? identity = options.Workers.Total == 1
+            ? null
+            : JsonSerializer.Serialize<object?[]>([DataVersion.Of(options.Data), table.Files, columns, options.ReadingKey]);
         var data = new InteractionTable(table, columns);
         var log = new InteractionLog(
             data, test, holdsOut ? holdOut : null, options.Group, initial?.Items ?? [], identity, initial?.LearnedUntilIn(data));
@@ -61,111 +53,17 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
 
     public override bool Claims(TaskOptions options) => options.Goal is { } goal
         ? goal == Name
-        : (options.Get<string>(UserOption) ?? options.Get<string>(ItemOption)) is not null;
+        : (options.UserColumn ?? options.ItemColumn) is not null;
 
-    public override Workload Create(TaskOptions options)
+    public override Workload? Check(TaskOptions options)
     {
         ColumnsOf(options);
-        if (options.Get<float?>("--threshold") is not null) throw DecisionThresholds.Unusable(null);
+        if (options.Threshold is not null) throw DecisionThresholds.Unusable(null);
         if (options.HasFirstRules) throw new ArgumentException("--data-rules 1 is older than --task recommend: remove the option");
-        var outline = new Workload
-        {
-            Name = Name,
-            Description = "recommends items to users",
-            Models = [new(Model, static _ => throw new InvalidOperationException("the model depends on the data: use the fitted one"))],
-            // No trainer uses them.
-            Defaults = new(Epochs: 1, BatchSize: 4096, "sgd", LearningRate: 0.1),
-        };
-        return outline.FittedBy(() => Fit(outline, options));
+        return null;
     }
 
-    public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial)
-    {
-        InteractionColumns columns = RecommenderInput.Of(initial.Description).Columns;
-        Dictionary<string, object?> options = new()
-        {
-            ["--task"] = Name,
-            [UserOption] = columns.User,
-            [ItemOption] = columns.Item,
-            ["--factors"] = RecommenderOptions.Of(initial.Description).Constants.Factors,
-        };
-        if (columns.Weight is not null) options["--target"] = columns.Weight;
-        return options;
-    }
-
-    public ILearner Start(LearnerContext context) =>
-        new AlsLearner(context, RunOf(context.Data), OutlineOf(context.Options, RunOf(context.Data).Log));
-
-    public ModelDescription Calibrate(ScoreContext context) =>
-        context.Description with { Architecture = new(Name, Model, ToJson(RunOf(context.Data).Options)) };
-
-    public TaskScore Score(ScoreContext context) => RunOf(context.Data).Scores![context.Purpose];
-
-    public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => RecommenderModel.Of(description);
-
-    public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
-        new RecommendPredictor(description, RecommenderModel.RankerOf(description, module), module);
-
-    private static AlsRun RunOf(TrainingData data) => ((OpaqueRows<AlsRun>)data.Train).Content;
-
-    private static InteractionColumns ColumnsOf(TaskOptions options)
-    {
-        return new(
-            Required(UserOption, "users"), Required(ItemOption, "items"), options.Get<string>("--target"),
-            options.Get<string>("--time-column"));
-
-        string Required(string option, string what) => options.Get<string>(option)
-            ?? throw new ArgumentException($"--task recommend needs {option} with the column of {options.Data} that names the {what}");
-    }
-
-    private static HoldOut HoldOutOf(TaskOptions options) => new(options.ValidationSplit ?? HoldOut.DefaultShare, options.Seed);
-
-    // The learner fills in the zeros, which depend on the number of distinct pairs.
-    private static RecommenderOptions OutlineOf(TaskOptions options, InteractionLog log)
-    {
-        RecommenderOptions? kept = options.Initial is { } initial ? RecommenderOptions.Of(initial.Description) : null;
-        var constants = new AlsConstants(
-            options.Get<int?>("--factors") ?? AlsLearner.DefaultFactors,
-            options.Get<double?>("--confidence") ?? kept?.Constants.Confidence ?? 0, Penalty: 0, log.TypicalWeight);
-        return new(constants, options.Get<double?>("--regularization") ?? kept?.Regularization ?? AlsLearner.DefaultRegularization);
-    }
-
-    private static JsonObject ToJson<T>(T value) => JsonSerializer.SerializeToNode(value, ModelDescription.Json)!.AsObject();
-
-    private static IEnumerable<string> Describe(InteractionLog log)
-    {
-        (InteractionColumns columns, string name) = (log.Data.Columns, log.Data.Table.Name);
-        yield return $"{name}: {log.Rows:N0} interactions of {log.Users.Length:N0} users with {log.Catalog.Length:N0} items"
-            + (log.Test is null ? "" : $"; {log.Test.Table.Name}: {log.TestRows:N0} test interactions");
-        if (columns.Weight is not null) yield return $"  {"weight",-11} {columns.Weight} (median {log.TypicalWeight:G5})";
-    }
-
-    private static IEnumerable<Notice> CheckSplit(TaskOptions options, InteractionLog log)
-    {
-        InteractionColumns columns = log.Data.Columns;
-        if (columns.Weight is not null && log.Test is { Columns.Weight: null })
-        {
-            yield return new(NoticeCode.MissingValues,
-                $"{log.Test.Table.Name} has no column '{columns.Weight}', so all of its interactions are to be found");
-        }
-
-        if (log.Test is not null && columns.Time is not null && !options.Get<bool>("--validation-metrics"))
-        {
-            yield return new(
-                NoticeCode.UnusedColumn, $"'{columns.Time}' is not used, because the test data replaces the latest interactions");
-        }
-
-        if (options.Initial is not { } initial || log.Test is not null || log.HoldsOutOnlyNewer) yield break;
-        RecommenderInput before = RecommenderInput.Of(initial.Description);
-        HoldOut now = HoldOutOf(options);
-        bool areRandom = columns.Time is null && before is { Columns.Time: null, HasTestData: false };
-        if (areRandom && before.HoldOut.Seed == now.Seed && before.HoldOut.Share >= now.Share) yield break;
-        yield return new(NoticeCode.AlreadyTrained,
-            "the initial model may have been trained on the interactions that are held out now, so the metrics of both "
-            + "models may be too good: pass new interactions as --test-data");
-    }
-
-    private Workload Fit(Workload outline, TaskOptions options)
+    public override TaskData Prepare(TaskOptions options)
     {
         (InteractionLog log, IReadOnlyList<Notice> notices) = Open(options);
         int width = OutlineOf(options, log).Constants.Factors;
@@ -188,22 +86,90 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
         var description = new ModelDescription { Architecture = new(Name, Model), Task = Name, Preprocessing = ToJson(input) };
         var report = new DataReport(Describe(log), [.. notices, .. log.Notices(), .. CheckSplit(options, log)]);
         string digest = $"{log.Checksum:x16} {log.Catalog.Length} {width} {input.HoldOut} {log.Data.Columns.Time} {log.Test is null}";
-        Workload fitted = outline;
-        return fitted = outline with
+        return new RecommendData(this, options, log, description, width, digest) { Report = report };
+    }
+
+    public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial)
+    {
+        InteractionColumns columns = RecommenderInput.Of(initial.Description).Columns;
+        Dictionary<string, object?> options = new()
         {
-            Models = [new(Model, _ => new RecommenderModel(log.Catalog.Length, width))],
-            DescribeModel = _ => description,
-            InspectData = () => new(fitted, report),
-            PrepareAsync = _ => Task.FromResult(Load() with { Fitted = fitted }),
+            ["--task"] = Name,
+            [UserOption] = columns.User,
+            [ItemOption] = columns.Item,
+            ["--factors"] = RecommenderOptions.Of(initial.Description).Constants.Factors,
         };
+        if (columns.Weight is not null) options["--target"] = columns.Weight;
+        return options;
+    }
 
-        TrainingData Load()
+    public override ILearner Fit(LearnerContext context) =>
+        new AlsLearner(context, OutlineOf(context.Options, ((RecommendData)context.Data).Log));
+
+    public override ModelDescription Calibrate(ScoreContext context) =>
+        context.Description with { Architecture = new(Name, Model, ToJson(((RecommendData)context.Data).Chosen)) };
+
+    public override TaskScore Score(ScoreContext context) => ((RecommendData)context.Data).Scores![context.Purpose];
+
+    public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => RecommenderModel.Of(description);
+
+    public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
+        new RecommendPredictor(description, RecommenderModel.RankerOf(description, module), module);
+
+    private static InteractionColumns ColumnsOf(TaskOptions options)
+    {
+        return new(
+            options.UserColumn ?? throw Missing(UserOption, "users"), options.ItemColumn ?? throw Missing(ItemOption, "items"),
+            options.Target, options.TimeColumn);
+
+        ArgumentException Missing(string option, string what) =>
+            new($"--task recommend needs {option} with the column of {options.Data} that names the {what}");
+    }
+
+    private static HoldOut HoldOutOf(TaskOptions options) => new(options.ValidationSplit ?? HoldOut.DefaultShare, options.Seed);
+
+    // The learner fills in the zeros, which depend on the number of distinct pairs.
+    private static RecommenderOptions OutlineOf(TaskOptions options, InteractionLog log)
+    {
+        RecommenderOptions? kept = options.Initial is { } initial ? RecommenderOptions.Of(initial.Description) : null;
+        var constants = new AlsConstants(
+            options.Factors ?? AlsLearner.DefaultFactors,
+            options.Confidence ?? kept?.Constants.Confidence ?? 0, Penalty: 0, log.TypicalWeight);
+        return new(constants, options.Regularization ?? kept?.Regularization ?? AlsLearner.DefaultRegularization);
+    }
+
+    private static JsonObject ToJson<T>(T value) => JsonSerializer.SerializeToNode(value, ModelDescription.Json)!.AsObject();
+
+    private static IEnumerable<string> Describe(InteractionLog log)
+    {
+        (InteractionColumns columns, string name) = (log.Data.Columns, log.Data.Table.Name);
+        yield return $"{name}: {log.Rows:N0} interactions of {log.Users.Length:N0} users with {log.Catalog.Length:N0} items"
+            + (log.Test is null ? "" : $"; {log.Test.Table.Name}: {log.TestRows:N0} test interactions");
+        if (columns.Weight is not null) yield return $"  {"weight",-11} {columns.Weight} (median {log.TypicalWeight:G5})";
+    }
+
+    private static IEnumerable<Notice> CheckSplit(TaskOptions options, InteractionLog log)
+    {
+        InteractionColumns columns = log.Data.Columns;
+        if (columns.Weight is not null && log.Test is { Columns.Weight: null })
         {
-            var run = new AlsRun(log);
-            OpaqueRows<AlsRun> test = Rows();
-            return new(Rows(), test) { Validation = new(log.Test is null ? test : Rows()), HasValidationFiles = log.Test is not null };
-
-            OpaqueRows<AlsRun> Rows() => new(run, (int)Math.Min(log.Rows, int.MaxValue), digest);
+            yield return new(NoticeCode.MissingValues,
+                $"{log.Test.Table.Name} has no column '{columns.Weight}', so all of its interactions are to be found");
         }
+
+        if (log.Test is not null && columns.Time is not null && !options.ValidationMetrics)
+        {
+            yield return new(
+                NoticeCode.UnusedColumn, $"'{columns.Time}' is not used, because the test data replaces the latest interactions");
+        }
+
+        if (options.Initial is not { } initial || log.Test is not null || log.HoldsOutOnlyNewer) yield break;
+        RecommenderInput before = RecommenderInput.Of(initial.Description);
+        HoldOut now = HoldOutOf(options);
+        bool areRandom = columns.Time is null && before is { Columns.Time: null, HasTestData: false };
+        if (areRandom && before.HoldOut.Seed == now.Seed && before.HoldOut.Share >= now.Share) yield break;
+        yield return new(NoticeCode.AlreadyTrained,
+            "the initial model may have been trained on the interactions that are held out now, so the metrics of both "
+            + "models may be too good: pass new interactions as --test-data");
     }
 }

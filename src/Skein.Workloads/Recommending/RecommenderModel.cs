@@ -125,6 +125,6 @@ internal sealed class RecommenderModel : nn.Module<Tensor, Tensor>
         popularity.data<float>().CopyFrom(shares);
     }
 
-    public override Tensor forward(Tensor input) =>
-        throw new NotSupportedException($"a recommender takes histories instead of tensors: use {nameof(Data.Prediction.Predictor)}");
+    /// <summary>Maps the vectors of users [n, factors] to their scores for all items [n, items].</summary>
+    public override Tensor forward(Tensor input) => nn.functional.linear(input, factors);
 }

@@ -10,13 +10,13 @@ public static class TableWorkload
     private const int SmallestBatch = 96, UsualSteps = 2000, TokenSteps = 600, FewestEpochs = 10, MostEpochs = 200;
     private const double FinalRate = 0.01, EpisodeWeightDecay = 3;
 
-    private static readonly Hyperparameters Unfitted = new(FewestEpochs, SmallestBatch, "adamw", 6e-3, WarmupSteps: 50, WeightDecay: 0.3);
+    internal static readonly Hyperparameters Unfitted = new(FewestEpochs, SmallestBatch, "adamw", 6e-3, WarmupSteps: 50, WeightDecay: 0.3);
 
     /// <summary>Returns a workload that reads no data until it is inspected or loaded.</summary>
     /// <param name="prepare">Reads the table; called at most once, and not at all if its rows are in the cache.</param>
     /// <param name="streaming">Null for the defaults.</param>
     public static Workload Create(Func<PreparedTable> prepare, TableStreaming? streaming = null) =>
-        Create(prepare, streaming, initial: null);
+        Create(() => EncodedTable.Open(prepare, streaming ?? new()), initial: null);
 
     /// <summary>Returns the workload for a prepared table, with defaults that suit its size. A large table is streamed.</summary>
     public static Workload Create(PreparedTable table)
@@ -26,21 +26,13 @@ public static class TableWorkload
     }
 
     /// <summary>Returns a workload that starts from a model, unless that is null. The table must keep that model's preprocessing.</summary>
-    internal static Workload Create(Func<PreparedTable> prepare, TableStreaming? streaming, InitialModel? initial) =>
-        Outline(static _ => throw new InvalidOperationException("a table's model depends on its data: use the fitted workload"))
-            .FittedBy(() => Create(EncodedTable.Open(prepare, streaming ?? new()), initial));
+    internal static Workload Create(Func<EncodedTable> open, InitialModel? initial) =>
+        Outline(DeferredWorkload.Unfitted).FittedBy(() => Create(open(), initial));
 
-    private static Workload Create(EncodedTable table, InitialModel? initial)
+    internal static Workload Create(EncodedTable table, InitialModel? initial)
     {
         TablePreprocessor preprocessor = table.Preprocessor;
-        Workload? workload = null;
-        return workload = Outline(CreateModel, table, initial) with
-        {
-            DescribeModel = Describe,
-            InspectData = () => new DataInspection(workload!, table.Report),
-            PrepareAsync = cancellationToken =>
-                Task.FromResult(table.Load(Patience(workload!.Defaults), cancellationToken) with { Fitted = workload }),
-        };
+        return (Outline(CreateModel, table, initial) with { DescribeModel = Describe }).WithData(table.Report, table.Load);
 
         ModelDescription Describe(string model) => initial is null
             ? TableModels.Describe(preprocessor, model)

@@ -35,7 +35,17 @@ internal sealed record FederatedRecipe(
 
     /// <summary>The checksum of a pretrained model's tokenizer, which all parties must share.</summary>
     public string? Tokenizer { get; init; }
+
+    /// <summary>What follows the last round; null for nothing.</summary>
+    public FederatedCalibration? Calibration { get; init; }
 }
+
+/// <summary><see cref="LearningTask.Calibrate"/> in two halves, between which a federation carries the parties' statistics.</summary>
+/// <param name="Count">Returns sums by name over one party's held-out rows.</param>
+/// <param name="Apply">Merges such sums, and returns the description to save. The flag says that they are one device's own.</param>
+internal sealed record FederatedCalibration(
+    Func<nn.Module<Tensor, Tensor>, InMemoryDataset, IReadOnlyDictionary<string, double>> Count,
+    Func<ModelDescription, IEnumerable<IReadOnlyDictionary<string, double>>, bool, ModelDescription> Apply);
 
 /// <summary>One party's labeled data.</summary>
 /// <param name="Path">A file, a folder or a pattern.</param>

@@ -41,6 +41,14 @@ internal sealed record InitialModel(string Folder, ModelDescription Description)
         return network;
     }
 
+    /// <summary>Gives a network, which may have further classes, this model's weights, and returns it.</summary>
+    public nn.Module<Tensor, Tensor> Start(nn.Module<Tensor, Tensor> network, Func<ModelDescription, nn.Module<Tensor, Tensor>> create)
+    {
+        using nn.Module trained = LoadInto(create(Description));
+        Copy(trained, network, []);
+        return network;
+    }
+
     /// <summary>Copies all parameters and buffers. An axis that has grown is that of the classes, whose old logits stay the same.</summary>
     /// <param name="initial">The trained network.</param>
     /// <param name="network">The new one.</param>

@@ -7,58 +7,54 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Tasks;
 
 /// <summary>
-/// One kind of learning from a user's data: how it is read and trained, how its model is stored, run and exported, and how it is federated.
-/// A task is stateless. It throws <see cref="ArgumentException"/> for a bad option, and <see cref="InvalidDataException"/> for a bad file.
-/// This base class is the task of a workload's model whose input Skein does not read from files.
+/// One kind of learning: how its data is prepared, and how its model is fitted, scored, saved and applied. Every rank makes the same calls,
+/// and merges its share of the work through the group that it is given. A task is stateless. It throws <see cref="ArgumentException"/> for
+/// a bad option, and <see cref="InvalidDataException"/> for a bad file.
 /// </summary>
-internal class LearningTask
+internal abstract class LearningTask
 {
-    /// <summary>The name of its workloads, and of the architecture in <c>model.json</c>.</summary>
-    public virtual string Name => "";
+    public abstract TaskTraits Traits { get; }
 
-    /// <summary>Says what the task learns, as the reason for refusing an option.</summary>
-    public virtual string Summary => "";
-
-    /// <summary>The values of <c>--task</c> that it accepts.</summary>
-    public virtual IReadOnlyList<string> Goals => [ModelTasks.Classification, ModelTasks.Regression];
-
-    /// <summary>The options about data that it accepts. A job that has any other task's option is refused.</summary>
-    public virtual IReadOnlyList<string> Options => [];
-
-    /// <summary>The <c>kind</c> of its models' preprocessing. Several tasks may share one.</summary>
-    public virtual string PreprocessingKind => "standardize";
-
-    /// <summary>The input that its exported ONNX files take.</summary>
-    public virtual ExportedInput ExportedInput => ExportedInput.Tensor;
-
-    /// <summary>Whether it implements <see cref="CreatePredictor"/>.</summary>
-    public virtual bool PredictsFiles => false;
-
-    /// <summary>The entries that it may write into a model folder beside the weights and the description.</summary>
-    public virtual IReadOnlyList<string> Files => [];
+    public string Name => Traits.Name;
 
     /// <summary>Returns whether a job is for this task, given that no task before it in the registry has claimed it.</summary>
-    public virtual bool Claims(TaskOptions options) => false;
+    public virtual bool Claims(TaskOptions options) => options.Goal == Name;
 
-    /// <summary>Checks the options, and returns a workload that reads, splits and preprocesses the data when it is first needed.</summary>
-    public virtual Workload Create(TaskOptions options) => throw new NotSupportedException();
+    /// <summary>Checks the options, and reads no data.</summary>
+    /// <returns>For a network, the models and defaults against which the trainer's options are checked; otherwise null.</returns>
+    public abstract Workload? Check(TaskOptions options);
+
+    /// <summary>Reads, checks and splits the data, and fits its preprocessing, without loading LibTorch.</summary>
+    public abstract TaskData Prepare(TaskOptions options);
+
+    /// <summary>Starts or resumes the fit of a task with a <see cref="TaskTraits.Learner"/>. A trainer fits the others.</summary>
+    public virtual ILearner Fit(LearnerContext context) => throw new NotSupportedException();
+
+    /// <summary>Fits what must follow training, such as a threshold, and returns the description to save.</summary>
+    public virtual ModelDescription Calibrate(ScoreContext context) => TargetScore.Calibrate(context);
+
+    /// <summary>Measures a calibrated model beside a baseline. By default, it is a classifier or a regression model.</summary>
+    public virtual TaskScore Score(ScoreContext context) => TargetScore.Of(context);
 
     /// <summary>
     /// Returns the options that one of its models fixes for retraining, such as <c>--target</c>; null if it cannot start from that model.
-    /// <see cref="Create"/> then gets them with <see cref="TaskOptions.Initial"/>, whose weights and preprocessing it must keep.
+    /// <see cref="Prepare"/> then gets them with <see cref="TaskOptions.Initial"/>, whose weights and preprocessing it must keep.
     /// </summary>
     public virtual IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial) => null;
 
     /// <summary>Returns the function that turns a retrained model's input into that of its initial model, which knows fewer ids.</summary>
     public virtual Func<Tensor, Tensor> InputOf(InitialModel initial) => static features => features;
 
-    /// <summary>Returns how a federation trains a schema; null if the schema and the model are another task's.</summary>
-    /// <param name="schema">The partners' data.</param>
-    /// <param name="model">The name of a model, or null for the default.</param>
-    /// <param name="pretrained">The folder of a pretrained model, or null.</param>
-    public virtual FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained) => null;
+    /// <summary>Returns the folder of the pretrained model that one of its models started from, or null.</summary>
+    public virtual string? BaseOf(ModelDescription description) => null;
 
-    /// <summary>Builds the network of a description, with parameters drawn from LibTorch's generator.</summary>
+    /// <summary>Returns whether a <c>KEY=VALUE</c> parameter of its engine is a whole number; null if it has no such parameters.</summary>
+    public virtual bool? IsWholeNumber(string parameter) => null;
+
+    /// <summary>Returns how a federation trains a schema; null if the schema and the model are another task's.</summary>
+    public virtual FederatedRecipe? Federate(DataSchema schema, TaskOptions options) => null;
+
+    /// <summary>Builds the model of a description, with any parameters drawn from LibTorch's generator.</summary>
     public virtual nn.Module<Tensor, Tensor> CreateModel(ModelDescription description)
     {
         (string name, string model, _) = description.Architecture;
@@ -68,6 +64,9 @@ internal class LearningTask
         if (workload.Language is not null) workload = workload.WithLanguage(model, Language.LanguageModel.OptionsOf(description));
         return workload.AsIn(description).CreateModel(model, seed: 0);
     }
+
+    /// <summary>Returns the number of a model's fitted values.</summary>
+    public virtual long CountValues(nn.Module model) => model.parameters().Sum(static parameter => parameter.numel());
 
     /// <summary>Loads a model that has a format of its own; null if its weights are to be loaded into <see cref="CreateModel"/>.</summary>
     public virtual nn.Module<Tensor, Tensor>? Load(string folder, ModelDescription description) => null;
@@ -86,12 +85,9 @@ internal class LearningTask
     public virtual Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
         throw new NotSupportedException();
 
-    /// <summary>Adds its <see cref="Files"/> to a model folder that is being written.</summary>
+    /// <summary>Adds its <see cref="TaskTraits.Files"/> to a model folder that is being written.</summary>
     protected virtual void AddFiles(ModelToSave saved, string staged) { }
 }
-
-/// <summary>The raw inputs that an exported file can take. <c>Skein.Export</c> has one format for each.</summary>
-internal enum ExportedInput { None, Tensor, Table, Image, Text, Tokens }
 
 /// <summary>The arguments of <see cref="LearningTask.Write"/>.</summary>
 /// <param name="Folder">The model folder.</param>

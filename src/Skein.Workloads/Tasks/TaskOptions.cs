@@ -1,4 +1,5 @@
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Data;
@@ -8,9 +9,7 @@ using Skein.Data.Series;
 namespace Skein.Workloads.Tasks;
 
 /// <summary>A job as a task sees it. Training and export open the data from the same values, so they hold out the same rows.</summary>
-/// <param name="Data">The path of the training data; empty for a named workload.</param>
-/// <param name="ValueOf">Returns the typed value of an option such as <c>--target</c>, or null if it is not set.</param>
-internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
+internal sealed record TaskOptions
 {
     private const int LargestJob = 16 << 20, MostNames = 40;
 
@@ -21,6 +20,63 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
     /// <summary>The further options of a task whose rows <see cref="TableSplit"/> divides.</summary>
     public static IReadOnlyList<string> OfSplits { get; } = ["--group-column", "--time-column", "--folds"];
 
+    /// <summary>The path of the training data; empty for a named workload.</summary>
+    [JsonPropertyName("workload")]
+    public string Data { get; init; } = "";
+
+    /// <summary>The flags of the options that are set, for naming one in a refusal.</summary>
+    public IReadOnlyList<string> Given { get; init; } = [];
+
+    // JobSpec documents these options. Each is named after its key in job.json.
+    [JsonPropertyName("task")]
+    public string? Goal { get; init; }
+    public string? Model { get; init; }
+    public string? Target { get; init; }
+    public string? TestData { get; init; }
+    public double? ValidationSplit { get; init; }
+    public bool ValidationMetrics { get; init; }
+    public long Seed { get; init; }
+    public int? DataRules { get; init; }
+    public bool SkipBadRows { get; init; }
+    public string? GroupColumn { get; init; }
+    public string? TimeColumn { get; init; }
+    public int? Folds { get; init; }
+    public IReadOnlyList<string> Ignore { get; init; } = [];
+    public IReadOnlyList<string> Column { get; init; } = [];
+    public string? Positive { get; init; }
+    public float? Threshold { get; init; }
+    public string? Separator { get; init; }
+    public string? Decimal { get; init; }
+    public string? DateOrder { get; init; }
+    public string? Header { get; init; }
+    public string? Encoding { get; init; }
+    public string? Sheet { get; init; }
+    public string? Missing { get; init; }
+    public int? Window { get; init; }
+    public int? Horizon { get; init; }
+    public IReadOnlyList<string> KnownColumns { get; init; } = [];
+    public int? Trees { get; init; }
+    public IReadOnlyList<string> TreeOption { get; init; } = [];
+    public string? TimeLimit { get; init; }
+    public double? FalseAlarmRate { get; init; }
+    public string? UserColumn { get; init; }
+    public string? ItemColumn { get; init; }
+    public int? Factors { get; init; }
+    public int? Iterations { get; init; }
+    public double? Confidence { get; init; }
+    public double? Regularization { get; init; }
+    public int? ImageSize { get; init; }
+    public string? ImageColumn { get; init; }
+    public string? Augment { get; init; }
+    public string? Text { get; init; }
+    public string? Tokenizer { get; init; }
+    public int? Context { get; init; }
+    public string? ChatTemplate { get; init; }
+    public bool Packing { get; init; }
+    public int? Lora { get; init; }
+    public string? Precision { get; init; }
+    public bool SequenceParallel { get; init; }
+
     /// <summary>The fold of <c>--folds</c> that is the test data, from 0. Null for the job itself.</summary>
     public int? Fold { get; init; }
 
@@ -28,12 +84,15 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
     public string? Pretrained { get; init; }
 
     /// <summary>The model that training starts from, or null.</summary>
+    [JsonIgnore]
     public InitialModel? Initial { get; init; }
 
     /// <summary>The processes that prepare the data together.</summary>
+    [JsonIgnore]
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 
     /// <summary>The number of workers on this host, and in the whole job.</summary>
+    [JsonIgnore]
     public (int Local, int Total) Workers { get; init; } = (1, 1);
 
     /// <summary>Whether the strategy needs all batches to have the same shape.</summary>
@@ -43,25 +102,21 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
     public bool DefersWeights { get; init; }
 
     /// <summary>Takes the number of rows that the current pass over a table has read.</summary>
+    [JsonIgnore]
     public Action<long>? Progress { get; init; }
 
     /// <summary>The statistics that <c>--window</c> adds for each number column.</summary>
     public IReadOnlyList<WindowStatistic> WindowStatistics { get; init; } = Enum.GetValues<WindowStatistic>();
 
-    public string? Goal => Get<string>("--task");
-
-    public string? TestData => Get<string>("--test-data");
-
-    public double? ValidationSplit => Get<double?>("--validation-split");
-
-    public long Seed => Get<long>("--seed");
-
-    public bool SkipBadRows => Get<bool>("--skip-bad-rows");
-
     /// <summary>Whether the data is to be split and preprocessed as the first release did, for a run that it started.</summary>
-    public bool HasFirstRules => Get<int?>("--data-rules") == 1;
+    public bool HasFirstRules => DataRules == 1;
 
-    public TableOptions Reading => TableOptions.Parse(Get<string>) with { SkipBadRows = SkipBadRows };
+    [JsonIgnore]
+    public TableOptions Reading =>
+        TableOptions.Parse(Separator, Decimal, DateOrder, Header, Encoding, Sheet, Missing) with { SkipBadRows = SkipBadRows };
+
+    /// <summary>The values that decide how files are read, for the key of a cache.</summary>
+    public object?[] ReadingKey => [Separator, Decimal, DateOrder, Header, Encoding, Sheet, Missing, SkipBadRows, Initial?.Identity];
 
     /// <summary>Returns the options of the run that holds a model folder; none if the folder was moved out of its run.</summary>
     /// <exception cref="JsonException">The run's <c>job.json</c> is damaged.</exception>
@@ -69,30 +124,21 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
     {
         var folder = new DirectoryInfo(Path.TrimEndingDirectorySeparator(Path.GetFullPath(modelFolder)));
         string file = Path.Combine(folder.Parent?.FullName ?? folder.FullName, RunFiles.Job);
-        Dictionary<string, object?> job = folder.Name == RunFiles.ModelFolder && File.Exists(file)
-            ? JsonSerializer.Deserialize<Dictionary<string, object?>>(BoundedFile.ReadAllBytes(file, LargestJob)) ?? []
-            : [];
-        job.TryAdd("data_rules", 1);
-        string data = $"{job.GetValueOrDefault("workload")}";
-        bool isPath = Path.IsPathRooted(data) || LocalPath.SchemeOf(data) is not null;
-        return new(isPath ? data : "", option => job.GetValueOrDefault(option[2..].Replace('-', '_')))
+        if (folder.Name != RunFiles.ModelFolder || !File.Exists(file)) return new() { DataRules = 1 };
+        var job = JsonElement.Parse(BoundedFile.ReadAllBytes(file, LargestJob));
+        TaskOptions run = job.Deserialize<TaskOptions>(ModelDescription.Json) ?? throw new JsonException($"{file} holds no job");
+        return run with
         {
+            Data = Path.IsPathRooted(run.Data) || LocalPath.SchemeOf(run.Data) is not null ? run.Data : "",
+            DataRules = run.DataRules ?? 1,
             // A retrained model has the columns and the order of classes that its own initial model gave the data.
-            Initial = job.ContainsKey("init_from") ? InitialModel.Open(folder.FullName) : null,
+            Initial = job.TryGetProperty("init_from", out _) ? InitialModel.Open(folder.FullName) : null,
         };
     }
 
-    /// <summary>Returns the value of an option, or the type's default if it is not set.</summary>
-    public T? Get<T>(string option) => ValueOf(option) switch
-    {
-        null => default,
-        JsonElement recorded => recorded.Deserialize<T>(),
-        var value => (T)value,
-    };
-
     /// <summary>Returns the columns in a repeatable option. An entry is a column of the table, or else a list with commas.</summary>
-    public IEnumerable<string> ColumnsIn(string option, Table table) =>
-        (Get<IReadOnlyList<string>>(option) ?? []).SelectMany(names => table.FindColumn(names) is null
+    public static IEnumerable<string> ColumnsIn(IEnumerable<string> entries, Table table) =>
+        entries.SelectMany(names => table.FindColumn(names) is null
             ? names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries)
             : [names]);
 
@@ -101,26 +147,26 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
     {
         TableOptions reading = Reading with { Trained = Initial?.Table?.Reading, Prefetches = HasSpareCore() };
         if (Goal == ModelTasks.Anomaly) target = Table.NoTarget;
-        var task = new TableTask(target ?? Get<string>("--target") ?? throw MissingTarget())
+        var task = new TableTask(target ?? Target ?? throw MissingTarget())
         {
             IsClassification = Goal is null ? null : Goal == ModelTasks.Classification,
             ValidationSplit = ValidationSplit,
-            ColumnTypes = ColumnTypes.ParseOverrides(Get<IReadOnlyList<string>>("--column") ?? []),
-            GroupColumn = Get<string>("--group-column"),
-            TimeColumn = Get<string>("--time-column"),
-            Folds = Get<int?>("--folds"),
+            ColumnTypes = ColumnTypes.ParseOverrides(Column),
+            GroupColumn = GroupColumn,
+            TimeColumn = TimeColumn,
+            Folds = Folds,
             Fold = Fold,
             HasFirstRules = HasFirstRules,
             Seed = Seed,
-            PositiveLabel = Get<string>("--positive"),
+            PositiveLabel = Positive,
             Initial = Initial?.Table,
             InitialTarget = Initial?.Description.ReadTarget(),
         };
         return () =>
         {
             (Table table, TableTask opened) = SplitFiles.Open(Data, TestData, reading with { Progress = Progress }, task);
-            opened = opened with { Ignore = [.. ColumnsIn("--ignore", table)] };
-            if (Get<int?>("--window") is { } rows) (table, opened) = WindowedTable.Of(table, opened, rows, WindowStatistics);
+            opened = opened with { Ignore = [.. ColumnsIn(Ignore, table)] };
+            if (Window is { } rows) (table, opened) = WindowedTable.Of(table, opened, rows, WindowStatistics);
             return prepare(table, opened);
         };
     }

@@ -12,19 +12,18 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>Fine-tunes BERT to predict the class or the number of a table's text column.</summary>
 internal sealed class TextClassificationTask : FineTuningTask
 {
-    public override string Summary => "BERT learns to predict the --target of a text column, with its own tokenizer";
+    private const string Summary = "BERT learns to predict the --target of a text column, with its own tokenizer";
 
-    public override IReadOnlyList<string> Options => [.. TaskOptions.OfTables, .. TaskOptions.OfSplits, "--context"];
-
-    public override string PreprocessingKind => TextPreprocessing.Kind;
-
-    public override ExportedInput ExportedInput => ExportedInput.Text;
-
-    public override bool PredictsFiles => true;
+    public override TaskTraits Traits { get; } = TraitsOf(Summary) with
+    {
+        Options = [.. TaskOptions.OfTables, .. TaskOptions.OfSplits, "--context"],
+        PreprocessingKind = TextPreprocessing.Kind,
+        ExportedInput = ExportedInput.Text,
+    };
 
     public override bool Claims(TaskOptions options) => options.Pretrained is not null && Open(options).Family == ModelFamily.Bert;
 
-    public override Workload Create(TaskOptions options) => options.Get<bool>("--sequence-parallel")
+    public override Workload Check(TaskOptions options) => options.SequenceParallel
         ? throw new ArgumentException("--sequence-parallel does not work with BERT: remove it")
         : FineTuningWorkload.ForClassifier(
             Open(options), options.PreparingTable((table, task) => Prepare(table, task, options.Initial)), SettingsOf(options));
@@ -37,9 +36,9 @@ internal sealed class TextClassificationTask : FineTuningTask
     }
 
     // Every party loads its own copy: the coordinator publishes the tokenizer's checksum, and the model's signature covers frozen weights.
-    public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained)
+    public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options)
     {
-        if (pretrained is null) return null;
+        if (options.Pretrained is not { } pretrained) return null;
         if (schema.Target.Type != ColumnType.Category || schema.Image is not null)
         {
             throw new ArgumentException($"--model {pretrained}: in a federation, a pretrained model only classifies the text of a table");

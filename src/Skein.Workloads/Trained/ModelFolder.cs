@@ -110,7 +110,7 @@ public static class ModelFolder
     {
         try
         {
-            return [.. TaskRegistry.Of(Describe(folder)).Files];
+            return [.. TaskRegistry.Of(Describe(folder)).Traits.Files];
         }
         catch (Exception error) when (error is FileNotFoundException or InvalidDataException or NotSupportedException)
         {

@@ -14,7 +14,7 @@ namespace Skein.Workloads.Tasks;
 /// <summary>All tasks. Training, federation, loading, prediction and export find theirs here.</summary>
 internal static class TaskRegistry
 {
-    private static readonly LearningTask None = new();
+    private static readonly NamedTask None = new();
 
     /// <summary>The first task that claims a job or a schema gets it, so the most general one is last. Only tests set this.</summary>
     public static IReadOnlyList<LearningTask> All { get; set; } =
@@ -33,14 +33,15 @@ internal static class TaskRegistry
     ];
 
     /// <summary>The values of <c>--task</c>.</summary>
-    public static IEnumerable<string> Goals => All.Reverse().SelectMany(static task => task.Goals).Distinct();
+    public static IEnumerable<string> Goals => All.Reverse().SelectMany(static task => task.Traits.Goals).Distinct();
 
-    /// <summary>The tasks that <c>--model</c> selects by their name, in place of a table's networks.</summary>
-    public static IEnumerable<LearningTask> TableModels =>
-        All.Reverse().Where(static task => task is TabularTask && task.Name != Tables.TableModels.WorkloadName);
+    /// <summary>Returns the other tasks that learn the same from the same data, and that <c>--model</c> selects by their name.</summary>
+    public static IEnumerable<LearningTask> AlternativesTo(LearningTask task) => All.Reverse().Where(other =>
+        other != task && other.Traits.PreprocessingKind == task.Traits.PreprocessingKind && other.Traits.Learner?.Model == other.Name
+        && other.Traits.Goals.SequenceEqual(task.Traits.Goals));
 
     /// <summary>The options that some task accepts.</summary>
-    public static IEnumerable<string> Options => All.Reverse().SelectMany(static task => task.Options).Distinct();
+    public static IEnumerable<string> Options => All.Reverse().SelectMany(static task => task.Traits.Options).Distinct();
 
     /// <summary>Returns the task that builds an architecture, or else the one that builds the models of named workloads.</summary>
     public static LearningTask Named(string architecture) => All.FirstOrDefault(task => task.Name == architecture) ?? None;
@@ -48,7 +49,7 @@ internal static class TaskRegistry
     /// <summary>Returns the task that stores, runs and exports a model: its own, or else the most general one with its input.</summary>
     public static LearningTask Of(ModelDescription description)
     {
-        LearningTask[] readers = [.. All.Where(task => task.PreprocessingKind == description.PreprocessingKind)];
+        LearningTask[] readers = [.. All.Where(task => task.Traits.PreprocessingKind == description.PreprocessingKind)];
         return Array.Find(readers, task => task.Name == description.Architecture.Workload) ?? readers.LastOrDefault() ?? None;
     }
 }

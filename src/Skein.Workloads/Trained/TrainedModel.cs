@@ -118,7 +118,7 @@ public sealed class TrainedModel : IDisposable
                 model.Description, workload, (features, target) => ModelScoring.Predict(model.Module, features, target), model));
         }
 
-        if (TaskRegistry.Of(description) is { PredictsFiles: true } task)
+        if (TaskRegistry.Of(description) is { Traits.PredictsFiles: true } task)
         {
             return Load(path).Into(device, model => task.CreatePredictor(model.Folder, model.Description, model.Module));
         }
@@ -131,7 +131,7 @@ public sealed class TrainedModel : IDisposable
 
     /// <summary>Returns a predictor for a table model. Disposing it disposes this model.</summary>
     /// <exception cref="InvalidDataException">The model was not trained on a table.</exception>
-    public TablePredictor ToTablePredictor() => new TabularTask().CreatePredictor(Folder, Description, Module);
+    public TablePredictor ToTablePredictor() => (TablePredictor)new TabularTask().CreatePredictor(Folder, Description, Module);
 
     /// <summary>Returns a predictor for an image classifier. Disposing it disposes this model.</summary>
     /// <exception cref="InvalidDataException">The model was not trained on images.</exception>

@@ -15,7 +15,7 @@ namespace Skein.Workloads.Trees;
 /// CPU without LightGBM, and has no gradients. Its only parameter is a hash of the trees, so checksums of the model cover them.
 /// <see cref="forward"/> is thread-safe.
 /// </summary>
-internal sealed class TreeModel : nn.Module<Tensor, Tensor>, ICountedModel
+internal sealed class TreeModel : nn.Module<Tensor, Tensor>
 {
     /// <summary>The file of a model folder that holds the trees.</summary>
     public const string FileName = "trees.txt";

@@ -11,7 +11,7 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Trees;
 
 /// <summary>Predicts one column of a table from the others, with gradient-boosted trees.</summary>
-internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
+internal sealed class TreeTask : TableLearnerTask
 {
     /// <summary>The value of <c>--model</c>.</summary>
     public const string Model = "trees";
@@ -19,25 +19,29 @@ internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
     // The loss of fewer rows is too noisy to stop by.
     private const int FewestStoppingRows = 30, LargestFile = 1 << 30;
 
-    public override string Name => Model;
+    private const string Summary = "--model trees takes no gradient steps, and is configured by --trees and --tree-option";
 
-    public override string Summary => "--model trees takes no gradient steps, and is configured by --trees and --tree-option";
+    public override TaskTraits Traits { get; } =
+        TraitsOf(Model, Summary, "--trees", "--tree-option").WithLearner(Model, "boosting rounds") with { Files = [TreeModel.FileName] };
 
-    public override IReadOnlyList<string> Files => [TreeModel.FileName];
-
-    protected override NumberFeatures Numbers => NumberFeatures.Raw;
-
-    public override Workload Create(TaskOptions options)
+    public override Workload? Check(TaskOptions options)
     {
-        TreeSettings settings = SettingsOf(options);
-        return CreateWorkload(options, static preprocessor => new TreeModel(preprocessor), table =>
-        {
-            IEnumerable<Notice> notes = settings.Check(table.Target, new(table));
-            string objective = settings.ObjectiveOf(table.Target);
-            if (TreeSettings.IsExponential(objective)) options.PreparingTable((data, task) => CheckAmounts(data, task.Target, objective))();
-            return notes;
-        });
+        SettingsOf(options);
+        return base.Check(options);
     }
+
+    public override TaskData Prepare(TaskOptions options)
+    {
+        (TreeSettings settings, EncodedTable table) = (SettingsOf(options), Opening(options, NumberFeatures.Raw)());
+        IEnumerable<Notice> notes = settings.Check(table.Preprocessor.Target, new(table.Preprocessor));
+        string objective = settings.ObjectiveOf(table.Preprocessor.Target);
+        if (TreeSettings.IsExponential(objective)) options.PreparingTable((data, task) => CheckAmounts(data, task.Target, objective))();
+        return DataOf(options, table, notes);
+    }
+
+    public override bool? IsWholeNumber(string parameter) => TreeOption.Get(parameter).IsWhole;
+
+    public override long CountValues(nn.Module model) => ((TreeModel)model).ValueCount;
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
         new TreeModel(TablePreprocessor.FromJson(description.Preprocessing!));
@@ -63,10 +67,10 @@ internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
         }
     }
 
-    public override ILearner Start(LearnerContext context)
+    public override ILearner Fit(LearnerContext context)
     {
         TreeSettings settings = SettingsOf(context.Options);
-        TrainingData data = context.Data;
+        TrainingData data = context.Splits;
         (TreeRows training, TreeRows? stopping) = Divide(data, settings, context.Options.Seed);
         // After --folds, early stopping in the folds has chosen the number of steps.
         if (data.Validation is null && settings.Patience > 0) settings = settings.WithRounds(settings.MostRounds(stopsEarly: true));
@@ -85,7 +89,7 @@ internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
 
     private static TreeSettings SettingsOf(TaskOptions options)
     {
-        var own = TreeSettings.Parse(options.Get<int?>("--trees"), options.Get<IReadOnlyList<string>>("--tree-option") ?? [], options.Seed);
+        var own = TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed);
         return options.Initial is { } initial ? own.Continuing(TreeText.ParametersIn(File.ReadLines(FileIn(initial.Folder)))) : own;
     }
 

@@ -44,7 +44,20 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         Assert.Equal(3, three.Workers);
         Assert.Equal(one.LossHistory, three.LossHistory, static (a, b) => Math.Abs(a - b) <= 1e-4 * Math.Abs(a));
         if (double.IsFinite(one.TestLoss)) Assert.Equal(one.TestLoss, three.TestLoss, 1e-4 * Math.Abs(one.TestLoss));
-        else Assert.All(one.TestMetrics!, metric => Assert.Equal(metric.Value, three.TestMetrics![metric.Key], 1e-5));
+        Assert.Equal(one.TestRows, three.TestRows);
+        Assert.All(one.TestMetrics?.ToArray() ?? [], metric => Assert.Equal(metric.Value, three.TestMetrics![metric.Key], 1e-5));
+    }
+
+    [Theory]
+    [MemberData(nameof(Registered))]
+    public async Task The_task_finds_a_planted_signal(string task)
+    {
+        ((JobSpec job, _), TaskSample sample) = (await runs.OfAsync(task), TaskSamples.All[task]);
+        job = job with { MaxSteps = null, Epochs = sample.Training.Epochs, LearningRate = sample.Training.Rate };
+        TrainSummary run = await NewTaskTests.TrainAsync(job with { RunDirectory = runs.PathOf(task, "whole") });
+
+        (double model, double baseline) = sample.Errors(run);
+        Assert.True(model < 0.8 * baseline, $"the error is {model}, and the baseline's is {baseline}");
     }
 
     [Theory]
@@ -111,7 +124,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     {
         (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
         Workloads.ModelDescription before = Workloads.ModelFolder.Describe(run.RunDirectory);
-        bool takesGradientSteps = TaskRegistry.Of(before) is not ILearnerTask;
+        bool takesGradientSteps = TaskRegistry.Of(before).Traits.Learner is null;
 
         // The same seed holds out the same rows.
         TrainSummary again = await NewTaskTests.TrainAsync(new()

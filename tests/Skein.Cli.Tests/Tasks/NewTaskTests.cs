@@ -73,6 +73,8 @@ public sealed class NewTaskTests : IDisposable
 
         Assert.Equal((75, 2, 4), (stopped.ExitCode, resumed.ResumedFromStep, resumed.Steps));
         Assert.Equal(File.ReadLines(job.Workload).Skip(1).Select(static row => row[^1..]), await LabelsAsync(job.Workload));
+        Assert.Equal((1, 0.25), (resumed.TestMetrics!["accuracy"], resumed.BaselineMetrics!["accuracy"]));
+        Assert.Matches(@"^means, single on 1 worker: 4 classes in [\d.]+ s\n16 held-out rows", resumed.ForPeople());
         EncodedRows[] expected = TrainingRowsOf(job.Workload);
         using var model = TrainedModel.Load(Run);
         float[] means = [.. ((Linear)model.Module).weight.data<float>()];
@@ -122,48 +124,37 @@ public sealed class NewTaskTests : IDisposable
         return File.ReadLines(output).Skip(1).Select(static line => line.Split(',')[0]);
     }
 
-    /// <summary>A task that reads tables as the tabular one does, and is selected by <c>--model</c> with its name.</summary>
-    private abstract class OneModelTask : TabularTask
+    private sealed class SquaresTask : RowTask
     {
-        public override bool Claims(TaskOptions options) => options.Get<string>("--model") == Name;
+        public override TaskTraits Traits { get; } = TraitsOf("squares", "a linear model also sees the squares of the columns");
 
-        public override Workload Create(TaskOptions options)
+        public override bool Claims(TaskOptions options) => options.Model == Name;
+
+        public override Workload Check(TaskOptions options) => new()
         {
-            Func<PreparedTable> prepare = options.PreparingTable(static (table, task) => new PreparedTable(table, task));
-            var outline = new Workload
-            {
-                Name = Name,
-                Description = Summary,
-                Models = [new(Name, static _ => throw new InvalidOperationException("the model depends on the data"))],
-                Defaults = new(Epochs: 10, BatchSize: 12, "adam", LearningRate: 0.1),
-            };
-            return outline.FittedBy(() =>
-            {
-                PreparedTable table = prepare();
-                Workload fitted = outline;
-                return fitted = outline with
-                {
-                    Models = [new(Name, _ => CreateModel(Describe(table.Preprocessor)))],
-                    DescribeModel = _ => Describe(table.Preprocessor),
-                    InspectData = () => new(fitted, []),
-                    PrepareAsync = async token => await TableWorkload.Create(table).LoadAsync(token) with { Fitted = fitted },
-                };
-            });
+            Name = Name,
+            Description = Traits.Summary,
+            Models = [new(Name, DeferredWorkload.Unfitted)],
+            Defaults = new(Epochs: 10, BatchSize: 12, "adam", LearningRate: 0.1),
+        };
+
+        public override TaskData Prepare(TaskOptions options)
+        {
+            EncodedTable table = Opening(options)();
+            ModelDescription description = Describe(table.Preprocessor);
+            Workload network =
+                Check(options) with { Models = [new(Name, _ => CreateModel(description))], DescribeModel = _ => description };
+            return new NetworkData(this, options, network.WithData(table.Report, table.Load));
         }
 
-        public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained) =>
-            model == Name ? base.Federate(schema, null, null)! with { Model = Name, Describe = pooled => Describe(pooled!) } : null;
-
-        private ModelDescription Describe(TablePreprocessor columns) =>
-            TableModels.Describe(columns) with { Architecture = new(Name, Name) };
-    }
-
-    private sealed class SquaresTask : OneModelTask
-    {
-        public override string Name => "squares";
+        public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options) =>
+            Claims(options) ? RecipeOf(schema, Name) with { Describe = pooled => Describe(pooled!) } : null;
 
         public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
             nn.Sequential(new Squares(), nn.Linear(2 * description.Input!.Shape[0], description.Labels.Count));
+
+        private ModelDescription Describe(TablePreprocessor columns) =>
+            TableModels.Describe(columns) with { Architecture = new(Name, Name) };
 
         private sealed class Squares() : nn.Module<Tensor, Tensor>(nameof(Squares))
         {
@@ -171,19 +162,18 @@ public sealed class NewTaskTests : IDisposable
         }
     }
 
-    private sealed class ClassMeansTask : OneModelTask, ILearnerTask
+    private sealed class ClassMeansTask : TableLearnerTask
     {
-        public override string Name => "means";
+        public override TaskTraits Traits { get; } =
+            TraitsOf("means", "the mean of each class is computed").WithLearner("means", "classes");
 
-        public override string Summary => "the mean of each class is computed";
-
-        public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained) => null;
+        public override TaskData Prepare(TaskOptions options) => DataOf(options, Opening(options)(), []);
 
         // The nearest mean m has the largest m·x - m·m / 2.
         public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
             nn.Linear(description.Input!.Shape[0], description.Labels.Count);
 
-        public ILearner Start(LearnerContext context) => new ClassMeans(context);
+        public override ILearner Fit(LearnerContext context) => new ClassMeans(context);
     }
 
     /// <summary>Each step finds the mean of one more class, from the sums of all ranks. Its loss is the share that remains.</summary>
@@ -212,8 +202,8 @@ public sealed class NewTaskTests : IDisposable
         public double Step()
         {
             using var scope = NewDisposeScope();
-            long[] own = [.. Enumerable.Sequence<long>(context.Group.Rank, context.Data.Train.Count - 1, context.Group.WorldSize)];
-            (Tensor features, Tensor labels) = context.Data.Train.Gather(own, CPU);
+            long[] own = [.. Enumerable.Sequence<long>(context.Group.Rank, context.Splits.Train.Count - 1, context.Group.WorldSize)];
+            (Tensor features, Tensor labels) = context.Splits.Train.Gather(own, CPU);
             Tensor rows = features[labels.eq(Known)].to(float64);
             double[] sums = [.. rows.sum(dim: 0).data<double>(), rows.shape[0]];
             context.Group.AllReduce(sums.AsSpan());

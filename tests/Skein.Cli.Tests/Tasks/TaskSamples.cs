@@ -1,3 +1,4 @@
+using Skein.Data.Prediction;
 using Skein.TestKit;
 using SkiaSharp;
 
@@ -12,6 +13,16 @@ internal enum TaskCheck { WorkersAgree, KilledRunResumes, ConfigRepeats, FolderS
 internal sealed record TaskSample(Func<string, string> Write, JobSpec Job)
 {
     public Dictionary<TaskCheck, string> Exemptions { get; init; } = [];
+
+    /// <summary>What a network needs to find the signal in the data.</summary>
+    public (int? Epochs, double? Rate) Training { get; init; }
+
+    /// <summary>Returns the errors of a run's model and of its baseline. Default: by its first metric.</summary>
+    public Func<TrainSummary, (double Model, double Baseline)> Errors { get; init; } = static run => run.TestMetrics!.First() switch
+    {
+        ("mae", var error) => (error, run.BaselineMetrics!["mae"]),
+        var (name, share) => (1 - share, 1 - run.BaselineMetrics![name]),
+    };
 }
 
 /// <summary>The sample of each registered task, by the name of its class.</summary>
@@ -19,28 +30,38 @@ internal static class TaskSamples
 {
     public static Dictionary<string, TaskSample> All { get; } = new()
     {
-        ["TabularTask"] = new(Table, new() { Target = "label", BatchSize = 12 }),
+        ["TabularTask"] = new(Table, new() { Target = "label", BatchSize = 12 }) { Training = (6, null) },
         ["TreeTask"] = new(Table, new() { Target = "label", Model = "trees" }),
         ["AutoTask"] = new(Table, new() { Target = "label", Model = "auto" }),
         ["RecommendTask"] = new(
             RecommendTests.WritePurchases, new() { Task = "recommend", UserColumn = "user", ItemColumn = "item", Target = "count" }),
-        ["AnomalyTask"] = new(Table, new() { Task = "anomaly", BatchSize = 12 }),
+        ["AnomalyTask"] = new(Table, new() { Task = "anomaly", BatchSize = 12 }) { Training = (20, null), Errors = OnWrongLabels },
         ["ForecastTask"] = new(
             static folder => Lines(folder, "sales.csv", ForecastTests.Sales(shops: 3, days: 100)),
             new() { Task = "forecast", Target = "sales", TimeColumn = "day", GroupColumn = "shop", Horizon = 7, KnownColumns = ["promo"] }),
-        ["ImageClassificationTask"] = new(Images, new() { BatchSize = 6 }),
+        ["ImageClassificationTask"] = new(Images, new() { BatchSize = 6 }) { Training = (8, null) },
         ["DetectionTask"] =
-            new(static folder => DetectionTests.WriteSquares(folder, 30), new() { Task = "detection", ImageSize = 32, BatchSize = 6 }),
+            new(static folder => DetectionTests.WriteSquares(folder, 30), new() { Task = "detection", ImageSize = 32, BatchSize = 6 })
+            {
+                Training = (25, null),
+            },
         ["TextClassificationTask"] = new(Texts, new() { Target = "topic", Model = Pretrained("bert"), BatchSize = 6 })
         {
+            Training = (12, 3e-3),
             Exemptions = { [TaskCheck.WorkersAgree] = "BERT has dropout, whose masks each worker draws for itself" },
         },
         ["LanguageModelTask"] = new(Prose, new() { Task = "language-model", Context = 8, BatchSize = 6 })
         {
+            Training = (8, null),
+            // The baseline guesses among the text's 16 characters.
+            Errors = static run => (run.TestLoss, Math.Log(16)),
             Exemptions = { [TaskCheck.ExportPredictsAlike] = "skein generate takes no ONNX file; the export compares its own logits" },
         },
         ["LanguageFineTuningTask"] = new(Completions, new() { Model = Pretrained("llama2"), BatchSize = 6 })
         {
+            Training = (6, 1e-2),
+            // The baseline is the pretrained model.
+            Errors = static run => (run.TestLoss, run.LossHistory[0]),
             Exemptions = { [TaskCheck.ExportPredictsAlike] = "it is exported as a Hugging Face folder, not as ONNX" },
         },
         ["SquaresTask"] = new(Table, new() { Target = "label", Model = "squares", BatchSize = 12 })
@@ -68,6 +89,17 @@ internal static class TaskSamples
         return Path.Combine(folder, name);
     }
 
+    // Each value of a row in the wrong corner is usual, so limits on single columns cannot find it.
+    private static (double, double) OnWrongLabels(TrainSummary run)
+    {
+        string data = Lines(run.RunDirectory, "odd.csv", Enumerable.Range(0, 16)
+            .Select(static row => $"{(row % 2 * 100) + 10},{(row / 2 % 2 * 100) + 10},{"abcd"[row / 4]},{row % 4 != row / 4}")
+            .Prepend("x,y,label,odd"));
+        using Predictor detector = Workloads.TrainedModel.LoadPredictor(run.RunDirectory);
+        TaskScore score = detector.Score(data, new() { TargetColumn = "odd" });
+        return (1 - score.Metrics["auc"], 1 - score.BaselineMetrics!["auc"]);
+    }
+
     private static string Pretrained(string name) => Repository.PathOf($"tests/Skein.Workloads.Tests/Pretrained/fixtures/{name}");
 
     private static string Images(string folder)
@@ -91,7 +123,7 @@ internal static class TaskSamples
         return Lines(folder, "texts.csv", Enumerable.Range(0, 35).Select(row => rows[row % rows.Length]).Prepend("question,topic"));
     }
 
-    private static string Prose(string folder) => Lines(folder, "text.txt", Enumerable.Range(0, 40).Select(static line => $"line {line}"));
+    private static string Prose(string folder) => Lines(folder, "text.txt", Enumerable.Range(0, 40).Select(static line => $"line {line % 10}"));
 
     private static string Completions(string folder) => Lines(folder, "pairs.jsonl", Enumerable.Range(0, 30).Select(static row =>
         $$"""{"prompt": "the lazy", "completion": " dog{{string.Concat(Enumerable.Repeat(" jumps", row % 4))}}"}"""));

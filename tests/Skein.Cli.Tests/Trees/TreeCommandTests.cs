@@ -2,6 +2,7 @@ using System.Text.Json;
 using Skein.Jobs.Tuning;
 using Skein.TestKit;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 
 namespace Skein.Cli.Tests.Trees;
@@ -183,10 +184,10 @@ public sealed class TreeCommandTests : IDisposable
 
     private static async Task WriteTrainingRowsAsync(JobSpec job, string path)
     {
-        using TrainingData data = await TreeTable.LoadAsync(job);
-        using var model = (TreeModel)data.Fitted!.CreateModel("trees", 0);
+        using TaskData data = await TreeTable.LoadAsync(job);
+        using var model = (TreeModel)data.CreateModel("trees");
         using var file = new BinaryWriter(File.Create(path));
-        var rows = new TreeRows(data.Train);
+        var rows = new TreeRows(data.Splits!.Train);
         foreach ((ReadOnlyMemory<float> features, float[] labels) in rows.Read(rows.ShareOf(0, 1), model))
         {
             IEnumerable<float[]> inputs = features.ToArray().Chunk(model.Features.Count);

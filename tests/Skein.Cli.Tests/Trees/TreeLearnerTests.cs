@@ -21,7 +21,7 @@ public sealed class TreeLearnerTests : IDisposable
     {
         JobSpec job = TreeTable.Job(table.Write(classes), option, "bin_construct_sample_cnt=300", "min_data_per_group=10");
         job = job with { Trees = 12 };
-        using TrainingData data = await TreeTable.LoadAsync(job);
+        using TaskData data = await TreeTable.LoadAsync(job);
 
         string one = TreeTable.Fit(job, data, 1).Text;
 
@@ -34,9 +34,9 @@ public sealed class TreeLearnerTests : IDisposable
     public async Task More_workers_than_rows_give_the_same_trees()
     {
         JobSpec job = TreeTable.Job(TaskSamples.Lines(table.PathOf(""), "tiny.csv", ["x,y", "1.5,1.5", "2.5,2.5", "3.5,7.5", "4.5,9.5"]));
-        using TrainingData data = await TreeTable.LoadAsync(job = job with { Task = "regression", Trees = 3 });
+        using TaskData data = await TreeTable.LoadAsync(job = job with { Task = "regression", Trees = 3 });
 
-        Assert.Equal(3, data.Train.Count);
+        Assert.Equal(3, data.Splits!.Train.Count);
         Assert.Equal(TreeTable.Fit(job, data, 1).Text, TreeTable.Fit(job, data, 4).Text);
     }
 
@@ -45,7 +45,7 @@ public sealed class TreeLearnerTests : IDisposable
     {
         IEnumerable<string> rows = Enumerable.Range(0, 60).Select(static row => $"{row % 7}.5,{row}.5,{row}.25");
         JobSpec job = TreeTable.Job(TaskSamples.Lines(table.PathOf(""), "names.csv", rows.Prepend("a:b,a_b,y"))) with { Trees = 1 };
-        using TrainingData data = await TreeTable.LoadAsync(job);
+        using TaskData data = await TreeTable.LoadAsync(job);
 
         string text = TreeTable.Fit(job, data, 1).Text;
 
@@ -57,13 +57,13 @@ public sealed class TreeLearnerTests : IDisposable
     public async Task Early_stopping_keeps_the_best_round_and_never_reads_the_rows_of_the_score()
     {
         JobSpec job = TreeTable.Job(table.Write(0), "learning_rate=0.9", "early_stopping_round=4") with { Trees = 500 };
-        using TrainingData data = await TreeTable.LoadAsync(job);
-        var unreadable = data.Test.Select<(TorchSharp.torch.Tensor, TorchSharp.torch.Tensor)>(static _ => throw new IOException("read"));
+        using TaskData data = await TreeTable.LoadAsync(job);
+        var unreadable = data.Splits!.Test.Select<(TorchSharp.torch.Tensor, TorchSharp.torch.Tensor)>(static _ => throw new IOException("read"));
 
         Ranks.Run(1, TransportKind.InProcess, group =>
         {
-            TrainingData guarded = data with { Test = unreadable, Validation = new(unreadable) };
-            using ILearner learner = TreeTable.Start(job, guarded, group, null, out TreeModel model);
+            data.Splits = data.Splits! with { Test = unreadable, Validation = new(unreadable) };
+            using ILearner learner = TreeTable.Start(job, data, group, null, out TreeModel model);
             List<double> losses = [];
             for (; !learner.IsFinished; losses.Add(learner.ValidationLoss!.Value)) learner.Step();
 
@@ -76,7 +76,7 @@ public sealed class TreeLearnerTests : IDisposable
     public async Task A_lost_rank_is_named_and_the_others_keep_their_last_whole_round()
     {
         JobSpec job = TreeTable.Job(table.Write(2), "num_leaves=7");
-        using TrainingData data = await TreeTable.LoadAsync(job);
+        using TaskData data = await TreeTable.LoadAsync(job);
         byte[]? kept = null;
 
         Ranks.Run(2, TransportKind.InProcess, group =>

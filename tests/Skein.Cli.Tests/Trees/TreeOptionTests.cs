@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.TestKit;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 
 namespace Skein.Cli.Tests.Trees;
@@ -39,7 +40,7 @@ public sealed class TreeOptionTests : IDisposable
     public async Task A_small_table_stops_early_only_on_request()
     {
         JobSpec job = TreeTable.Job(table.Write(0, 200), "learning_rate=0.9") with { Trees = 60 };
-        using TrainingData data = await TreeTable.LoadAsync(job);
+        using TaskData data = await TreeTable.LoadAsync(job);
 
         Assert.Equal(60, CountTrees(job));
         Assert.InRange(CountTrees(job with { TreeOptions = ["learning_rate=0.9", "early_stopping_round=2"] }), 1, 30);
@@ -91,7 +92,7 @@ public sealed class TreeOptionTests : IDisposable
         // The first of every 20 rows differs, and the ranks outnumber those rows.
         IEnumerable<string> rows = Enumerable.Range(0, 60).Select(row => $"{row}.5,{(row % 20 == 0 ? first : rest)}");
         JobSpec job = TreeTable.Job(TaskSamples.Lines(table.PathOf(""), "amounts.csv", rows.Prepend("x,y")), $"objective={objective}");
-        using TrainingData data = await TreeTable.LoadAsync((job = job with { Task = "regression" }) with { TreeOptions = [] });
+        using TaskData data = await TreeTable.LoadAsync((job = job with { Task = "regression" }) with { TreeOptions = [] });
 
         Ranks.Run(4, TransportKind.InProcess, group =>
         {

@@ -55,16 +55,19 @@ internal sealed class TreeTable : IDisposable
     public static JobSpec Job(string data, params string[] options) =>
         new() { Workload = data, Target = "y", Model = "trees", Trees = 25, TreeOptions = options };
 
-    public static Task<TrainingData> LoadAsync(JobSpec job) =>
-        DataChoice.Of(job, ReadingGroup.Alone).LoadAsync(TestContext.Current.CancellationToken);
+    public static async Task<TaskData> LoadAsync(JobSpec job)
+    {
+        TaskData data = new TreeTask().Prepare(job.ToTaskOptions(ReadingGroup.Alone));
+        await data.LoadAsync(TestContext.Current.CancellationToken);
+        return data;
+    }
 
     /// <summary>Starts a rank's learner on a new model, which the caller disposes.</summary>
-    public static ILearner Start(JobSpec job, TrainingData data, ProcessGroup group, byte[]? saved, out TreeModel model) =>
-        new TreeTask().Start(new(
-            DataChoice.ValuesOf(job), model = (TreeModel)data.Fitted!.CreateModel("trees", 0), data, group, null, saved, default));
+    public static ILearner Start(JobSpec job, TaskData data, ProcessGroup group, byte[]? saved, out TreeModel model) =>
+        data.Task.Fit(new(data, model = (TreeModel)data.CreateModel("trees"), group, saved, default) { Options = job.ToTaskOptions() });
 
     /// <summary>Takes steps on some ranks, and returns the content of <c>trees.txt</c> and the state to resume from.</summary>
-    public static (string Text, byte[] Saved) Fit(JobSpec job, TrainingData data, int ranks, byte[]? saved = null, int steps = int.MaxValue)
+    public static (string Text, byte[] Saved) Fit(JobSpec job, TaskData data, int ranks, byte[]? saved = null, int steps = int.MaxValue)
     {
         var results = new (string Text, byte[] Saved)[ranks];
         Ranks.Run(ranks, TransportKind.InProcess, group =>

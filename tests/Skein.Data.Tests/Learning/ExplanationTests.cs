@@ -151,8 +151,8 @@ public sealed class ExplanationTests : TableTest
     public void Residuals_show_errors_that_grow_with_the_prediction()
     {
         var random = new Random(1);
-        var evaluation = new Evaluation(new("y"));
-        for (int row = 0; row < 30_000; row++) evaluation.Add([row], [row * (1 + random.NextDouble())]);
+        var evaluation = new Evaluation(new("y")) { Intervals = new(new("y"), 30_000, null) };
+        for (int row = 0; row < 30_000; row++) evaluation.Intervals.Add([row], [row], [row * (1 + random.NextDouble())]);
 
         ResidualCharts charts = ResidualCharts.Of(evaluation)!;
 

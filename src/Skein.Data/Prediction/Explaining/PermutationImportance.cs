@@ -22,17 +22,21 @@ internal static class PermutationImportance
     /// <param name="predictionsPerColumn">The budget, which allows further rotations of few rows.</param>
     /// <param name="predict">Runs the model.</param>
     /// <param name="options">The threads, and the cancellation token.</param>
+    /// <param name="peers">The processes that divide the columns; null for this one alone.</param>
     public static ImportanceReport Of(
-        TablePreprocessor preprocessor, int rows, double[]? truth, int predictionsPerColumn, Shuffled predict, PredictionOptions options)
+        TablePreprocessor preprocessor, int rows, double[]? truth, int predictionsPerColumn, Shuffled predict, PredictionOptions options,
+        ReadingGroup? peers = null)
     {
         Target target = preprocessor.Target;
         int rotations = Math.Clamp(predictionsPerColumn / rows, 1, rows - 1), chunkRows = LabeledRows.ChunkRows(preprocessor.Width);
         float[] original = Rotate(0, 0);
         double originalError = Error(original);
-        var columns = new ColumnImportance[preprocessor.Columns.Count];
+        int[] own = (peers ??= ReadingGroup.Alone).ShareOf([.. Enumerable.Range(0, preprocessor.Columns.Count)]);
+        var gains = new double[own.Length];
         var threads = new ParallelOptions { MaxDegreeOfParallelism = options.Workers, CancellationToken = options.CancellationToken };
-        Parallel.For(0, columns.Length, threads, column => columns[column] = new(
-            preprocessor.Columns[column].Name, Enumerable.Range(1, rotations).Average(by => Error(Rotate(column, by)) - originalError)));
+        Parallel.For(0, own.Length, threads, at =>
+            gains[at] = Enumerable.Range(1, rotations).Average(by => Error(Rotate(own[at], by)) - originalError));
+        var columns = preprocessor.Columns.Zip(peers.Concat(gains), static (column, gain) => new ColumnImportance(column.Name, gain));
         return new(
             truth is null ? PredictionChange : target.IsClassification ? LogLoss : Rmse, rows,
             [.. columns.OrderByDescending(static column => column.Importance)]);

@@ -28,17 +28,14 @@ internal sealed record DeviceData(
     /// <summary>The rows that set an anomaly detector's threshold; null for other models.</summary>
     public InMemoryDataset? Calibration { get; init; }
 
-    /// <summary>Reads and checks the data, and has the coordinator check the device, before any file changes.</summary>
-    /// <exception cref="UsageException">The data does not suit the task.</exception>
-    /// <exception cref="FederatedException">The coordinator refuses the device.</exception>
-    public static async Task<DeviceData> LoadAsync(DeviceJob job, FederatedTask task, OwnFiles? files, CancellationToken cancellationToken)
+    /// <summary>Reads the device's own files for a workload's model, or else its partition of the workload's data.</summary>
+    public static async Task<DeviceData> LoadAsync(
+        DeviceJob job, WorkloadTask workload, OwnFiles? files, CancellationToken cancellationToken)
     {
-        if (task is SchemaTask schema) return await PrepareAsync(job, schema, files!, cancellationToken);
-        var workload = (WorkloadTask)task;
-        nn.Module<Tensor, Tensor> model = workload.CreateModel(job.Seed);
+        nn.Module<Tensor, Tensor> model = workload.CreateModel(null, job.Seed);
         if (files is null)
         {
-            DeviceData part = PartOf(job, workload, model, await workload.LoadDataAsync(cancellationToken));
+            DeviceData part = PartOf(job, workload, model, (await workload.LoadPublicAsync(cancellationToken))!);
             await IntroduceAsync(job, model, null, cancellationToken);
             return part;
         }
@@ -55,7 +52,7 @@ internal sealed record DeviceData(
         {
             InMemoryDataset train = reader.Read(files.Train, features);
             return new DeviceData(
-                model, workload.Describe(new WorkloadData(train, train), hasOwnData: true, isPrivate: false), train,
+                model, workload.Describe(null, new WorkloadData(train, train), hasOwnData: true, isPrivate: false), train,
                 files.Test is null ? null : reader.Read(files.Test, features));
         }
     }
@@ -69,21 +66,21 @@ internal sealed record DeviceData(
     }
 
     /// <summary>Checks the data against the schema, takes part in the column statistics, and applies the agreed preprocessing.</summary>
-    private static async Task<DeviceData> PrepareAsync(DeviceJob job, SchemaTask task, OwnFiles files, CancellationToken cancellationToken)
+    public static async Task<DeviceData> LoadAsync(DeviceJob job, SchemaTask task, OwnFiles files, CancellationToken cancellationToken)
     {
         PartySamples train = task.Read(files.Train, job.TableOptions);
         PartySamples? test = files.Test is null ? null : task.Read(files.Test, job.TableOptions);
-        (int[] kept, int[] heldOut) = task.IsDetector ? HoldOut.Hashed(train.Rows!.Inputs, oneIn: 4) : (train.All, []);
-        if (task.IsDetector && (kept.Length == 0 || heldOut.Length == 0))
+        (int[] kept, int[] heldOut) = task.Calibration is not null ? HoldOut.Hashed(train.Rows!.Inputs, oneIn: 4) : (train.All, []);
+        if (task.Calibration is not null && (kept.Length == 0 || heldOut.Length == 0))
         {
             throw new UsageException($"{files.Train} has too few rows to hold some out for the threshold: add rows");
         }
 
         LocalColumns? columns = task.Plan is null ? null : ColumnPooling.ColumnsOf(task.Schema, train.Rows!, kept);
-        ModelDescription description = columns is null ? task.Describe(null) : ModelDescription.Parse(
+        ModelDescription description = columns is null ? task.Agree(null) : ModelDescription.Parse(
             Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, columns, cancellationToken)),
             "the coordinator's model description");
-        InMemoryDataset? calibration = task.IsDetector ? BadInput.Refuse(() => train.Encode(description, heldOut)) : null;
+        InMemoryDataset? calibration = task.Calibration is not null ? BadInput.Refuse(() => train.Encode(description, heldOut)) : null;
         return BadInput.Refuse(() => new DeviceData(
             task.CreateModel(description, job.Seed), description, train.Encode(description, kept),
             test?.Encode(description, test.All) ?? calibration)
@@ -113,7 +110,7 @@ internal sealed record DeviceData(
         }
 
         // The device cannot know whether the run is private, but it holds all of this data anyway.
-        return new DeviceData(model, task.Describe(data, hasOwnData: false, isPrivate: false), data.Train, data.Test)
+        return new DeviceData(model, task.Describe(null, data, hasOwnData: false, isPrivate: false), data.Train, data.Test)
         {
             Samples = parts[client],
             TestSamples = split.DivideTest(data)?[client] ?? WithSameLabels(parts[client], data),

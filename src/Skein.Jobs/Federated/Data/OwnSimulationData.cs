@@ -4,7 +4,6 @@ using Skein.Federated.Privacy;
 using Skein.Federated.Statistics;
 using Skein.Training.Data;
 using Skein.Workloads;
-using Skein.Workloads.Anomalies;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -13,15 +12,11 @@ namespace Skein.Jobs;
 /// <summary>
 /// A user's table or images, split across simulated clients. The preprocessing comes from the clients' column statistics.
 /// </summary>
-internal sealed class OwnSimulationData(SchemaTask task, Selection train, Selection test, IReadOnlyList<string>? names) : SimulationData
+internal sealed class OwnSimulationData(SchemaTask task, Selection train, Selection test, IReadOnlyList<string>? names)
+    : SimulationData(task)
 {
-    private ModelDescription? description;
-    private WorkloadData? samples;
+    private readonly SchemaTask task = task;
     private bool isPrivate;
-
-    public override string Name => task.Name;
-
-    public override WorkloadData Samples => samples!;
 
     /// <summary>The rows that set a detector's threshold; null if the test rows do.</summary>
     private Selection? ThresholdRows { get; init; }
@@ -42,7 +37,11 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
             : (new Selection(all), new Selection(task.Read(files.Test, job.TableOptions)));
         // Test data may hold anomalies, but under differential privacy no other rows are public.
         Selection? calibration = null;
-        if (task.IsDetector && test.Samples != all && job.Privacy.Scope is null) (train, calibration) = SelectSides(all, classes: 1, job);
+        if (task.Calibration is not null && test.Samples != all && job.Privacy.Scope is null)
+        {
+            (train, calibration) = SelectSides(all, classes: 1, job);
+        }
+
         // A count of private rows would be outside the guarantee.
         if (job.Privacy.Scope is null) WarnOfDuplicates(train, test);
         if (split.Column is null)
@@ -72,23 +71,25 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
     {
         PooledStatistics? statistics = task.Plan is not { } plan ? null : Usage.Of(() => SimulatedStatistics.Compute(
             plan, [.. Clients.Select(ColumnsOf)], privacy, secureAggregation));
-        (description, isPrivate) = (Usage.Of(() => task.Describe(statistics)), privacy is not null);
-        samples = BadInput.Refuse(
-            () => new WorkloadData(train.Samples.Encode(description, train.Rows), test.Samples.Encode(description, test.Rows)));
+        (Agreed, isPrivate) = (Usage.Of(() => task.Agree(statistics)), privacy is not null);
+        Samples = BadInput.Refuse(
+            () => new WorkloadData(train.Samples.Encode(Agreed, train.Rows), test.Samples.Encode(Agreed, test.Rows)));
 
         LocalColumns ColumnsOf(IReadOnlyList<int> own) =>
             ColumnPooling.ColumnsOf(task.Schema, train.Samples.Rows!, [.. own.Select(place => train.Rows[place])]);
     }
 
-    public override nn.Module<Tensor, Tensor> CreateModel(long seed) => task.CreateModel(description!, seed);
-
-    public override ModelDescription Describe(bool isPrivate) => description!;
-
     public override TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model)
     {
         summary = summary with { ClientNames = names is null ? null : summary.ClientIds?.Select(client => names[client]).ToArray() };
-        if (task.IsDetector) return Calibrate(summary, model);
-        Target target = description!.ReadTarget();
+        if (task.Calibration is { } calibration)
+        {
+            using InMemoryDataset? own = ThresholdRows?.Samples.Encode(Agreed!, ThresholdRows.Rows);
+            Agreed = calibration.Apply(Agreed!, [calibration.Count(model, own ?? Samples.Test)], false);
+            return summary.With(task.Score(Agreed, model, new(Samples.Train, Samples.Test) { Validation = new(own ?? Samples.Test) }));
+        }
+
+        Target target = Agreed!.ReadTarget();
         if (target.IsClassification && !isPrivate)
         {
             var shares = new double[target.Width];
@@ -96,36 +97,8 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
             target = target with { Shares = shares };
         }
 
-        Evaluation evaluation = ModelScoring.Score(model, new TrainingData(Samples.Train, Samples.Test) { Target = target });
-        return summary with
-        {
-            TestMetrics = evaluation.Metrics(),
-            BaselineMetrics = isPrivate ? null : evaluation.BaselineMetrics(),
-            TestIntervals = evaluation.Intervals?.Around(evaluation.Metrics()),
-            TestRows = evaluation.Rows,
-            TestCharts = EvaluationCharts.Of(evaluation),
-            TestResiduals = ResidualCharts.Of(evaluation),
-            Target = target.Name,
-        };
-    }
-
-    public override void Dispose() => samples?.Dispose();
-
-    private TrainSummary Calibrate(TrainSummary summary, nn.Module<Tensor, Tensor> model)
-    {
-        using InMemoryDataset? own = ThresholdRows?.Samples.Encode(description!, ThresholdRows.Rows);
-        InMemoryDataset heldOut = own ?? Samples.Test;
-        description = Calibration.Apply(description!, Calibration.Count(model, heldOut));
-        TaskScore score = Calibration.Measure(description, model, new(Samples.Train, Samples.Test) { Validation = new(heldOut) });
-        return (summary with
-        {
-            TestMetrics = score.Metrics,
-            Baseline = score.Baseline,
-            BaselineMetrics = score.BaselineMetrics,
-            TestIntervals = score.Intervals,
-            TestRows = score.Rows,
-            TestUnit = score.Unit,
-        }).With(score.Notices);
+        summary = summary.With(task.Score(Agreed, model, new(Samples.Train, Samples.Test) { Target = target }));
+        return isPrivate ? summary with { BaselineMetrics = null } : summary;
     }
 
     private static void WarnOfDuplicates(Selection train, Selection test)

@@ -5,6 +5,7 @@ using Skein.Federated;
 using Skein.Federated.Statistics;
 using Skein.Training;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -37,6 +38,12 @@ internal abstract class FederatedTask
     /// <summary>The user's own workload; null for a built-in one or a schema, whose settings for federated training are Skein's.</summary>
     public virtual Workload? Custom => null;
 
+    /// <summary>What follows the last round; null for nothing.</summary>
+    public virtual FederatedCalibration? Calibration => null;
+
+    /// <summary>Whether edge devices can train it. They have no tokenizer, need labels, and cannot weight the loss by the batch.</summary>
+    public abstract bool SuitsEdgeDevices { get; }
+
     protected abstract PublishedTask Published { get; }
 
     /// <summary>Recreates the task that a coordinator has published; null if the text is another program's.</summary>
@@ -56,6 +63,36 @@ internal abstract class FederatedTask
 
     /// <summary>Returns the default settings of local training with an optimizer.</summary>
     public abstract LocalTraining LocalDefaults(string optimizer);
+
+    /// <summary>Returns how a simulation divides the data among its clients.</summary>
+    public virtual ClientSplit SplitOf(SimulationJob job) => ClientSplit.Of(null, job.Partition, job.Clients, job.Seed);
+
+    /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
+    public abstract Task<SimulationData> LoadAsync(SimulationJob job, ClientSplit split, CancellationToken cancellationToken);
+
+    /// <summary>Reads and checks a device's data, and has the coordinator check the device, before any file changes.</summary>
+    /// <exception cref="UsageException">The data does not suit the task.</exception>
+    /// <exception cref="FederatedException">The coordinator refuses the device.</exception>
+    public abstract Task<DeviceData> LoadAsync(DeviceJob job, OwnFiles? files, CancellationToken cancellationToken);
+
+    /// <summary>Loads the data that every party has; null if only the devices have data.</summary>
+    public virtual Task<WorkloadData?> LoadPublicAsync(CancellationToken cancellationToken) => Task.FromResult<WorkloadData?>(null);
+
+    /// <summary>Returns the description that all parties agree on, from the statistics of any <see cref="Plan"/>; null for none.</summary>
+    public virtual ModelDescription? Agree(PooledStatistics? statistics) => null;
+
+    /// <summary>Builds the model, with parameters that depend only on the seed.</summary>
+    public abstract nn.Module<Tensor, Tensor> CreateModel(ModelDescription? agreed, long seed);
+
+    /// <summary>Returns the content of <c>model.json</c>.</summary>
+    /// <param name="agreed">The result of <see cref="Agree"/>.</param>
+    /// <param name="data">Shows the input's shape, if nothing was agreed.</param>
+    /// <param name="hasOwnData">Whether devices fed the model their own files, without a workload's preprocessing.</param>
+    /// <param name="isPrivate">Whether the run has differential privacy, which does not cover exact means of the training data.</param>
+    public virtual ModelDescription Describe(ModelDescription? agreed, WorkloadData? data, bool hasOwnData, bool isPrivate) => agreed!;
+
+    /// <summary>Adds the metrics on the public data. The model is in evaluation mode.</summary>
+    public virtual TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model, WorkloadData data) => summary;
 
     /// <summary>Sets the adapters, before any model is created.</summary>
     public FederatedTask With(LoraOptions? lora)
@@ -116,23 +153,36 @@ internal sealed class WorkloadTask(Workload? workload, string? model) : Federate
         var objective => objective?.Mean ?? Workload.Loss,
     };
 
+    public override bool SuitsEdgeDevices => Custom?.Objective.Sum is null;
+
     protected override PublishedTask Published => new(Name, Model);
 
     public override LoraOptions Configure(LoraOptions lora) => Workload.ConfigureLora?.Invoke(lora) ?? lora;
 
-    public nn.Module<Tensor, Tensor> CreateModel(long seed) => CreateAdapted(chosen => Workload.CreateModel(Model, chosen), seed);
+    public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription? agreed, long seed) =>
+        CreateAdapted(chosen => Workload.CreateModel(Model, chosen), seed);
+
+    public override ClientSplit SplitOf(SimulationJob job) => ClientSplit.Of(Workload, job.Partition, job.Clients, job.Seed);
+
+    public override async Task<SimulationData> LoadAsync(SimulationJob job, ClientSplit split, CancellationToken cancellationToken)
+    {
+        WorkloadData samples = (await LoadPublicAsync(cancellationToken))!;
+        return new(this) { Samples = samples, Clients = split.Divide(samples), TestClients = split.DivideTest(samples) };
+    }
+
+    public override Task<DeviceData> LoadAsync(DeviceJob job, OwnFiles? files, CancellationToken cancellationToken) =>
+        DeviceData.LoadAsync(job, this, files, cancellationToken);
 
     public override LocalTraining LocalDefaults(string optimizer) =>
         new(Epochs: 5, BatchSize: 16, OptimizerChoice.LearningRateOf(optimizer, Workload.DefaultsOf(Model)));
 
-    public async Task<WorkloadData> LoadDataAsync(CancellationToken cancellationToken)
+    public override async Task<WorkloadData?> LoadPublicAsync(CancellationToken cancellationToken)
     {
         await ExternalFiles.FetchAsync(Workload, cancellationToken);
         return await Usage.OfDataAsync(() => Workload.LoadDataAsync(cancellationToken));
     }
 
-    /// <summary>Adds the workload's own test metrics. The model is in evaluation mode.</summary>
-    public TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model, WorkloadData data)
+    public override TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model, WorkloadData data)
     {
         IReadOnlyDictionary<string, double>? evaluated = Workload.Evaluate?.Invoke(model, data);
         if (Custom?.Objective is not { Sum: not null } objective) return summary.WithMetrics(evaluated);
@@ -143,11 +193,7 @@ internal sealed class WorkloadTask(Workload? workload, string? model) : Federate
         return summary.WithMetrics(evaluation, evaluated) with { TestLoss = evaluation.Loss };
     }
 
-    /// <summary>Returns the content of <c>model.json</c>.</summary>
-    /// <param name="data">Shows the input's shape.</param>
-    /// <param name="hasOwnData">Whether devices fed the model their own files, without the workload's preprocessing.</param>
-    /// <param name="isPrivate">Whether the run has differential privacy, which does not cover exact means of the training data.</param>
-    public ModelDescription Describe(WorkloadData data, bool hasOwnData, bool isPrivate)
+    public override ModelDescription Describe(ModelDescription? agreed, WorkloadData? data, bool hasOwnData, bool isPrivate)
     {
         var description = ModelDescription.Of(Workload, Model, data);
         return Workload.Language is null && (hasOwnData || (isPrivate && description.PreprocessingKind == "standardize"))

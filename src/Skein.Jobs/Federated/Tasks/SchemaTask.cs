@@ -1,11 +1,11 @@
 using System.Text;
 using Skein.Data;
+using Skein.Data.Prediction;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Statistics;
 using Skein.Training;
 using Skein.Workloads;
-using Skein.Workloads.Anomalies;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -19,11 +19,11 @@ internal sealed class SchemaTask : FederatedTask
     private readonly LearningTask task;
     private readonly FederatedRecipe recipe;
 
-    private SchemaTask(string json, string source, string? model, string? pretrained)
+    private SchemaTask(string json, string source, TaskOptions options)
     {
         Schema = BadInput.Refuse(() => DataSchema.Parse(json, source));
         (task, recipe) = PretrainedChoice.Opening(() => TaskRegistry.All
-            .Select(one => (one, Recipe: one.Federate(Schema, model, pretrained)!)).First(static offer => offer.Recipe is not null));
+            .Select(one => (one, Recipe: one.Federate(Schema, options)!)).First(static offer => offer.Recipe is not null));
         Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) : null;
     }
 
@@ -42,21 +42,21 @@ internal sealed class SchemaTask : FederatedTask
     /// <summary>Whether every party loads the model from a folder of its own.</summary>
     public bool IsPretrained => recipe.Tokenizer is not null;
 
-    /// <summary>Whether the model is an anomaly detector, whose threshold must be set after the last round.</summary>
-    public bool IsDetector => !Schema.HasTarget;
+    public override FederatedCalibration? Calibration => recipe.Calibration;
 
-    private double? FalseAlarmRate { get; init; }
+    public override bool SuitsEdgeDevices => !IsPretrained && Schema.HasTarget;
 
     protected override PublishedTask Published =>
-        new(null, IsPretrained ? Describe(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer };
+        new(null, IsPretrained ? Agree(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer };
 
     /// <summary>Returns the task of a schema.</summary>
     /// <exception cref="UsageException">The schema is invalid, or the model is unknown.</exception>
-    public static SchemaTask Of(DataSchema schema, string? model, double? falseAlarmRate = null) =>
-        new(schema.ToJson(), "the schema", model, PretrainedChoice.PathOf(model)) { FalseAlarmRate = falseAlarmRate };
+    public static SchemaTask Of(DataSchema schema, string? model, double? falseAlarmRate = null) => new(
+        schema.ToJson(), "the schema",
+        new() { Model = model, Pretrained = PretrainedChoice.PathOf(model), FalseAlarmRate = falseAlarmRate });
 
     /// <summary>Returns the task of a coordinator, whose model is never a path on this device.</summary>
-    public static SchemaTask Of(string json, string? model) => new(json, SchemaSource, model, pretrained: null);
+    public static SchemaTask Of(string json, string? model) => new(json, SchemaSource, new() { Model = model });
 
     /// <summary>Returns the task of a coordinator that fine-tunes a pretrained model.</summary>
     /// <param name="json">The coordinator's schema.</param>
@@ -67,7 +67,7 @@ internal sealed class SchemaTask : FederatedTask
     {
         string folder = PretrainedChoice.PathOf(model)
             ?? throw new UsageException("the coordinator fine-tunes a pretrained model: pass your copy of its folder as --model FOLDER");
-        var task = new SchemaTask(json, SchemaSource, model, folder);
+        var task = new SchemaTask(json, SchemaSource, new() { Model = model, Pretrained = folder });
         return task.recipe.Tokenizer == tokenizer
             ? task
             : throw new UsageException($"the tokenizer of {folder} differs from the coordinator's: use a copy of the same model folder");
@@ -81,19 +81,24 @@ internal sealed class SchemaTask : FederatedTask
     public PartySamples Read(string path, TableOptions options, string? sourceColumn = null) =>
         BadInput.Refuse(() => recipe.Read(new(path, options, sourceColumn, NoticeLog.Raise)));
 
-    /// <summary>Returns the content of <c>model.json</c>, given the statistics of <see cref="Plan"/> if there is one.</summary>
-    public ModelDescription Describe(PooledStatistics? statistics)
-    {
-        ModelDescription description = recipe.Describe(statistics is null ? null : ColumnPooling.Fit(Schema, statistics));
-        return FalseAlarmRate is { } rate ? new AnomalySettings(rate).ApplyTo(description) : description;
-    }
+    public override Task<SimulationData> LoadAsync(SimulationJob job, ClientSplit split, CancellationToken cancellationToken) =>
+        Task.FromResult<SimulationData>(OwnSimulationData.Read(job, this, split));
 
-    /// <summary>Builds the model, with parameters that depend only on the seed.</summary>
-    public nn.Module<Tensor, Tensor> CreateModel(ModelDescription description, long seed) => CreateAdapted(
+    public override Task<DeviceData> LoadAsync(DeviceJob job, OwnFiles? files, CancellationToken cancellationToken) =>
+        DeviceData.LoadAsync(job, this, files!, cancellationToken);
+
+    /// <summary>Scores a model on rows of this process, as <c>skein train</c> would.</summary>
+    public TaskScore Score(ModelDescription description, nn.Module<Tensor, Tensor> model, TrainingData splits) => task.Score(
+        new(new DescribedData(task, new(), description, _ => splits) { Splits = splits }, description, model, ReadingGroup.Alone));
+
+    public override ModelDescription Agree(PooledStatistics? statistics) =>
+        recipe.Describe(statistics is null ? null : ColumnPooling.Fit(Schema, statistics));
+
+    public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription? agreed, long seed) => CreateAdapted(
         chosen =>
         {
             random.manual_seed(chosen);
-            return recipe.CreateModel is { } create ? PretrainedChoice.Opening(create) : task.CreateModel(description);
+            return recipe.CreateModel is { } create ? PretrainedChoice.Opening(create) : task.CreateModel(agreed!);
         },
         seed);
 

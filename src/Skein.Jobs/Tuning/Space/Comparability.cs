@@ -20,7 +20,7 @@ internal static class Comparability
     private static IEnumerable<(string Option, string Effect, object? Value)> Conditions(TrainOptions job)
     {
         JobSpec spec = job.Spec;
-        if (job.Workload.Language is { } language)
+        if (job.Network?.Language is { } language)
         {
             // The resolved values, because each model has its own defaults.
             yield return ("--text", Tokens, language.TextFile);

@@ -1,5 +1,5 @@
 using Skein.Training;
-using Skein.Workloads.Trees;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs.Tuning;
 
@@ -20,7 +20,8 @@ internal static class JobSpace
         if (dimension.Name.StartsWith(JobSpec.SettingPrefix, StringComparison.Ordinal)) return dimension;
         if (JobSpec.NamesTreeOption(dimension.Name))
         {
-            return Usage.Of(() => TreeOption.Get(dimension.Name[JobSpec.TreeOptionPrefix.Length..])).IsWhole ? Whole(dimension) : dimension;
+            string parameter = dimension.Name[JobSpec.TreeOptionPrefix.Length..];
+            return Usage.Of(() => TaskRegistry.All.Any(task => task.IsWholeNumber(parameter) == true)) ? Whole(dimension) : dimension;
         }
 
         JobOption option = JobOption.Find(dimension.Name) ?? throw new UsageException(

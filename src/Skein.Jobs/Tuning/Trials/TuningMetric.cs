@@ -6,10 +6,10 @@ namespace Skein.Jobs.Tuning;
 /// <summary>The entry of <see cref="TrainSummary.ValidationMetrics"/> by which a study compares its trials.</summary>
 internal sealed record TuningMetric(string Name, bool Maximizes)
 {
-    private static readonly string[] Minimized = ["loss", "rmse", "mae", "perplexity", .. OfTasks(maximized: false)];
-    private static readonly string[] Maximized =
-        ["accuracy", "auc", "average_precision", "f1", "r2", "recall_at_10", .. OfTasks(maximized: true)];
-    private static readonly string[] OfRegression = ["rmse", "mae", "r2"], OfClasses = ["accuracy", "auc", "average_precision", "f1"];
+    private static readonly TaskMetric[] Known =
+        [TaskMetric.Loss, .. TaskRegistry.Goals.SelectMany(TaskMetric.Of), .. TaskRegistry.All.SelectMany(static t => t.Traits.Metrics)];
+    private static readonly string[] Minimized = [.. from one in Known where !one.Maximizes select one.Name];
+    private static readonly string[] Maximized = [.. from one in Known where one.Maximizes select one.Name];
 
     /// <summary>Reads <see cref="JobTuner.Metric"/>. A prefix that names a split, as in val_loss, is ignored.</summary>
     /// <exception cref="UsageException">The direction is unknown.</exception>
@@ -31,25 +31,18 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
 
     /// <summary>Returns the metric of a study that names none: its task's main one, or else the loss.</summary>
     public static TuningMetric DefaultFor(TrainOptions job) =>
-        TaskRegistry.Named(job.Workload.Name) is IScoredTask { Metrics: [var main, ..] } ? new(main.Name, main.Maximizes) : Parse("loss");
+        job.Task.Traits.Metrics is [var main, ..] ? new(main.Name, main.Maximizes) : Parse("loss");
 
     /// <summary>Refuses a metric that the job is known not to report. That of a custom workload is checked after its first trial.</summary>
     public void CheckAvailable(TrainOptions job)
     {
-        Workload workload = job.Workload;
-        if (Name == "loss" || Workload.Registered.Any(known => known.Name == workload.Name)) return;
-        bool isOwnData = job.HasOwnData;
-        string[]? available = TaskRegistry.Named(workload.Name) is IScoredTask task ? [.. task.Metrics.Select(static one => one.Name)]
-            : workload.Language is not null ? ["perplexity"]
-            : workload.Evaluate is not null ? ["rmse", "recall_at_10"]
-            : workload.DescribeModel?.Invoke(job.Model).Task switch
-            {
-                ModelTasks.Classification => isOwnData ? OfClasses : ["accuracy"],
-                ModelTasks.LanguageModel => ["perplexity"],
-                ModelTasks.Regression when isOwnData => OfRegression,
-                _ => null,
-            };
-        if (available?.Contains(Name) == false) throw Missing(["loss", .. available]);
+        if (Name == "loss" || Workload.Registered.Any(known => known.Name == job.Task.Name)) return;
+        IEnumerable<TaskMetric> own = job.Task.Traits.Metrics.Concat(TaskMetric.Of(job.Data?.Describe(job.Model).Task));
+        // Without a target, a run has only the trainer's metrics.
+        string[] available = job.Network?.Evaluate is not null ? ["rmse", "recall_at_10"]
+            : job.Network?.Language is not null ? ["perplexity"]
+            : [.. own.Select(static one => one.Name).Where(name => job.HasOwnData || name == "accuracy")];
+        if (available.Length > 0 && !available.Contains(Name)) throw Missing(available.Prepend("loss").Distinct());
     }
 
     /// <summary>Returns the metric of a run; NaN if its loss is not finite, since even such a model has an accuracy.</summary>
@@ -61,9 +54,6 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
         if (!double.IsFinite(metrics.GetValueOrDefault("loss"))) return double.NaN;
         return metrics.TryGetValue(Name, out double value) ? value : throw Missing(metrics.Keys);
     }
-
-    private static IEnumerable<string> OfTasks(bool maximized) =>
-        from task in TaskRegistry.All.OfType<IScoredTask>() from one in task.Metrics where one.Maximizes == maximized select one.Name;
 
     private UsageException Missing(IEnumerable<string> available) =>
         new($"--metric is {Name}, which this job does not report; choose one of: {string.Join(", ", available)}");

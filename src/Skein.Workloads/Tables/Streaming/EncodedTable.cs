@@ -94,11 +94,13 @@ internal sealed class EncodedTable
     }
 
     /// <summary>Returns the splits. Without test data, the last split that has rows is the test split too.</summary>
-    public TrainingData Load(int patience, CancellationToken cancellationToken)
+    public TrainingData Load(CancellationToken cancellationToken)
     {
         Dataset<(Tensor Features, Tensor Labels)>?[] splits = streamed is null
             ? [.. TableDatasets.Load(Preprocessor, counts, sinks => copy(sinks, cancellationToken))]
             : [.. counts.Select((rows, split) => rows == 0 ? null : streamed.Split(split))];
+        int patience = TableWorkload.Patience(TableWorkload.DefaultsFor(Preprocessor, TrainingRows));
+        splits[0]!.PreprocessingDigest = TableModels.Describe(Preprocessor).DigestPreprocessing();
         return new TrainingData(splits[0]!, splits[^1] ?? splits[0]!)
         {
             Validation = splits[1] is { } heldOut ? new(heldOut) { Patience = patience, MinimumChange = 1e-4, KeepBest = true } : null,

@@ -2,10 +2,9 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tasks;
 
 /// <summary>Measures the importance of a table model's columns at the end of its run, on few enough rows to add little time.</summary>
 internal static class HeldOutImportance
@@ -20,30 +19,28 @@ internal static class HeldOutImportance
     private const int FewestSlowRows = 200;
 
     /// <summary>Returns null for another kind of model, and for one with too many columns for the budget (about 400).</summary>
-    /// <param name="model">The whole model.</param>
-    /// <param name="description">Its description.</param>
-    /// <param name="heldOut">Encoded rows that it was not trained on. The sample depends only on their number.</param>
-    public static ImportanceReport? Of(
-        nn.Module<Tensor, Tensor> model, ModelDescription description, Dataset<(Tensor Features, Tensor Labels)> heldOut)
+    /// <remarks>The ranks divide the columns. The sample of the test rows depends only on their number.</remarks>
+    public static ImportanceReport? Of(ScoreContext context)
     {
+        (TaskData data, ModelDescription description, nn.Module<Tensor, Tensor> model, _) = context;
+        Dataset<(Tensor Features, Tensor Labels)> heldOut = context.Rows;
         if (description.PreprocessingKind != TablePreprocessor.Kind) return null;
         var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
         (Target target, int width) = (preprocessor.Target, preprocessor.Width);
         int most = Math.Min(MostRows, Budget / preprocessor.Columns.Count / width);
         if (most < FewestRows || heldOut.Count < 2) return null;
-        if (model is ITimedModel { IsShortOfTime: true }) most = FewestRows;
-        if (model is ICountedModel { ValueCount: > 0 and var values })
+        if (context.Peers.Concat(context.IsShortOfTime).Contains(true)) most = FewestRows;
+        if (data.Task.Traits.Learner is not null && data.Task.CountValues(model) is > 0 and var values)
         {
             most = (int)Math.Min(most, Math.Max(FewestSlowRows, ValueBudget / preprocessor.Columns.Count / values));
         }
 
         using var scope = NewDisposeScope();
-        using var modes = TrainingModes.Evaluate(model);
         (Tensor gathered, Tensor labels) = heldOut.Gather(Sample(heldOut.Count, most), CPU);
         float[] features = gathered.contiguous().data<float>().ToArray(), truth = labels.to(float32).contiguous().data<float>().ToArray();
         if (!target.IsClassification) target.Decode(truth);
         return PermutationImportance.Of(
-            preprocessor, truth.Length, Array.ConvertAll(truth, static value => (double)value), most, Shuffled, new());
+            preprocessor, truth.Length, Array.ConvertAll(truth, static value => (double)value), most, Shuffled, new(), context.Peers);
 
         float[] Shuffled(int start, int column, int[] donors)
         {

@@ -1,0 +1,84 @@
+using Skein.Collectives.Rendezvous;
+using Skein.Data;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>Gives a task its view of a job.</summary>
+internal static class TaskOptionsOfJob
+{
+    /// <summary>Returns the options that the user has set.</summary>
+    public static TaskOptions ToTaskOptions(this JobSpec spec) => new()
+    {
+        Data = spec.Workload ?? "",
+        Given = [.. from one in JobOption.All where one.ToArguments(spec).Any() select one.Name],
+        Initial = spec.InitFrom is { } model ? InitialModel.Open(ModelFolder.Find(model)) : null,
+        Goal = spec.Task,
+        Model = spec.Model,
+        Target = spec.Target,
+        TestData = spec.TestData,
+        ValidationSplit = spec.ValidationSplit,
+        ValidationMetrics = spec.ValidationMetrics,
+        Seed = spec.Seed ?? 0,
+        DataRules = spec.DataRules,
+        SkipBadRows = spec.SkipBadRows,
+        GroupColumn = spec.GroupColumn,
+        TimeColumn = spec.TimeColumn,
+        Folds = spec.Folds,
+        Ignore = spec.Ignore ?? [],
+        Column = spec.Columns ?? [],
+        Positive = spec.Positive,
+        Threshold = spec.Threshold,
+        Separator = spec.Separator,
+        Decimal = spec.DecimalMark,
+        DateOrder = spec.DateOrder,
+        Header = spec.Header,
+        Encoding = spec.TextEncoding,
+        Sheet = spec.Sheet,
+        Missing = spec.Missing,
+        Window = spec.Window,
+        Horizon = spec.Horizon,
+        KnownColumns = spec.KnownColumns ?? [],
+        Trees = spec.Trees,
+        TreeOption = spec.TreeOptions ?? [],
+        TimeLimit = spec.TimeLimit,
+        FalseAlarmRate = spec.FalseAlarmRate,
+        UserColumn = spec.UserColumn,
+        ItemColumn = spec.ItemColumn,
+        Factors = spec.Factors,
+        Iterations = spec.Iterations,
+        Confidence = spec.Confidence,
+        Regularization = spec.Regularization,
+        ImageSize = spec.ImageSize,
+        ImageColumn = spec.ImageColumn,
+        Augment = spec.Augment,
+        Text = spec.Text,
+        Tokenizer = spec.Tokenizer,
+        Context = spec.Context,
+        ChatTemplate = spec.ChatTemplate,
+        Packing = spec.Packing,
+        Lora = spec.Lora,
+        Precision = spec.Precision,
+        SequenceParallel = spec.SequenceParallel,
+    };
+
+    /// <summary>Returns the options with what a task must know of the job's workers and strategy.</summary>
+    public static TaskOptions ToTaskOptions(this JobSpec spec, ReadingGroup group)
+    {
+        if (!DataChoice.NamesData(spec)) return spec.ToTaskOptions() with { Data = "" };
+        int workers = Math.Max(spec.Workers ?? 1, LaunchSettings.ReadElastic(spec, null)?.Most ?? 1);
+        Collectives.ProcessGroupOptions? place = LauncherEnvironment.HasRank() ? LauncherEnvironment.Read() : null;
+        return spec.ToTaskOptions() with
+        {
+            Pretrained = PretrainedChoice.PathOf(spec),
+            Group = group,
+            Workers = (place?.LocalWorldSize ?? workers, Math.Max(workers, place?.WorldSize ?? 1)),
+            NeedsFixedShapes = spec.SequenceParallel || spec.Strategy == MeshTraining.Pipeline
+                || (spec.Mesh is { } mesh && Training.MeshShape.Parse(mesh)[Training.MeshShape.Pipeline] > 1),
+            // Moving a model to another device needs its weights.
+            DefersWeights = spec is { Strategy: MeshTraining.Sharded or MeshTraining.Pipeline or MeshTraining.Mesh, Device: null or "cpu" },
+            Progress = new ReadingLines(spec.Workload!).Report,
+        };
+    }
+}

@@ -1,0 +1,227 @@
+using Skein.Data;
+using Skein.Training;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Fits a task's network with a <see cref="Training.Trainer"/>, under any strategy.</summary>
+internal sealed class NetworkFit : WorkerFit
+{
+    private const int RowsPerPull = 1 << 16;
+    private const string TestPrefix = "test_";
+
+    private readonly StepAccount? account;
+    private readonly DivergenceGuard? guard;
+    private readonly QuantizationAwareTraining? quantization;
+    private readonly GradualPruning? pruning;
+    private readonly long parameterCount;
+    private readonly long? trainableCount;
+    private string? accountTable;
+
+    private NetworkFit(Worker worker, JoinedStrategy job)
+        : base(worker, job)
+    {
+        (TrainOptions options, JobSpec spec, int rank) = (Options, Options.Spec, worker.RankIn(job));
+        (parameterCount, trainableCount) = (options.Task.CountValues(worker.Model), LoraSettings.CountTrainable(worker.Model));
+        if (trainableCount is not null && Progress is not null && !worker.IsSuccessor)
+        {
+            Messages.Inform(
+                $"LoRA: {Lora.Adapters(worker.Model).Count} adapters; training {trainableCount:N0} of {parameterCount:N0} parameters");
+        }
+
+        account = spec.Where ? new StepAccount() : null;
+        guard = spec.AllowNonFinite
+            ? null
+            : new DivergenceGuard(
+                options.Strategy.SharesLosses ? worker.Group : null, rank, options.LearningRate, options.Strategy.LeavesOutNonFinite)
+            { Diverging = Recording.AddUnfinished };
+        quantization = spec.QuantizationAware ? new() : null;
+        pruning = spec.Sparsity is { } sparsity ? new(sparsity) : null;
+        PlannedPause? pause = spec.PauseAt is { } fraction ? new(fraction) : null;
+        GeneratorTurns? turns = options.UsesThreads ? new(options.Seed, rank) : null;
+        Objective objective = options.Workload.Objective;
+        // Anomaly detection must be the first to see a non-finite loss, to find its origin.
+        if (guard is not null && !spec.DetectAnomaly) objective = objective.Watched(guard.Watch);
+        Trainer = new Trainer(worker.Model, job.CreateOptimizer, objective)
+        {
+            Strategy = job.Strategy,
+            Checkpoints = Saving,
+            BatchSize = options.BatchSize,
+            GradientAccumulation = options.GradientAccumulation,
+            MaxSteps = worker.MaxSteps,
+            MaxGradientNorm = options.Strategy is ServerTraining ? null : options.Defaults!.MaxGradientNorm,
+            Seed = options.Seed,
+            Partition = options.Strategy.Partition,
+            Slowdown = options.Straggler is { } straggler && straggler.Rank == rank ? straggler.Factor : 1,
+            VerifyReplicas = spec.VerifyReplicas,
+            DetectAnomaly = spec.DetectAnomaly,
+            PlannedStep = spec.PlannedStep is { } planned ? TimeSpan.FromSeconds(planned) : null,
+            LearningRate = ScheduleSettings.Of(options, Splits.Train.Count),
+            MixedPrecision = PrecisionSettings.MixedOf(options.Precision),
+            Validation = ValidationOf(options, Splits),
+            StepCompleted = account is null ? null : account.Add,
+            // The guard is last, so that the step that ends the run is recorded.
+            Callbacks =
+                [.. new ITrainerCallback?[] { turns, quantization, pruning, pause, Recording, Progress, guard }.OfType<ITrainerCallback>()],
+        };
+        job.Configure?.Invoke(Trainer);
+    }
+
+    public Trainer Trainer { get; }
+
+    private TrainingData Splits => Data.Splits!;
+
+    /// <exception cref="UsageException">An option does not suit the model.</exception>
+    public static Task<NetworkFit> JoinAsync(Worker worker, CancellationToken cancellationToken)
+    {
+        return JoinAsync(worker, Adapt, static (joined, job) => new NetworkFit(joined, job), cancellationToken);
+
+        void Adapt(nn.Module<Tensor, Tensor> model)
+        {
+            if (worker.Options.Precision == "bf16") DeferredWeights.Cast(model, ScalarType.BFloat16);
+            LoraSettings.Apply(worker.Options.Lora, model);
+            WorkerMemory.Apply(worker.Options, model);
+            CompressionSettings.CheckRules(worker.Options, model);
+        }
+    }
+
+    /// <summary>Returns how a trainer validates during the fit; null if it does not.</summary>
+    public static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(TrainOptions options, TrainingData data)
+    {
+        // After cross-validation no rows are held out.
+        if (options.Spec.Folds is not null && data.Validation is null) return null;
+        Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.CanValidate ? data.Validation : null;
+        if (validation is not null && options.Strategy is ServerTraining) validation = validation with { KeepBest = false };
+        // An earlier model has not reached the final sparsity.
+        if (validation is not null && options.Spec.Sparsity is not null) validation = validation with { Patience = null, KeepBest = false };
+        return options.Spec.EvaluateEvery is { } every ? (validation ?? new(data.Test)) with { EverySteps = every } : validation;
+    }
+
+    public override Task<TrainingReport> FitAsync(CancellationToken cancellationToken) =>
+        Trainer.FitAsync(Splits.Train, Options.Epochs, cancellationToken);
+
+    public override void RequestCheckpoint() => Trainer.RequestCheckpoint();
+
+    public override ValueTask DisposeAsync()
+    {
+        Trainer.Optimizer?.Dispose();
+        pruning?.Dispose();
+        return base.DisposeAsync();
+    }
+
+    protected override async Task<Func<TrainSummary, TrainSummary>> MeasureAsync(TrainingReport report, CancellationToken cancellationToken)
+    {
+        TrainingData? heldOut =
+            Options.Spec is { ValidationMetrics: true, Folds: null } ? Splits with { Test = Splits.Validation!.Data } : null;
+        EvaluationReport? validation = heldOut is null ? null : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken), test = null;
+        // Otherwise the folds give the test loss.
+        if (Worker.Folds is null || Splits.Test != Splits.Train)
+        {
+            test = await Trainer.EvaluateAsync(Splits.Test, cancellationToken);
+            guard?.Check(test, report.Steps);
+            Recording.Add(test, Trainer.Position.TotalSteps);
+        }
+
+        // Before the next collective, so that the other ranks are still there.
+        IReadOnlyDictionary<string, double>? own = Evaluate(Splits), ownHeldOut = heldOut is null ? null : Evaluate(heldOut);
+        double peak = LanguageUsage.MeasurePeak(Job.Strategy, Options.Workload, Worker.Device);
+        accountTable = account is null ? null : AccountTable.Gather(Job.Strategy, account);
+        return summary => LanguageUsage.Add(
+            (test is null ? summary : summary.WithMetrics(test, own) with { TestLoss = test.Loss, TestAccuracy = test.Accuracy }) with
+            {
+                ParameterCount = parameterCount,
+                TrainableParameters = trainableCount,
+                ResumedFromStep = Trainer.ResumedFromStep,
+                CheckpointsWritten = Trainer.CheckpointsWritten,
+                CheckpointPauseSeconds = Trainer.CheckpointPause.TotalSeconds,
+                SkippedSteps = summary.SkippedSteps ?? (Trainer.MixedPrecision == MixedPrecision.Float16 ? Trainer.OverflowSteps : null),
+                ValidationMetrics = validation is null ? null : MetricsOf(validation, ownHeldOut),
+            },
+            Options.Workload, peak);
+    }
+
+    protected override Task ThrowIfCanceledAsync(CancellationToken cancellationToken) => Trainer.ThrowIfCanceledAsync(cancellationToken);
+
+    protected override async Task<SavedModel> SaveAsync(string? folder, ReadingGroup? peers)
+    {
+        ModelDescription description = Data.Describe(Options.Model);
+        if (quantization is not null) description = description with { ActivationRanges = quantization.Ranges };
+        if (Data.IsScored && peers is not null)
+        {
+            using nn.Module<Tensor, Tensor> whole = Gather();
+            bool choseEpoch = Trainer.Validation is { KeepBest: true };
+            return SavedModel.Write(folder, new(Data, description, whole, peers) { Folds = Worker.Folds, ChoseEpoch = choseEpoch });
+        }
+
+        if (Data.IsScored) foreach (var _ in Job.Strategy.FullState(Worker.Model)) { }
+        else ModelFolder.Write(folder, description, Worker.Model, Job.Strategy);
+        var saved = new SavedModel(folder, description);
+        if (peers is null || Data.Options.Initial is not { } initial) return saved;
+        using var before = TrainedModel.Load(initial.Folder);
+        var trainer = new Trainer(before.Module.to(Worker.Device), all => OptimizerChoice.Create(Options, all), Options.Workload.Objective)
+        {
+            BatchSize = Math.Max(1, Options.BatchSize / (Options.WorldSize * Options.GradientAccumulation)),
+        };
+        using Strategy strategy = trainer.Strategy;
+        EvaluationReport report = await trainer.EvaluateAsync(Splits.Test);
+        return saved with { Initial = new(report.Samples, MetricsOf(new(report.Loss, null, 0), null)), Overlap = Data.CheckOverlap(peers) };
+    }
+
+    protected override void Conclude()
+    {
+        if (accountTable is not null) Messages.Inform(accountTable);
+    }
+
+    private IReadOnlyDictionary<string, double>? Evaluate(TrainingData splits)
+    {
+        if (Recording.OwnedDirectory is null) return null;
+        Worker.Model.eval();
+        using var noGradients = no_grad();
+        return Options.Workload.Evaluate?.Invoke(Worker.Model, splits.InMemory());
+    }
+
+    private OrderedDictionary<string, double> MetricsOf(EvaluationReport report, IReadOnlyDictionary<string, double>? own)
+    {
+        var metrics = new OrderedDictionary<string, double> { ["loss"] = report.Loss };
+        if (report.Accuracy is { } accuracy) metrics["accuracy"] = accuracy;
+        TaskMetric[] ofTask = TaskMetric.Of(Data.Describe(Options.Model).Task);
+        if (ofTask.Contains(new("perplexity", false))) metrics["perplexity"] = Math.Exp(report.Loss);
+        foreach ((string name, double value) in report.Metrics.Concat(own?.ToArray() ?? []))
+        {
+            metrics[name.StartsWith(TestPrefix, StringComparison.Ordinal) ? name[TestPrefix.Length..] : name] = value;
+        }
+
+        return metrics;
+    }
+
+    // A whole float32 copy is what skein predict will run, and needs no other rank, whatever the strategy.
+    private nn.Module<Tensor, Tensor> Gather()
+    {
+        nn.Module<Tensor, Tensor> whole = Options.Workload.CreateDeferredModel?.Invoke() ?? Data.CreateModel(Options.Model);
+        DeferredWeights.Allocate(whole);
+        LoraSettings.Apply(Options.Lora, whole);
+        Dictionary<string, Tensor> state = whole.state_dict();
+        foreach ((string name, Tensor value) in Job.Strategy.FullState(Worker.Model))
+        {
+            using var noGradient = no_grad();
+            state[name].copy_(value);
+        }
+
+        foreach ((string name, nn.Module module) in Worker.Model.named_modules())
+        {
+            if (module is not RemoteEmbedding table) continue;
+            using var noGradient = no_grad();
+            for (long first = 0; first < table.Spec.Rows; first += RowsPerPull)
+            {
+                using var scope = NewDisposeScope();
+                Tensor ids = arange(first, Math.Min(table.Spec.Rows, first + RowsPerPull));
+                state[$"{name}.weight"].narrow(0, first, ids.numel()).copy_(table.forward(ids));
+            }
+        }
+
+        return whole;
+    }
+}

@@ -1,0 +1,140 @@
+using Skein.Core.Runs;
+using Skein.Data;
+using Skein.Hosting;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using Skein.Training.Elastic;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>One worker's way from a task's data to the saved model and its summary, for as long as its group stays the same.</summary>
+internal abstract class WorkerFit : IAsyncDisposable
+{
+    private readonly long bytesBefore;
+
+    protected WorkerFit(Worker worker, JoinedStrategy job)
+    {
+        (Worker, Job) = (worker, job);
+        bool hasRun = Options.Strategy.HasRunDirectory, isMain = worker.RankIn(job) == 0, ownsRun = hasRun && isMain;
+        if (isMain && !worker.IsSuccessor && job.Notice is { } notice) Messages.Inform(notice);
+        string? run = hasRun ? Options.RunDirectory ?? RunFiles.LauncherDirectory : null;
+        if (ownsRun) run = Path.GetFullPath(run ?? RunWriter.CreateDefaultDirectory(Options.Task.Name));
+        // Launchers such as srun name no directory, so all ranks use rank 0's. A staging directory is each node's own.
+        if (worker.Group is { } group && Options.RunUrl is null) run = group.GatherObjects(run)[0];
+        if (ownsRun) ModelFolder.CheckReplaceable(Path.Combine(run!, ModelFolder.Name));
+        // Now, because the other ranks start writing while rank 0 takes the lock.
+        if (ownsRun && !worker.IsSuccessor && !RunDirectoryLock.IsKeptByLauncher(run!)) RunDirectoryLock.CheckAvailable(run!);
+        Recording = new RunRecording(worker, job, run);
+        Progress = ownsRun ? new TrainProgress(Options.Runner, run!, job.Choice) : null;
+        Saving = hasRun ? Options.Checkpoints.ToOptions(run ?? "", Options) : null;
+        bytesBefore = job.BytesSent();
+    }
+
+    protected Worker Worker { get; }
+
+    protected JoinedStrategy Job { get; }
+
+    protected RunRecording Recording { get; }
+
+    protected TrainProgress? Progress { get; }
+
+    protected CheckpointOptions? Saving { get; }
+
+    protected TrainOptions Options => Worker.Options;
+
+    protected TaskData Data => Options.Data!;
+
+    /// <summary>Trains to the end.</summary>
+    /// <exception cref="TrainingCanceledException">Any rank was cancelled.</exception>
+    public abstract Task<TrainingReport> FitAsync(CancellationToken cancellationToken);
+
+    /// <summary>Saves a checkpoint after the current step. Thread-safe.</summary>
+    public abstract void RequestCheckpoint();
+
+    /// <summary>Scores and saves the trained model. All workers call it; rank 0 writes and returns the summary.</summary>
+    /// <param name="report">The report of the whole fit.</param>
+    /// <param name="elastic">The costs of resizing; null if the job is not elastic.</param>
+    /// <param name="cancellationToken">Stops the evaluation.</param>
+    public async Task<TrainSummary?> ReportAsync(TrainingReport report, ElasticReport? elastic, CancellationToken cancellationToken)
+    {
+        long bytesSent = Job.BytesSent() - bytesBefore;
+        // A fit that its checkpoint had already completed never starts.
+        Recording.Begin();
+        string? directory = Recording.OwnedDirectory;
+        Func<TrainSummary, TrainSummary> addFigures = await MeasureAsync(report, cancellationToken);
+        // Released programs read a language model's weights from the top of the run directory.
+        string? file = Options.Network?.Language is null || directory is null ? null : Path.Combine(directory, RunFiles.ModelWeights);
+        string checksum = ParameterChecksum.Agree(Job.Strategy, Worker.Model, file);
+        RankUsage[] usage = RankUsage.Gather(Job.Strategy, report, bytesSent);
+        int restarts = elastic is null ? 0 : Worker.Group!.GatherObjects(Worker.Place.Restarts).Sum();
+        if (Worker.Group is { WorldSize: > 1 } group) NoticeLog.Record(group.GatherObjects(NoticeLog.All).SelectMany(static own => own));
+        await ThrowIfCanceledAsync(cancellationToken);
+
+        // The datasets of a user's own workload may already be each rank's share.
+        bool isShared = Options.Strategy.ScoresTogether && Data is { IsScored: true, Options.Data.Length: > 0 };
+        ReadingGroup? peers = isShared || directory is not null ? SharedReading.Of(isShared ? Worker.Group : null) : null;
+        SavedModel saved = await SaveAsync(directory is null ? null : Path.Combine(directory, ModelFolder.Name), peers);
+        if (peers is not null) Data.Record(directory, peers);
+        if (directory is null) return null;
+
+        var summary = TrainSummary.Of(Options, Worker.Group, report, usage, checksum, directory);
+        if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
+        summary = saved.AddTo(addFigures(await Job.ReportAsync(summary, usage, cancellationToken)), Data);
+        if (saved.Test is { Loss: { } loss } test) Recording.Add(new(loss, summary.TestAccuracy, test.Rows), report.Steps);
+        if (Options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };
+        summary = summary.WithJobNotices(isShown: Options.Runner is { UseConsole: true, Json: false });
+        Recording.Finish(usage, summary);
+        await Progress!.DisposeAsync();
+        Conclude();
+        Options.Runner.Finished(summary);
+        return summary;
+    }
+
+    public virtual async ValueTask DisposeAsync()
+    {
+        if (Progress is not null) await Progress.DisposeAsync();
+        Recording.Dispose();
+        await Job.DisposeAsync();
+        Worker.Model.Dispose();
+    }
+
+    /// <summary>Trains any folds, creates the model, lets <paramref name="adapt"/> change it, and joins the other workers.</summary>
+    protected static async Task<T> JoinAsync<T>(
+        Worker worker, Action<nn.Module<Tensor, Tensor>>? adapt, Func<Worker, JoinedStrategy, T> create,
+        CancellationToken cancellationToken)
+    {
+        (TrainOptions options, OutOfFold? folds) = (worker.Options, await CrossValidation.RunAsync(worker, cancellationToken));
+        nn.Module<Tensor, Tensor> model = options.Data!.CreateModel(options.Model, options.Strategy.Embedding).to(worker.Device);
+        JoinedStrategy? job = null;
+        try
+        {
+            adapt?.Invoke(model);
+            worker = worker with { Model = model, Folds = folds, MaxSteps = CrossValidation.LastStep(options, folds) };
+            return create(worker, job = await options.Strategy.JoinAsync(worker, cancellationToken));
+        }
+        catch
+        {
+            if (job is not null) await job.DisposeAsync();
+            model.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>Takes the fit's own figures with all workers, and returns the function that adds them to the summary.</summary>
+    protected abstract Task<Func<TrainSummary, TrainSummary>> MeasureAsync(TrainingReport report, CancellationToken cancellationToken);
+
+    /// <summary>Throws on all ranks if any was cancelled. It is the last moment at which they can still stop together.</summary>
+    protected abstract Task ThrowIfCanceledAsync(CancellationToken cancellationToken);
+
+    /// <summary>Scores and saves the model. All workers call it.</summary>
+    /// <param name="folder">The model folder, on the one rank that writes it.</param>
+    /// <param name="peers">The ranks that score; null on any other.</param>
+    protected abstract Task<SavedModel> SaveAsync(string? folder, ReadingGroup? peers);
+
+    /// <summary>Called on rank 0 once all results are on disk.</summary>
+    protected abstract void Conclude();
+}

@@ -1,0 +1,115 @@
+using System.Text.Json;
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
+using Skein.Training.Data;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>A task whose model takes the encoded rows of a table.</summary>
+internal abstract class RowTask : LearningTask
+{
+    public override Func<Tensor, Tensor> InputOf(InitialModel initial)
+    {
+        TablePreprocessor kept = initial.Table!;
+        float[] last = [.. Enumerable.Repeat(float.PositiveInfinity, kept.Width)], unknown = new float[kept.Width];
+        foreach (ColumnEncoder column in kept.Columns)
+        {
+            if (column is CategoryEncoder category) last[kept.OffsetOf(column)] = category.Values.Count;
+            if (column is not TokenEncoder tokens) continue;
+            last.AsSpan(kept.OffsetOf(column), column.Width).Fill(tokens.Vocabulary.Count + TokenEncoder.FirstId - 1);
+            unknown.AsSpan(kept.OffsetOf(column), column.Width).Fill(1);
+        }
+
+        return features => where(features > tensor(last), tensor(unknown), features);
+    }
+
+    public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module)
+    {
+        if (description.PreprocessingKind != TablePreprocessor.Kind) throw new InvalidDataException($"{folder} holds no table model");
+        var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
+        return new TablePredictor(preprocessor, Predict, module);
+
+        float[] Predict(IReadOnlyList<Column> columns)
+        {
+            using Tensor features = tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]);
+            return ModelScoring.Predict(module, features, preprocessor.Target);
+        }
+    }
+
+    protected static TaskTraits TraitsOf(string name, string summary, params string[] own) => new(name, summary)
+    {
+        Options = [.. TaskOptions.OfTables, .. TaskOptions.OfSplits, "--window", .. own],
+        PreprocessingKind = TablePreprocessor.Kind,
+        ExportedInput = ExportedInput.Table,
+    };
+
+    /// <summary>Checks the options of the table, and returns the function that reads, splits and encodes it.</summary>
+    protected Func<EncodedTable> Opening(TaskOptions options, NumberFeatures numbers = NumberFeatures.Scaled)
+    {
+        ReadingGroup group = options.SkipBadRows ? ReadingGroup.Alone : options.Group;
+        Func<PreparedTable> prepare =
+            options.PreparingTable((table, task) => new PreparedTable(table, task with { Group = group, Numbers = numbers }));
+        return () => EncodedTable.Open(prepare, new()
+        {
+            Group = group,
+            LocalWorkers = options.Workers.Local,
+            IsReadOnce = Traits.Learner is not null && numbers == NumberFeatures.Raw,
+            IsShared = options.Workers.Total > 1,
+            // The model's options do not change the rows, so all trials of a study share them.
+            Identify = () => JsonSerializer.Serialize<object?[]>(
+            [
+                DataVersion.Of(options.Data), options.TestData, options.TestData is null ? null : DataVersion.Of(options.TestData),
+                options.ReadingKey, options.Seed, options.Goal, numbers, options.Target, options.Ignore, options.Column, options.Positive,
+                options.ValidationSplit, options.GroupColumn, options.TimeColumn, options.Folds, options.Fold, options.Window,
+                options.HasFirstRules,
+            ]),
+        });
+    }
+
+    /// <summary>Returns how a federation trains one of the <see cref="TableModels"/>.</summary>
+    protected static FederatedRecipe RecipeOf(DataSchema schema, string model)
+    {
+        return new(model, TableModels.Loss, Read, pooled => TableModels.Describe(pooled!, model))
+        {
+            PoolsStatistics = true,
+            Defaults = new(Epochs: 2, BatchSize: 32, "adam", 3e-3),
+            // The gradient of the squared error is unbounded.
+            SgdRate = schema.Target.Type == ColumnType.Category ? 0.05 : 0.01,
+        };
+
+        PartySamples Read(PartyFile file)
+        {
+            SchemaRows rows = file.ReadTable(schema);
+            return new(rows.Targets, (agreed, samples) => Encode(schema, rows, agreed, samples), rows);
+        }
+    }
+
+    private static InMemoryDataset Encode(DataSchema schema, SchemaRows rows, ModelDescription agreed, int[] samples)
+    {
+        var preprocessor = TablePreprocessor.FromJson(agreed.Preprocessing!);
+        if (!preprocessor.Columns.Select(static one => (one.Name, one.Type))
+            .SequenceEqual(schema.Inputs.Select(static one => (one.Name, one.Type))))
+        {
+            throw new InvalidDataException("the coordinator's preprocessing does not match its schema: restart this device");
+        }
+
+        using var scope = NewDisposeScope();
+        Tensor features = empty([samples.Length, preprocessor.Width], float32);
+        int start = 0;
+        foreach (int[] chunk in samples.Chunk(Math.Max(1, (1 << 20) / preprocessor.Width)))
+        {
+            float[] encoded = preprocessor.Encode(Array.ConvertAll(rows.Inputs, column => column.Take(chunk)));
+            using Tensor block = tensor(encoded, [chunk.Length, preprocessor.Width]);
+            features.narrow(0, start, chunk.Length).copy_(block);
+            start += chunk.Length;
+        }
+
+        return new InMemoryDataset(features, preprocessor.Target.IsClassification
+            ? tensor(Array.ConvertAll(samples, row => (long)rows.Targets[row]))
+            : tensor(Array.ConvertAll(samples, row => preprocessor.Target.Standardize(rows.Targets[row]))));
+    }
+}

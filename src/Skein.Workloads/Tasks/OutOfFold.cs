@@ -1,0 +1,87 @@
+using System.Runtime.InteropServices;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>The predictions of cross-validation, which give a run's metrics and threshold.</summary>
+/// <param name="Key">Identifies the options and the data, so that a resumed run can reuse the folds.</param>
+/// <param name="Folds">The result of each fold.</param>
+internal sealed record OutOfFold(string Key, FoldResult[] Folds)
+{
+    public TaskScore Score(Target target, bool isByTime)
+    {
+        int rows = Folds.Sum(static fold => fold.Rows);
+        return new(Measure(target, new(target, rows, Blocks(isByTime)))) { Loss = Folds.Sum(static fold => fold.Loss * fold.Rows) / rows };
+    }
+
+    public Evaluation Measure(Target target, MetricIntervals? intervals = null)
+    {
+        var evaluation = new Evaluation(target) { Intervals = intervals };
+        foreach (FoldResult fold in Folds)
+        {
+            ReadOnlySpan<float> predictions = MemoryMarshal.Cast<byte, float>(fold.Predictions);
+            ReadOnlySpan<double> truth = MemoryMarshal.Cast<byte, double>(fold.Truth);
+            intervals?.Add([.. Enumerable.Range((int)evaluation.Rows, truth.Length).Select(static row => (long)row)], predictions, truth);
+            evaluation.Add(predictions, truth);
+        }
+
+        return evaluation;
+    }
+
+    // Each fold numbers its blocks from 0. Those of time are merged with their neighbors, so that they stay long.
+    private byte[]? Blocks(bool isByTime)
+    {
+        if (Folds.Any(static fold => fold.Blocks is null)) return null;
+        List<byte> all = [];
+        int first = 0;
+        foreach (FoldResult fold in Folds)
+        {
+            all.AddRange(fold.Blocks!.Select(block => first + block)
+                .Select(block => (byte)(isByTime ? block / Folds.Length : block % RowKeys.UnitBlocks)));
+            first += fold.Blocks!.Max() + 1;
+        }
+
+        return [.. all];
+    }
+}
+
+/// <summary>What the model of one fold predicted for the fold's rows.</summary>
+/// <param name="Predictions">The bytes of the float32 probabilities or numbers, row after row.</param>
+/// <param name="Truth">The bytes of the float64 targets.</param>
+/// <param name="Blocks">The rows' <see cref="RowKeys.Blocks"/>.</param>
+/// <param name="Loss">The mean loss.</param>
+/// <param name="Length">
+/// How long the kept model was trained: a learner's steps, or the share of a network's schedule. Null without early stopping.
+/// </param>
+internal sealed record FoldResult(byte[] Predictions, byte[] Truth, byte[]? Blocks, double Loss, double? Length)
+{
+    /// <summary>The importance of a table's columns; only for the last fold, which by time has the most training rows.</summary>
+    public ImportanceReport? Importance { get; init; }
+
+    internal int Rows => Truth.Length / sizeof(double);
+
+    /// <summary>Predicts the rows of a fold in this process.</summary>
+    /// <param name="context">The fold's model and data.</param>
+    /// <param name="loss">Their loss, if a trainer has measured it.</param>
+    /// <param name="length">See <see cref="Length"/>.</param>
+    public static FoldResult Of(ScoreContext context, double? loss, double? length)
+    {
+        (Target target, BatchScorer scorer) = (context.Splits.Target!, TargetScore.ScorerOf(context));
+        (var predictions, var truth) = (new float[context.Rows.Count * target.Width], new double[context.Rows.Count]);
+        scorer.Predict(context.Rows, target, (rows, predicted, actual) =>
+        {
+            for (int i = 0; i < rows.Length; i++)
+            {
+                Array.Copy(predicted, i * target.Width, predictions, rows[i] * target.Width, target.Width);
+                truth[rows[i]] = actual[i];
+            }
+        });
+        return new(
+            [.. MemoryMarshal.AsBytes(predictions.AsSpan())], [.. MemoryMarshal.AsBytes(truth.AsSpan())],
+            context.Splits.Split!.Of(RowRole.Test).Blocks(), loss ?? scorer.Loss!.Value, length)
+        {
+            Importance = context.Options.Fold + 1 == context.Options.Folds ? HeldOutImportance.Of(context) : null,
+        };
+    }
+}

@@ -1,0 +1,98 @@
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Training;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>Data whose rows are tensors of features and labels.</summary>
+internal abstract class SampleData(LearningTask task, TaskOptions options) : TaskData(task, options)
+{
+    private const int MostSamples = 10_000;
+
+    private Dataset<(Tensor Features, Tensor Labels)>? later;
+
+    /// <summary>The mean loss of a batch, which scoring measures; null if a trainer does.</summary>
+    public Func<Tensor, Tensor, Tensor>? Loss { get; init; }
+
+    public override int Rows => Splits!.Train.Count;
+
+    public override (uint? Checksum, string? Preprocessing) Identity => (Splits!.Train.Checksum, Splits.Train.PreprocessingDigest);
+
+    public override bool TestsOnValidation => Splits!.Test == (Splits.Validation?.Data ?? Splits.Train);
+
+    public bool HasTestData => Splits!.HasValidationFiles || !TestsOnValidation;
+
+    // A window decides whether its rows are split by a common clock, by series, or by both.
+    public override HeldOutRows HeldOut => Options.Window is not null && !HasTestData && Splits!.Split?.TrainingKeys() is { } keys
+        ? new(keys.Times is null ? "group" : "time", keys.HasGroups ? Options.GroupColumn : null)
+        : HeldOutRows.Of(Options, HasTestData);
+
+    /// <summary>The rows behind the test metrics. Folds by time score only the later rows.</summary>
+    public Dataset<(Tensor Features, Tensor Labels)> Scored => Options is { Folds: { } folds, TimeColumn: not null } && IsCrossValidated
+        ? later ??= Splits!.Train.Subset(Splits.Split!.Of(RowRole.Training).ScoredRows(folds, Options.Seed))
+        : Splits!.Test;
+
+    /// <summary>Whether the test metrics come from the folds, because all rows are trained on.</summary>
+    public bool IsCrossValidated => Options.Folds is not null && Splits!.Test == Splits.Train;
+
+    public override void Record(string? directory, ReadingGroup peers)
+    {
+        if (Options.Data.Length > 0) TrainedSamples.Write(directory, this, peers);
+    }
+
+    public override Notice[] CheckOverlap(ReadingGroup peers) => TrainedSamples.CheckOverlap(this, peers);
+
+    public override void Dispose()
+    {
+        (later as IDisposable)?.Dispose();
+        base.Dispose();
+    }
+
+    /// <summary>Takes over the loaded splits, with the job's threshold, and with a validation split if the job needs one.</summary>
+    protected void Accept(TrainingData data)
+    {
+        Splits = data;
+        if (Options.Threshold is not null)
+        {
+            Splits = data.Target is { Labels.Count: 2 } target
+                ? data with { Target = target.DecidingAt(Options.Threshold) }
+                : throw new InvalidDataException(DecisionThresholds.Unusable(data.Target).Message);
+        }
+
+        if (Options is { ValidationMetrics: true, Folds: null } && data.Validation is null) Splits = WithValidation(Splits);
+    }
+
+    private static TrainingData WithValidation(TrainingData data)
+    {
+        if (data.Train.Count < 2) throw new InvalidDataException("--validation-metrics needs at least 2 training samples, to hold out one");
+        // Not by the job's seed, so that all runs are comparable.
+        (long[] training, long[] heldOut) = new HoldOut(HoldOut.DefaultShare).Shuffled(data.Train.Count, MostSamples);
+        TrainingData split = data with { Train = data.Train.Subset(training), Validation = new(data.Train.Subset(heldOut)) };
+        // Subsets that are disposable are copies. The others read the original until the process ends.
+        if (split.Train is IDisposable && data.Train != data.Test) (data.Train as IDisposable)?.Dispose();
+        return split;
+    }
+}
+
+/// <summary>The samples of a model whose description is known before they are loaded.</summary>
+internal class DescribedData(
+    LearningTask task, TaskOptions options, ModelDescription description, Func<CancellationToken, TrainingData> load)
+    : SampleData(task, options)
+{
+    /// <summary>Replaces <see cref="LearningTask.CreateModel"/>.</summary>
+    public Func<nn.Module<Tensor, Tensor>>? Create { get; init; }
+
+    public override ValueTask LoadAsync(CancellationToken cancellationToken)
+    {
+        Accept(load(cancellationToken));
+        return default;
+    }
+
+    public override ModelDescription Describe(string model) => description;
+
+    public override nn.Module<Tensor, Tensor> CreateModel(string model, Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? embedding = null) =>
+        Workload.Seeded(Options.Seed, Create ?? (() => Task.CreateModel(description)));
+}

@@ -1,0 +1,37 @@
+using Skein.Data;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>Why a model is measured: for the test or the validation metrics, or because it is the model of <c>--init-from</c>.</summary>
+internal enum ScorePurpose { Test, Validation, Initial }
+
+/// <summary>What a task measures. It owns none of it.</summary>
+/// <param name="Data">The job's data.</param>
+/// <param name="Description">The model's description.</param>
+/// <param name="Model">The whole model, on the CPU, in float32 and in evaluation mode.</param>
+/// <param name="Peers">The ranks that score together: each takes its share, and all get the merged result.</param>
+internal sealed record ScoreContext(TaskData Data, ModelDescription Description, nn.Module<Tensor, Tensor> Model, ReadingGroup Peers)
+{
+    public ScorePurpose Purpose { get; init; }
+
+    /// <summary>The predictions of cross-validation, or null.</summary>
+    public OutOfFold? Folds { get; init; }
+
+    /// <summary>Whether the validation rows chose the model's epoch.</summary>
+    public bool ChoseEpoch { get; init; }
+
+    /// <summary>Whether optional work must be cut short.</summary>
+    public bool IsShortOfTime { get; init; }
+
+    public TaskOptions Options => Data.Options;
+
+    /// <summary>The data of a task whose rows are tensors.</summary>
+    public SampleData Samples => (SampleData)Data;
+
+    public TrainingData Splits => Data.Splits!;
+
+    /// <summary>The rows to score for the <see cref="Purpose"/>.</summary>
+    public Dataset<(Tensor Features, Tensor Labels)> Rows => Purpose == ScorePurpose.Validation ? Splits.Validation!.Data : Samples.Scored;
+}

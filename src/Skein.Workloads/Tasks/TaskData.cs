@@ -1,0 +1,62 @@
+using Skein.Data;
+using Skein.Training;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>A job's prepared data in one process. Owns what it loads.</summary>
+internal abstract class TaskData(LearningTask task, TaskOptions options) : IDisposable
+{
+    public LearningTask Task => task;
+
+    public TaskOptions Options => options;
+
+    /// <summary>Describes the data to the user.</summary>
+    public IReadOnlyList<string> Report { get; init; } = [];
+
+    /// <summary>For a network, the models, objective and defaults that suit this data. Loading may refine them.</summary>
+    public virtual Workload? Network => null;
+
+    /// <summary>The rows as tensors; null before they are loaded, and for a task that keeps them in a form of its own.</summary>
+    public TrainingData? Splits { get; set; }
+
+    /// <summary>The number of training rows on all ranks.</summary>
+    public abstract int Rows { get; }
+
+    /// <summary>Identifies the training rows. A learner's checkpoint with another identity is refused.</summary>
+    public abstract (uint? Checksum, string? Preprocessing) Identity { get; }
+
+    /// <summary>How the test rows were chosen.</summary>
+    public abstract HeldOutRows HeldOut { get; }
+
+    /// <summary>Whether the test rows are those that validate the model.</summary>
+    public abstract bool TestsOnValidation { get; }
+
+    /// <summary>Whether the task scores the model. Otherwise it has only its trainer's loss.</summary>
+    public bool IsScored => task.Traits.Metrics.Count > 0 || Splits?.Target is not null;
+
+    /// <summary>Loads whatever needs LibTorch. Call it once, before the fit.</summary>
+    public virtual ValueTask LoadAsync(CancellationToken cancellationToken) => default;
+
+    /// <summary>Returns the content of <c>model.json</c> before calibration.</summary>
+    public abstract ModelDescription Describe(string model);
+
+    /// <summary>Builds the model that the fit starts from.</summary>
+    public abstract nn.Module<Tensor, Tensor> CreateModel(string model, Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? embedding = null);
+
+    /// <summary>Records the training rows for <see cref="CheckOverlap"/>. One of the peers has a run directory.</summary>
+    public virtual void Record(string? directory, ReadingGroup peers) { }
+
+    /// <summary>Returns notices if the model of <c>--init-from</c> was trained on rows that are held out now.</summary>
+    public virtual Notice[] CheckOverlap(ReadingGroup peers) => [];
+
+    public virtual void Dispose() => Splits?.Dispose();
+}
+
+/// <summary>How rows were held out: <c>random</c>, <c>group</c>, <c>time</c> or <c>file</c>, and whose groups stayed together.</summary>
+internal sealed record HeldOutRows(string Kind, string? GroupColumn)
+{
+    public static HeldOutRows Of(TaskOptions options, bool hasTestData) => new(
+        hasTestData ? "file" : options.TimeColumn is not null ? "time" : options.GroupColumn is not null ? "group" : "random",
+        options.GroupColumn);
+}

@@ -1,0 +1,122 @@
+using System.Buffers.Binary;
+using System.Security.Cryptography;
+using System.Text.Json;
+using Skein.Collectives.Files;
+using Skein.Core.Runs;
+using Skein.Data;
+using Skein.Data.Csv;
+using Skein.Data.Preprocessing;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>
+/// Hashes of some of a run's training samples, by which a later run notices that its held-out samples are not new to the model. They are
+/// kept in the run directory, because a model folder is passed on.
+/// </summary>
+/// <param name="Samples">The number of training samples.</param>
+/// <param name="Hashes">The hashes of the features of evenly spaced ones.</param>
+internal sealed record TrainedSamples(int Samples, long[] Hashes)
+{
+    private const string FileName = "trained-samples.json";
+    private const int MostKept = 1024, MostCompared = 16_384;
+    private const double NotableOverlap = 0.05;
+
+    /// <summary>The smallest hashes of the groups that this run and its initial models trained on, sorted; null if unknown.</summary>
+    public int[]? Groups { get; init; }
+
+    /// <summary>Records the samples of a run.</summary>
+    public static void Write(string? directory, SampleData data, ReadingGroup peers)
+    {
+        var samples = new TrainedSamples(data.Rows, HashesOf(data.Splits!.Train, MostKept, static features => features, peers));
+        if (directory is null) return;
+        if (data.Options.GroupColumn is not null && data.Splits.Split is { } split)
+        {
+            int[] inherited = (data.Options.Initial is { } initial ? Find(initial.Folder)?.Groups : null) ?? [];
+            samples = samples with { Groups = [.. split.TrainingKeys().Groups.Union(inherited).Order().Take(MostKept)] };
+        }
+
+        DurableFile.Write(Path.Combine(directory, FileName), file => JsonSerializer.Serialize(file, samples, RunWriter.Json));
+    }
+
+    /// <inheritdoc cref="TaskData.CheckOverlap"/>
+    public static Notice[] CheckOverlap(SampleData data, ReadingGroup peers)
+    {
+        const string Remedy = "so the metrics of both models are too good: pass data that it has not seen as --test-data";
+        const string Unknown = "the initial model has no record of its training rows; if any are held out now, the metrics are too good";
+        InitialModel initial = data.Options.Initial!;
+        long[] heldOut = HashesOf(data.Scored, MostCompared, data.Task.InputOf(initial), peers);
+        (TrainedSamples? trained, TaskOptions earlier) = (Find(initial.Folder), TaskOptions.OfRun(initial.Folder));
+        if (trained?.ShareOf(heldOut) is >= NotableOverlap and var rows)
+        {
+            return [Warn($"was trained on about {100 * rows:0}% of the held-out rows, {Remedy}")];
+        }
+
+        if (trained is null && earlier.Data == Path.GetFullPath(data.Options.TestData ?? data.Options.Data))
+        {
+            return [Warn($"was probably trained on held-out rows, because they come from its own training data, {Remedy}")];
+        }
+
+        // Next month's rows are new, but their customers are not.
+        Notice[] notes = trained is null ? [new(NoticeCode.ScoreCaveat, Unknown)] : [];
+        RowKeys? keys = data.Splits!.Split?.Of(data.IsCrossValidated ? RowRole.Training : RowRole.Test);
+        if (data.Options.GroupColumn is not { } column || keys is not { HasGroups: true }) return notes;
+        bool isSame = NameLookup.Simplify(earlier.GroupColumn ?? "") == NameLookup.Simplify(column);
+        double? share = isSame ? trained?.ShareOfGroups(keys.Groups) : null;
+        string seen = share is null ? "may have been trained on" : $"was trained on about {100 * share:0}% of";
+        return share < NotableOverlap ? notes : [.. notes, Warn(
+            $"{seen} the held-out groups of '{column}', so the metrics do not show how either model does on new groups: pass rows of "
+            + "groups that it has not seen as --test-data")];
+
+        static Notice Warn(string text) => new(NoticeCode.AlreadyTrained, $"the initial model {text}");
+    }
+
+    /// <summary>Returns the samples of the run that holds a model folder; null if it has no intact record of them.</summary>
+    private static TrainedSamples? Find(string modelFolder)
+    {
+        string file = Path.Combine(modelFolder, "..", FileName);
+        try
+        {
+            if (Path.GetFileName(modelFolder) != RunFiles.ModelFolder || !File.Exists(file)) return null;
+            TrainedSamples? found = JsonSerializer.Deserialize<TrainedSamples>(BoundedFile.ReadAllBytes(file), RunWriter.Json);
+            return found is { Hashes.Length: > 0 } ? found : null;
+        }
+        catch (Exception error) when (error is JsonException or InvalidDataException or IOException or UnauthorizedAccessException)
+        {
+            return null;
+        }
+    }
+
+    /// <summary>Estimates the share of other samples that are among these; 0 if chance explains the matches.</summary>
+    private double ShareOf(long[] others)
+    {
+        var counts = Hashes.CountBy(static hash => hash).ToDictionary();
+        // Rows of a few categories repeat by chance, as often as they do among the training samples (Good 1953).
+        double chance = others.Length * (1 - ((double)counts.Values.Count(static count => count == 1) / Hashes.Length));
+        double excess = others.Count(counts.ContainsKey) - chance;
+        return excess > 3 * Math.Sqrt(chance + 1) ? Math.Min(1, excess / others.Length * Samples / Hashes.Length) : 0;
+    }
+
+    /// <summary>Estimates the share of other groups that are among these; null if they are unknown.</summary>
+    private double? ShareOfGroups(IEnumerable<int> others)
+    {
+        if (Groups is not [.., var largest]) return null;
+        // Up to the largest hash the record is complete, and the other groups in that range are a random sample (Broder 1997).
+        int[] comparable = [.. others.Where(group => Groups.Length < MostKept || group <= largest)];
+        return comparable.Length == 0 ? null : comparable.Intersect(Groups).Count() / (double)comparable.Length;
+    }
+
+    // One at a time, because a batch of texts is padded to its longest.
+    private static long[] HashesOf(Dataset<(Tensor Features, Tensor Labels)> data, int most, Func<Tensor, Tensor> input, ReadingGroup peers)
+    {
+        int count = Math.Min(most, data.Count);
+        return peers.Concat(Array.ConvertAll(peers.ShareOf([.. Enumerable.Range(0, count)]), i =>
+        {
+            using var scope = NewDisposeScope();
+            Tensor features = input(data.Gather([(long)i * data.Count / count], CPU).Features).contiguous();
+            // 48 bits, which every JSON reader holds exactly.
+            return BinaryPrimitives.ReadInt64LittleEndian(SHA256.HashData(features.bytes)) >>> 16;
+        }));
+    }
+}

@@ -1,0 +1,74 @@
+using System.Text.Json;
+using Skein.Collectives;
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Jobs;
+using Skein.TestKit;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>The parts of the task contract that a run on a few rows cannot show.</summary>
+public sealed class SharedScoreTests : IDisposable
+{
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-shared-score-").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [InlineData("amount")]
+    [InlineData("rare")]
+    [InlineData("kind")]
+    [InlineData(null)]
+    public async Task Ranks_that_each_score_a_share_get_the_result_of_all_rows(string? target)
+    {
+        var random = new Random(1);
+        string table = TaskSamples.Lines(folder, "table.csv", Enumerable.Range(0, 1400).Select(_ => random.NextDouble())
+            .Select(x => $"{x},{(10 * x) + random.NextDouble()},{x + random.NextDouble() > 1.6},{"abc"[random.Next(3)]}")
+            .Prepend("x,amount,rare,kind"));
+        var job = new JobSpec { Workload = table, Target = target, Task = target is null ? "anomaly" : null, ValidationSplit = 0.5 };
+        TrainOptions options = JobResolver.PrepareData(JobResolver.Validate(job));
+        using TaskData data = options.Data!;
+        await data.LoadAsync(TestContext.Current.CancellationToken);
+        using var model = data.CreateModel(options.Model);
+        model.eval();
+        (ModelDescription description, TaskScore whole) = Score(ReadingGroup.Alone);
+
+        // There are three batches, so one rank has no rows.
+        Ranks.Run(4, TransportKind.InProcess, group =>
+        {
+            (ModelDescription calibrated, TaskScore merged) = Score(SharedReading.Of(group));
+            Assert.Equal(description.ToJson(), calibrated.ToJson());
+            Assert.Equal(Figures(whole), Figures(merged), static (a, b) => Math.Abs(a - b) < 1e-12);
+            Assert.Equal(whole.Importance?.Columns, merged.Importance?.Columns);
+        });
+
+        (ModelDescription, TaskScore) Score(ReadingGroup peers)
+        {
+            var context = new ScoreContext(data, data.Describe(options.Model), model, peers);
+            context = context with { Description = data.Task.Calibrate(context) };
+            return (context.Description, data.Task.Score(context));
+        }
+
+        static double[] Figures(TaskScore score) =>
+            [score.Rows, .. score.Metrics.Values, .. score.BaselineMetrics!.Values, .. score.Intervals!.Values.SelectMany(ends => ends)];
+    }
+
+    [Fact]
+    public void A_task_gets_every_option_alike_from_the_job_and_from_its_record()
+    {
+        var properties = typeof(TaskOptions).GetProperties().Where(static one => one.CanWrite && one.Name != nameof(TaskOptions.Workers))
+            .Select(static one => (one, Option: JobOption.Find(JsonNamingPolicy.SnakeCaseLower.ConvertName(one.Name))!))
+            .Where(static pair => pair.Option is not null).ToArray();
+        JobSpec job = properties.Index().Aggregate(new JobSpec(), static (spec, at) =>
+            spec.With(at.Item.Option.Name, at.Item.Option.ValueType == typeof(bool) ? "true" : $"{at.Index + 1}"));
+        job.Save(Path.Combine(folder, "job.json"));
+
+        Assert.Empty(TaskRegistry.Options.Except(properties.Select(static pair => pair.Option.Name)));
+        foreach (TaskOptions options in (TaskOptions[])[job.ToTaskOptions(), TaskOptions.OfRun(Path.Combine(folder, "model"))])
+        {
+            Assert.All(properties, pair => Assert.Equal(pair.Option.ValueIn(job), pair.one.GetValue(options)));
+        }
+    }
+}
