@@ -10,12 +10,26 @@ using Skein.TestKit;
 namespace Skein.Cli.Tests;
 
 /// <summary>What the documents say can be typed, the command understands. Skein.EndToEnd runs what takes seconds.</summary>
-public sealed class DocumentedCommandTests
+public sealed class DocumentedCommandTests : IDisposable
 {
     private static readonly string[] Names = ["skein", "./skein"];
 
-    // The documents name files as they lie in the checkout.
-    public DocumentedCommandTests() => Environment.CurrentDirectory = Repository.Root;
+    private readonly string before = Environment.CurrentDirectory;
+    private readonly DirectoryInfo folder = Directory.CreateTempSubdirectory("skein-documented-");
+
+    // Like a fresh checkout: the real one may hold the runs of a user who has followed the documents.
+    public DocumentedCommandTests()
+    {
+        Directory.CreateSymbolicLink(Path.Combine(folder.FullName, "data"), Repository.PathOf("data"));
+        File.Copy(Repository.PathOf("README.md"), Path.Combine(folder.FullName, "README.md"));
+        Environment.CurrentDirectory = folder.FullName;
+    }
+
+    public void Dispose()
+    {
+        Environment.CurrentDirectory = before;
+        folder.Delete(recursive: true);
+    }
 
     /// <summary>Place and words of each command in a block.</summary>
     public static TheoryData<string, string[]> Commands
