@@ -1,5 +1,6 @@
 using System.Diagnostics;
 using System.Net;
+using System.Net.NetworkInformation;
 using System.Net.Sockets;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
@@ -8,6 +9,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>Launchers that are frozen, interrupted or late, and logs that cannot be written.</summary>
+[Trait("Part", "clusters")]
 public sealed class LauncherEdgeTests : IDisposable
 {
     private const int Quit = 3;
@@ -120,7 +122,7 @@ public sealed class LauncherEdgeTests : IDisposable
     [Fact]
     public async Task The_store_of_several_nodes_listens_at_one_address_only()
     {
-        var here = await OwnAddressAsync();
+        var here = OwnAddress();
         await using var first = Node($"{here}", 0, 30, "echo ready; sleep 600");
         await using var second = Node($"{here}", 1, 30, "echo ready $MASTER_ADDR; sleep 600");
         await first.WaitForLinesAsync(1, line => line.Contains("ready", StringComparison.Ordinal));
@@ -132,7 +134,7 @@ public sealed class LauncherEdgeTests : IDisposable
     public async Task A_host_name_that_means_loopback_on_its_own_host_is_not_published_to_the_others()
     {
         Namespaces.SkipUnlessAllowed();
-        var here = await OwnAddressAsync();
+        var here = OwnAddress();
         var hosts = Path.Combine(directory, "hosts");
         await File.WriteAllTextAsync(hosts, "127.0.0.1 localhost\n127.0.1.1 debian-like\n", TestContext.Current.CancellationToken);
         await using var first = SkeinProcess.StartProgram(
@@ -225,18 +227,13 @@ public sealed class LauncherEdgeTests : IDisposable
         [("SKEIN_JOB_SECRET", JobSecret.FromHex("0123456789abcdef0123456789abcdef").ToHex()), ("SKEIN_TIMEOUT_SECONDS", $"{timeout}")];
 
     /// <summary>This machine's address in a network; the test is skipped where there is none.</summary>
-    private static async Task<IPAddress> OwnAddressAsync()
+    private static IPAddress OwnAddress()
     {
-        using var probe = new Socket(AddressFamily.InterNetwork, SocketType.Dgram, ProtocolType.Udp);
-        try
-        {
-            await probe.ConnectAsync(IPAddress.Parse("198.51.100.1"), 1);
-        }
-        catch (SocketException)
-        {
-            Assert.Skip("needs a network interface besides loopback");
-        }
-
-        return ((IPEndPoint)probe.LocalEndPoint!).Address;
+        IPAddress? own = NetworkInterface.GetAllNetworkInterfaces().Where(static card => card.OperationalStatus != OperationalStatus.Down)
+            .Select(static card => card.GetIPProperties()).OrderByDescending(static card => card.GatewayAddresses.Count)
+            .SelectMany(static card => card.UnicastAddresses, static (_, unicast) => unicast.Address)
+            .FirstOrDefault(static address => address.AddressFamily == AddressFamily.InterNetwork && !IPAddress.IsLoopback(address));
+        Assert.SkipWhen(own is null, "needs a network interface besides loopback");
+        return own;
     }
 }

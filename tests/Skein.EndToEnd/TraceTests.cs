@@ -71,7 +71,16 @@ public sealed class TraceTests : IDisposable
             1e-9));
         Assert.InRange(summary.Ranks[1].ClockMost!.Value - summary.Ranks[1].ClockLeast!.Value, 0, 0.1);
         Assert.NotEmpty(summary.Modules);
-        Assert.Equal(0, Assert.Single(TraceChange.Between(summary, summary)) is { What: "step" } same ? same.After - same.Before : 1);
+
+        // The picture's steps, in microseconds, are a second source for the summary's sums of phases.
+        double[] stepSeconds =
+        [
+            .. events.Where(static part => part.TryGetProperty("cat", out JsonElement cat) && cat.GetString() == "step")
+                .GroupBy(static step => step.GetProperty("pid").GetInt32()).OrderBy(static rank => rank.Key)
+                .Select(static rank => rank.Average(static step => step.GetProperty("dur").GetDouble()) / 1e6),
+        ];
+        Assert.All(summary.Ranks, rank => Assert.Equal(stepSeconds[rank.Rank], rank.Step, 1e-6));
+        Assert.Equal(stepSeconds.Max(), summary.StepSeconds, 1e-6);
     }
 
     [Fact]

@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using System.Net;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.Observability;
@@ -6,6 +7,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>What goes wrong while training ends in an error on every side, and leaves nothing behind.</summary>
+[Trait("Part", "faults")]
 public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
 {
     private const int Continue = 18;
@@ -93,17 +95,20 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
             ["train", .. training, "--straggler", "0:20", "--json", "--run-dir", run]);
         await TrainingResult.FirstStepAsync(run);
         var frozen = job.Worker(1);
+        var pause = Stopwatch.StartNew();
         SkeinProcess.Signal(frozen, Stop);
         await Task.Delay(TimeSpan.FromSeconds(3), TestContext.Current.CancellationToken);
         Assert.True(File.ReadLines(Path.Combine(run, "metrics.jsonl")).Count() < 300, "it was frozen too late");
         SkeinProcess.Signal(frozen, Continue);
+        double paused = pause.Elapsed.TotalSeconds;
         var result = await TrainingResult.OfAsync(job);
         Assert.Equal(undisturbed.Losses(), result.Losses());
         Assert.Equal(undisturbed.Checksum(), result.Checksum());
         // What comes after it depends on what else the machine does.
         Finding found = Diagnosis.Of(run)[0];
         Assert.Equal(("stopped-process", 1), (found.Cause, found.Rank));
-        Assert.InRange(found.CostSeconds!.Value, 2.5, 60);
+        // The rank measures from its last heartbeat, which is up to 0.25 s older than the signal; the rest allows for scheduling.
+        Assert.InRange(found.CostSeconds!.Value, 2.5, paused + 1.5);
     }
 
     [Fact]

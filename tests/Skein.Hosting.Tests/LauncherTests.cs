@@ -123,9 +123,9 @@ public sealed class LauncherTests : IDisposable
     [Fact]
     public async Task Without_the_rank_that_the_job_needs_nobody_is_started_again()
     {
-        var (outcome, said) = await RunAndListen(
-            5, $"[ $RANK = 0 ] && echo $$ >{directory}/id && exit; while [ ! -s {directory}/id ] || [ -e /proc/$(cat {directory}/id) ]; " +
-            "do sleep 0.02; done; exit 7");
+        // Joining fails as soon as the launcher has seen rank 0 end, which may be later than the end itself.
+        string worker = Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll");
+        var (outcome, said) = await RunAndListen(5, $"[ $RANK = 0 ] && exit; dotnet '{worker}' check; exit 7");
         Assert.Equal(0, outcome.ExitCode);
         Assert.Equal(["rank 1 exited with code 7"], said);
     }
