@@ -15,8 +15,12 @@ concurrency:
 
 jobs:
   ci:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [lint, quick, training, tasks, faults, clusters, packages, platforms]
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 30
     # .ci/run installs Debian packages, and some tests create network and mount namespaces.
     container:
       image: debian:12
@@ -31,11 +35,11 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: test-results
+          name: test-results-${{ matrix.part }}
           path: artifacts/test-results
 
   # These jobs have never run: Windows has been tested only under Wine, and macOS not at all. Remove continue-on-error once they pass.

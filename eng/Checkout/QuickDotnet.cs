@@ -4,11 +4,8 @@ namespace Skein.Checkout;
 internal static class QuickDotnet
 {
     // Analyzers and nullable analysis only report warnings. They are left to dotnet build and .ci/lint, which recompile after this.
-    private static readonly string[] Options =
-    [
-        "-c", "Release", "-v", "q", "--nologo",
-        "-p:RunAnalyzers=false", "-p:EnforceCodeStyleInBuild=false", "-p:Features=run-nullable-analysis=never",
-    ];
+    private static readonly string[] NoAnalysis =
+        ["-p:RunAnalyzers=false", "-p:EnforceCodeStyleInBuild=false", "-p:Features=run-nullable-analysis=never"];
 
     // MSBuild and the compiler live for about a minute, and by default spend almost half of it on profiling and recompiling their own code.
     // Numbers are hexadecimal.
@@ -18,5 +15,8 @@ internal static class QuickDotnet
         "DOTNET_gcServer=0", "DOTNET_gcConcurrent=0", "DOTNET_GCgen0size=8000000",
     ];
 
-    public static Command Command(params string[] arguments) => new("dotnet", [.. arguments, .. Options]) { Variables = Variables };
+    public static Command Command(params string[] arguments) => WithAnalyzers([.. arguments, .. NoAnalysis]);
+
+    public static Command WithAnalyzers(params string[] arguments) =>
+        new("dotnet", [.. arguments, "-c", "Release", "-v", "q", "--nologo"]) { Variables = Variables };
 }

@@ -7,18 +7,18 @@ internal static class TestGpus
 {
     private const string Variable = "SKEIN_LIBTORCH", Package = "libtorch-cpu-linux-x64", Source = "tests/simulated-gpu.cpp";
 
-    /// <summary>Sets the environment variables that make the tests use GPUs.</summary>
-    public static void Prepare()
+    /// <summary>Returns the environment variables that make the tests use GPUs.</summary>
+    public static string[] Prepare()
     {
-        Environment.SetEnvironmentVariable("SKEIN_TEST_DEVICE", "cuda");
+        const string Device = "SKEIN_TEST_DEVICE=cuda";
         if (Environment.GetEnvironmentVariable(Variable) is { Length: > 0 } given)
         {
             Console.WriteLine($"Testing on the GPUs of the LibTorch in {given}.");
-            return;
+            return [Device];
         }
 
-        Environment.SetEnvironmentVariable(Variable, BuildSimulation());
         Console.WriteLine($"Testing on simulated GPUs. To test real ones, set {Variable} to the folder of a CUDA build of LibTorch.");
+        return [Device, $"{Variable}={BuildSimulation()}"];
     }
 
     /// <summary>Returns a folder that looks like a CUDA build: links to the CPU build, and the simulation as its CUDA library.</summary>

@@ -1,28 +1,27 @@
 using System.Collections.Concurrent;
 using System.Diagnostics;
+using System.Xml.Linq;
 
 namespace Skein.Checkout;
 
-/// <summary>Builds and runs the tests, and ends with "N passed, N failed, N skipped". CONTRIBUTING.md explains the tiers.</summary>
-/// <param name="tier"><c>quick</c>, <c>all</c>, <c>rest</c> (all but the quick ones) or <c>gpu</c>.</param>
+/// <summary>Builds and runs the tests, and ends with "N passed, N failed, N skipped".</summary>
+/// <param name="part">An argument for <see cref="TestParts.SuitesOf"/>.</param>
+/// <param name="checksSkips">Whether a skipped test fails unless <see cref="AllowedSkips"/> lists it.</param>
 /// <param name="options">Further arguments for xUnit.</param>
-internal sealed class TestRun(string tier, List<string> options)
+internal sealed class TestRun(string part, bool checksSkips, List<string> options)
 {
-    private const string EndToEnd = "Skein.EndToEnd", Training = "Skein.Training.Tests";
-    private const string Collectives = "Skein.Collectives.Tests", Timing = "Skein.Timing.Tests";
+    private const string AllowedSkips = "tests/allowed-skips.txt";
 
-    // Not a project, but the end-to-end tests that run the Windows build.
-    private const string Wine = "Wine";
+    private static readonly string Usage = $"""
+        Usage: ./test [PART | all | gpu] [--no-build] [--check-skips] [XUNIT OPTIONS]
 
-    private const string Usage = """
-        Usage: ./test [all [--skip-quick] | gpu] [--no-build] [XUNIT OPTIONS]
+          ./test        The quick part, which needs only the .NET SDK
+          ./test PART   One part: {string.Join(", ", TestParts.Names)}
+          ./test all    Every test on the CPU; those that need a service are skipped where it is not installed
+          ./test gpu    The accelerator tests: on simulated GPUs, or on real ones if SKEIN_LIBTORCH names a CUDA build
 
-          ./test                    The quick tier, which needs only the .NET SDK
-          ./test all                Every test on the CPU; those that need a service are skipped where it is not installed
-          ./test all --skip-quick   The tests of ./test all that ./test does not run
-          ./test gpu                The accelerator tests: on simulated GPUs, or on real ones if SKEIN_LIBTORCH names a CUDA build
-
-        --no-build uses the last build. Other arguments go to xUnit: ./test all --filter-class '*.CheckpointTests'
+        --no-build uses the last build. With --check-skips, a skipped test fails unless {AllowedSkips} lists it.
+        Other arguments go to xUnit: ./test all --filter-class '*.CheckpointTests'
         """;
 
     // The tests start about a thousand short processes. Many ranks are threads of one process, where a team of OpenMP threads for each
@@ -34,12 +33,12 @@ internal sealed class TestRun(string tier, List<string> options)
         "DOTNET_ThreadPool_UnfairSemaphoreSpinLimit=0", "DOTNET_TC_CallCountThreshold=1000",
     ];
 
-    private readonly string results = tier == "gpu" ? "artifacts/test-results/gpu" : "artifacts/test-results";
+    private readonly string results = $"artifacts/test-results/{part}";
     private readonly ConcurrentDictionary<string, TestCounts> counts = [];
 
     public static int Run(string[] arguments)
     {
-        (string tier, bool builds, List<string> options) = ("quick", true, []);
+        (string part, bool builds, bool checksSkips, List<string> options) = (TestParts.Quick, true, false, []);
         foreach (string argument in arguments)
         {
             switch (argument)
@@ -47,97 +46,117 @@ internal sealed class TestRun(string tier, List<string> options)
                 case "-h" or "--help":
                     Console.WriteLine(Usage);
                     return 0;
-                case "all" or "gpu": tier = argument; break;
-                case "published": (tier, options) = ("all", [.. options, "--filter-trait", "Tries=Published"]); break;
-                case "--skip-quick": tier = "rest"; break;
+                case TestParts.All or TestParts.Gpu:
+                case var _ when TestParts.Names.Contains(argument):
+                    part = argument;
+                    break;
+                case "published": (part, options) = (TestParts.All, [.. options, "--filter-trait", "Tries=Published"]); break;
                 case "--no-build": builds = false; break;
+                case "--check-skips": checksSkips = true; break;
                 case "--no-ansi": break;
+                case not ['-', ..] when options.Count == 0:
+                    throw new ScriptException($"the tests have no part '{argument}': see ./test --help", ScriptException.BadUsage);
                 default: options.Add(argument); break;
             }
         }
 
         Environment.CurrentDirectory = Repository.Root;
-        Environment.SetEnvironmentVariable("SKEIN_TEST_TIER", tier);
         Environment.SetEnvironmentVariable("TESTINGPLATFORM_TELEMETRY_OPTOUT", "1");
         Environment.SetEnvironmentVariable("AWS_EC2_METADATA_DISABLED", "true");
         Environment.SetEnvironmentVariable("ORT_DISABLE_TELEMETRY", "1");
-        // Precompiling pays off only for the many processes of the other tiers.
-        if (builds && tier != "quick") Environment.SetEnvironmentVariable("PRECOMPILE_TESTS", "true");
-        if (builds && QuickDotnet.Command("build", "-p:SkipsNet8=true").Run() is not 0 and var code) return code;
-        return new TestRun(tier, options).RunProjects();
+        int code = !builds ? 0 : part == TestParts.Quick ? TestBuild.Quick() : TestBuild.Precompiled(analyzes: false);
+        return code != 0 ? code : new TestRun(part, checksSkips, options).RunSuites();
     }
 
-    private int RunProjects()
+    /// <summary>Reads the full names of test methods from a list that gives a reason after each.</summary>
+    private static string[] ReadMethods(string path) =>
+    [
+        .. File.ReadLines(path).Select(static line => line.Trim()).Where(static line => line is not ("" or ['#', ..]))
+            .Select(line => line.Split(' ', '\t') is [var method, _, ..]
+                ? method
+                : throw new ScriptException($"{path} gives no reason for {line}: add it after the name")),
+    ];
+
+    private int RunSuites()
     {
-        if (tier == "gpu") TestGpus.Prepare();
-        else if (!OperatingSystem.IsLinux()) Console.WriteLine("Running the tests marked Platform=Any; the others need Linux.");
+        if (part != TestParts.Gpu && !OperatingSystem.IsLinux())
+        {
+            Console.WriteLine("Running the tests marked Platform=Any; the others need Linux.");
+        }
+
         if (Directory.Exists(results)) Directory.Delete(results, recursive: true);
         Directory.CreateDirectory(results);
+        foreach (string method in ReadMethods("tests/quarantine.txt")) options.AddRange("--filter-not-method", method);
 
-        // Alone: ranks that spin while they wait for each other, and tests that compare with the clock.
-        string[] alone = tier == "gpu" ? [] : [Collectives, Timing];
-        // On a busy machine, Wine sometimes breaks a thread that .NET suspends.
-        if (tier is "all" or "rest" && OperatingSystem.IsLinux()) alone = [.. alone, Wine];
-        string[] others = tier == "gpu" ? [] : [.. new DirectoryInfo("tests").GetDirectories("*.Tests").Select(static f => f.Name)];
-        // Three projects at a time, since each waits often; the two longest first.
+        // The user's cached data and list of submitted jobs must neither affect the tests nor be changed by them.
+        DirectoryInfo home = Directory.CreateTempSubdirectory("skein-tests-");
+        Environment.SetEnvironmentVariable("XDG_CACHE_HOME", home.CreateSubdirectory("cache").FullName);
+        Environment.SetEnvironmentVariable("XDG_STATE_HOME", home.CreateSubdirectory("state").FullName);
+
+        TestSuite[] suites = TestParts.SuitesOf(part);
+        // Three at a time, since each waits often.
         Parallel.ForEach(
-            Partitioner.Create(((string[])[EndToEnd, Training, .. others.Order()]).Except(alone), EnumerablePartitionerOptions.NoBuffering),
-            new ParallelOptions { MaxDegreeOfParallelism = 3 }, RunProject);
-        foreach (string project in alone) RunProject(project);
+            Partitioner.Create(suites.Where(static suite => !suite.RunsAlone), EnumerablePartitionerOptions.NoBuffering),
+            new ParallelOptions { MaxDegreeOfParallelism = 3 }, RunAndReport);
+        foreach (TestSuite suite in suites.Where(static suite => suite.RunsAlone)) RunAndReport(suite);
+        home.Delete(recursive: true);
 
-        string[] failed = [.. counts.Keys.Where(project => counts[project].Failed > 0).Order()];
+        string[] failed = [.. counts.Keys.Where(name => counts[name].Failed > 0).Order()];
         if (failed.Length > 0) Console.WriteLine($"Failed: {string.Join(' ', failed)}. The logs are in {results}.");
         TestCounts total = counts.Values.Aggregate(static (a, b) => a + b);
         Console.WriteLine(total);
         return total is { Failed: 0, Passed: > 0 } ? 0 : 1;
     }
 
-    /// <summary>Runs one project's tests of the tier, and prints its failures and a summary.</summary>
-    private void RunProject(string project)
+    private void RunAndReport(TestSuite suite)
     {
         var clock = Stopwatch.StartNew();
-        string assembly = project == Wine ? EndToEnd : project;
-        // Exit code 8 means that the filters left this project no test.
-        string[] arguments =
-        [
-            $"artifacts/bin/{assembly}/release/{assembly}.dll", "--no-ansi", "--progress", "off", "--ignore-exit-code", "8",
-            "--results-directory", results, "--report-xunit-xml", "--report-xunit-xml-filename", $"{project}.xml",
-            .. Filters(project), .. options,
-        ];
-        var command = new Command("dotnet", arguments) { Variables = project == Timing ? [] : Economies, Limit = TimeSpan.FromMinutes(70) };
-        (int code, string[] output) = command.Capture(Path.Combine(results, $"{project}.log"));
-        TestCounts found = TestCounts.Read(output);
-        List<string> report = code == 0 ? [] : [.. output];
-        // A test process that crashed has not counted its failure.
-        if (code != 0 && found.Failed == 0)
+        List<string> report = [];
+        try
         {
-            found = found with { Failed = 1 };
-            report.Add($"failed {project}: exit code {code}");
+            counts[suite.Name] = RunSuite(suite, report);
+        }
+        catch (ScriptException error)
+        {
+            counts[suite.Name] = new(0, 1, 0);
+            report.Add($"failed {suite.Name}: {error.Message}");
         }
 
-        counts[project] = found;
-        report.Add($"{project}: {found} in {clock.Elapsed.TotalSeconds:0} s, exit code {code}");
+        report.Add($"{suite.Name}: {counts[suite.Name]} in {clock.Elapsed.TotalSeconds:0} s");
         Console.WriteLine(string.Join(Environment.NewLine, report));
     }
 
-    private IEnumerable<string> Filters(string project)
+    /// <summary>Runs a suite, and adds its failures to <paramref name="report"/>.</summary>
+    private TestCounts RunSuite(TestSuite suite, List<string> report)
     {
-        const string With = "--filter-trait", Without = "--filter-not-trait";
-        // End-to-end tests are slow unless marked Quick; the others are quick unless marked Full.
-        string[] filters = (tier, project) switch
+        // Exit code 8 means that the filters left this project no test.
+        string[] arguments =
+        [
+            $"artifacts/bin/{suite.Project}/release/{suite.Project}.dll", "--no-ansi", "--progress", "off", "--ignore-exit-code", "8",
+            "--results-directory", results, "--report-xunit-xml", "--report-xunit-xml-filename", $"{suite.Name}.xml",
+            .. suite.Options, .. options,
+        ];
+        var command = new Command("dotnet", arguments)
         {
-            ("gpu", _) => [With, "Device=Gpu"],
-            _ when !OperatingSystem.IsLinux() => [With, "Platform=Any"],
-            ("quick", EndToEnd) => [With, "Tier=Quick"],
-            ("rest", EndToEnd) => [Without, "Tier=Quick", Without, "Device=Gpu", Without, "Platform=Wine"],
-            (_, EndToEnd) => [Without, "Device=Gpu", Without, "Platform=Wine"],
-            (_, Wine) => [With, "Platform=Wine"],
-            ("quick", _) => [Without, "Tier=Full"],
-            ("rest", _) => [With, "Tier=Full"],
-            _ => [],
+            Variables = [.. suite.Project == TestParts.Timing ? [] : Economies, .. suite.Variables.Value],
+            Limit = TimeSpan.FromMinutes(part == TestParts.All ? 70 : 30),
         };
-        IEnumerable<string> quarantined = File.ReadLines("tests/quarantine.txt").Select(static line => line.Trim().Split(' ', '\t')[0])
-            .Where(static method => method is not ("" or ['#', ..]));
-        return filters.Concat(quarantined.SelectMany(static method => (string[])["--filter-not-method", method]));
+        (int code, string[] output) = command.Capture(Path.Combine(results, $"{suite.Name}.log"));
+        TestCounts found = TestCounts.Read(output);
+        if (code != 0) report.AddRange(output);
+        // A test process that crashed has not counted its failure.
+        if (code != 0 && found.Failed == 0) throw new ScriptException($"exit code {code}");
+        if (!checksSkips || found.Skipped == 0) return found;
+
+        string[] allowed = ReadMethods(AllowedSkips);
+        string[] unexpected =
+        [
+            .. from test in XDocument.Load(Path.Combine(results, $"{suite.Name}.xml")).Descendants("test")
+               let method = $"{test.Attribute("type")?.Value}.{test.Attribute("method")?.Value}"
+               where test.Attribute("result")?.Value is "Skip" or "NotRun" && !allowed.Contains(method)
+               select $"failed {method}: it was skipped ({test.Element("reason")?.Value}), and {AllowedSkips} does not list it",
+        ];
+        report.AddRange(unexpected);
+        return found + new TestCounts(0, unexpected.Length, -unexpected.Length);
     }
 }

@@ -4,6 +4,7 @@ using Skein.Edge;
 namespace Skein.Cli.Tests;
 
 /// <summary><c>skein explain</c>, <c>predict --explain</c> and <c>--threshold</c> in this process.</summary>
+[Trait("Tier", "Full")]
 public sealed class ExplainCommandTests : IDisposable
 {
     private static readonly string[] Inputs = ["amount", "color", "day", "member", "note"];

@@ -6,6 +6,7 @@ using Skein.TestKit;
 namespace Skein.Cli.Tests;
 
 /// <summary><c>skein predict</c> and <see cref="EdgePredictor"/> on data that is unlike the training data.</summary>
+[Trait("Tier", "Full")]
 public sealed class NewDataTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-new-data-").FullName;

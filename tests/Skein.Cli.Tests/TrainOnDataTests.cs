@@ -38,6 +38,7 @@ public sealed class TrainOnDataTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Regression_predicts_in_the_units_of_the_target()
     {
         string data = Path.Combine(folder, "line.csv"), output = Path.Combine(folder, "out.csv");

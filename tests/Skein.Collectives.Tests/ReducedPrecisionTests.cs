@@ -3,6 +3,7 @@ using Skein.Collectives.Reduction;
 namespace Skein.Collectives.Tests;
 
 /// <summary>The vectors' conversions against those of single numbers.</summary>
+[Trait("Kind", "Numeric")]
 public class ReducedPrecisionTests
 {
     // Whole vectors of the widest kind, narrower ones and single numbers, as the length decides.

@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>Trainings whose checkpoints are in a bucket, of a real server.</summary>
+[Trait("Part", "clusters")]
 public sealed class BucketTests
 {
     [Fact]

@@ -4,6 +4,7 @@ using Skein.Hosting.Observability;
 namespace Skein.EndToEnd;
 
 /// <summary>Faults that were asked for happen, are written down, and end as the documents say.</summary>
+[Trait("Part", "faults")]
 public sealed class ChaosTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-chaos-").FullName;

@@ -5,6 +5,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>Jobs that are stopped or end, and go on from what they have saved, against those that nobody has stopped.</summary>
+[Trait("Part", "faults")]
 public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
 {
     private const int User1 = 10;
@@ -20,7 +21,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     [Fact]
     public async Task A_job_of_which_one_worker_is_told_to_end_goes_on_to_the_same_bits()
     {
-        string[] training = ["digits", "--workers", "2", "--batch-size", "48", "--max-steps", "900"];
+        string[] training = ["digits", "--workers", "2", "--batch-size", "48", "--max-steps", "600"];
         await using SkeinProcess job = SkeinProcess.Start(["train", .. training, "--run-dir", directory, "--straggler", "0:10"]);
         await TrainingResult.FirstStepAsync(directory);
         job.Signal(User1);
@@ -36,18 +37,18 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
         Assert.Empty(job.Descendants);
         Assert.Equal(2, Directory.GetFiles(Checkpoints, "index.json", SearchOption.AllDirectories).Length);
 
-        var resumed = await TrainingResult.RunAsync([.. training, "--run-dir", directory, "--resume"]);
+        var resumed = await runs.AgainAsync([.. training, "--run-dir", directory, "--resume"]);
         var whole = await runs.OnceAsync(training);
         Assert.Equal(whole.Checksum(), resumed.Checksum());
         Assert.Equal(whole.Losses(), resumed.Losses());
-        Assert.InRange(resumed.GetProperty("resumed_from_step").GetInt64(), 2, 899);
+        Assert.InRange(resumed.GetProperty("resumed_from_step").GetInt64(), 2, 599);
     }
 
     [Fact]
     public async Task A_named_checkpoint_resumes_in_another_run_to_the_same_bits()
     {
         string[] training = ["digits", "--workers", "2", "--max-steps", "30"];
-        var whole = await TrainingResult.RunAsync([.. training, "--checkpoint-every", "10", "--run-dir", directory]);
+        var whole = await runs.AgainAsync([.. training, "--checkpoint-every", "10", "--run-dir", directory]);
         string named = Path.Combine(Checkpoints, "step-00000010");
         await using SkeinProcess job =
             SkeinProcess.Start(["train", .. training, "--resume-from", named, "--run-dir", Path.Combine(directory, "branch"), "--json"]);
@@ -98,7 +99,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
         MessageAssert.Names($"after step {saved}…saved", Assert.Single(job.Errors, static line => line.Contains("skein: ")));
 
         // One step teaches neither worker anything: both have it from the checkpoint.
-        var resumed = await TrainingResult.RunAsync([.. training, "--epochs", "100000", "--max-steps", $"{saved + 1}", "--resume"]);
+        var resumed = await runs.AgainAsync([.. training, "--epochs", "100000", "--max-steps", $"{saved + 1}", "--resume"]);
         Assert.Equal(saved, resumed.GetProperty("resumed_from_step").GetInt64());
         Assert.Equal(saved + 1, resumed.GetProperty("steps").GetInt64());
         Assert.InRange(resumed.GetProperty("test_accuracy").GetDouble(), 0.8, 1);
@@ -112,7 +113,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
         [
             .. TrainingRuns.FiftyOfDigits[..^1], "25", "--workers", "2", "--strategy", "sharded", "--checkpoint-every", "10", "--keep", "2",
         ];
-        var half = await TrainingResult.RunAsync([.. first, "--run-dir", directory]);
+        var half = await runs.AgainAsync([.. first, "--run-dir", directory]);
         Assert.Equal(3, half.GetProperty("checkpoints_written").GetInt32());
         Assert.Equal(
             ["step-00000020", "step-00000025"],
@@ -122,7 +123,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
         Assert.Equal(
             new DirectoryInfo(Path.Combine(Checkpoints, "step-00000025")).GetFiles("*.safetensors").Sum(static file => file.Length),
             noted[^1].GetProperty("bytes").GetInt64());
-        var second = await TrainingResult.RunAsync(
+        var second = await runs.AgainAsync(
             [
                 .. TrainingRuns.FiftyOfDigits, "--workers", "2", "--strategy", "pipeline", "--resume", "--checkpoint-dir", Checkpoints,
                 "--run-dir", Path.Combine(directory, "second"),

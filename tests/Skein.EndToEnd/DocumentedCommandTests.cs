@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>What the documents tell to type works as written, unless it is marked as an example. Skein.Cli.Tests reads those too.</summary>
 [Trait("Tries", "Published")]
+[Trait("Part", "tasks")]
 public sealed class DocumentedCommandTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-documented-").FullName;

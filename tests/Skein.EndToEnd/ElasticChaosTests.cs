@@ -3,6 +3,7 @@ using System.Text.Json;
 namespace Skein.EndToEnd;
 
 /// <summary>Elastic jobs with faults at known steps, against the losses of one process that has none.</summary>
+[Trait("Part", "faults")]
 public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-elastic-").FullName;

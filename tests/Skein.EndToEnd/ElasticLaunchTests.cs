@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>The launchers of elastic jobs, over workers that do next to nothing.</summary>
+[Trait("Part", "clusters")]
 public sealed class ElasticLaunchTests(RedisServer redis) : IClassFixture<RedisServer>
 {
     private static readonly TimeSpan Soon = TimeSpan.FromSeconds(60);

@@ -9,6 +9,7 @@ namespace Skein.EndToEnd;
 /// Elastic jobs over three launchers, whose nodes are lost and come back. That nothing was trained twice, or by two jobs, is shown
 /// by the replay: without any fault it ends with the same bits.
 /// </summary>
+[Trait("Part", "faults")]
 public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisServer>, IAsyncDisposable
 {
     private const int Nodes = 3;

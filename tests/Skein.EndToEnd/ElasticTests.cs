@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>Jobs that lose workers and win others, against the same memberships without a loss.</summary>
+[Trait("Part", "faults")]
 public sealed class ElasticTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-elastic-").FullName;
@@ -50,11 +51,9 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
         await using SkeinProcess job = SkeinProcess.StartProgram(
             "dotnet", threads,
             [
-                SkeinProcess.Program, "train", "digits", "--elastic", "1:2", "--batch-size", "51", "--epochs", "60", "--run-dir", directory,
-                "--json",
+                SkeinProcess.Program, "train", "digits", "--elastic", "1:2", "--batch-size", "51", "--epochs", "4", "--run-dir", directory,
+                "--chaos", "kill:rank=1,step=40", "--json",
             ]);
-        await TrainingResult.FirstStepAsync(directory);
-        SkeinProcess.Signal(job.Worker(1), SkeinProcess.Kill);
         JsonElement result = await TrainingResult.OfAsync(job);
         Assert.Equal(1, result.GetProperty("members_lost").GetInt32());
         await using SkeinProcess replay =

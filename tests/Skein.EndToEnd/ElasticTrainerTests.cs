@@ -4,6 +4,7 @@ using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
+[Trait("Part", "faults")]
 public sealed partial class ElasticTrainerTests : IDisposable
 {
     private static readonly TimeSpan Limit = TimeSpan.FromSeconds(100);

@@ -3,8 +3,11 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>Whole jobs over encrypted connections: every kind of connection that a job has.</summary>
-public sealed class EncryptionTests : IDisposable
+[Trait("Part", "clusters")]
+public sealed class EncryptionTests(TrainingRuns runs) : IDisposable
 {
+    private static readonly (string, string?)[] Encrypted = [("SKEIN_ENCRYPTION", "on"), ("SKEIN_TIMEOUT_SECONDS", "60")];
+
     private readonly int port = LoopbackPorts.Free();
     private readonly string directory = Directory.CreateTempSubdirectory("skein-encryption-").FullName;
 
@@ -15,38 +18,26 @@ public sealed class EncryptionTests : IDisposable
     [InlineData("parameter-server", "--replicas", "2")]
     public async Task A_job_gives_the_bits_that_it_gives_in_the_clear(string strategy, params string[] options)
     {
-        string[] checksums = [.. await Task.WhenAll(Train("off"), Train("on"))];
-        Assert.Equal(checksums[0], checksums[1]);
-
-        async Task<string> Train(string encryption)
-        {
-            await using var job = SkeinProcess.Start(
-                [("SKEIN_ENCRYPTION", encryption), ("SKEIN_TIMEOUT_SECONDS", "60")],
-                [
-                    "train", "digits", "--strategy", strategy,
-                    "--workers", "2", "--max-steps", "20", "--json", "--run-dir", Path.Combine(directory, encryption), .. options]);
-            return (await TrainingResult.OfAsync(job)).Checksum()!;
-        }
+        string[] training = ["digits", "--strategy", strategy, "--workers", "2", "--max-steps", "20", .. options];
+        await using var job = SkeinProcess.Start(Encrypted, ["train", .. training, "--json", "--run-dir", directory]);
+        Assert.Equal((await runs.OnceAsync(training)).Checksum(), (await TrainingResult.OfAsync(job)).Checksum());
     }
 
     [Fact]
     public async Task A_program_with_servers_that_launch_started_gives_the_bits_that_it_gives_in_the_clear()
     {
-        string[] checksums = [.. await Task.WhenAll(Launch("off"), Launch("on"))];
-        Assert.Matches("^[0-9a-f]{64}$", checksums[0]);
-        Assert.Equal(checksums[0], checksums[1]);
-
-        async Task<string> Launch(string encryption)
-        {
-            await using var job = SkeinProcess.Start(
-                [("SKEIN_ENCRYPTION", encryption), ("SKEIN_TIMEOUT_SECONDS", "60")],
+        string[] training = ["digits", "--strategy", "parameter-server", "--optimizer", "momentum", "--max-steps", "20"];
+        await using var job = SkeinProcess.Start(
+            Encrypted,
+            [
                 "launch", "-n", "2", "--servers", "2", "--replicas", "2", "--consistency", "bsp", "--server-optimizer", "momentum",
-                "--run-dir", Path.Combine(directory, encryption), "--", "dotnet", SkeinProcess.Program, "train", "digits",
-                "--strategy", "parameter-server", "--optimizer", "momentum", "--max-steps", "20", "--json");
-            Assert.True(await job.ExitAsync() == 0, string.Join('\n', job.Errors));
-            string summary = Assert.Single(job.Output, static line => line.StartsWith("[0] {", StringComparison.Ordinal));
-            return TrainingResult.Parse(summary[4..]).Checksum()!;
-        }
+                "--run-dir", directory, "--", "dotnet", SkeinProcess.Program, "train", .. training, "--json",
+            ]);
+        Assert.True(await job.ExitAsync() == 0, string.Join('\n', job.Errors));
+        string summary = Assert.Single(job.Output, static line => line.StartsWith("[0] {", StringComparison.Ordinal));
+        string? clear = (await runs.OnceAsync([.. training, "--workers", "2", "--servers", "2"])).Checksum();
+        Assert.Matches("^[0-9a-f]{64}$", clear);
+        Assert.Equal(clear, TrainingResult.Parse(summary[4..]).Checksum());
     }
 
     [Fact]

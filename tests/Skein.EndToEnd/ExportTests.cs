@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>From a user's table to predictions of the exported file, and which native libraries each command loads.</summary>
+[Trait("Part", "tasks")]
 public sealed class ExportTests : IDisposable
 {
     private const string LibTorch = "libtorch_cpu.so", OnnxRuntime = "libonnxruntime.so";

@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>A coordinator and a device as processes, of which one has a bad line, clock or disk.</summary>
+[Trait("Part", "faults")]
 public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
 {
     private const int Rounds = 12;

@@ -3,7 +3,7 @@ using System.Text.Json;
 namespace Skein.EndToEnd;
 
 /// <summary>What <c>skein federated</c> does for the privacy of clients, and how others check it.</summary>
-public sealed class FederatedPrivacyTests : IDisposable
+public sealed class FederatedPrivacyTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-privacy-").FullName;
 
@@ -52,7 +52,7 @@ public sealed class FederatedPrivacyTests : IDisposable
     }
 
     private Task<(int ExitCode, string[] Output, string[] Errors)> SimulateAsync(string name, params string[] options) =>
-        SkeinProcess.RunAsync(["federated", "simulate", .. options, "--json", "--run-dir", Path.Combine(directory, name)]);
+        runs.RunAsync(["federated", "simulate", .. options, "--json", "--run-dir", Path.Combine(directory, name)]);
 
     private static double Number(string json, string name) => TrainingResult.Parse(json).GetProperty(name).GetDouble();
 }

@@ -6,6 +6,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary><c>skein federated server</c> and its clients as processes, which come and go.</summary>
+[Trait("Part", "clusters")]
 public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) : IClassFixture<RedisServer>, IDisposable
 {
     private const int Clients = 2, Continue = 18, Stop = 19;

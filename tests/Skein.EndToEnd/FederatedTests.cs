@@ -3,7 +3,7 @@ using System.Text.Json;
 namespace Skein.EndToEnd;
 
 /// <summary><c>skein federated simulate</c> as a process.</summary>
-public sealed class FederatedTests : IDisposable
+public sealed class FederatedTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-federated-").FullName;
 
@@ -65,8 +65,8 @@ public sealed class FederatedTests : IDisposable
 
     private async Task<JsonElement> SimulateAsync(string name, params string[] options)
     {
-        await using var process = SkeinProcess.Start(
+        string[] output = await runs.CommandAsync(
             ["federated", "simulate", .. options, "--json", "--run-dir", Path.Combine(directory, name)]);
-        return await TrainingResult.OfAsync(process);
+        return TrainingResult.Parse(output[^1]);
     }
 }

@@ -14,7 +14,6 @@ public sealed class GarbageCollectionTests
     [Theory]
     [InlineData(Tiered)]
     [InlineData(Untiered)]
-    [Trait("Tier", "Quick")]
     public async Task Operators_on_temporaries_are_right_while_another_thread_collects(string compilation) =>
         Assert.Equal(
             Enumerable.Repeat($"results {4096 * 5} {64 * 64 * 64} 4096 64 True", 3000),

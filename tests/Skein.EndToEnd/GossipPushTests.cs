@@ -3,6 +3,7 @@ using Skein.Collectives.Tests.Rendezvous;
 namespace Skein.EndToEnd;
 
 /// <summary>Stochastic gradient push over real processes, of which some are killed.</summary>
+[Trait("Part", "faults")]
 public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : IClassFixture<RedisServer>, IDisposable
 {
     private static readonly TimeSpan Prompt = TimeSpan.FromSeconds(10);
@@ -15,7 +16,6 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
-    [Trait("Tier", "Quick")]
     public async Task Four_workers_that_push_learn_digits()
     {
         var result = await runs.OnceAsync(FourWorkers);

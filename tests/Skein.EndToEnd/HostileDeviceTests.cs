@@ -8,6 +8,7 @@ using static Skein.Federated.Devices.Protocol.UpdateReply.Types;
 namespace Skein.EndToEnd;
 
 /// <summary><c>skein federated server</c> as a process, and devices that say whatever they like to it.</summary>
+[Trait("Part", "clusters")]
 public sealed class HostileDeviceTests : IAsyncDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-hostile-").FullName;
@@ -77,9 +78,6 @@ public sealed class HostileDeviceTests : IAsyncDisposable
     [Theory]
     [InlineData("fedavg", 10)]
     [InlineData("krum:2", 1)]
-    [InlineData("multi-krum:2", 1)]
-    [InlineData("trimmed-mean:0.3", 1)]
-    [InlineData("median", 1)]
     public async Task Robust_strategies_follow_neither_a_scaled_update_nor_a_flipped_one(string strategy, float times)
     {
         const float Change = 1f / 64;

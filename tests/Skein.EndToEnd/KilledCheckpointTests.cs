@@ -6,6 +6,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>Processes that are killed while they write checkpoints.</summary>
+[Trait("Part", "faults")]
 public sealed partial class KilledCheckpointTests : IDisposable
 {
     private static readonly TimeSpan Limit = TimeSpan.FromSeconds(60);

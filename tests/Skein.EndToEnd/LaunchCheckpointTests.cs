@@ -1,6 +1,7 @@
 namespace Skein.EndToEnd;
 
 /// <summary>The checkpoint options of <c>skein launch</c>, with a program that has no code for them.</summary>
+[Trait("Part", "faults")]
 public sealed class LaunchCheckpointTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-launch-checkpoints-").FullName;

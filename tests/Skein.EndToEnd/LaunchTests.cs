@@ -2,6 +2,7 @@ using System.Text.RegularExpressions;
 
 namespace Skein.EndToEnd;
 
+[Trait("Part", "clusters")]
 public sealed partial class LaunchTests
 {
     private static readonly TimeSpan Prompt = TimeSpan.FromSeconds(20);

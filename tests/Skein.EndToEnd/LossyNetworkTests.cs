@@ -6,7 +6,8 @@ using System.Text.RegularExpressions;
 namespace Skein.EndToEnd;
 
 /// <summary>Two hosts, each a network namespace of this machine, and a cable between them that loses packets.</summary>
-public sealed partial class LossyNetworkTests : IDisposable
+[Trait("Part", "faults")]
+public sealed partial class LossyNetworkTests(TrainingRuns runs) : IDisposable
 {
     private static readonly (string, string?)[] Variables =
         [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1)), ("SKEIN_TIMEOUT_SECONDS", "60"), ("OMP_NUM_THREADS", "1")];
@@ -23,8 +24,7 @@ public sealed partial class LossyNetworkTests : IDisposable
         JsonElement apart = TrainingResult.Parse(first.Output[^1]["[0] ".Length..]);
         Assert.All(hosts, static host => Assert.NotEqual(0, Lost(host)));
 
-        await using SkeinProcess both = SkeinProcess.Start(Variables, [.. Training, "--workers", "2"]);
-        JsonElement together = await TrainingResult.OfAsync(both);
+        JsonElement together = await runs.OnceAsync([.. Training[1..^1], "--workers", "2"]);
         Assert.Equal(together.Losses(), apart.Losses());
         Assert.Equal(together.Checksum(), apart.Checksum());
     }

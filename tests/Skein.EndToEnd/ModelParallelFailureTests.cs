@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 /// <summary>
 /// Workers that hold a part of the model each and are lost, interrupted or fail: all others end at once, saying who it was.
 /// </summary>
+[Trait("Part", "faults")]
 public sealed class ModelParallelFailureTests : IDisposable
 {
     private const string Language = "language-model --context 8 --batch-size 12";

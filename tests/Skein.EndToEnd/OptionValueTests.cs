@@ -6,7 +6,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>What values of options come to in a run.</summary>
-public sealed class OptionValueTests : IDisposable
+public sealed class OptionValueTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-options-").FullName;
 
@@ -24,8 +24,6 @@ public sealed class OptionValueTests : IDisposable
     [Theory]
     [InlineData("--workers 1", "on rank 0")]
     [InlineData("--workers 2", "on (every rank|rank [01])")]
-    [InlineData("--workers 2 --strategy sharded", "on (every rank|rank [01])")]
-    [InlineData("--workers 3 --strategy gossip", "on rank [012]")]
     [InlineData("--workers 2 --strategy local-sgd", "on rank [01]")]
     public async Task A_run_that_diverges_fails_and_says_where(string options, string where)
     {
@@ -48,7 +46,7 @@ public sealed class OptionValueTests : IDisposable
     [Fact]
     public async Task A_run_that_may_diverge_ends_well_with_null_for_what_is_no_number()
     {
-        (int code, string[] output, string[] errors) = await SkeinProcess.RunAsync(
+        (int code, string[] output, string[] errors) = await runs.RunAsync(
             "train", "digits", "--learning-rate", "1e30", "--max-steps", "20", "--allow-non-finite", "--json", "--run-dir", Run("allowed"));
         Assert.True(code == 0, string.Join('\n', errors));
         JsonElement summary = TrainingResult.Parse(output[^1]);

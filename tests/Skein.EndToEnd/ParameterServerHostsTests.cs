@@ -1,6 +1,7 @@
 namespace Skein.EndToEnd;
 
 /// <summary>The parts of a job with parameter servers started one by one, as on hosts of their own, and its checkpoints.</summary>
+[Trait("Part", "clusters")]
 public sealed class ParameterServerHostsTests(TrainingRuns runs) : IDisposable
 {
     private static readonly (string, string?) Secret = ("SKEIN_JOB_SECRET", SkeinProcess.Secret(5));

@@ -6,6 +6,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>A user's program (samples/ParameterServers) with the servers that <c>skein launch --servers</c> starts for it.</summary>
+[Trait("Part", "clusters")]
 public sealed partial class ParameterServerLaunchTests : IDisposable
 {
     private static readonly string Sample = Path.Combine(AppContext.BaseDirectory, "ParameterServers.dll");
@@ -19,7 +20,7 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
     [Fact]
     public async Task Two_workers_and_two_servers_equal_one_process()
     {
-        Result alone = Assert.Single(await ResultsAsync(SkeinProcess.StartProgram("dotnet", [], Sample)));
+        Result alone = Parse(await SampleTests.AloneAsync("ParameterServers"));
         Assert.Equal((0, 1), (alone.Worker, alone.Workers));
         Assert.True(alone.Accuracy > 0.9, $"{alone}");
 
@@ -31,7 +32,7 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
     [Fact]
     public async Task Two_launchers_share_the_servers_between_them_and_equal_one_process()
     {
-        Result alone = Assert.Single(await ResultsAsync(SkeinProcess.StartProgram("dotnet", [], Sample)));
+        Result alone = Parse(await SampleTests.AloneAsync("ParameterServers"));
 
         // An address of this host that is not the default one: all have to listen there.
         string rendezvous = $"127.0.0.2:{LoopbackPorts.Free()}";

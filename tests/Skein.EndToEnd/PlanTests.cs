@@ -4,7 +4,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary><c>skein plan</c>, with its measurements and the command that it proposes.</summary>
-public sealed class PlanTests
+public sealed class PlanTests(TrainingRuns runs)
 {
     private static readonly string[] Digits = ["plan", "digits", "--workers", "2"];
 
@@ -34,7 +34,7 @@ public sealed class PlanTests
 
         string[] command = plans[0].GetProperty("command").GetString()!.Split(' ');
         Assert.Equal(["skein", "train"], command[..2]);
-        JsonElement job = await TrainingResult.RunAsync([.. command[2..], "--max-steps", "2"]);
+        JsonElement job = await runs.AgainAsync([.. command[2..], "--max-steps", "2"]);
         Assert.Equal(2, job.GetProperty("steps").GetInt32());
         Assert.Equal(2, job.GetProperty("workers").GetInt32());
     }

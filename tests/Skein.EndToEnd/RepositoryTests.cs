@@ -1,10 +1,11 @@
 using System.Reflection;
+using System.Text.RegularExpressions;
 using System.Xml.Linq;
 using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
-/// <summary>The projects depend on each other only as the architecture allows.</summary>
+/// <summary>The projects depend on each other only as the architecture allows, and CI leaves out no test.</summary>
 [Trait("Tier", "Quick")]
 public sealed class RepositoryTests
 {
@@ -49,6 +50,17 @@ public sealed class RepositoryTests
                 .Select(reference => Path.GetFileNameWithoutExtension(reference.Attribute("Include")!.Value.Replace('\\', '/')));
             Assert.Empty(references.Except(Allowed[Path.GetFileNameWithoutExtension(project)]));
         }
+    }
+
+    [Fact]
+    public void CI_and_its_workflow_run_every_part_of_the_tests()
+    {
+        string[] parts = ["lint", .. Words("eng/Checkout/TestParts.cs", @"Names \{ get; \} = \[(.*)\]")];
+        Assert.Equal(parts, Words(".ci/run", @"all_parts=\((.*)\)"));
+        Assert.Equal(parts, Words(".github/workflows/ci.yml", @"part: \[(.*)\]"));
+
+        static string[] Words(string file, string list) => Regex.Match(File.ReadAllText(Repository.PathOf(file)), list).Groups[1].Value
+            .ToLowerInvariant().Split([',', ' '], StringSplitOptions.RemoveEmptyEntries);
     }
 
     [Fact]

@@ -4,14 +4,14 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>Quantization and pruning through the commands.</summary>
-public sealed class ShrinkingTests : IDisposable
+[Trait("Part", "tasks")]
+public sealed class ShrinkingTests(TrainingRuns runs) : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-shrinking-").FullName;
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task A_table_model_stays_accurate_when_it_is_quantized_or_pruned()
     {
         (string run, string file, string data) =
@@ -51,10 +51,6 @@ public sealed class ShrinkingTests : IDisposable
         Assert.Contains(message, errors[0], StringComparison.Ordinal);
     }
 
-    private static async Task<JsonElement> RunAsync(params string[] arguments)
-    {
-        await using var process = SkeinProcess.Start([], [.. arguments, "--json"]);
-        Assert.True(await process.ExitAsync() == 0, string.Join('\n', process.Errors));
-        return JsonElement.Parse(process.Output[^1]);
-    }
+    private async Task<JsonElement> RunAsync(params string[] arguments) =>
+        JsonElement.Parse((await runs.CommandAsync([.. arguments, "--json"]))[^1]);
 }

@@ -74,8 +74,8 @@ internal sealed class SkeinProcess : IAsyncDisposable
             if (name is not ("SKEIN_DATA_DIR" or "SKEIN_LIBTORCH" or Mark)) start.Environment.Remove(name);
         }
 
-        // None of these runs is long enough to gain from compiling anything twice.
-        start.Environment["DOTNET_TC_CallCountingDelayMs"] = "0x2000";
+        // Start-up code is not worth compiling twice, but the loops of a run that lasts seconds are.
+        start.Environment["DOTNET_TC_CallCountingDelayMs"] = "0x200";
         // Threads of one process that share their cores with other tests' would wait for each other most of the time.
         start.Environment["OMP_NUM_THREADS"] = "1";
     }

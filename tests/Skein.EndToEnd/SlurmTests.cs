@@ -3,7 +3,8 @@ using System.Text.Json;
 namespace Skein.EndToEnd;
 
 /// <summary>Jobs that a real Slurm starts: a cluster of two nodes for each test, in namespaces of its own.</summary>
-public sealed class SlurmTests : IDisposable
+[Trait("Part", "clusters")]
+public sealed class SlurmTests(TrainingRuns runs) : IDisposable
 {
     private static readonly TimeSpan Limit = TimeSpan.FromSeconds(100);
 
@@ -16,8 +17,7 @@ public sealed class SlurmTests : IDisposable
     [Fact]
     public async Task Two_nodes_train_what_two_workers_of_one_host_train()
     {
-        var here = await TrainAsync(SkeinProcess.Start(
-            "train", "digits", "--workers", "2", "--max-steps", "5", "--json", "--run-dir", Path.Combine(directory, "here")));
+        var here = (await runs.OnceAsync("digits", "--workers", "2", "--max-steps", "5")).Checksum();
         var there =
             await TrainAsync(Cluster([], "srun", "-N2", "-n2", "dotnet", SkeinProcess.Program, "train", "digits", "--strategy", "ddp",
             "--max-steps", "5", "--json", "--run-dir", Path.Combine(directory, "there")));

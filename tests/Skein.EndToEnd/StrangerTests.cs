@@ -6,6 +6,7 @@ using System.Text;
 namespace Skein.EndToEnd;
 
 /// <summary>Clients that do not belong to a running job, at every port that its processes listen at.</summary>
+[Trait("Part", "faults")]
 public sealed class StrangerTests : IDisposable
 {
     private const long Mebibyte = 1 << 20;

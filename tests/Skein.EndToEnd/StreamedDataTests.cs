@@ -8,7 +8,8 @@ using Skein.Training.Checkpointing;
 namespace Skein.EndToEnd;
 
 /// <summary>Commands on tables that are streamed, or in a bucket of a real server.</summary>
-public sealed class StreamedDataTests : IDisposable
+[Trait("Part", "tasks")]
+public sealed class StreamedDataTests(TrainingRuns runs) : IDisposable
 {
     private static readonly string[] Rows =
         [.. Enumerable.Range(0, 2000).Select(static i => $"{i * 37 % 101}.5,c{i % 7},{(i * 37 % 101 < 50 ? "low" : "high")}")];
@@ -23,7 +24,7 @@ public sealed class StreamedDataTests : IDisposable
         string data = PathOf("t.csv");
         await File.WriteAllTextAsync(data, Csv(Rows), TestContext.Current.CancellationToken);
         string[] train = ["train", data, "--target", "y", "--checkpoint-every", "10"];
-        JsonElement memory = await TrainingResult.RunAsync([.. train[1..], "--max-steps", "20", "--run-dir", PathOf("memory")]);
+        JsonElement memory = await runs.AgainAsync([.. train[1..], "--max-steps", "20", "--run-dir", PathOf("memory")]);
 
         string[] streamed = [.. train, "--run-dir", PathOf("streamed")];
         Assert.Contains("note: streaming", (await RunAsync([.. streamed, "--max-steps", "10", "--workers", "2"])).Errors);

@@ -4,6 +4,7 @@ using Skein.EndToEnd.Packages;
 namespace Skein.EndToEnd;
 
 /// <summary><c>skein submit ssh</c> and <c>skein jobs</c> with real OpenSSH servers on two hosts.</summary>
+[Trait("Part", "clusters")]
 public sealed class SubmitSshTests
 {
     private const string Waits = "trap ': >terminated-$HOST_NAME; exit 75' TERM; echo waiting; sleep 3600 & wait";

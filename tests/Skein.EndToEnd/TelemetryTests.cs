@@ -10,7 +10,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>Ranks and servers hand on what they measure while they train.</summary>
-public sealed class TelemetryTests : IDisposable
+public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-telemetry-").FullName;
 
@@ -108,8 +108,8 @@ public sealed class TelemetryTests : IDisposable
     {
         string run = Path.Combine(directory, "run");
         string[] training = ["digits", "--workers", "2", "--batch-size", "48"];
-        JsonElement whole = await TrainingResult.RunAsync([.. training, "--max-steps", "50", "--evaluate-every", "20", "--run-dir", run]);
-        JsonElement forty = await TrainingResult.RunAsync([.. training, "--max-steps", "40", "--run-dir", Path.Combine(directory, "40")]);
+        JsonElement whole = await runs.AgainAsync([.. training, "--max-steps", "50", "--evaluate-every", "20", "--run-dir", run]);
+        JsonElement forty = await runs.AgainAsync([.. training, "--max-steps", "40", "--run-dir", Path.Combine(directory, "40")]);
         Assert.Equal(forty.Losses(), whole.Losses()[..40]);
         JsonElement[] measured =
         [
@@ -127,7 +127,7 @@ public sealed class TelemetryTests : IDisposable
     [Fact]
     public async Task A_federation_has_its_rounds_for_TensorBoard()
     {
-        var (code, _, errors) = await SkeinProcess.RunAsync("federated", "simulate", "--rounds", "2", "--run-dir", directory);
+        var (code, _, errors) = await runs.RunAsync("federated", "simulate", "--rounds", "2", "--run-dir", directory);
         Assert.True(code == 0, string.Join('\n', errors));
         byte[] events = await File.ReadAllBytesAsync(
             Assert.Single(Directory.GetFiles(directory, "events.out.tfevents.*")), TestContext.Current.CancellationToken);

@@ -5,6 +5,7 @@ using Skein.Collectives.Recording;
 namespace Skein.EndToEnd;
 
 /// <summary>Ranks in the environment that torchrun gives them, while its own store holds their port.</summary>
+[Trait("Part", "clusters")]
 public sealed class TorchrunTests : IDisposable
 {
     private static readonly string Worker = Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll");

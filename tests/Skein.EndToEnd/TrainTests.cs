@@ -83,7 +83,6 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Quick")]
     public async Task A_slow_network_gives_the_bits_of_a_fast_one()
     {
         string[] training = ["digits", "--batch-size", "48", "--max-steps", "5"];
@@ -96,7 +95,6 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Quick")]
     public async Task Mpirun_runs_the_same()
     {
         Assert.SkipUnless(File.Exists("/usr/bin/mpirun"), "needs Open MPI (Debian: apt-get install openmpi-bin libopenmpi-dev)");

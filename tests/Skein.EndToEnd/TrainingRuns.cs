@@ -66,7 +66,8 @@ public sealed class TrainingRuns : IDisposable
     public async Task<JsonElement> AgainAsync(params string[] arguments)
     {
         string run = Path.Combine(directory, $"run-{Interlocked.Increment(ref count)}");
-        string[] command = ["train", .. arguments, "--json", "--run-dir", run];
+        string[] command = ["train", .. arguments, "--json"];
+        if (!arguments.Contains("--run-dir")) command = [.. command, "--run-dir", run];
         if (!arguments.Intersect(NeedingALauncher).Any())
         {
             int option = Array.IndexOf(arguments, "--workers");
@@ -83,6 +84,9 @@ public sealed class TrainingRuns : IDisposable
 
     /// <summary>Runs a command as the ranks of one job, and returns the output of rank 0.</summary>
     public Task<string[]> CommandAsync(int ranks, string[] arguments) => workers.RunAsync(ranks, arguments);
+
+    /// <inheritdoc cref="WarmWorkers.RunAloneAsync"/>
+    public Task<(int ExitCode, string[] Output, string[] Errors)> RunAsync(params string[] arguments) => workers.RunAloneAsync(arguments);
 
     private string[] Language(string options) => [.. TenOfLanguage, "--text", Text, .. Words(options)];
 

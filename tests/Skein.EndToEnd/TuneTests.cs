@@ -5,6 +5,7 @@ using Skein.Jobs.Tuning;
 namespace Skein.EndToEnd;
 
 /// <summary><c>skein tune</c> with its trials as real processes.</summary>
+[Trait("Part", "tasks")]
 public sealed class TuneTests : IDisposable
 {
     private static readonly TimeSpan Limit = TimeSpan.FromMinutes(2);

@@ -16,7 +16,8 @@ internal sealed class WarmWorkers : IDisposable
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(120);
 
-    private readonly ConcurrentBag<Process> idle = [];
+    // A stack, because the processes that were used last have compiled the most.
+    private readonly ConcurrentStack<Process> idle = new();
 
     /// <summary>Runs the command as so many ranks of a job, or as no job's where it is one, and returns what rank 0 wrote.</summary>
     /// <exception cref="InvalidOperationException">A rank failed, or took too long: what all have said.</exception>
@@ -25,13 +26,13 @@ internal sealed class WarmWorkers : IDisposable
         var secret = JobSecret.Generate();
         await using TcpStoreServer store = TcpStoreServer.Start(new IPEndPoint(IPAddress.Loopback, 0), secret);
         await using WarmServers? servers = await WarmServers.StartAsync(arguments, secret);
-        Process[] processes = [.. Enumerable.Range(0, workers).Select(_ => idle.TryTake(out Process? process) ? process : Start())];
+        Process[] processes = [.. Enumerable.Range(0, workers).Select(_ => Take())];
         Answer?[] answers = await Task.WhenAll(processes.Select((process, rank) =>
             AskAsync(process, new Request(Place(rank, workers, store.Endpoint.Port, secret, servers?.Address), arguments))));
         if (answers.All(static answer => answer?.Code == 0))
         {
-            foreach (Process process in processes) idle.Add(process);
-            return answers[0]!.Output.Split('\n', StringSplitOptions.RemoveEmptyEntries);
+            foreach (Process process in processes) idle.Push(process);
+            return Lines(answers[0]!.Output);
         }
 
         foreach (Process process in processes) End(process);
@@ -39,11 +40,26 @@ internal sealed class WarmWorkers : IDisposable
             $"{string.Join(' ', arguments)}: {string.Join('\n', answers.Select(static answer => answer?.ToString() ?? "no answer"))}");
     }
 
+    /// <summary>Like <see cref="SkeinProcess.RunAsync"/>, for a command that starts no other process and may fail.</summary>
+    public async Task<(int ExitCode, string[] Output, string[] Errors)> RunAloneAsync(string[] arguments)
+    {
+        Process process = Take();
+        Answer? answer = await AskAsync(process, new Request(Place(0, 1, 0, JobSecret.Generate(), null), arguments));
+        if (answer?.Code == 0) idle.Push(process);
+        else End(process);
+        Assert.True(answer is not null, $"{string.Join(' ', arguments)}: no answer");
+        return (answer.Code, Lines(answer.Output), Lines(answer.Errors));
+    }
+
     /// <inheritdoc/>
     public void Dispose()
     {
-        while (idle.TryTake(out Process? process)) End(process);
+        while (idle.TryPop(out Process? process)) End(process);
     }
+
+    private Process Take() => idle.TryPop(out Process? process) ? process : Start();
+
+    private static string[] Lines(string text) => text.Split('\n', StringSplitOptions.RemoveEmptyEntries);
 
     private static Process Start()
     {

@@ -7,6 +7,7 @@ using static TorchSharp.torch;
 namespace Skein.Federated.Tests;
 
 /// <summary>Clients that differ, keep something for themselves, or send less.</summary>
+[Trait("Tier", "Full")]
 public sealed class ClientTests : IDisposable
 {
     private const int Parameters = (64 * 128) + 128 + (128 * 10) + 10;
@@ -79,7 +80,6 @@ public sealed class ClientTests : IDisposable
     [InlineData("fp16", 1.99, 2.0)]
     [InlineData("int8", 3.9, 4.0)]
     [InlineData("topk:0.05", 20, 40)]
-    [Trait("Tier", "Full")]
     public async Task Compressed_updates_take_fewer_bytes_and_teach_as_well(string method, double least, double most)
     {
         using var simulation = new FederatedSimulation(

@@ -6,6 +6,7 @@ using static TorchSharp.torch;
 namespace Skein.Federated.Tests;
 
 /// <summary>Real training with clients that mean ill: of ten, one climbs up the loss, and one makes steps that are far too large.</summary>
+[Trait("Tier", "Full")]
 public sealed class HostileClientTests : IDisposable
 {
     private const int Clients = 10, Classes = 10;

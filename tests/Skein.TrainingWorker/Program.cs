@@ -22,7 +22,6 @@ try
     await (args[0] switch
     {
         "save-forever" => SaveForever.RunAsync(group, args[1]),
-        "fit" => OneBadRank.RunAsync(group, args[1], args[2]),
         "fits" => ForcedCollections.FitAsync(group, int.Parse(args[1])),
         "operators" => Task.Run(() => ForcedCollections.RunOperators(int.Parse(args[1]))),
         "backward" => Task.Run(ForcedCollections.CollectDuringBackward),

@@ -8,6 +8,7 @@ using Skein.TestKit;
 namespace Skein.Cli.Tests.Compatibility;
 
 /// <summary>Today's command reads the files of each release, and answers as that release did.</summary>
+[Trait("Tier", "Full")]
 public sealed class ReleasedFileTests : IDisposable
 {
     private readonly string before = Environment.CurrentDirectory;

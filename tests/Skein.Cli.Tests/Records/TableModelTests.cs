@@ -7,6 +7,7 @@ using Skein.TestKit;
 namespace Skein.Cli.Tests;
 
 /// <summary>A <see cref="TableModel"/> reads records as the exported model does, and shares its process with other work.</summary>
+[Trait("Tier", "Full")]
 public sealed class TableModelTests : IDisposable
 {
     private static readonly string[] Kinds = ["=1+1", "'=z", "@b", "null", "", "007", "7", "Total", "Note: x"];

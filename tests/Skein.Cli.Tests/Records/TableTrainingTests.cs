@@ -6,6 +6,7 @@ using Skein.TestKit;
 namespace Skein.Cli.Tests;
 
 /// <summary>Training on a program's records gives the model of the same rows in a CSV file.</summary>
+[Trait("Tier", "Full")]
 public sealed class TableTrainingTests : IDisposable
 {
     private static readonly JobRunner Tool = new() { Command = ["dotnet", Path.Combine(AppContext.BaseDirectory, "Skein.Cli.dll")] };
@@ -96,7 +97,6 @@ public sealed class TableTrainingTests : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task A_blend_predicts_an_enum()
     {
         var rows = Enumerable.Range(0, 90).Select(static row => new { X = (row % 3 * 100) + (row / 3), Via = (Channel)(row % 3) });
@@ -181,7 +181,6 @@ public sealed class TableTrainingTests : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task Workers_are_processes_of_this_program_with_the_result_of_the_tool()
     {
         JobSpec job = Job with { Workers = 2 };
@@ -193,7 +192,6 @@ public sealed class TableTrainingTests : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task Cancelling_stops_the_workers_and_deletes_the_rows()
     {
         using var stop = new CancellationTokenSource();
@@ -205,7 +203,6 @@ public sealed class TableTrainingTests : IDisposable
     }
 
     [Theory]
-    [Trait("Tier", "Full")]
     [InlineData(1)]
     [InlineData(2)]
     public async Task A_failure_is_the_same_exception_on_any_number_of_workers(int workers)

@@ -7,6 +7,7 @@ using Skein.Workloads.Anomalies;
 namespace Skein.Cli.Tests;
 
 /// <summary><c>--task anomaly</c> on a table and on a series.</summary>
+[Trait("Tier", "Full")]
 public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture<AnomalyTests.Detector>
 {
     internal const string Header = "heat,pressure,speed,load,site,valve,score";
@@ -100,7 +101,6 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
         ["evaluate", await detector.RunAsync(), detector.Write("leak.csv", [Typical]), "--target", "valve"]);
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task An_edge_device_scores_like_the_model()
     {
         string onnx = detector.PathOf("detector.onnx");
@@ -118,7 +118,6 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task Retraining_keeps_the_rate_and_learns_a_new_category()
     {
         IEnumerable<string> rows = NormalRows(600, seed: 4).Select(static row => row.Replace("south", "moon", StringComparison.Ordinal));
@@ -133,7 +132,6 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task A_window_finds_a_small_lasting_shift_beside_a_sensor_that_drifts()
     {
         var random = new Random(5);

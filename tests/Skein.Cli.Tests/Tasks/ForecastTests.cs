@@ -6,6 +6,7 @@ using Skein.Edge;
 namespace Skein.Cli.Tests;
 
 /// <summary><c>--task forecast</c>, on sales whose rule is known.</summary>
+[Trait("Tier", "Full")]
 public sealed class ForecastTests : IDisposable
 {
     private const int Days = 200, Horizon = 7;

@@ -7,6 +7,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Cli.Tests;
 
+[Trait("Tier", "Full")]
 public sealed class RecommendTests : IDisposable
 {
     private const string Header = "user,item,count,day";
@@ -182,7 +183,6 @@ public sealed class RecommendTests : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task Workers_that_divide_several_files_resume_one_workers_run_to_the_same_bits()
     {
         JsonElement whole = await TrainAsync(Purchases, "whole", "--time-column", "day");

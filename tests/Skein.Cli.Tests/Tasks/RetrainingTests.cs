@@ -11,6 +11,7 @@ using static TorchSharp.torch;
 namespace Skein.Cli.Tests;
 
 /// <summary><c>--init-from</c>, and the routes by which old weights could meet new preprocessing.</summary>
+[Trait("Tier", "Full")]
 public sealed class RetrainingTests : IDisposable
 {
     private const string Header = "area,plan,amount,note,dna,churn";

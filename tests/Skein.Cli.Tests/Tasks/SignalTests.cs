@@ -6,6 +6,7 @@ using Skein.Data.Preprocessing;
 namespace Skein.Cli.Tests;
 
 /// <summary>Columns whose distribution would hide their signal from a network.</summary>
+[Trait("Tier", "Full")]
 public sealed class SignalTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-signal-").FullName;

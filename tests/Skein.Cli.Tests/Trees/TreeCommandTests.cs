@@ -8,6 +8,7 @@ using Skein.Workloads.Trees;
 namespace Skein.Cli.Tests.Trees;
 
 /// <summary><c>--model trees</c> through the commands.</summary>
+[Trait("Tier", "Full")]
 public sealed class TreeCommandTests : IDisposable
 {
     // Fits LightGBM to the rows that Skein trained on, and runs Skein's trees on the table and on the float32 neighbours of each threshold.
@@ -35,7 +36,6 @@ public sealed class TreeCommandTests : IDisposable
     public void Dispose() => table.Dispose();
 
     [Theory]
-    [Trait("Tier", "Full")]
     [InlineData(0, "amount,flag,level", "num_leaves=9")]
     [InlineData(2, "amount,flag,level", "num_leaves=9")]
     // With smaller leaves, one split of this table depends on the row counts that LightGBM's distributed learner estimates.
@@ -84,7 +84,6 @@ public sealed class TreeCommandTests : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task An_elastic_job_that_loses_a_worker_and_a_paused_job_end_with_the_same_trees()
     {
         JobSpec job = TreeTable.Job(table.Write(2), "num_leaves=7") with { Trees = 8 };
@@ -121,7 +120,6 @@ public sealed class TreeCommandTests : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task After_folds_the_model_is_trained_as_long_as_theirs()
     {
         JobSpec job = TreeTable.Job(table.Write(0, 800, "amount,level"), "learning_rate=0.01", "num_leaves=2");

@@ -7,6 +7,7 @@ using Skein.Workloads.Trees;
 namespace Skein.Cli.Tests.Trees;
 
 /// <summary>Trees on ranks that are threads of this process.</summary>
+[Trait("Tier", "Full")]
 public sealed class TreeLearnerTests : IDisposable
 {
     private readonly TreeTable table = new();

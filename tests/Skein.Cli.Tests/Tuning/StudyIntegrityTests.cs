@@ -7,6 +7,7 @@ using Skein.Workloads;
 namespace Skein.Cli.Tests.Tuning;
 
 /// <summary>A study ranks only its own trials, on the same data, and is not misled by its environment.</summary>
+[Trait("Tier", "Full")]
 public sealed class StudyIntegrityTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-integrity-").FullName;

@@ -2,6 +2,7 @@ using Skein.Collectives.Erasure;
 
 namespace Skein.Collectives.Tests.Erasure;
 
+[Trait("Kind", "Numeric")]
 public sealed class ReedSolomonTests
 {
     [Fact]

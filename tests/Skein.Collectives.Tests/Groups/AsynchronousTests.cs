@@ -38,6 +38,8 @@ public sealed class AsynchronousTests
         {
             int last = handles.FindLastIndex(handle => handle.IsCompleted);
             for (int i = 0; i < last; i++) Assert.True(handles[i].IsCompleted, $"call {last} completed before call {i}");
+            // The threads that do the work need the cores.
+            Thread.Yield();
         }
 
         for (int i = 0; i < lengths.Length; i++)

@@ -38,6 +38,7 @@ public sealed class CollectiveTests
 
     [Theory]
     [MemberData(nameof(JobsAndAlgorithms))]
+    [Trait("Tier", "Full")]
     public void All_reduce(TransportKind transport, int worldSize, AllReduceAlgorithm algorithm) =>
         Ranks.Run(
             worldSize, transport,
@@ -86,6 +87,7 @@ public sealed class CollectiveTests
     [InlineData(5, AllReduceAlgorithm.HalvingDoubling)]
     [InlineData(5, AllReduceAlgorithm.Tree)]
     [InlineData(5, AllReduceAlgorithm.Hierarchical)]
+    [Trait("Tier", "Full")]
     public void Several_hosts(int worldSize, AllReduceAlgorithm algorithm) =>
         Ranks.Run(
             worldSize, TransportKind.Auto,
@@ -132,6 +134,7 @@ public sealed class CollectiveTests
 
     [Theory]
     [MemberData(nameof(Jobs))]
+    [Trait("Tier", "Full")]
     public void Reduce_scatter(TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {
         foreach (ReduceOperation operation in Enum.GetValues<ReduceOperation>())
@@ -191,6 +194,7 @@ public sealed class CollectiveTests
 
     [Theory]
     [MemberData(nameof(Jobs))]
+    [Trait("Tier", "Full")]
     public void Broadcast_reduce_gather_and_scatter_from_every_root(
         TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {

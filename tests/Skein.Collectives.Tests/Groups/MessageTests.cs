@@ -6,6 +6,7 @@ public sealed class MessageTests
 {
     [Theory]
     [MemberData(nameof(AsynchronousTests.Jobs), MemberType = typeof(AsynchronousTests))]
+    [Trait("Tier", "Full")]
     public void Everybody_sends_to_everybody(TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {
         foreach (int length in new[] { 0, 1, 1009, 200_003 })

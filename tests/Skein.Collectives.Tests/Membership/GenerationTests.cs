@@ -6,6 +6,7 @@ using Skein.TestKit;
 namespace Skein.Collectives.Tests.Membership;
 
 /// <summary>In the memory of a process, on a launcher's store and on Redis alike.</summary>
+[Trait("Tier", "Full")]
 public sealed class GenerationTests(RedisServer redis) : IClassFixture<RedisServer>, IAsyncLifetime
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(30);

@@ -3,6 +3,7 @@ using Skein.Collectives.Reduction;
 
 namespace Skein.Collectives.Tests.Reduction;
 
+[Trait("Kind", "Numeric")]
 public sealed unsafe class ReductionKernelsTests
 {
     public static TheoryData<ElementType, ReduceOperation> TypesAndOperations()

@@ -4,6 +4,7 @@ using SkiaSharp;
 
 namespace Skein.Data.Tests.Images;
 
+[Trait("Kind", "Numeric")]
 public sealed class ImageDecoderTests
 {
     // The expected pixels are Pillow's: resize(size, BILINEAR), and convert("L") for gray.

@@ -17,6 +17,7 @@ public sealed class IntervalTests
     [InlineData(false, "rows")]
     [InlineData(false, "groups")]
     [InlineData(false, "time")]
+    [Trait("Tier", "Full")]
     public void Intervals_cover_the_true_metric_about_19_times_in_20(bool isBinary, string dependence)
     {
         var random = new Random(1);

@@ -2,6 +2,7 @@ using System.Text;
 
 namespace Skein.Data.Tests;
 
+[Trait("Kind", "Numeric")]
 public sealed class CsvTests : TableTest
 {
     private const string Clean = "city,cost\nZürich,1234.5\nBern,-7\n", Expected = "city:category|cost:number / Zürich|1234.5 / Bern|-7";

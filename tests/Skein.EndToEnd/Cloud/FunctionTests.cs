@@ -8,7 +8,8 @@ using Skein.TestKit;
 namespace Skein.EndToEnd.Cloud;
 
 /// <summary>Local SGD on real <c>skein function</c> processes ends with the bits of the same job on worker processes.</summary>
-public sealed class FunctionTests : IDisposable
+[Trait("Part", "clusters")]
+public sealed class FunctionTests(TrainingRuns runs) : IDisposable
 {
     private static readonly (string, string?) Secret = ("SKEIN_JOB_SECRET", SkeinProcess.Secret(43));
 
@@ -23,7 +24,7 @@ public sealed class FunctionTests : IDisposable
     {
         // Three steps per epoch, so validations fall inside rounds.
         string[] job = [Repository.PathOf("data/penguins.csv"), .. "--target species --epochs 4 --local-steps 4".Split(' ')];
-        JsonElement expected = await TrainAsync(job, "processes");
+        JsonElement expected = await runs.OnceAsync([.. job, "--strategy", "local-sgd", "--workers", "2"]);
 
         await using var function = SkeinProcess.Start([Secret, ("PORT", "0")], "function");
         Uri address = await AddressAsync(function);
@@ -74,7 +75,7 @@ public sealed class FunctionTests : IDisposable
         string modules = Repository.PathOf(".ci");
         Assert.SkipUnless(Directory.Exists($"{modules}/node_modules/@vercel/fun"), "@vercel/fun is not installed (.ci/install)");
         string[] job = "digits --optimizer adam --outer diloco --local-steps 8 --fragments 2 --max-steps 14".Split(' ');
-        JsonElement expected = await TrainAsync(job, "processes");
+        JsonElement expected = await runs.OnceAsync([.. job, "--strategy", "local-sgd", "--workers", "2"]);
 
         await File.WriteAllLinesAsync(
             PathOf("bootstrap"), ["#!/bin/sh", "echo $$ > pid", $"exec dotnet '{SkeinProcess.Program}' function"], Token);

@@ -7,6 +7,7 @@ using Skein.Training.Checkpointing;
 namespace Skein.EndToEnd.Cloud;
 
 /// <summary>Run directories in a bucket of a real server. Every process has its own temporary folder, as on a fresh machine.</summary>
+[Trait("Part", "clusters")]
 public sealed class RemoteRunTests : IDisposable
 {
     private const string Run = $"s3://{S3Server.Bucket}/runs/a";

@@ -10,6 +10,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>What the real API server and scheduler make of a job before it runs.</summary>
 [Collection(nameof(KubernetesTestCluster))]
+[Trait("Part", "clusters")]
 public sealed class KubernetesSubmissionTests(KubernetesTestCluster cluster)
 {
     private static readonly ClusterJob Job = new() { Name = "job", Program = "true" };

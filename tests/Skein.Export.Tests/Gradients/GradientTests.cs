@@ -10,6 +10,7 @@ using static TorchSharp.torch.nn.functional;
 namespace Skein.Export.Tests.Gradients;
 
 /// <summary>Derived gradients equal LibTorch's autograd, on other parameters, inputs and batch sizes than they were derived with.</summary>
+[Trait("Kind", "Numeric")]
 public sealed class GradientTests
 {
     private static readonly Dictionary<string, (long[] Shape, Func<Module<Tensor, Tensor>> Create)> Models = new()
@@ -54,6 +55,7 @@ public sealed class GradientTests
 
     [Theory]
     [MemberData(nameof(ModelNames))]
+    [Trait("Tier", "Full")]
     public void Model_gradients_match_LibTorch(string name) => Compare(Models[name].Create, Models[name].Shape, CrossEntropy);
 
     [Theory]

@@ -43,6 +43,7 @@ public sealed class ExporterTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Library_modules_export_with_their_optional_arguments()
     {
         using var scope = NewDisposeScope();

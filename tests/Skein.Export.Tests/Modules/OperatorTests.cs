@@ -2,6 +2,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Export.Tests.Modules;
 
+[Trait("Tier", "Full")]
 public sealed class OperatorTests : ExportTest
 {
     public static TheoryData<string> Cases => [.. OperatorCases.All.Keys];

@@ -7,6 +7,7 @@ using F = TorchSharp.torch.nn.functional;
 namespace Skein.Export.Tests.Modules;
 
 /// <summary>At every size, a file equals its module or fails.</summary>
+[Trait("Tier", "Full")]
 public sealed class SizeTests : ExportTest
 {
     private static readonly Dictionary<string, (long Maximum, Func<Tensor, Tensor> Forward)> Formulas = new()

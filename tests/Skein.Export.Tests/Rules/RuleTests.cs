@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Export.Tests.Rules;
 
 /// <summary>Every operator rule equals LibTorch on seeded values that include zeros, infinities, and tiny and large numbers.</summary>
+[Trait("Kind", "Numeric")]
 public sealed class RuleTests
 {
     private const int Seeds = 24;

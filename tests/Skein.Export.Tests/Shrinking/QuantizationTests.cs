@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Export.Tests.Shrinking;
 
+[Trait("Tier", "Full")]
 public sealed class QuantizationTests : ExportTest
 {
     [Fact]

@@ -5,6 +5,7 @@ using static Skein.Federated.Tests.Devices.LocalFederation;
 namespace Skein.Federated.Tests.Devices;
 
 /// <summary>Devices that are revoked, refused, failing, duplicated, late or heavy. No test waits for the round time.</summary>
+[Trait("Tier", "Full")]
 public sealed class DeviceLifecycleTests : IDisposable
 {
     private readonly LocalFederation federation = new();
@@ -87,7 +88,6 @@ public sealed class DeviceLifecycleTests : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task A_device_that_misses_the_last_round_stops_training_and_gets_the_final_model()
     {
         FederatedServerOptions options = federation.Options(rounds: 1, clients: 2) with

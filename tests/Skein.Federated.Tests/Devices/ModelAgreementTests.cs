@@ -12,6 +12,7 @@ using static TorchSharp.torch;
 namespace Skein.Federated.Tests.Devices;
 
 /// <summary>A device and a coordinator must hold the same model, and data that the model can use.</summary>
+[Trait("Tier", "Full")]
 public sealed class ModelAgreementTests : IDisposable
 {
     private readonly LocalFederation federation = new();

@@ -7,6 +7,7 @@ using static TorchSharp.torch;
 namespace Skein.Federated.Tests.Devices;
 
 /// <summary>A coordinator, and devices of which some take longer than others.</summary>
+[Trait("Tier", "Full")]
 public sealed class UnequalDeviceTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-unequal-").FullName;

@@ -6,6 +6,7 @@ using Skein.Workloads;
 namespace Skein.Federated.Tests.Privacy;
 
 /// <summary>Real training that is protected.</summary>
+[Trait("Tier", "Full")]
 public sealed class ProtectedTrainingTests : IDisposable
 {
     private static readonly Workload Digits = Workload.Find("digits")!;

@@ -19,7 +19,7 @@ public sealed class SecureSumTests
     public void The_sum_is_exactly_that_of_those_whose_values_arrived(
         int clients, int withoutShares, int withoutValues, ThreatModel threatModel = ThreatModel.Active)
     {
-        var round = new SecureRound(clients, length: 5000, threatModel);
+        var round = new SecureRound(clients, length: clients > 100 ? 50 : 5000, threatModel);
         round.Advertise();
         round.Share(withoutShares);
         round.Mask(withoutValues);

@@ -1,5 +1,6 @@
 namespace Skein.ParameterServer.Tests;
 
+[Trait("Kind", "Numeric")]
 public class DenseOptimizerTests
 {
     public static TheoryData<string> Kinds => new("sgd", "momentum", "adam", "amsgrad", "adagrad");

@@ -1,5 +1,6 @@
 namespace Skein.ParameterServer.Tests;
 
+[Trait("Kind", "Numeric")]
 public class FiniteTests
 {
     // Signalling NaN, and the numbers next to infinity.

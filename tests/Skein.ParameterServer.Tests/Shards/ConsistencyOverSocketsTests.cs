@@ -3,6 +3,7 @@ using Skein.ParameterServer.Control;
 namespace Skein.ParameterServer.Tests.Shards;
 
 /// <summary>What a worker sees under each consistency model, against values computed by hand.</summary>
+[Trait("Tier", "Full")]
 public sealed class ConsistencyOverSocketsTests
 {
     private const int Length = 70_001; // long enough to be split over all servers

@@ -29,6 +29,7 @@ public sealed class ShardFailureTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task All_workers_of_a_diverged_job_hear_of_the_first()
     {
         await using ServerJob job = await ServerJob.StartAsync(new JobSettings { Servers = 1, Workers = 2, Consistency = "async" });

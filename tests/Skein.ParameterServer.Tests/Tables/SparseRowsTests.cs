@@ -3,6 +3,7 @@ using FsCheck.Fluent;
 
 namespace Skein.ParameterServer.Tests;
 
+[Trait("Kind", "Numeric")]
 public class SparseRowsTests
 {
     private static readonly Config Fixed = Config.QuickThrowOnFailure.WithMaxTest(300).WithReplay(20260303, 1);

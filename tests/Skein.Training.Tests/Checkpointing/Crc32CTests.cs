@@ -2,6 +2,7 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Tests;
 
+[Trait("Kind", "Numeric")]
 public sealed class Crc32CTests
 {
     [Fact]

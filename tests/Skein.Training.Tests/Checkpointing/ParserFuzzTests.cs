@@ -12,6 +12,7 @@ namespace Skein.Training.Tests;
 /// Seeded property tests of the index, safetensors and pickle parsers: any input is read or refused with an
 /// <see cref="InvalidDataException"/>, and none makes a parser allocate much more than the input's size.
 /// </summary>
+[Trait("Tier", "Full")]
 public sealed class ParserFuzzTests : IDisposable
 {
     private const int MostAllocated = 8 << 20;

@@ -5,6 +5,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>Fits with patience and a best model that are told to end and go on, against the same that nobody has stopped.</summary>
+[Trait("Tier", "Full")]
 public sealed class ResumedValidationTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-validation-").FullName;

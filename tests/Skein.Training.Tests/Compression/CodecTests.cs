@@ -2,6 +2,7 @@ using Skein.Training.Compression;
 
 namespace Skein.Training.Tests.Compression;
 
+[Trait("Kind", "Numeric")]
 public class CodecTests
 {
     public static TheoryData<string> All =>

@@ -2,6 +2,7 @@ using Skein.Training.Compression.Codecs;
 
 namespace Skein.Training.Tests.Compression;
 
+[Trait("Kind", "Numeric")]
 public class LargestTests
 {
     private const int Count = 40_000;

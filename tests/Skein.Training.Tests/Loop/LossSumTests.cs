@@ -5,6 +5,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
 
+[Trait("Tier", "Full")]
 public class LossSumTests
 {
     private const int Classes = 5;

@@ -9,6 +9,7 @@ namespace Skein.Training.Tests;
 /// The expected losses and scales are those of PyTorch 2.10's autocast and GradScaler, with the same model and data. The tolerances allow
 /// for processors that round half-precision products differently.
 /// </summary>
+[Trait("Kind", "Numeric")]
 public sealed class MixedPrecisionTests : IDisposable
 {
     private static readonly MixedPrecision Overflowing = MixedPrecision.Float16 with { InitialScale = 1 << 21, GrowthInterval = 3 };
@@ -63,6 +64,7 @@ public sealed class MixedPrecisionTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Lockstep))]
+    [Trait("Tier", "Full")]
     public async Task An_overflow_on_one_rank_skips_the_step_on_all(string kind)
     {
         var run = new Run(kind, MixedPrecision.Float16 with { InitialScale = 1024 }) { OverflowsAt = 2 };

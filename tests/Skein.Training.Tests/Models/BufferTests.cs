@@ -6,6 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
 
+[Trait("Tier", "Full")]
 public class BufferTests
 {
     private static Sequential Normalised() => nn.Sequential(

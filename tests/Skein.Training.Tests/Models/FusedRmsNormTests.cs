@@ -4,6 +4,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
 
+[Trait("Kind", "Numeric")]
 public sealed class FusedRmsNormTests
 {
     private const double Epsilon = 1e-2;

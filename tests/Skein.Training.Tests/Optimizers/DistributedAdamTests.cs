@@ -5,6 +5,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
 
+[Trait("Kind", "Numeric")]
 public class DistributedAdamTests
 {
     [Theory]

@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
 using TorchSharp.Modules;
@@ -5,6 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
 
+[Trait("Kind", "Numeric")]
 public sealed class FusedOptimizerTests
 {
     private static readonly Dictionary<string, Func<Parameter[], optim.Optimizer>> Optimizers = new()
@@ -57,7 +59,7 @@ public sealed class FusedOptimizerTests
             foreach (Parameter parameter in theirs) parameter.grad?.mul_(scale);
             reference.step();
             // Callbacks read the normalized and clipped gradients.
-            Assert.Equal(theirs.Select(static one => Values(one.grad)), ours.Select(static one => Values(one.grad)));
+            Assert.All(theirs.Zip(ours), static pair => Assert.True(Values(pair.First.grad).SequenceEqual(Values(pair.Second.grad))));
         }
 
         Assert.All(ours.Zip(theirs), pair => Assert.InRange((pair.First - pair.Second).abs().max().item<float>(), 0, tolerance));
@@ -157,7 +159,8 @@ public sealed class FusedOptimizerTests
         }
     }
 
-    private static float[] Values(Tensor? tensor) => tensor is null ? [] : [.. tensor.detach().to(float32).contiguous().data<float>()];
+    private static float[] Values(Tensor? tensor) =>
+        tensor is null ? [] : MemoryMarshal.Cast<byte, float>(tensor.detach().to(float32).contiguous().bytes).ToArray();
 
     private sealed class TwoSteps(Parameter[] parameters) : SGD(parameters, 0.1)
     {

@@ -4,6 +4,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
 
+[Trait("Tier", "Full")]
 public sealed class ShrinkingCallbackTests : IDisposable
 {
     private const int Steps = 8;

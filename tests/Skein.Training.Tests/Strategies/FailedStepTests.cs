@@ -7,6 +7,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>What a step that throws, since another rank is gone, says of the parameters, and what has become of them.</summary>
+[Trait("Tier", "Full")]
 public sealed class FailedStepTests
 {
     [Theory]

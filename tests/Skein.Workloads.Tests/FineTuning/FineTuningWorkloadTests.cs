@@ -60,6 +60,7 @@ public sealed class FineTuningWorkloadTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Two_ranks_with_micro_batches_have_the_losses_of_one_process()
     {
         string file = Write("a.jsonl", Enumerable.Range(0, 80).Select(static row => JsonSerializer.Serialize(new

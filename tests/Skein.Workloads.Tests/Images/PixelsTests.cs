@@ -3,6 +3,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.Images;
 
+[Trait("Kind", "Numeric")]
 public sealed class PixelsTests
 {
     [Theory]

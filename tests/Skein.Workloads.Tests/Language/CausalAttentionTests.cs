@@ -4,6 +4,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.Language;
 
+[Trait("Kind", "Numeric")]
 public sealed class CausalAttentionTests
 {
     [Theory]

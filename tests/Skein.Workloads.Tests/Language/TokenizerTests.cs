@@ -17,6 +17,7 @@ public sealed class TokenizerTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Tokens_are_those_of_another_implementation()
     {
         Random random = new(3);
@@ -32,6 +33,7 @@ public sealed class TokenizerTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_long_text_without_breaks_takes_little_more_than_linear_time()
     {
         // A quadratic encoder takes an hour for it.

@@ -13,6 +13,7 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Tests.Pretrained;
 
 /// <summary>Whatever saves memory must give the results of a float32 model with whole logits and one example in each row.</summary>
+[Trait("Tier", "Full")]
 public sealed class LanguageMemoryTests : IDisposable
 {
     private static readonly Objective Plain = new(static (logits, labels) => LossSum.CrossEntropy(logits, labels));

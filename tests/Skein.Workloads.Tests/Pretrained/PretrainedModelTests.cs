@@ -7,6 +7,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.Pretrained;
 
+[Trait("Kind", "Numeric")]
 public sealed class PretrainedModelTests : IDisposable
 {
     private readonly Fixtures fixtures = new();

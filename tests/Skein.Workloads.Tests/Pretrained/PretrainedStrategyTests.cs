@@ -9,6 +9,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.Pretrained;
 
+[Trait("Kind", "Numeric")]
 public sealed class PretrainedStrategyTests : IDisposable
 {
     private readonly Fixtures fixtures = new();

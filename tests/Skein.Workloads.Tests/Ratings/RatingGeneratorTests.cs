@@ -6,6 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.Ratings;
 
+[Trait("Tier", "Full")]
 public sealed class RatingGeneratorTests
 {
     private static readonly RatingShape Large = new(Users: 10_000_000, Items: 1_000_000);

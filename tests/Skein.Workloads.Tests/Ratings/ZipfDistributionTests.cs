@@ -3,6 +3,7 @@ using Skein.Workloads.Ratings;
 
 namespace Skein.Workloads.Tests.Ratings;
 
+[Trait("Tier", "Full")]
 public sealed class ZipfDistributionTests
 {
     [Theory]

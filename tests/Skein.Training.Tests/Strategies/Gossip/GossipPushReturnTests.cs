@@ -7,6 +7,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>Ranks that push, are lost, and come back, over real sockets.</summary>
+[Trait("Tier", "Full")]
 public class GossipPushReturnTests
 {
     private const int Batch = 24;

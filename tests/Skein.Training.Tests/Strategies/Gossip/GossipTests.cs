@@ -19,6 +19,7 @@ public class GossipTests
     [InlineData(4, "exponential")]
     [InlineData(6, "random:3")]
     [InlineData(1, "ring")]
+    [Trait("Tier", "Full")]
     public async Task Ranks_end_where_the_algorithm_on_paper_does(int ranks, string topology)
     {
         const int Steps = 18;

@@ -8,6 +8,7 @@ namespace Skein.Training.Tests.Meshes;
 /// <summary>
 /// Tied and frozen parameters, unfrozen later, and losses over what counts, where ranks divide a model and share out the batch at once.
 /// </summary>
+[Trait("Tier", "Full")]
 public class UserModelMeshTests
 {
     // The embedding is on the first stage, the head on the last.

@@ -7,6 +7,7 @@ namespace Skein.Training.Tests.Sharding;
 /// <summary>
 /// A model whose forward takes a layer's weight by itself, beside the layer's call, where the layer is a unit of its own.
 /// </summary>
+[Trait("Tier", "Full")]
 public class OutsideUseTests
 {
     /// <summary>Where the weight is used.</summary>

@@ -68,6 +68,7 @@ public class ShardedDataParallelTests
 
     [Theory]
     [MemberData(nameof(Cases))]
+    [Trait("Tier", "Full")]
     public async Task Every_stage_trains_as_one_process_does(ZeroStage stage, int ranks, bool overlap)
     {
         Outcome single = await Baseline.OnceAsync(() => Train(new SingleProcess(), static () => Models.Mlp()));
@@ -78,6 +79,7 @@ public class ShardedDataParallelTests
     [InlineData(ZeroStage.OptimizerState)]
     [InlineData(ZeroStage.Gradients)]
     [InlineData(ZeroStage.Parameters)]
+    [Trait("Tier", "Full")]
     public async Task Micro_batches_that_some_ranks_have_fewer_of_change_nothing(ZeroStage stage)
     {
         // 100 = 14 * 7 + 2: three ranks have 3, 2 and 2 samples of a step, and the last step has none for the third.
@@ -100,6 +102,7 @@ public class ShardedDataParallelTests
     [InlineData(ZeroStage.OptimizerState, 1)]
     [InlineData(ZeroStage.Gradients, 2)]
     [InlineData(ZeroStage.Parameters, 3)]
+    [Trait("Tier", "Full")]
     public async Task Tied_and_own_parameters_of_the_model_are_divided_too(ZeroStage stage, int ranks)
     {
         Outcome single = await Baseline.OnceAsync(() => Train(new SingleProcess(), static () => new TiedLayers()));

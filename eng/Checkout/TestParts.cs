@@ -1,0 +1,83 @@
+namespace Skein.Checkout;
+
+/// <summary>Divides the tests into the parts that CONTRIBUTING.md describes.</summary>
+internal static class TestParts
+{
+    public const string Quick = "quick", All = "all", Gpu = "gpu";
+    public const string EndToEnd = "Skein.EndToEnd", Timing = "Skein.Timing.Tests";
+
+    private const string TrainingTests = "Skein.Training.Tests", Cli = "Skein.Cli.Tests", Collectives = "Skein.Collectives.Tests";
+    private const string With = "--filter-trait", Without = "--filter-not-trait";
+    private const string OnGpu = "Device=Gpu", OnWine = "Platform=Wine", Slow = "Tier=Full";
+    private const string Training = "training", Tasks = "tasks", Faults = "faults", Clusters = "clusters", Packages = "packages";
+    private const string Platforms = "platforms", Wine = "wine";
+
+    // An end-to-end test belongs to the first row that matches it, or else to Training. So it is in exactly one part.
+    private static readonly (string Part, string Kind, string Value)[] EndToEndRows =
+    [
+        (Gpu, "trait", OnGpu),
+        (Wine, "trait", OnWine),
+        (Quick, "trait", "Tier=Quick"),
+        (Packages, "namespace", "Skein.EndToEnd.Packages"),
+        (Platforms, "namespace", "Skein.EndToEnd.Platforms"),
+        (Tasks, "trait", "Part=tasks"),
+        (Faults, "trait", "Part=faults"),
+        (Clusters, "trait", "Part=clusters"),
+    ];
+
+    /// <summary>The parts, which together hold every test.</summary>
+    public static string[] Names { get; } = [Quick, Training, Tasks, Faults, Clusters, Packages, Platforms];
+
+    // The longest first.
+    private static IEnumerable<string> Projects => ((string[])[Cli, TrainingTests])
+        .Union(new DirectoryInfo(Repository.PathOf("tests")).GetDirectories("*.Tests").Select(static folder => folder.Name).Order());
+
+    /// <summary>Returns the suites of a part, of <see cref="All"/> or of <see cref="Gpu"/>, in the order in which they start.</summary>
+    public static TestSuite[] SuitesOf(string part) => part switch
+    {
+        Gpu => GpuSuites(),
+        _ when !OperatingSystem.IsLinux() => [.. Projects.Append(EndToEnd).Select(static project => Suite(project, With, "Platform=Any"))],
+        All => [new(EndToEnd, Without, OnGpu, Without, OnWine), .. Projects.Select(static project => Suite(project)), WineSuite()],
+        Quick => [EndToEndSuite(Quick), .. Projects.Select(static project => Suite(project, Without, Slow))],
+        Platforms => [EndToEndSuite(Platforms), .. GpuSuites(), .. InstructionSets.Suites(), WineSuite()],
+        _ => [EndToEndSuite(part), .. Projects.Where(project => PartOf(project) == part).Select(static name => Suite(name, With, Slow))],
+    };
+
+    /// <summary>Returns the part that has the tests of an in-process project that are not quick.</summary>
+    private static string PartOf(string project) => project switch
+    {
+        Cli or "Skein.Data.Tests" or "Skein.Export.Tests" or "Skein.Workloads.Tests" => Tasks,
+        Collectives or Timing or "Skein.ParameterServer.Tests" => Faults,
+        "Skein.Federated.Tests" or "Skein.Hosting.Tests" => Clusters,
+        _ => Training,
+    };
+
+    // Alone: ranks that spin while they wait for each other, and tests that compare with the clock.
+    private static TestSuite Suite(string project, params string[] filters) =>
+        new(project, filters) { RunsAlone = project is Collectives or Timing };
+
+    private static TestSuite EndToEndSuite(string part)
+    {
+        List<string> options = [];
+        foreach ((string owner, string kind, string value) in EndToEndRows)
+        {
+            options.AddRange(owner == part ? $"--filter-{kind}" : $"--filter-not-{kind}", value);
+            if (owner == part) break;
+        }
+
+        // These tests often wait for a timeout or a scheduler.
+        if (part is Faults or Clusters) options.AddRange("--max-threads", "2x");
+        return new(EndToEnd, [.. options]);
+    }
+
+    // On a busy machine, Wine sometimes breaks a thread that .NET suspends. Its prefix has a cache folder of its own.
+    private static TestSuite WineSuite() =>
+        EndToEndSuite(Wine) with { Name = "Wine", RunsAlone = true, Variables = new(["XDG_CACHE_HOME="]) };
+
+    private static TestSuite[] GpuSuites()
+    {
+        Lazy<string[]> devices = new(TestGpus.Prepare);
+        TestSuite[] suites = [EndToEndSuite(Gpu), new(TrainingTests, With, OnGpu)];
+        return [.. suites.Select(suite => suite with { Name = $"{suite.Project}-GPU", Variables = devices })];
+    }
+}
