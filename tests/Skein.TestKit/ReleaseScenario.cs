@@ -18,7 +18,8 @@ public sealed partial class ReleaseScenario : IDisposable
         Commands = Transcript(Path.Combine(Root, $"{name}.jsonl"));
         // Job specifications and journals name their data by its absolute path.
         string[] journals = Directory.GetFiles(Folder, "study.jsonl", SearchOption.AllDirectories);
-        foreach (string path in Directory.GetFiles(Folder, "*.json").Concat(journals))
+        string[] jobs = Directory.GetFiles(Folder, "job.json", SearchOption.AllDirectories);
+        foreach (string path in Directory.GetFiles(Folder, "*.json").Concat(journals).Concat(jobs))
         {
             string moved = JsonEncodedText.Encode(Folder + Path.DirectorySeparatorChar).Value;
             File.WriteAllText(path, FrozenFolder().Replace(File.ReadAllText(path), _ => moved));

@@ -35,7 +35,8 @@ public sealed class ReleasedFileTests : IDisposable
             Assert.Empty(command.Differences(output[^1]));
         }
 
-        if (Directory.Exists("expected")) Assert.All(Directory.GetFiles("expected"), AssertSamePredictions);
+        if (!Directory.Exists("expected")) return;
+        Assert.All(Directory.GetFiles("expected"), static path => AssertSamePredictions(path, File.ReadLines(Path.GetFileName(path))));
     }
 
     [Theory]
@@ -90,22 +91,24 @@ public sealed class ReleasedFileTests : IDisposable
     }
 
     // Later releases may add columns.
-    private static void AssertSamePredictions(string expected)
+    internal static void AssertSamePredictions(string expected, IEnumerable<string> predicted)
     {
-        string[][] then = Cells(expected), now = Cells(Path.GetFileName(expected));
+        string[][] then = Cells(File.ReadLines(expected)), now = Cells(predicted);
         Assert.Equal(then.Length, now.Length);
         foreach ((int column, string name) in then[0].Index())
         {
             Assert.Contains(name, now[0]);
             int moved = Array.IndexOf(now[0], name);
+            // A detector computes fractions of the image, whose side has 32 pixels.
+            double unit = name is "x" or "y" or "width" or "height" ? 32 : 1;
             foreach ((string old, string cell) in then.Zip(now, (first, second) => (first[column], second[moved])))
             {
                 if (!double.TryParse(old, CultureInfo.InvariantCulture, out double number)) Assert.Equal(old, cell);
-                else Assert.Equal(number, double.Parse(cell, CultureInfo.InvariantCulture), 1e-5 * Math.Max(1, Math.Abs(number)));
+                else Assert.Equal(number, double.Parse(cell, CultureInfo.InvariantCulture), 1e-5 * Math.Max(unit, Math.Abs(number)));
             }
         }
 
-        static string[][] Cells(string path) => [.. File.ReadLines(path).Select(static line => line.Split(','))];
+        static string[][] Cells(IEnumerable<string> lines) => [.. lines.Select(static line => line.Split(','))];
     }
 
     private ReleaseScenario Enter(string name)

@@ -1,0 +1,95 @@
+using System.Globalization;
+using Skein.Edge;
+using Skein.TestKit;
+using SkiaSharp;
+
+namespace Skein.Cli.Tests.Compatibility;
+
+/// <summary>Today's Skein.Edge runs the exports of a release, with the results of that release's <c>skein predict</c>.</summary>
+public sealed class ReleasedExportTests
+{
+    [Theory]
+    [InlineData("trees")]
+    [InlineData("blend")]
+    public void A_regressor_predicts_the_released_numbers(string name)
+    {
+        using var files = new ReleaseScenario($"e6fa931b/{name}");
+        using var model = EdgePredictor.Open(files.PathOf("model.onnx"), threads: 1);
+        AssertReleased(files, "prediction", Rows(files).Select(row => model.Predict(row)), static one => [one.Value]);
+    }
+
+    [Fact]
+    public void A_classifier_predicts_the_released_labels_and_probabilities()
+    {
+        using var files = new ReleaseScenario("e6fa931b/splits");
+        using var model = EdgePredictor.Open(files.PathOf("model.onnx"), threads: 1);
+        AssertReleased(
+            files, "prediction,probability_no,probability_yes", Rows(files).Select(row => model.Predict(row)),
+            static one => [one.Label, one.Probabilities["no"], one.Probabilities["yes"]]);
+    }
+
+    [Fact]
+    public void An_anomaly_detector_raises_the_released_alarms()
+    {
+        using var files = new ReleaseScenario("e6fa931b/anomaly");
+        using var model = EdgePredictor.Open(files.PathOf("model.onnx"), threads: 1);
+        AssertReleased(files, "score,prediction", Rows(files).Select(row => model.Predict(row)), static one => [one.Value, one.Label]);
+    }
+
+    [Fact]
+    public void A_windowed_model_predicts_the_released_numbers_row_by_row()
+    {
+        using var files = new ReleaseScenario("e6fa931b/window");
+        using var model = EdgePredictor.Open(files.PathOf("model.onnx"), threads: 1);
+        var series = new EdgeSeries(model);
+        AssertReleased(files, "prediction", Rows(files).Select(row => series.Predict(row)), static one => [one.Value]);
+    }
+
+    [Fact]
+    public void A_forecaster_gives_the_released_forecasts_and_intervals()
+    {
+        using var files = new ReleaseScenario("e6fa931b/forecast");
+        using var model = EdgeForecaster.Open(files.PathOf("model.onnx"), threads: 1);
+        AssertReleased(
+            files, "shop,month,prediction,lower,upper", model.Predict(Rows(files)),
+            static one => [one.Series, one.Time, one.Prediction, one.Lower, one.Upper]);
+    }
+
+    [Fact]
+    public void A_recommender_lists_the_released_items()
+    {
+        using var files = new ReleaseScenario("e6fa931b/recommendation");
+        using var model = EdgeRecommender.Open(files.PathOf("model.onnx"), threads: 1);
+        var results =
+            from row in Rows(files)
+            group ($"{row["item"]}", float.Parse($"{row["count"]}", CultureInfo.InvariantCulture)) by row["user"] into history
+            from entry in model.RecommendWeighted(history, top: 3).Index()
+            select (User: history.Key, Rank: entry.Index + 1, entry.Item.Item, entry.Item.Score);
+        AssertReleased(files, "user,item,rank,score", results, static one => [one.User, one.Item, one.Rank, one.Score]);
+    }
+
+    [Fact]
+    public void A_detector_finds_the_released_boxes()
+    {
+        using var files = new ReleaseScenario("e6fa931b/detection");
+        using var model = EdgeDetector.Open(files.PathOf("model.onnx"), threads: 1);
+        using SKBitmap image = SKBitmap.Decode(files.PathOf("new/light.bmp"));
+        byte[] pixels = [.. image.Pixels.SelectMany(static pixel => new[] { pixel.Red, pixel.Green, pixel.Blue })];
+        AssertReleased(
+            files, "path,label,score,x,y,width,height", model.Detect(pixels, image.Height, image.Width),
+            static one => ["new/light.bmp", one.Label, one.Score, one.X, one.Y, one.Width, one.Height]);
+    }
+
+    private static IEnumerable<IReadOnlyDictionary<string, object?>> Rows(ReleaseScenario files)
+    {
+        string[][] lines = [.. File.ReadLines(files.PathOf("new.csv")).Select(static line => line.Split(','))];
+        return lines.Skip(1).Select(cells => lines[0].Zip(cells.Cast<object?>()).ToDictionary());
+    }
+
+    private static void AssertReleased<T>(ReleaseScenario files, string header, IEnumerable<T> results, Func<T, object?[]> cellsOf)
+    {
+        IEnumerable<string> lines = results.Select(result =>
+            string.Join(',', cellsOf(result).Select(static cell => Convert.ToString(cell, CultureInfo.InvariantCulture))));
+        ReleasedFileTests.AssertSamePredictions(files.PathOf("expected/model.onnx.csv"), lines.Prepend(header));
+    }
+}
