@@ -8,9 +8,7 @@
     - href: tutorials/from-pytorch.md
     - href: tutorials/tables.md
     - href: tutorials/text.md
-    - href: tutorials/federated-hospitals.md
-    - href: tutorials/federated-mobile.md
-    - href: tutorials/federated-language-model.md
+    - href: tutorials/federated.md
 - name: How-to guides
   items:
     - href: how-to/install.md
@@ -26,8 +24,7 @@
     - href: how-to/detect-objects.md
     - href: how-to/train-a-language-model.md
     - href: how-to/fine-tune.md
-    - href: how-to/blend-models.md
-    - href: how-to/train-trees.md
+    - href: how-to/choose-a-model.md
     - href: how-to/tune-hyperparameters.md
     - href: how-to/explain-a-model.md
     - href: how-to/retrain.md
@@ -44,7 +41,7 @@
     - href: how-to/choose-a-strategy.md
     - href: how-to/run-on-a-cluster.md
     - href: how-to/run-on-kubernetes.md
-    - href: how-to/keep-runs-in-s3.md
+    - href: how-to/use-s3.md
     - href: how-to/train-on-functions.md
     - href: how-to/compress-gradients.md
     - href: how-to/checkpoint-and-resume.md
@@ -72,7 +69,6 @@
     - href: reference/support-matrix.md
     - href: reference/benchmarks.md
     - href: reference/data-benchmarks.md
-    - href: reference/export-benchmarks.md
     - href: reference/glossary.md
 - name: Explanation
   items:

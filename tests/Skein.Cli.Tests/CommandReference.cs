@@ -12,6 +12,9 @@ internal static partial class CommandReference
     /// <summary>Set to 1, this variable makes the test rewrite the page.</summary>
     public const string UpdateVariable = "UPDATE_CLI_REFERENCE";
 
+    // For fewer options, following a link costs the reader more than a repeated row.
+    private const int FewestShared = 4;
+
     /// <summary>Returns the page of every visible command, depth first.</summary>
     public static IEnumerable<HelpPage> Pages() => Pages([InProcess.Root]);
 
@@ -25,9 +28,10 @@ internal static partial class CommandReference
             "",
             "# Command reference",
             "",
-            "Add `--help` to any command to print its section of this page. The options of `skein` itself, except `--version`, are "
-            + "accepted by every command.",
+            "Options that several commands share are described under the first of them; `--help` prints all of a command's options. "
+            + "The options of `skein` itself, except `--version`, are accepted by every command.",
         ];
+        Dictionary<HelpEntry, string> describedUnder = [];
         foreach (HelpPage page in pages)
         {
             lines.AddRange("", $"{(page.Name.Split(' ').Length > 2 ? "###" : "##")} {page.Name}", "", $"{Escape(page.Description)}.");
@@ -38,10 +42,18 @@ internal static partial class CommandReference
                 lines.AddRange(["", "<!-- example: takes minutes -->", "```sh", .. examples, "```"]);
             }
 
+            IGrouping<string, HelpEntry>[] shared =
+            [
+                .. page.Sections.SelectMany(static section => section.Entries).Except(global).Where(describedUnder.ContainsKey)
+                    .GroupBy(entry => describedUnder[entry]).Where(static options => options.Count() >= FewestShared),
+            ];
+            lines.AddRange(shared.SelectMany(Link));
             foreach (HelpSection section in page.Sections)
             {
                 bool omitsGlobal = page != pages[0] && section.Title is ("Options" or "Output");
-                lines.AddRange(Table(page, section.Title, [.. section.Entries.Except(omitsGlobal ? global : [])]));
+                HelpEntry[] own = [.. section.Entries.Except(omitsGlobal ? global : []).Except(shared.SelectMany(static group => group))];
+                lines.AddRange(Table(page, section.Title, own));
+                foreach (HelpEntry option in own.Where(static entry => entry.Syntax[0] == '-')) describedUnder.TryAdd(option, page.Name);
             }
         }
 
@@ -51,6 +63,12 @@ internal static partial class CommandReference
     private static IEnumerable<HelpPage> Pages(Command[] path) =>
         path[^1].Subcommands.Where(static command => !command.Hidden).SelectMany(command => Pages([.. path, command]))
             .Prepend(HelpPage.Of(path));
+
+    private static string[] Link(IGrouping<string, HelpEntry> options)
+    {
+        IEnumerable<string> names = options.Select(static option => $"`{option.Syntax.Split(" <")[0]}`");
+        return ["", $"Options shared with [{options.Key}](#{options.Key.Replace(' ', '-')}): {string.Join(", ", names)}."];
+    }
 
     private static string[] Table(HelpPage page, string title, HelpEntry[] entries)
     {

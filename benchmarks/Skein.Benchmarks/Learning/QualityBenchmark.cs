@@ -20,7 +20,7 @@ internal static class QualityBenchmark
         {
             DefaultValueFactory = static _ => ["auto", "mlp"],
             AllowMultipleArgumentsPerToken = true,
-            Description = "Skein's models; the first is compared with the target, and its time with the last one's",
+            Description = "Skein's models; the first one's time is compared with the last one's",
         };
         var only = new Option<string[]>("--tables") { AllowMultipleArgumentsPerToken = true, Description = "Only these tables" };
         var python = new Option<string>("--python")
@@ -39,7 +39,7 @@ internal static class QualityBenchmark
             PeerResult[] tables = JsonSerializer.Deserialize<PeerResult[]>(json, JsonSerializerOptions.Web)!;
 
             string[] headings =
-                ["Table", "Rows", "Metric", .. names.Select(static name => $"`{name}`"), "LightGBM", "Linear", "Seconds", "Ratio", "Met"];
+                ["Table", "Rows", "Metric", .. names.Select(static name => $"`{name}`"), "LightGBM", "Linear", "Seconds", "Ratio"];
             string skein = parsed.GetRequiredValue(TrainRun.Skein);
             Print(headings);
             Print(headings.Select(static _ => "---"));
@@ -58,14 +58,10 @@ internal static class QualityBenchmark
     private static string[] Describe(PeerResult table, List<(double Score, double Seconds)> own)
     {
         (double boosting, double linear) = (table.LightGbm.Average(), table.Linear.Average());
-        bool isMet = table.Metric == "rmse"
-            ? own[0].Score <= 1.02 * Math.Min(boosting, linear)
-            : own[0].Score >= Math.Max(boosting, linear) - 0.01;
         return
         [
             table.Name, $"{table.Rows:N0}", table.Metric, .. own.Select(static model => Text(model.Score)), Text(boosting), Text(linear),
             string.Join(", ", own.Select(static model => $"{model.Seconds:0.0}")), $"{own[0].Seconds / own[^1].Seconds:0.0}",
-            isMet ? "yes" : "no",
         ];
 
         static string Text(double value) => value >= 100 ? $"{value:N0}" : $"{value:0.000}";
