@@ -42,10 +42,6 @@ internal static unsafe class ReductionKernels
         ElementType type, ReduceOperation operation, void* accumulator, void* operand, nint count, int divisor = 1) =>
         Reduce(type, operation, accumulator, [(nint)accumulator, (nint)operand], count, divisor);
 
-    /// <summary>buffer[i] = buffer[i] / divisor; integers truncate towards zero.</summary>
-    public static void Divide(ElementType type, void* buffer, nint count, int divisor) =>
-        Reduce(type, ReduceOperation.Average, buffer, [(nint)buffer], count, divisor);
-
     private static delegate*<void*, nint*, int, nint, int, void> Kernel<T>(ReduceOperation operation)
         where T : unmanaged, INumberBase<T> => operation switch
         {

@@ -42,10 +42,6 @@ internal sealed record RunRecord(
         return new RunRecord(directory, recordings, steps, rounds, RunReader.ReadObject(directory, RunFiles.Configuration));
     }
 
-    /// <summary>A number of the configuration.</summary>
-    public int? Number(string name) =>
-        Configuration.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.Number ? value.GetInt32() : null;
-
     /// <summary>A word of the configuration.</summary>
     public string? Text(string name) =>
         Configuration.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.String ? value.GetString() : null;

@@ -73,12 +73,12 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
             return reply;
         });
 
-    public override Task<Protocol.KeepReply> Keep(Protocol.KeepRequest request, ServerCallContext context) => Task.FromResult(Guard(() =>
+    public override Task<Protocol.KeepReply> Keep(Protocol.KeepRequest request, ServerCallContext context) => GuardAsync(() =>
     {
         Identify(request.Worker, context);
         state.Keep(request.Worker, request.Name, request.Value);
-        return new Protocol.KeepReply();
-    }));
+        return Task.FromResult(new Protocol.KeepReply());
+    });
 
     public override Task<Protocol.FetchReply> Fetch(Protocol.FetchRequest request, ServerCallContext context) => GuardAsync(async () =>
     {
@@ -155,18 +155,6 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
             member.LeavingReason is { } known
                 ? $"it left after an error: {known}"
                 : "its connection closed (the process died or was killed)");
-    }
-
-    private static T Guard<T>(Func<T> call)
-    {
-        try
-        {
-            return call();
-        }
-        catch (ParameterServerException error)
-        {
-            throw Refusal(error);
-        }
     }
 
     private static async Task<T> GuardAsync<T>(Func<Task<T>> call)

@@ -75,9 +75,6 @@ internal sealed class Membership(CoordinatorOptions options)
     /// <summary>Lets no worker join in addition from now on.</summary>
     public void Close() => closed = true;
 
-    /// <summary>Takes note that a member lives.</summary>
-    public static void Hear(Member member, TimeSpan now) => member.LastHeard = now;
-
     /// <summary>A member finished well. A server has to stay until all workers have left.</summary>
     public void Leave(Member member)
     {

@@ -31,9 +31,21 @@ public sealed class ShardControlClient : IDisposable
     /// <exception cref="SkeinException">The server was not reached, or did not answer in time.</exception>
     public async Task<ShardStatistics> GetStatisticsAsync(CancellationToken cancellationToken = default)
     {
-        Protocol.GetStatisticsReply reply = await CallAsync(
-            calls.GetStatisticsAsync(new Protocol.GetStatisticsRequest(), Options(cancellationToken)),
-            "return its statistics", cancellationToken).ConfigureAwait(false);
+        using AsyncUnaryCall<Protocol.GetStatisticsReply> call =
+            calls.GetStatisticsAsync(new(), deadline: DateTime.UtcNow + timeout, cancellationToken: cancellationToken);
+        Protocol.GetStatisticsReply reply;
+        try
+        {
+            reply = await call.ResponseAsync.ConfigureAwait(false);
+        }
+        catch (RpcException error)
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            throw ControlChannel.Explain(error, error.StatusCode == StatusCode.DeadlineExceeded
+                ? $"waited {timeout.TotalSeconds:0.###} s for the server at {address} to return its statistics"
+                : $"the server at {address} did not return its statistics: {error.Status.Detail}");
+        }
+
         return new ShardStatistics
         {
             Shard = reply.Shard,
@@ -53,25 +65,4 @@ public sealed class ShardControlClient : IDisposable
 
     /// <summary>Closes the connection.</summary>
     public void Dispose() => channel.Dispose();
-
-    private CallOptions Options(CancellationToken cancellationToken) =>
-        new(deadline: DateTime.UtcNow + timeout, cancellationToken: cancellationToken);
-
-    private async Task<T> CallAsync<T>(AsyncUnaryCall<T> call, string what, CancellationToken cancellationToken)
-    {
-        using (call)
-        {
-            try
-            {
-                return await call.ResponseAsync.ConfigureAwait(false);
-            }
-            catch (RpcException error)
-            {
-                cancellationToken.ThrowIfCancellationRequested();
-                throw ControlChannel.Explain(error, error.StatusCode == StatusCode.DeadlineExceeded
-                    ? $"waited {timeout.TotalSeconds:0.###} s for the server at {address} to {what}"
-                    : $"the server at {address} did not {what}: {error.Status.Detail}");
-            }
-        }
-    }
 }

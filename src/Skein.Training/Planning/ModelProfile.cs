@@ -64,10 +64,6 @@ internal sealed record LayerProfile
 
     /// <summary>The collectives of tensor-parallel ranks in this layer.</summary>
     public IReadOnlyList<TensorCollective> Collectives { get; init; } = [];
-
-    /// <summary>True when a rank of a tensor group has less to do than one process.</summary>
-    [JsonIgnore]
-    public bool IsDivided => DividedTime > 0;
 }
 
 /// <summary>

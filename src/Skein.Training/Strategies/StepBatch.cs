@@ -32,9 +32,6 @@ public abstract class StepBatch
     /// <summary>The parameters that get gradients.</summary>
     internal IReadOnlyList<Parameter> Trained { get; init; } = [];
 
-    /// <summary>The trainer's optimizer, for strategies that update elsewhere, by one that has to be the same.</summary>
-    internal optim.Optimizer? Optimizer { get; init; }
-
     /// <summary>The micro-batch that is being run.</summary>
     internal int AtWork { get; set; }
 

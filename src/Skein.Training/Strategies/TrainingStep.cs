@@ -89,9 +89,6 @@ public class TrainingStep
     /// <summary>The trainer's share of the global batch; null in a loop of one's own.</summary>
     internal StepBatch? Batch => batch;
 
-    /// <summary>The optimizer's, for strategies that update elsewhere.</summary>
-    internal double LearningRate => Optimizer.ParamGroups.First().LearningRate;
-
     /// <summary>The weight of the gradients that <see cref="Backward(double)"/> has left.</summary>
     internal double Weight => batch?.Weight ?? weight;
 

@@ -167,7 +167,7 @@ public sealed unsafe class ReductionKernelsTests
         {
             ushort infinity = type == ElementType.Float16 ? (ushort)0x7C00 : (ushort)0x7F80;
             ushort[] buffer = [.. Enumerable.Range(0, 65536).Select(i => (ushort)i)];
-            fixed (ushort* p = buffer) ReductionKernels.Divide(type, p, buffer.Length, 1);
+            fixed (ushort* p = buffer) ReductionKernels.Reduce(type, ReduceOperation.Average, p, [(nint)p], buffer.Length, 1);
             for (int i = 0; i < buffer.Length; i++)
             {
                 if ((i & 0x7FFF) > infinity) Assert.InRange(buffer[i] & 0x7FFF, infinity + 1, 0x7FFF);
@@ -208,7 +208,7 @@ public sealed unsafe class ReductionKernelsTests
     public void Divide_truncates_integers_towards_zero()
     {
         int[] values = [7, -7, 6, -6, int.MinValue, 0, 1, -1];
-        fixed (int* p = values) ReductionKernels.Divide(ElementType.Int32, p, values.Length, 4);
+        fixed (int* p = values) ReductionKernels.Reduce(ElementType.Int32, ReduceOperation.Average, p, [(nint)p], values.Length, 4);
         Assert.Equal([1, -1, 1, -1, int.MinValue / 4, 0, 0, 0], values);
     }
 

@@ -99,12 +99,6 @@ internal sealed class PushSum
         }
     }
 
-    /// <summary>x / w at this moment, without what was not yet folded in.</summary>
-    public void Estimate(Span<float> estimate)
-    {
-        lock (gate) TensorPrimitives.Divide(vector, (float)weight, estimate);
-    }
-
     /// <summary>
     /// Adds to x what moves the estimate of the last <see cref="Fold"/> by <paramref name="change"/>: Assran et al. 2019,
     /// algorithm 1, line 4, with the step times w. Without that factor the estimate of a peer with little weight would move
