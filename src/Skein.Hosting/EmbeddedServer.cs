@@ -1,3 +1,7 @@
+using Microsoft.AspNetCore.Builder;
+using Microsoft.AspNetCore.Hosting;
+using Microsoft.AspNetCore.Server.Kestrel.Core;
+using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
 
@@ -6,8 +10,18 @@ namespace Skein.Hosting;
 /// <summary>The settings that set a server within a program apart from one that is the program.</summary>
 internal static class EmbeddedServer
 {
+    /// <summary>Starts building a Kestrel server that reads no configuration and handles no signals.</summary>
+    public static WebApplicationBuilder CreateBuilder(TimeSpan stopTimeout, Action<KestrelServerOptions> listen)
+    {
+        WebApplicationBuilder builder = WebApplication.CreateEmptyBuilder(new WebApplicationOptions());
+        builder.WebHost.UseKestrelCore();
+        builder.Services.Configure<KestrelServerOptions>(static kestrel => kestrel.AddServerHeader = false).Configure(listen);
+        builder.Services.Configure<HostOptions>(host => host.ShutdownTimeout = stopTimeout).AddSingleton<IHostLifetime, NoSignals>();
+        return builder;
+    }
+
     /// <summary>Leaves signals to the program.</summary>
-    public sealed class NoSignals : IHostLifetime
+    private sealed class NoSignals : IHostLifetime
     {
         public Task WaitForStartAsync(CancellationToken cancellationToken) => Task.CompletedTask;
 

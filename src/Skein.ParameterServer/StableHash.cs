@@ -14,11 +14,5 @@ internal static class StableHash
     }
 
     /// <summary>SplitMix64 (Steele et al. 2014): a bijection after which neighbours are far apart.</summary>
-    public static ulong Mix(ulong value)
-    {
-        value += 0x9E37_79B9_7F4A_7C15;
-        value = (value ^ (value >> 30)) * 0xBF58_476D_1CE4_E5B9;
-        value = (value ^ (value >> 27)) * 0x94D0_49BB_1331_11EB;
-        return value ^ (value >> 31);
-    }
+    public static ulong Mix(ulong value) => Training.SplitMix64.Hash(value);
 }

@@ -2,6 +2,7 @@ using System.Buffers;
 using System.Net.Http.Headers;
 using Amazon.S3.Model;
 using Skein.Collectives;
+using Skein.Core;
 
 namespace Skein.Training.Checkpointing;
 
@@ -9,7 +10,7 @@ namespace Skein.Training.Checkpointing;
 /// Reads a byte range of an object. A download that is cut or stalls resumes at the first missing byte, provided that the object has not
 /// been replaced. All interruptions of one download share one time limit. Not thread-safe.
 /// </summary>
-internal sealed class S3Download : Stream
+internal sealed class S3Download : ReadOnlyStream
 {
     private const int BufferBytes = 1 << 20;
 
@@ -42,22 +43,6 @@ internal sealed class S3Download : Stream
         }
     }
 
-    public override bool CanRead => true;
-
-    public override bool CanSeek => false;
-
-    public override bool CanWrite => false;
-
-    public override long Length => throw new NotSupportedException();
-
-    public override long Position
-    {
-        get => throw new NotSupportedException();
-        set => throw new NotSupportedException();
-    }
-
-    public override int Read(byte[] buffer, int offset, int count) => Read(buffer.AsSpan(offset, count));
-
     public override int Read(Span<byte> buffer)
     {
         if (unread.IsEmpty && received < end)
@@ -71,14 +56,6 @@ internal sealed class S3Download : Stream
         unread = unread[count..];
         return count;
     }
-
-    public override void Flush() { }
-
-    public override long Seek(long offset, SeekOrigin origin) => throw new NotSupportedException();
-
-    public override void SetLength(long value) => throw new NotSupportedException();
-
-    public override void Write(byte[] buffer, int offset, int count) => throw new NotSupportedException();
 
     protected override void Dispose(bool disposing)
     {

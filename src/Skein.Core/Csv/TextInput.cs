@@ -1,5 +1,6 @@
 using System.IO.Compression;
 using System.Text;
+using Skein.Core;
 
 namespace Skein.Data.Csv;
 
@@ -90,16 +91,12 @@ internal static class TextInput
         }
     }
 
-    private sealed class ChunkStream(IEnumerable<ReadOnlyMemory<byte>> source, Stream owned) : Stream
+    private sealed class ChunkStream(IEnumerable<ReadOnlyMemory<byte>> source, Stream owned) : ReadOnlyStream
     {
         private readonly IEnumerator<ReadOnlyMemory<byte>> chunks = source.GetEnumerator();
         private ReadOnlyMemory<byte> rest;
         private long position;
 
-        public override bool CanRead => true;
-        public override bool CanSeek => false;
-        public override bool CanWrite => false;
-        public override long Length => throw new NotSupportedException();
         public override long Position { get => position; set => throw new NotSupportedException(); }
 
         public override int Read(Span<byte> buffer)
@@ -115,12 +112,6 @@ internal static class TextInput
             position += count;
             return count;
         }
-
-        public override int Read(byte[] buffer, int offset, int count) => Read(buffer.AsSpan(offset, count));
-        public override void Flush() { }
-        public override long Seek(long offset, SeekOrigin origin) => throw new NotSupportedException();
-        public override void SetLength(long value) => throw new NotSupportedException();
-        public override void Write(byte[] buffer, int offset, int count) => throw new NotSupportedException();
 
         protected override void Dispose(bool disposing)
         {

@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using System.Runtime.CompilerServices;
 
 namespace Skein.Training;
 
@@ -51,8 +52,16 @@ public struct SplitMix64
         }
     }
 
+    /// <summary>Returns the output that follows a state: a bijection after which neighbouring values are far apart.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    internal static ulong Hash(ulong value) => Mix(unchecked(value + GoldenGamma));
+
+    /// <summary>Draws a standard normal number (Box and Muller 1958).</summary>
+    internal double NextNormal() => Math.Sqrt(-2 * Math.Log(1 - NextDouble())) * Math.Cos(Math.Tau * NextDouble());
+
     private ulong NextUInt64() => Mix(state = unchecked(state + GoldenGamma));
 
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private static ulong Mix(ulong z)
     {
         z = unchecked((z ^ (z >> 30)) * 0xBF58476D1CE4E5B9);

@@ -100,12 +100,4 @@ internal abstract class SystemProcesses
 
     protected string? Search(string path, string program) => path.Split(Path.PathSeparator, StringSplitOptions.RemoveEmptyEntries)
         .Select(folder => FindExecutable(Path.Combine(folder.Trim('"'), program))).FirstOrDefault(static found => found is not null);
-
-    /// <summary>Runs an action when it is first disposed.</summary>
-    protected sealed class Registration(Action release) : IDisposable
-    {
-        private Action? pending = release;
-
-        public void Dispose() => Interlocked.Exchange(ref pending, null)?.Invoke();
-    }
 }

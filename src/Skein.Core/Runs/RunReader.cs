@@ -138,4 +138,12 @@ public static class RunReader
             }
         }
     }
+
+    /// <summary>Returns a field of an object if it is a string.</summary>
+    internal static string? Text(this JsonElement json, string name) =>
+        json.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.String ? value.GetString() : null;
+
+    /// <summary>Returns a field of an object if it is a number.</summary>
+    internal static double? Number(this JsonElement json, string name) =>
+        json.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.Number ? value.GetDouble() : null;
 }

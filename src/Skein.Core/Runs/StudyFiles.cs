@@ -21,16 +21,16 @@ internal static class StudyFiles
             .. RunReader.ReadLog(directory, RunFiles.Study, static line => JsonElement.Parse(line))
                 .Where(static line => line.ValueKind == JsonValueKind.Object),
         ];
-        if (lines is not [var header, ..] || Number(header, "number") is not null)
+        if (lines is not [var header, ..] || header.Number("number") is not null)
         {
             throw new InvalidDataException($"{path}, line 1 is damaged: restore the file");
         }
 
-        StoredFormat.Study.Check(path, int.CreateSaturating(Number(header, "version") ?? 1));
+        StoredFormat.Study.Check(path, int.CreateSaturating(header.Number("version") ?? 1));
         var trials = new SortedDictionary<int, JsonElement>();
         foreach (JsonElement line in lines)
         {
-            if (Number(line, "number") is { } number) trials[int.CreateSaturating(number)] = line;
+            if (line.Number("number") is { } number) trials[int.CreateSaturating(number)] = line;
         }
 
         return (header, trials);
@@ -47,8 +47,8 @@ internal static class StudyFiles
     }
 
     /// <summary>Returns the run directory of a trial of the study in <paramref name="directory"/>; it may be a URL.</summary>
-    public static string TrialFolder(string directory, JsonElement header, int number) => Text(header, TrialDirectoryKey) is { } root
-        ? TrialFolder(LocalPath.SchemeOf(root) is null ? Path.Combine(directory, root) : root, Text(header, IdKey), number)
+    public static string TrialFolder(string directory, JsonElement header, int number) => header.Text(TrialDirectoryKey) is { } root
+        ? TrialFolder(LocalPath.SchemeOf(root) is null ? Path.Combine(directory, root) : root, header.Text(IdKey), number)
         : TrialFolder(directory, id: null, number);
 
     /// <summary>Returns the path or URL of a study's best completed trial. Any other path is returned unchanged.</summary>
@@ -58,19 +58,13 @@ internal static class StudyFiles
     {
         if (!IsStudy(path)) return path;
         (JsonElement header, SortedDictionary<int, JsonElement> trials) = Read(path);
-        int sign = Text(header, "direction") == "maximize" ? -1 : 1;
-        int best = trials.Where(static trial => Text(trial.Value, "state") == "completed" && Number(trial.Value, "value") is not null)
-            .OrderBy(trial => sign * Number(trial.Value, "value"))
+        int sign = header.Text("direction") == "maximize" ? -1 : 1;
+        int best = trials.Where(static trial => trial.Value.Text("state") == "completed" && trial.Value.Number("value") is not null)
+            .OrderBy(trial => sign * trial.Value.Number("value"))
             .Select(static trial => (int?)trial.Key).FirstOrDefault()
             ?? throw new FileNotFoundException($"the study {path} has no completed trial: continue it with skein tune --resume");
         string folder = TrialFolder(path, header, best);
         return LocalPath.SchemeOf(folder) is not null || Directory.Exists(folder) ? folder : throw new FileNotFoundException(
             $"the best trial of the study {path} is trial {best}, but {folder} is not on this machine: pass that trial's run directory");
     }
-
-    private static string? Text(JsonElement line, string name) =>
-        line.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.String ? value.GetString() : null;
-
-    private static double? Number(JsonElement line, string name) =>
-        line.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.Number ? value.GetDouble() : null;
 }

@@ -6,6 +6,7 @@ using Google.Protobuf.WellKnownTypes;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Hosting.Observability.Events;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Hosting.Observability;
 
@@ -266,15 +267,5 @@ public sealed class TensorBoardWriter : IDisposable
         file.Write(bytes);
     }
 
-    private static uint Checksum(ReadOnlySpan<byte> bytes)
-    {
-        uint sum = uint.MaxValue;
-        for (; bytes.Length >= sizeof(ulong); bytes = bytes[sizeof(ulong)..])
-        {
-            sum = BitOperations.Crc32C(sum, BinaryPrimitives.ReadUInt64LittleEndian(bytes));
-        }
-
-        foreach (byte one in bytes) sum = BitOperations.Crc32C(sum, one);
-        return BitOperations.RotateRight(~sum, 15) + MaskDelta;
-    }
+    private static uint Checksum(ReadOnlySpan<byte> bytes) => BitOperations.RotateRight(Crc32C.Of(bytes), 15) + MaskDelta;
 }

@@ -113,13 +113,7 @@ public sealed class ValidationSplit
 
     /// <summary>The finalizer of SplitMix64.</summary>
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
-    internal static ulong Mix(ulong value)
-    {
-        value += 0x9E37_79B9_7F4A_7C15;
-        value = (value ^ (value >> 30)) * 0xBF58_476D_1CE4_E5B9;
-        value = (value ^ (value >> 27)) * 0x94D0_49BB_1331_11EB;
-        return value ^ (value >> 31);
-    }
+    internal static ulong Mix(ulong value) => Skein.Training.SplitMix64.Hash(value);
 
     internal static double Check(double fraction) => fraction is > 0 and < 1
         ? fraction

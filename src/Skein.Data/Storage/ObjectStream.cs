@@ -1,10 +1,12 @@
+using Skein.Core;
+
 namespace Skein.Data;
 
 /// <summary>
 /// A seekable view of a remote object. Pieces are downloaded once for all processes that share the cache, and prefetched while the object
 /// is read in order. A piece for which the cache has no room is kept in memory. Not thread-safe.
 /// </summary>
-internal sealed class ObjectStream(ObjectStore store, StoredObject source) : Stream
+internal sealed class ObjectStream(ObjectStore store, StoredObject source) : ReadOnlyStream
 {
     internal const int PieceBytes = 8 << 20;
     private const int PiecesAhead = 2;
@@ -13,17 +15,11 @@ internal sealed class ObjectStream(ObjectStore store, StoredObject source) : Str
     private Stream? piece;
     private long index = -1, prefetched;
 
-    public override bool CanRead => true;
-
     public override bool CanSeek => true;
-
-    public override bool CanWrite => false;
 
     public override long Length => source.Length;
 
     public override long Position { get; set; }
-
-    public override int Read(byte[] buffer, int offset, int count) => Read(buffer.AsSpan(offset, count));
 
     // Fills the buffer across pieces, because Parquet's reader takes a short read for the end of the file.
     public override int Read(Span<byte> buffer)
@@ -45,12 +41,6 @@ internal sealed class ObjectStream(ObjectStore store, StoredObject source) : Str
 
     public override long Seek(long offset, SeekOrigin origin) =>
         Position = offset + origin switch { SeekOrigin.Begin => 0, SeekOrigin.Current => Position, _ => Length };
-
-    public override void Flush() { }
-
-    public override void SetLength(long value) => throw new NotSupportedException();
-
-    public override void Write(byte[] buffer, int offset, int count) => throw new NotSupportedException();
 
     protected override void Dispose(bool disposing)
     {

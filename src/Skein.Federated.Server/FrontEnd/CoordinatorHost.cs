@@ -5,8 +5,6 @@ using System.Security.Cryptography.X509Certificates;
 using Microsoft.AspNetCore.Builder;
 using Microsoft.AspNetCore.Connections;
 using Microsoft.AspNetCore.Hosting;
-using Microsoft.AspNetCore.Hosting.Server;
-using Microsoft.AspNetCore.Hosting.Server.Features;
 using Microsoft.AspNetCore.Server.Kestrel.Core;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Hosting;
@@ -56,13 +54,8 @@ internal sealed class CoordinatorHost : IAsyncDisposable
     {
         bool isShared = StateUrl.IsUrl(options.State);
         var siloEndpoint = Storage.SiloEndpoint.Choose(options, isShared);
-        WebApplicationBuilder builder = WebApplication.CreateEmptyBuilder(new WebApplicationOptions());
-        // What is worth a line says so itself.
-        builder.Logging.SetMinimumLevel(LogLevel.Critical).AddProvider(new EmbeddedServer.GivenLogger(options.Logger));
-        builder.WebHost.UseKestrelCore().UseKestrelHttpsConfiguration();
-        builder.Services.Configure<KestrelServerOptions>(kestrel =>
+        WebApplicationBuilder builder = EmbeddedServer.CreateBuilder(StopTimeout, kestrel =>
         {
-            kestrel.AddServerHeader = false;
             // A line may be silent for half a minute and come back.
             kestrel.Limits.MinResponseDataRate = null;
             kestrel.Limits.Http2.KeepAlivePingDelay = kestrel.Limits.Http2.KeepAlivePingTimeout = TimeSpan.FromMinutes(1);
@@ -73,8 +66,10 @@ internal sealed class CoordinatorHost : IAsyncDisposable
                 endpoint.UseHttps(certificate, static tls => tls.HandshakeTimeout = TimeSpan.FromMinutes(1));
             });
         });
-        builder.Services.Configure<HostOptions>(host => host.ShutdownTimeout = StopTimeout);
-        builder.Services.AddSingleton<IHostLifetime, EmbeddedServer.NoSignals>().AddSingleton<IMemoryPoolFactory<byte>, LargeBlocks>();
+        // What is worth a line says so itself.
+        builder.Logging.SetMinimumLevel(LogLevel.Critical).AddProvider(new EmbeddedServer.GivenLogger(options.Logger));
+        builder.WebHost.UseKestrelHttpsConfiguration();
+        builder.Services.AddSingleton<IMemoryPoolFactory<byte>, LargeBlocks>();
         builder.Services.AddRouting();
         // Vectors travel in small parts, but a message of a secure sum may have an entry for each member.
         builder.Services.AddGrpc(grpc => grpc.MaxReceiveMessageSize = (options.SecureAggregation ? 32 : 1) << 20);
@@ -103,8 +98,7 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         {
             await (isShared ? JoinAsync(application, siloEndpoint, options, cancellationToken) : application.StartAsync(cancellationToken))
                 .ConfigureAwait(false);
-            string address = application.Services.GetRequiredService<IServer>().Features.Get<IServerAddressesFeature>()!.Addresses.First();
-            var endpoint = new IPEndPoint(options.Listen.Address, new Uri(address).Port);
+            var endpoint = new IPEndPoint(options.Listen.Address, new Uri(application.Urls.First()).Port);
             return new CoordinatorHost(application, endpoint, isShared ? siloEndpoint.Announced : null);
         }
         catch (Exception error)

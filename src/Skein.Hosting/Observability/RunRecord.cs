@@ -43,8 +43,7 @@ internal sealed record RunRecord(
     }
 
     /// <summary>A word of the configuration.</summary>
-    public string? Text(string name) =>
-        Configuration.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.String ? value.GetString() : null;
+    public string? Text(string name) => Configuration.Text(name);
 
     /// <summary>The last lines that ranks have written, from the end.</summary>
     public IEnumerable<(int Rank, string Line)> LogLines()

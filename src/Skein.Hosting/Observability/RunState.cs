@@ -107,20 +107,20 @@ public sealed class RunState
         return new RunState
         {
             Phase = phase,
-            Workload = Text(asked, "workload"),
-            Model = Text(asked, "model"),
-            Strategy = Text(asked, "strategy"),
-            Workers = (int?)(Number(asked, "world_size") ?? Number(asked, "clients")),
+            Workload = asked.Text("workload"),
+            Model = asked.Text("model"),
+            Strategy = asked.Text("strategy"),
+            Workers = (int?)(asked.Number("world_size") ?? asked.Number("clients")),
             Step = done,
             Steps = steps,
             Epoch = last?.Step is null ? null : last.Epoch + 1,
-            Epochs = (int?)Number(asked, "epochs"),
-            Loss = Number(result, "test_loss") ?? last?.Loss,
-            Accuracy = Number(result, "test_accuracy") ?? last?.TestAccuracy,
+            Epochs = (int?)asked.Number("epochs"),
+            Loss = result.Number("test_loss") ?? last?.Loss,
+            Accuracy = result.Number("test_accuracy") ?? last?.TestAccuracy,
             // A task without batches, such as trees, has no such throughput.
-            SamplesPerSecond = Number(asked, "batch_size") == 0 ? null : Number(result, "samples_per_second")
+            SamplesPerSecond = asked.Number("batch_size") == 0 ? null : result.Number("samples_per_second")
                 ?? (step > 0 ? Mean(static line => line.Samples) / step : null),
-            Elapsed = TimeSpan.FromSeconds(Number(result, "wall_seconds") ?? last?.ElapsedSeconds ?? 0),
+            Elapsed = TimeSpan.FromSeconds(result.Number("wall_seconds") ?? last?.ElapsedSeconds ?? 0),
             Remaining = goesOn && step > 0 && steps > done ? TimeSpan.FromSeconds((steps.Value - done) * step) : null,
             Generation = RunTimeline.Generations(directory) is [.., var now] ? now.Number : null,
             Changed = changed,
@@ -155,15 +155,9 @@ public sealed class RunState
 
     private static long? StepsOf(JsonElement asked)
     {
-        double? most = Number(asked, "max_steps") ?? Number(asked, "planned_steps") ?? Number(asked, "rounds");
-        double? whole = Number(asked, "epochs")
-            * Math.Ceiling((Number(asked, "train_samples") / Number(asked, "batch_size")) ?? double.NaN);
+        double? most = asked.Number("max_steps") ?? asked.Number("planned_steps") ?? asked.Number("rounds");
+        double? whole = asked.Number("epochs")
+            * Math.Ceiling((asked.Number("train_samples") / asked.Number("batch_size")) ?? double.NaN);
         return (long?)(whole is > 0 and < double.PositiveInfinity ? Math.Min(whole.Value, most ?? double.MaxValue) : most);
     }
-
-    private static double? Number(JsonElement from, string name) =>
-        from.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.Number ? value.GetDouble() : null;
-
-    private static string? Text(JsonElement from, string name) =>
-        from.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.String ? value.GetString() : null;
 }

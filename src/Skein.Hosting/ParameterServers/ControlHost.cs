@@ -5,13 +5,9 @@ using Grpc.Reflection;
 using Grpc.Reflection.V1Alpha;
 using Microsoft.AspNetCore.Builder;
 using Microsoft.AspNetCore.Connections;
-using Microsoft.AspNetCore.Hosting;
-using Microsoft.AspNetCore.Hosting.Server;
-using Microsoft.AspNetCore.Hosting.Server.Features;
 using Microsoft.AspNetCore.Server.Kestrel.Core;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
-using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives.Rendezvous;
@@ -53,19 +49,12 @@ public sealed class ControlHost : IAsyncDisposable
         ArgumentNullException.ThrowIfNull(listen);
         ArgumentNullException.ThrowIfNull(service);
         logger ??= NullLogger.Instance;
-        WebApplicationBuilder builder = WebApplication.CreateEmptyBuilder(new WebApplicationOptions());
+        WebApplicationBuilder builder = EmbeddedServer.CreateBuilder(
+            StopTimeout, kestrel => kestrel.Listen(listen, static endpoint => endpoint.Protocols = HttpProtocols.Http2));
         // Who made a call that fails hears why, and tells it; at the end of a job calls are cut off.
         builder.Logging.SetMinimumLevel(LogLevel.Warning).AddFilter("Grpc", LogLevel.Critical)
             .AddProvider(new EmbeddedServer.GivenLogger(logger));
-        builder.WebHost.UseKestrelCore();
         builder.Services.AddSingleton<IConnectionListenerFactory>(new ControlTransport(secret, logger));
-        builder.Services.Configure<KestrelServerOptions>(kestrel =>
-        {
-            kestrel.AddServerHeader = false;
-            kestrel.Listen(listen, static endpoint => endpoint.Protocols = HttpProtocols.Http2);
-        });
-        builder.Services.Configure<HostOptions>(host => host.ShutdownTimeout = StopTimeout);
-        builder.Services.AddSingleton<IHostLifetime, EmbeddedServer.NoSignals>();
         builder.Services.AddRouting();
         builder.Services.AddGrpc(grpc =>
         {
@@ -89,8 +78,7 @@ public sealed class ControlHost : IAsyncDisposable
             throw;
         }
 
-        string address = application.Services.GetRequiredService<IServer>().Features.Get<IServerAddressesFeature>()!.Addresses.First();
-        return new ControlHost(application, new IPEndPoint(listen.Address, new Uri(address).Port));
+        return new ControlHost(application, new IPEndPoint(listen.Address, new Uri(application.Urls.First()).Port));
     }
 
     /// <summary>Stops listening and aborts calls in progress.</summary>

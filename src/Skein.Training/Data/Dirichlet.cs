@@ -44,14 +44,10 @@ internal static class Dirichlet
         double d = shape - (1.0 / 3), c = 1 / Math.Sqrt(9 * d);
         while (true)
         {
-            double normal = Normal(ref random), v = 1 + (c * normal);
+            double normal = random.NextNormal(), v = 1 + (c * normal);
             if (v <= 0) continue;
             v = v * v * v;
             if (Math.Log(1 - random.NextDouble()) < (normal * normal / 2) + d - (d * v) + (d * Math.Log(v))) return Math.Log(d * v);
         }
     }
-
-    /// <summary>Returns a normal variate (Box and Muller 1958).</summary>
-    private static double Normal(ref SplitMix64 random) =>
-        Math.Sqrt(-2 * Math.Log(1 - random.NextDouble())) * Math.Cos(2 * Math.PI * random.NextDouble());
 }

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Core.Platform;
 
 namespace Skein.Training.LibTorch;
 
@@ -12,8 +13,8 @@ internal static class CoreShare
     /// <summary>Returns this process's share where <paramref name="ranks"/> ranks run on this host, at least 1.</summary>
     internal static int Of(int ranks)
     {
-        int allowed = Count(Line(StatusFile, "Cpus_allowed_list:")) ?? Environment.ProcessorCount;
-        int all = Count(Line(GroupFile, "")) ?? Count(Line(MachineFile, "")) ?? allowed;
+        int allowed = Count(KernelFile.Line(StatusFile, "Cpus_allowed_list:")) ?? Environment.ProcessorCount;
+        int all = Count(KernelFile.Line(GroupFile)) ?? Count(KernelFile.Line(MachineFile)) ?? allowed;
         return Of(ranks, allowed, all, Environment.ProcessorCount);
     }
 
@@ -49,17 +50,5 @@ internal static class CoreShare
         }
 
         return count;
-    }
-
-    private static string? Line(string path, string key)
-    {
-        try
-        {
-            return File.ReadLines(path).FirstOrDefault(line => line.StartsWith(key, StringComparison.Ordinal))?[key.Length..];
-        }
-        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
-        {
-            return null;
-        }
     }
 }

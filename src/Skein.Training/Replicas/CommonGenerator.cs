@@ -18,16 +18,9 @@ public static class CommonGenerator
         ArgumentOutOfRangeException.ThrowIfNegative(seed);
         Tensor before = random.get_rng_state().DetachFromDisposeScope();
         DeviceGenerator.SeedAll(seed);
-        return new Restoring(before);
-    }
-
-    private sealed class Restoring(Tensor before) : IDisposable
-    {
-        public void Dispose()
+        return new Core.OnDispose(() =>
         {
-            if (before.IsInvalid) return;
-            DeviceGenerator.RestoreAll(before);
-            before.Dispose();
-        }
+            using (before) DeviceGenerator.RestoreAll(before);
+        });
     }
 }

@@ -162,7 +162,7 @@ public abstract partial class Strategy
     }
 
     /// <summary>Implements <see cref="NoSync"/>, for strategies that communicate during the backward pass.</summary>
-    protected virtual IDisposable BeginNoSync() => new Pausing(static () => { });
+    protected virtual IDisposable BeginNoSync() => new Core.OnDispose(static () => { });
 
     /// <summary>
     /// Called on every rank when training continues after a step whose <see cref="StepOutcome.Stop"/> was true, as after a requested
@@ -204,12 +204,4 @@ public abstract partial class Strategy
 
     /// <summary>Called first when the strategy is disposed, to notify other processes that this rank has finished.</summary>
     protected virtual ValueTask OnLeaveAsync() => default;
-
-    /// <summary>Ends a pause, once.</summary>
-    private protected sealed class Pausing(Action end) : IDisposable
-    {
-        private Action? end = end;
-
-        public void Dispose() => Interlocked.Exchange(ref end, null)?.Invoke();
-    }
 }

@@ -89,7 +89,7 @@ public sealed class RatingGenerator
         features[RatingShape.LectureAge] = random.Next(Shape.LectureAges);
         features[RatingShape.Service] = random.Next(Shape.Services);
 
-        double rating = Mean + (BiasDeviation * (Unit(ref ofUser) + Unit(ref ofItem))) + (Noise * Normal(ref random));
+        double rating = Mean + (BiasDeviation * (Unit(ref ofUser) + Unit(ref ofItem))) + (Noise * random.NextNormal());
         for (int i = 0; i < Rank; i++) rating += ProductScale * Unit(ref ofUser) * Unit(ref ofItem);
         return rating;
     }
@@ -97,8 +97,4 @@ public sealed class RatingGenerator
     private SplitMix64 Stream(int kind, long index) => new(unchecked((Seed * 3) + kind), index);
 
     private static double Unit(ref SplitMix64 random) => UnitRange * ((2 * random.NextDouble()) - 1);
-
-    // Box and Muller 1958.
-    private static double Normal(ref SplitMix64 random) =>
-        Math.Sqrt(-2 * Math.Log(1 - random.NextDouble())) * Math.Cos(2 * Math.PI * random.NextDouble());
 }

@@ -39,7 +39,7 @@ internal unsafe partial class PosixProcesses : SystemProcesses
             },
             handler);
         IDisposable? announcement = signal is ProcessSignal.Quit or ProcessSignal.Save ? Announce(signal) : null;
-        return new Registration(() =>
+        return new OnDispose(() =>
         {
             announcement?.Dispose();
             registration.Dispose();

@@ -22,7 +22,7 @@ internal sealed partial class WindowsProcesses : SystemProcesses
     public override IDisposable Handle(ProcessSignal signal, Action handler)
     {
         WindowsSignals.Add(signal, handler);
-        return new Registration(() => WindowsSignals.Remove(signal, handler));
+        return new OnDispose(() => WindowsSignals.Remove(signal, handler));
     }
 
     public override void Send(int process, ProcessSignal signal)

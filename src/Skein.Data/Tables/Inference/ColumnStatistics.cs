@@ -225,11 +225,8 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private int Count(ulong hash)
     {
-        // SplitMix64.
-        hash += 0x9E3779B97F4A7C15;
-        hash = (hash ^ (hash >> 30)) * 0xBF58476D1CE4E5B9;
-        hash = (hash ^ (hash >> 27)) * 0x94D049BB133111EB;
-        if (IsSampled(hash ^= hash >> 31)) Sample(hash);
+        hash = Training.SplitMix64.Hash(hash);
+        if (IsSampled(hash)) Sample(hash);
         return 1;
     }
 

@@ -4,13 +4,7 @@ using System.Security.Cryptography;
 using System.Text.Json;
 using Microsoft.AspNetCore.Builder;
 using Microsoft.AspNetCore.Connections;
-using Microsoft.AspNetCore.Hosting;
-using Microsoft.AspNetCore.Hosting.Server;
-using Microsoft.AspNetCore.Hosting.Server.Features;
 using Microsoft.AspNetCore.Http;
-using Microsoft.AspNetCore.Server.Kestrel.Core;
-using Microsoft.Extensions.DependencyInjection;
-using Microsoft.Extensions.Hosting;
 
 namespace Skein.Hosting.Observability;
 
@@ -50,17 +44,7 @@ public sealed class Dashboard : IAsyncDisposable
         ArgumentNullException.ThrowIfNull(folders);
         ArgumentNullException.ThrowIfNull(listen);
         string token = RandomNumberGenerator.GetHexString(2 * TokenBytes, lowercase: true);
-        WebApplicationBuilder builder = WebApplication.CreateEmptyBuilder(new WebApplicationOptions());
-        builder.WebHost.UseKestrelCore();
-        builder.Services.Configure<KestrelServerOptions>(kestrel =>
-        {
-            kestrel.AddServerHeader = false;
-            kestrel.Listen(listen);
-        });
-        builder.Services.Configure<HostOptions>(static host => host.ShutdownTimeout = StopTimeout);
-        builder.Services.AddSingleton<IHostLifetime, EmbeddedServer.NoSignals>();
-
-        WebApplication application = builder.Build();
+        WebApplication application = EmbeddedServer.CreateBuilder(StopTimeout, kestrel => kestrel.Listen(listen)).Build();
         var library = new RunLibrary(folders);
         var answers = new DashboardAnswers(library);
         CancellationToken ending = application.Lifetime.ApplicationStopping;
@@ -86,8 +70,7 @@ public sealed class Dashboard : IAsyncDisposable
                 : error;
         }
 
-        string address = application.Services.GetRequiredService<IServer>().Features.Get<IServerAddressesFeature>()!.Addresses.First();
-        var dashboard = new Dashboard(application, library, new Uri($"{address.TrimEnd('/')}/?token={token}"));
+        var dashboard = new Dashboard(application, library, new Uri($"{application.Urls.First().TrimEnd('/')}/?token={token}"));
         _ = Task.Run(() => dashboard.RehearseAsync(token, ending), CancellationToken.None);
         return dashboard;
     }

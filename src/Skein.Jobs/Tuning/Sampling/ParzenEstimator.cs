@@ -50,7 +50,7 @@ internal sealed class ParzenEstimator
         for (int i = 0; i < point.Length; i++)
         {
             double center = points[kernel][i];
-            if (space.Dimensions[i] is not ChoiceDimension) point[i] = Reflect(center + (widths[i] * Normal(ref random)));
+            if (space.Dimensions[i] is not ChoiceDimension) point[i] = Reflect(center + (widths[i] * random.NextNormal()));
             else if (random.NextDouble() >= widths[i]) point[i] = center;
         }
 
@@ -85,8 +85,4 @@ internal sealed class ParzenEstimator
     }
 
     private static double Reflect(double position) => Math.Abs(Math.IEEERemainder(position, 2));
-
-    // Box and Muller 1958.
-    private static double Normal(ref SplitMix64 random) =>
-        Math.Sqrt(-2 * Math.Log(1 - random.NextDouble())) * Math.Cos(Math.Tau * random.NextDouble());
 }

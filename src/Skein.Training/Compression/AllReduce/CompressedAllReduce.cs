@@ -71,4 +71,17 @@ internal abstract class CompressedAllReduce(ProcessGroup group)
     }
 
     protected static byte[] Buffer(int length) => GC.AllocateArray<byte>(length, pinned: true);
+
+    /// <summary>Decodes one payload of each rank, in rank order, and writes their mean.</summary>
+    protected static void DecodeMean(Codec codec, ReadOnlySpan<byte> payloads, int[] lengths, Span<float> mean)
+    {
+        mean.Clear();
+        foreach (int length in lengths)
+        {
+            codec.Add(payloads[..length], mean);
+            payloads = payloads[length..];
+        }
+
+        TensorPrimitives.Multiply(mean, 1f / lengths.Length, mean);
+    }
 }

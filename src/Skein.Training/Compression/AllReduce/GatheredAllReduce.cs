@@ -1,4 +1,3 @@
-using System.Numerics.Tensors;
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
 
@@ -30,15 +29,7 @@ internal sealed class GatheredAllReduce : CompressedAllReduce
         Group.AllGather(payload.AsSpan(0, length), received.AsSpan(0, total), lengths);
         Communicated(start, (Group.WorldSize - 1) * (total + (lengths.Length * sizeof(int))) / Group.WorldSize);
 
-        values.Clear();
-        int offset = 0;
-        foreach (int count in lengths)
-        {
-            codec.Add(received.AsSpan(offset, count), values);
-            offset += count;
-        }
-
-        TensorPrimitives.Multiply(values, 1f / Group.WorldSize, values);
+        DecodeMean(codec, received, lengths, values);
     }
 
     public override IEnumerable<StateTensor> State(IReadOnlyList<ParameterPlace> places) => PositionOf(codec, places);

@@ -110,15 +110,7 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
     /// <returns>The bytes that the average takes.</returns>
     private int AveragePart()
     {
-        Array.Clear(part);
-        int offset = 0;
-        foreach (int length in receiveLengths)
-        {
-            codec.Add(receive.AsSpan(offset, length), part);
-            offset += length;
-        }
-
-        TensorPrimitives.Multiply(part, 1f / Group.WorldSize, part);
+        DecodeMean(codec, receive, receiveLengths, part);
         if (keepsRest) TensorPrimitives.Add(part, residual, part);
         int mine = codec.Encode(part, send);
         if (keepsRest) Keep(codec, send.AsSpan(0, mine), part, nextResidual);

@@ -84,7 +84,7 @@ public sealed partial class DataParallel : GroupStrategy
     protected override IDisposable BeginNoSync()
     {
         paused++;
-        return new Pausing(() =>
+        return new Core.OnDispose(() =>
         {
             paused--;
             // What ran so far is accumulated; only the passes from here on decide when a bucket is complete.

@@ -128,7 +128,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
     {
         UnitPasses? those = passes;
         those?.Pause();
-        return new Pausing(() => those?.Resume());
+        return new Core.OnDispose(() => those?.Resume());
     }
 
     /// <inheritdoc/>
