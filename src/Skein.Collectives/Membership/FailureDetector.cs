@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Skein.Core;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -17,7 +18,7 @@ internal sealed class FailureDetector : IAsyncDisposable
     private readonly Lock gate = new();
     private readonly PeerState[] states;
     private readonly string[] reasons;
-    private TaskCompletionSource change = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private readonly Signal change = new();
     private volatile JobFailure? failure;
     private volatile bool disposed;
 
@@ -165,7 +166,7 @@ internal sealed class FailureDetector : IAsyncDisposable
             int[] awaited;
             lock (gate)
             {
-                next = change.Task;
+                next = change.Next;
                 awaited = hub is not null
                     ? [.. Enumerable.Range(0, states.Length).Where(peer => states[peer] == PeerState.Alive)]
                     : states[rank] == PeerState.Alive && states[0] != PeerState.Lost ? [0] : [];
@@ -245,8 +246,7 @@ internal sealed class FailureDetector : IAsyncDisposable
                     return;
             }
 
-            change.SetResult();
-            change = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+            change.Set();
         }
 
         ThreadPool.UnsafeQueueUserWorkItem(static detector => detector.Changed?.Invoke(), this, preferLocal: false);

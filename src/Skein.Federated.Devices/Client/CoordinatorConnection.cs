@@ -46,8 +46,7 @@ internal sealed class CoordinatorConnection : IDisposable
         if (model is not null) request.Model = model.Digest;
         try
         {
-            DescribeReply reply = await channel.AskAsync(
-                limit => calls.DescribeAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken).ConfigureAwait(false);
+            DescribeReply reply = await AskAsync(calls.DescribeAsync, request, cancellationToken).ConfigureAwait(false);
             return model is not null && reply.Expected is { } expected ? throw Differs(model, expected) : reply;
         }
         catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
@@ -69,9 +68,7 @@ internal sealed class CoordinatorConnection : IDisposable
             SigningKey = ByteString.CopyFrom(signer.PublicKey.Span),
         };
         if (options.Client is { } client) request.Client = client;
-        EnrolReply reply = await channel.AskAsync(
-            limit => calls.EnrolAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken)
-            .ConfigureAwait(false);
+        EnrolReply reply = await AskAsync(calls.EnrolAsync, request, cancellationToken).ConfigureAwait(false);
         state.Publish(reply.Client, signer);
         state.Identity = state.Identity with { Client = reply.Client };
     }
@@ -86,9 +83,7 @@ internal sealed class CoordinatorConnection : IDisposable
         if (options.Name is { } name) request.Name = name;
         try
         {
-            JoinReply reply =
-                await channel.AskAsync(limit => calls.JoinAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken)
-                .ConfigureAwait(false);
+            JoinReply reply = await AskAsync(calls.JoinAsync, request, cancellationToken).ConfigureAwait(false);
             if (reply.Expected is { } expected) throw Differs(model, expected);
         }
         catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
@@ -163,8 +158,7 @@ internal sealed class CoordinatorConnection : IDisposable
         var request = new NextQueryRequest { LeftRound = left };
         while (true)
         {
-            QueryReply reply = await channel.AskAsync(
-                limit => calls.NextQueryAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken).ConfigureAwait(false);
+            QueryReply reply = await AskAsync(calls.NextQueryAsync, request, cancellationToken).ConfigureAwait(false);
             if (reply.HasPreprocessing || reply.Task is not null) return reply;
         }
     }
@@ -189,9 +183,7 @@ internal sealed class CoordinatorConnection : IDisposable
         var request = new NextTaskRequest { LeftRound = left };
         while (true)
         {
-            TaskReply reply = await channel.AskAsync(
-                limit => calls.NextTaskAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken)
-                .ConfigureAwait(false);
+            TaskReply reply = await AskAsync(calls.NextTaskAsync, request, cancellationToken).ConfigureAwait(false);
             if (reply.ContentCase != TaskReply.ContentOneofCase.Nothing) return reply;
         }
     }
@@ -298,8 +290,7 @@ internal sealed class CoordinatorConnection : IDisposable
     {
         while (true)
         {
-            SumReply reply = await channel.AskAsync(
-                limit => calls.ExchangeAsync(message, Headers, Deadline, limit).ResponseAsync, cancellationToken).ConfigureAwait(false);
+            SumReply reply = await AskAsync(calls.ExchangeAsync, message, cancellationToken).ConfigureAwait(false);
             if (reply.Outcome == SumReply.Types.Outcome.Waiting) continue;
             return reply.Outcome == SumReply.Types.Outcome.Done ? reply.Parts : null;
         }
@@ -309,7 +300,7 @@ internal sealed class CoordinatorConnection : IDisposable
     public Task LeaveAsync(Evaluation? evaluation, CancellationToken cancellationToken)
     {
         var farewell = new Farewell { Evaluation = evaluation };
-        return channel.AskAsync(limit => calls.LeaveAsync(farewell, Headers, Deadline, limit).ResponseAsync, cancellationToken);
+        return AskAsync(calls.LeaveAsync, farewell, cancellationToken);
     }
 
     public void Dispose() => channel.Dispose();
@@ -322,6 +313,10 @@ internal sealed class CoordinatorConnection : IDisposable
     private DeviceIdentity? Identity => state?.Identity ?? known;
 
     private Metadata Headers => new() { { "authorization", $"Bearer {Identity?.Token}" }, { "skein-session", session } };
+
+    private Task<TReply> AskAsync<TRequest, TReply>(
+        Func<TRequest, CallOptions, AsyncUnaryCall<TReply>> call, TRequest request, CancellationToken cancellationToken) =>
+        channel.AskAsync(limit => call(request, new(Headers, Deadline, limit)).ResponseAsync, cancellationToken);
 
     private async Task<UpdateReply> UploadAsync(Update update, long offset, FileStream change, CancellationToken cancellationToken)
     {

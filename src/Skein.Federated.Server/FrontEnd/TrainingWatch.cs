@@ -1,4 +1,5 @@
 using Orleans.Persistence.Redis;
+using Skein.Core;
 using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server.FrontEnd;
@@ -46,14 +47,8 @@ internal sealed class TrainingWatch(IGrainFactory grains) : IAsyncDisposable
     {
         Task<TrainingView> change = next.Task;
         if (Current.Version != seen.Version) return Current;
-        try
-        {
-            return await change.WaitAsync(time, cancellationToken).ConfigureAwait(false);
-        }
-        catch (TimeoutException)
-        {
-            return Current;
-        }
+        bool isChanged = await Signal.WaitAsync(change, time, TimeProvider.System, cancellationToken).ConfigureAwait(false);
+        return isChanged ? await change.ConfigureAwait(false) : Current;
     }
 
     public async ValueTask DisposeAsync()

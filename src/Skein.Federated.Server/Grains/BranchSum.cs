@@ -1,4 +1,5 @@
 using Orleans.Placement;
+using Skein.Core;
 
 namespace Skein.Federated.Server.Grains;
 
@@ -14,7 +15,7 @@ internal sealed class BranchSum
     private readonly Lock adding = new();
     private readonly HashSet<int> clients = [];
     private FixedPointSum sum = new();
-    private TaskCompletionSource change = NewSignal();
+    private readonly Signal change = new();
     private int round;
 
     /// <summary>No other one has it.</summary>
@@ -23,7 +24,6 @@ internal sealed class BranchSum
     /// <summary>Adds an update, once.</summary>
     public void Add(int round, int client, ReadOnlySpan<float> update, int samples)
     {
-        TaskCompletionSource waited;
         lock (adding)
         {
             if (round < this.round) return;
@@ -34,10 +34,8 @@ internal sealed class BranchSum
             }
 
             if (clients.Add(client)) sum.Add(update, samples);
-            (waited, change) = (change, NewSignal());
+            change.Set();
         }
-
-        waited.SetResult();
     }
 
     /// <summary>Returns the sum of these clients' updates; null if not all of them come, or if there are others in it.</summary>
@@ -49,21 +47,12 @@ internal sealed class BranchSum
             lock (adding)
             {
                 if (round == this.round && clients.SetEquals(expected)) return sum.ToArray();
-                next = change.Task;
+                next = change.Next;
             }
 
-            try
-            {
-                await next.WaitAsync(LongestWait);
-            }
-            catch (TimeoutException)
-            {
-                return null;
-            }
+            if (!await Signal.WaitAsync(next, LongestWait, TimeProvider.System, CancellationToken.None)) return null;
         }
     }
-
-    private static TaskCompletionSource NewSignal() => new(TaskCreationOptions.RunContinuationsAsynchronously);
 }
 
 /// <summary>Lets the training reach a <see cref="BranchSum"/>, whose name is the key, in another process.</summary>

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Google.Protobuf;
@@ -20,22 +19,14 @@ namespace Skein.Federated.Server.Grains;
 [Reentrant]
 internal sealed class StatisticsGrain(
     [PersistentState("statistics")] IPersistentState<StatisticsState> stored, CoordinatorStore store, ModelSlot model,
-    FederatedServerOptions options, IHostApplicationLifetime host) : Grain, IStatisticsGrain, IDisposable
+    FederatedServerOptions options, IHostApplicationLifetime host)
+    : RoundsGrain(options.RoundTime, options.Logger, host.ApplicationStopping), IStatisticsGrain
 {
-    // Below the time after which a call counts as lost.
-    private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(10);
-    private static readonly TimeSpan Pause = TimeSpan.FromSeconds(1);
-
-    private readonly CancellationTokenSource end = CancellationTokenSource.CreateLinkedTokenSource(host.ApplicationStopping);
-    private readonly Attendance attendance = new(options.RoundTime, static () => Stopwatch.GetElapsedTime(0));
-    private readonly RoundDeadline deadline = new(options.RoundTime, static () => Stopwatch.GetElapsedTime(0));
     private readonly StatisticsSurvey survey = options.CreateSurvey(model.Plan!);
     private readonly HashSet<int> arrived = [];
-    private readonly Signal change = new();
-    private readonly Signal arrival = new();
     private StatisticsState state = new();
-    private SumExchange? sum;
-    private Task? running;
+
+    protected override OpenRound? Open => state.Open;
 
     /// <summary>Returns the name under which a client's answer is stored.</summary>
     public static string AnswerName(int client, int round) => $"statistics/answer{round}-{client}";
@@ -60,13 +51,7 @@ internal sealed class StatisticsGrain(
             deadline.Extend();
         }
 
-        running = RoundLoop.RunAsync(this, () => survey.Query is null, RunQueryAsync, options.Logger, end.Token);
-    }
-
-    public override async Task OnDeactivateAsync(DeactivationReason reason, CancellationToken cancellationToken)
-    {
-        await end.CancelAsync();
-        if (running is not null) await Task.WhenAny(running);
+        rounds = RunRoundsAsync(() => survey.Query is null, RunQueryAsync);
     }
 
     public async Task<PooledStatistics?> ResultAsync(TimeSpan limit)
@@ -98,12 +83,6 @@ internal sealed class StatisticsGrain(
     public Task<CoordinatorStatus> DescribeAsync() =>
         Task.FromResult(new CoordinatorStatus(0, options.Rounds, null, 0, 0, attendance.Waiting));
 
-    public Task LeaveAsync(int client, Guid visit)
-    {
-        attendance.Leave(client, visit);
-        return Task.CompletedTask;
-    }
-
     public Task RemoveAsync(int client, bool isRevoked)
     {
         attendance.Remove(client, isRevoked);
@@ -119,18 +98,6 @@ internal sealed class StatisticsGrain(
         deadline.Attend(client, visit);
         return Task.CompletedTask;
     }
-
-    public Task MissAsync(int client, Guid visit)
-    {
-        deadline.Miss(client, visit);
-        return Task.CompletedTask;
-    }
-
-    public Task<byte[]> ExchangeAsync(int client, int round, int step, byte[] message) => state.Open?.Number == round
-        ? SumExchange.ExchangeAsync(sum, client, step, message, arrival, end.Token)
-        : Task.FromResult(SumExchange.LeftOut);
-
-    public void Dispose() => end.Dispose();
 
     private static string SumName(int query) => $"statistics/sum-{query}";
 

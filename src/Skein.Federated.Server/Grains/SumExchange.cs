@@ -3,6 +3,7 @@ using System.Text;
 using System.Text.Json;
 using Google.Protobuf;
 using Microsoft.Extensions.Logging;
+using Skein.Core;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Federated.Server.Storage;
@@ -20,17 +21,13 @@ internal sealed class SumExchange
 
     private const int Steps = 5, KeyBytes = 32;
 
-    // Below the time after which a call counts as lost.
-    private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(10);
-    private static readonly TimeSpan Pause = TimeSpan.FromSeconds(1);
-
     private readonly OpenRound round;
     private readonly CoordinatorStore store;
     private readonly ILogger logger;
     private readonly SecureSumServer server;
     private Dictionary<int, byte[]> messages = [];
     private Dictionary<int, byte[]> replies = [];
-    private TaskCompletionSource ended = NewSignal();
+    private readonly Signal ended = new();
     private bool isEnding;
 
     private SumExchange(OpenRound round, int length, CoordinatorStore store, FederatedServerOptions options)
@@ -105,13 +102,13 @@ internal sealed class SumExchange
         if (sum is null)
         {
             // This silo has only just taken over.
-            await arrival.WaitAsync(Pause, cancellationToken);
+            await arrival.WaitAsync(RoundsGrain.Pause, cancellationToken);
             return Waiting;
         }
 
         if (step == sum.Step && !sum.isEnding && sum.Awaited.Contains(client)) sum.messages[client] = message;
         arrival.Set();
-        if (step == sum.Step) await Task.WhenAny(sum.ended.Task, Task.Delay(LongestWait, cancellationToken));
+        if (step == sum.Step) await Task.WhenAny(sum.ended.Next, Task.Delay(RoundsGrain.LongestWait, cancellationToken));
         if (step == sum.Step) return Waiting;
         return step == sum.Step - 1 && sum.replies.TryGetValue(client, out byte[]? reply) ? reply : LeftOut;
     }
@@ -132,7 +129,7 @@ internal sealed class SumExchange
             // A client that is lost in the first step may return and start again; after that its keys are lost too.
             int minimum = Step == 0 ? round.Minimum : 0;
             Func<int, bool> hasCome = Step == Delivery ? hasDelivered : messages.ContainsKey;
-            while (!deadline.IsOver(Awaited, hasCome, minimum)) await arrival.WaitAsync(Pause, cancellationToken);
+            while (!deadline.IsOver(Awaited, hasCome, minimum)) await arrival.WaitAsync(RoundsGrain.Pause, cancellationToken);
             await EndStepAsync(delivered());
             deadline.Extend();
         }
@@ -168,9 +165,7 @@ internal sealed class SumExchange
             // Also when the sum has failed: nobody is left in it then.
             (messages, replies, Awaited) = ([], next, next.Keys);
             Step++;
-            TaskCompletionSource waited = ended;
-            ended = NewSignal();
-            waited.SetResult();
+            ended.Set();
         }
 
         if (!IsOver) return;
@@ -273,6 +268,4 @@ internal sealed class SumExchange
         new() { Client = client, Content = UnsafeByteOperations.UnsafeWrap(content) };
 
     private static string NameOf(int round, int step) => $"sums/{round}-{step}";
-
-    private static TaskCompletionSource NewSignal() => new(TaskCreationOptions.RunContinuationsAsynchronously);
 }

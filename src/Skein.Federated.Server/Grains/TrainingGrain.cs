@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
 using Orleans.Concurrency;
@@ -17,36 +16,26 @@ namespace Skein.Federated.Server.Grains;
 internal sealed class TrainingGrain(
     [PersistentState("training")] IPersistentState<TrainingState> stored, CoordinatorStore store, RoundPlanning planning,
     Aggregation aggregation, ModelSlot model, FederatedServerOptions options, IHostApplicationLifetime host)
-    : Grain, ITrainingGrain, IDisposable
+    : RoundsGrain(options.RoundTime, options.Logger, host.ApplicationStopping), ITrainingGrain
 {
-    // Below the time after which a call counts as lost.
-    private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(10);
-    private static readonly TimeSpan Pause = TimeSpan.FromSeconds(1);
-
     // A client that has delivered comes back at once.
     private static readonly TimeSpan TimeToReturn = TimeSpan.FromSeconds(10);
 
     // Keeps a page of rounds far below the 100 MB that a message between silos may have.
     private const int MembersPerPage = 1_000_000;
 
-    // Whoever waits here when the process ends would keep it from ending.
-    private readonly CancellationTokenSource end = CancellationTokenSource.CreateLinkedTokenSource(host.ApplicationStopping);
-    private readonly Attendance attendance = new(options.RoundTime, static () => Stopwatch.GetElapsedTime(0));
     private readonly Dictionary<int, DeviceUpdate> arrived = [];
     private readonly HashSet<int> keeping = [];
     private readonly Dictionary<int, Guid> branches = [];
     // The rounds that the clients' last updates began with.
     private readonly Dictionary<int, int> counted = [];
-    private readonly RoundDeadline deadline = new(options.RoundTime, static () => Stopwatch.GetElapsedTime(0));
     private readonly Dictionary<int, EvaluationReport> evaluations = [];
-    private readonly Signal change = new();
-    private readonly Signal arrival = new();
     // Calls are answered while the stored one is being written, which may fail.
     private TrainingState state = new();
-    private SumExchange? sum;
     private bool isClosing;
     private int late;
-    private Task? rounds;
+
+    protected override OpenRound? Open => state.Open;
 
     private bool IsFinished => state.Rounds.Length >= options.Rounds || state.IsSpent;
 
@@ -62,12 +51,6 @@ internal sealed class TrainingGrain(
         state = PrivacyTerms.WithCorrectEpsilons(stored.State);
         // Another silo may have gone in the middle of a round. One with other settings is about to be refused, and must not end it.
         if (stored.RecordExists && origin.ConflictWith(state) is null && !PrivacyTerms.Change(state, origin)) await GoOnAsync();
-    }
-
-    public override async Task OnDeactivateAsync(DeactivationReason reason, CancellationToken cancellationToken)
-    {
-        await end.CancelAsync();
-        if (rounds is not null) await Task.WhenAny(rounds);
     }
 
     public async Task<string?> BeginAsync(TrainingOrigin asked)
@@ -113,12 +96,6 @@ internal sealed class TrainingGrain(
         return Task.CompletedTask;
     }
 
-    public Task LeaveAsync(int client, Guid visit)
-    {
-        attendance.Leave(client, visit);
-        return Task.CompletedTask;
-    }
-
     public Task RemoveAsync(int client, bool isRevoked)
     {
         attendance.Remove(client, isRevoked);
@@ -134,12 +111,6 @@ internal sealed class TrainingGrain(
         return Task.CompletedTask;
     }
 
-    public Task MissAsync(int client, Guid visit)
-    {
-        deadline.Miss(client, visit);
-        return Task.CompletedTask;
-    }
-
     public Task ProgressAsync(Transfer transfer, long bytes)
     {
         if (state.Open is { } round && Array.BinarySearch(round.Clients, transfer.Client) is >= 0 and var place
@@ -150,10 +121,6 @@ internal sealed class TrainingGrain(
 
         return Task.CompletedTask;
     }
-
-    public Task<byte[]> ExchangeAsync(int client, int round, int step, byte[] message) => state.Open?.Number == round
-        ? SumExchange.ExchangeAsync(sum, client, step, message, arrival, end.Token)
-        : Task.FromResult(SumExchange.LeftOut);
 
     public Task JudgeAsync(int client, EvaluationReport evaluation)
     {
@@ -206,8 +173,6 @@ internal sealed class TrainingGrain(
         }
     }
 
-    public void Dispose() => end.Dispose();
-
     private async Task ReplaceAsync(TrainingState next)
     {
         await stored.ReplaceAsync(next);
@@ -228,7 +193,7 @@ internal sealed class TrainingGrain(
             deadline.Extend();
         }
 
-        rounds = RoundLoop.RunAsync(this, () => IsFinished, RunRoundAsync, options.Logger, end.Token);
+        rounds = RunRoundsAsync(() => IsFinished, RunRoundAsync);
     }
 
     private async Task RunRoundAsync()

@@ -64,8 +64,12 @@ internal abstract class CoordinatorStore : IDisposable
     /// <summary>Records the version of the state's format, unless the state has one.</summary>
     public Task MarkFormatAsync() => AddAsync(StoredFormat.MarkerName, Format.Marker());
 
-    /// <summary>Tells a silo where grains' states are, and how it finds others.</summary>
-    public abstract void Configure(ISiloBuilder silo, SiloEndpoint endpoint);
+    /// <summary>Sets up a silo's membership and grain storage; by default, for a single process.</summary>
+    public virtual void Configure(ISiloBuilder silo, SiloEndpoint endpoint)
+    {
+        silo.UseLocalhostClustering(endpoint.Announced.Port, gatewayPort: 0);
+        silo.Services.AddGrainStorage(ProviderConstants.DEFAULT_STORAGE_PROVIDER_NAME, (_, _) => new GrainStates(this));
+    }
 
     /// <summary>Watches a remote store for outages until cancelled.</summary>
     public virtual Task MonitorAsync(CancellationToken cancellationToken) => Task.CompletedTask;
@@ -115,11 +119,4 @@ internal abstract class CoordinatorStore : IDisposable
     public static float[] ToVector(ReadOnlySpan<byte> content) => MemoryMarshal.Cast<byte, float>(content).ToArray();
 
     public abstract void Dispose();
-
-    /// <summary>Configures a silo that is alone: nobody but itself reaches its port, and no client does.</summary>
-    protected void ConfigureAlone(ISiloBuilder silo, SiloEndpoint endpoint)
-    {
-        silo.UseLocalhostClustering(endpoint.Announced.Port, gatewayPort: 0);
-        silo.Services.AddGrainStorage(ProviderConstants.DEFAULT_STORAGE_PROVIDER_NAME, (_, _) => new GrainStates(this));
-    }
 }

@@ -66,8 +66,6 @@ internal sealed class FolderStore : CoordinatorStore
         return Task.CompletedTask;
     }
 
-    public override void Configure(ISiloBuilder silo, SiloEndpoint endpoint) => ConfigureAlone(silo, endpoint);
-
     public override void Dispose()
     {
         held.Dispose();

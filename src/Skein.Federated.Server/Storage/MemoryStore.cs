@@ -30,7 +30,5 @@ internal sealed class MemoryStore(string folder) : CoordinatorStore
         return Task.CompletedTask;
     }
 
-    public override void Configure(ISiloBuilder silo, SiloEndpoint endpoint) => ConfigureAlone(silo, endpoint);
-
     public override void Dispose() => contents.Clear();
 }

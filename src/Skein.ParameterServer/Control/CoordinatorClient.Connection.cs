@@ -89,8 +89,7 @@ public sealed partial class CoordinatorClient
         {
             if (view.HasEnded) return;
             view = next;
-            changed.SetResult();
-            changed = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+            changed.Set();
         }
 
         // Callbacks run on threads of their own: what they do must not keep this one from hearing the coordinator.

@@ -4,6 +4,7 @@ using Grpc.Core;
 using Grpc.Net.Client;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 
 namespace Skein.ParameterServer.Control;
 
@@ -39,7 +40,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     private readonly Metadata headers;
     private readonly Task receiving;
     private readonly Task beating;
-    private TaskCompletionSource changed = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private readonly Signal changed = new();
     private volatile JobView view;
     private volatile bool leaving;
 
@@ -157,7 +158,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
             JobView current;
             lock (gate)
             {
-                change = changed.Task;
+                change = changed.Next;
                 current = view;
             }
 

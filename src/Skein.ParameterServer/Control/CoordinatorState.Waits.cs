@@ -1,4 +1,5 @@
 using Google.Protobuf;
+using Skein.Core;
 
 namespace Skein.ParameterServer.Control;
 
@@ -8,7 +9,7 @@ internal sealed partial class CoordinatorState
     private readonly Dictionary<string, SumRound> sums = [];
     private readonly Dictionary<int, WorkQueue> work = [];
     private readonly Dictionary<string, ByteString> kept = [];
-    private TaskCompletionSource changed = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private readonly Signal changed = new();
 
     /// <summary>Adds a worker's values to those that the other workers contribute under the same name, and waits for them.</summary>
     /// <exception cref="ParameterServerException">The job failed, the workers disagree, or one did not contribute in time.</exception>
@@ -21,7 +22,7 @@ internal sealed partial class CoordinatorState
             if (!sums.TryGetValue(name, out round)) sums.Add(name, round = new SumRound(name, values.Length));
             round.Contribute(worker, values);
             UpdateSums();
-            WakeWaiters();
+            changed.Set();
         }
 
         return WaitAsync(
@@ -32,7 +33,7 @@ internal sealed partial class CoordinatorState
                 round.Fail(
                     $"worker {worker} waited {options.Timeout.TotalSeconds:0.###} s for worker(s) {missing} to contribute to "
                     + $"the sum '{name}'");
-                WakeWaiters();
+                changed.Set();
                 return round.Failure!;
             },
             cancellationToken);
@@ -72,7 +73,7 @@ internal sealed partial class CoordinatorState
             if (completed >= 0)
             {
                 queue.Complete(worker, completed);
-                if (queue.IsComplete) WakeWaiters();
+                if (queue.IsComplete) changed.Set();
             }
 
             if (last) return Task.FromResult(new WorkItem(null, queue.Left));
@@ -108,7 +109,7 @@ internal sealed partial class CoordinatorState
             }
 
             kept[name] = value;
-            WakeWaiters();
+            changed.Set();
         }
     }
 
@@ -135,18 +136,13 @@ internal sealed partial class CoordinatorState
                 if (membership.View.Failure is { } failure) throw new ParameterServerException(failure);
                 if (poll() is { } result) return result;
                 if (options.Clock.GetElapsedTime(start) >= options.Timeout) throw new ParameterServerException(explain());
-                change = changed.Task;
+                change = changed.Next;
             }
 
             TimeSpan left = options.Timeout - options.Clock.GetElapsedTime(start);
-            try
-            {
-                await change.WaitAsync(left > TimeSpan.Zero ? left : TimeSpan.Zero, options.Clock, cancellationToken).ConfigureAwait(false);
-            }
-            catch (TimeoutException)
-            {
-                // The next round looks once more, and then says who waited for whom.
-            }
+            // After a timeout, the next round looks once more, and then says who waited for whom.
+            await Signal.WaitAsync(change, left > TimeSpan.Zero ? left : TimeSpan.Zero, options.Clock, cancellationToken)
+                .ConfigureAwait(false);
         }
     }
 
@@ -175,12 +171,6 @@ internal sealed partial class CoordinatorState
     private void ReleaseWork(int worker)
     {
         foreach (WorkQueue queue in work.Values) queue.Release(worker);
-    }
-
-    private void WakeWaiters()
-    {
-        changed.SetResult();
-        changed = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
     }
 }
 

@@ -137,6 +137,6 @@ internal sealed partial class CoordinatorState(CoordinatorOptions options)
         if (view.HasEnded) ended.TrySetResult(view.Failure);
         if (!isNew) return;
         UpdateSums();
-        WakeWaiters();
+        changed.Set();
     }
 }
