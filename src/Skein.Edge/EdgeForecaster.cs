@@ -63,11 +63,8 @@ public sealed class EdgeForecaster : IDisposable
     public void Dispose() => model.Dispose();
 
     /// <summary>Returns the function that runs an exported file's trees for a <see cref="Forecaster"/>.</summary>
-    internal static Func<float[], int, float[]> Running(OnnxModel model) => (features, rows) =>
-        model.Run(new Dictionary<string, OnnxTensor> { [Forecaster.Input] = new(features, rows, features.Length / rows) })
-            .GetValueOrDefault(Forecaster.Output)?.Values is float[] corrections && corrections.Length == rows
-            ? corrections
-            : throw new InvalidDataException($"{model.Name} does not return a '{Forecaster.Output}' for each row: export it again");
+    internal static Func<float[], int, float[]> Running(OnnxModel model) => (features, rows) => model.RunRows(
+        new Dictionary<string, OnnxTensor> { [Forecaster.Input] = new(features, rows, features.Length / rows) }, Forecaster.Output);
 }
 
 /// <summary>The forecast of one series for one time. Immutable.</summary>

@@ -160,6 +160,13 @@ public sealed class OnnxModel : IDisposable
         }
     }
 
+    /// <summary>Runs the model, and returns an output that has <paramref name="width"/> numbers for each row of the inputs.</summary>
+    /// <exception cref="InvalidDataException">The model has no such output.</exception>
+    internal float[] RunRows(IReadOnlyDictionary<string, OnnxTensor> inputs, string output, int width = 1) =>
+        Run(inputs).GetValueOrDefault(output)?.Values is float[] values && values.Length == inputs.Values.First().Shape[0] * width
+            ? values
+            : throw new InvalidDataException($"{Name} does not return {width} value(s) for each row in '{output}': export it again");
+
     /// <summary>Runs the model on tensors that the caller reuses: those of <see cref="Inputs"/>, in order, and the named outputs.</summary>
     /// <exception cref="InvalidDataException">An operator fails, or an output has another shape.</exception>
     internal void RunInPlace(RunOptions options, OrtValue[] inputs, string[] names, OrtValue[] outputs)

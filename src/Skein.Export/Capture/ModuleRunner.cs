@@ -22,7 +22,7 @@ internal sealed class ModuleRunner : IDisposable
         [
             .. module.named_parameters().Select(static one => (one.name, Tensor: (Tensor)one.parameter)).Concat(module.named_buffers())
                 .Where(static one => one.Item2 is { IsInvalid: false })
-                .DistinctBy(static one => IdentityOf(one.Item2)),
+                .DistinctBy(static one => one.Item2, Training.ModelParameters.Identity),
         ];
         // Before the copies, which double the memory.
         OnnxFormat.RequireFits(tensors.Sum(static one => one.Tensor.numel() * one.Tensor.element_size()));
@@ -118,8 +118,6 @@ internal sealed class ModuleRunner : IDisposable
         // Parents come first, and train sets a whole subtree.
         foreach ((_, nn.Module module, bool wasTraining) in modules) module.train(wasTraining);
     }
-
-    private static unsafe nint IdentityOf(Tensor tensor) => *(nint*)tensor.Handle;
 
     private static Tensor Checked(string name, Tensor tensor)
     {

@@ -53,6 +53,9 @@ internal sealed class GraphBuilder
         return new Value(this, tensor.Name, (DataType)tensor.DataType) { Shape = [.. tensor.Dims] };
     }
 
+    public Value Strings(IReadOnlyCollection<string> values, string name) => Constant(
+        new() { DataType = (int)DataType.String, Dims = { values.Count }, StringData = { values.Select(ByteString.CopyFromUtf8) } }, name);
+
     public Value Ints(params long[] values) => Shared(OnnxFormat.ToProto<long>(DataType.Int64, values, values.Length));
 
     public Value Floats(params float[] values) => Shared(OnnxFormat.ToProto<float>(DataType.Float, values, values.Length));
@@ -153,7 +156,7 @@ internal sealed class GraphBuilder
         graph.Initializer.Add(initializers);
     }
 
-    private static AttributeProto Attribute(string name, object value) => value switch
+    public static AttributeProto Attribute(string name, object value) => value switch
     {
         bool flag => new() { Name = name, Type = AttributeType.Int, I = flag ? 1 : 0 },
         int number => new() { Name = name, Type = AttributeType.Int, I = number },
@@ -172,7 +175,10 @@ internal sealed class GraphBuilder
         return smallConstants.TryGetValue(key, out Value? known) ? known : smallConstants[key] = Constant(tensor);
     }
 
-    private string Unique(string name)
+    private string Unique(string name) => Unique(names, name);
+
+    /// <summary>Adds a name to those that are taken, with a suffix if it is one of them.</summary>
+    public static string Unique(HashSet<string> names, string name)
     {
         string candidate = name;
         for (int suffix = names.Count; !names.Add(candidate); suffix++) candidate = $"{name}_{suffix}";

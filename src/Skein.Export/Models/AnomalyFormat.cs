@@ -1,4 +1,3 @@
-using Google.Protobuf;
 using Onnx;
 using Skein.Collectives;
 using Skein.Data.Preprocessing;
@@ -36,9 +35,8 @@ internal sealed class AnomalyFormat : TaskFormat
         var graph = new GraphBuilder([.. table.Names, AnomalyPredictor.ScoreName, ModelGraph.Prediction]) { Scope = "preprocessing" };
         Value score = graph.Inline(network, table.Preprocess(graph))[0].Gather(0, 1);
         graph.Scope = "decoding";
-        var labels = new TensorProto { DataType = (int)DataType.String, Dims = { 2 } };
-        labels.StringData.Add([ByteString.CopyFromUtf8(AnomalyPredictor.Normal), ByteString.CopyFromUtf8(AnomalyPredictor.Anomaly)]);
-        Value prediction = graph.Constant(labels, "/labels").Gather((score >= threshold).Cast(DataType.Int64), 0);
+        string[] labels = [AnomalyPredictor.Normal, AnomalyPredictor.Anomaly];
+        Value prediction = graph.Strings(labels, "/labels").Gather((score >= threshold).Cast(DataType.Int64), 0);
         graph.Output(AnomalyPredictor.ScoreName, score, ModelGraph.BatchAxis);
         graph.Output(ModelGraph.Prediction, prediction, ModelGraph.BatchAxis);
         return graph.Build(metadata);
@@ -84,8 +82,5 @@ internal sealed class AnomalyFormat : TaskFormat
         new AnomalyPredictor(description, preprocessor, columns => Scores(export, table.Feed(columns)), export);
 
     private static float[] Scores(OnnxModel export, IReadOnlyDictionary<string, OnnxTensor> inputs) =>
-        export.Run(inputs).GetValueOrDefault(AnomalyPredictor.ScoreName)?.Values is float[] scores
-        && scores.Length == inputs.Values.First().Shape[0]
-            ? scores
-            : throw new InvalidDataException($"{export.Name} does not return a score for each row: export it again");
+        export.RunRows(inputs, AnomalyPredictor.ScoreName);
 }

@@ -1,6 +1,5 @@
 using System.Text;
 using System.Text.Json;
-using Google.Protobuf;
 using Onnx;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
@@ -62,15 +61,8 @@ internal sealed class ModelGraph
 
     /// <summary>Runs an exported file, and returns the probabilities or the numbers of the rows.</summary>
     /// <exception cref="InvalidDataException">The file's graph does not match its metadata.</exception>
-    public static float[] Predict(OnnxModel model, IReadOnlyDictionary<string, OnnxTensor> inputs, Target target)
-    {
-        string output = target.IsClassification ? Probabilities : Prediction;
-        return model.Run(inputs).GetValueOrDefault(output)?.Values is float[] values
-            && values.Length == inputs.Values.First().Shape[0] * target.Width
-            ? values
-            : throw new InvalidDataException(
-                $"{model.Name} does not return {target.Width} value(s) for each row in '{output}': export it again");
-    }
+    public static float[] Predict(OnnxModel model, IReadOnlyDictionary<string, OnnxTensor> inputs, Target target) =>
+        model.RunRows(inputs, target.IsClassification ? Probabilities : Prediction, target.Width);
 
     /// <summary>Returns the complete model for a network with one input and one output. The network is not modified.</summary>
     public ModelProto Around(ModelProto network)
@@ -95,9 +87,7 @@ internal sealed class ModelGraph
         else if (Target.IsClassification)
         {
             Value probabilities = result.Cast(DataType.Float).Op("Softmax");
-            var labels = new TensorProto { DataType = (int)DataType.String, Dims = { Target.Width } };
-            labels.StringData.Add(Target.Labels.Select(ByteString.CopyFromUtf8));
-            graph.Output(Prediction, graph.Constant(labels, "/labels").Gather(Decide(Target, probabilities), 0), BatchAxis);
+            graph.Output(Prediction, graph.Strings(Target.Labels, "/labels").Gather(Decide(Target, probabilities), 0), BatchAxis);
             graph.Output(Probabilities, probabilities, BatchAxis, (long)Target.Width);
         }
         else

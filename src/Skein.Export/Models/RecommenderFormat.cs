@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Google.Protobuf;
 using Onnx;
 using Skein.Data.Prediction;
 using Skein.Edge;
@@ -64,9 +63,7 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
         Value isSeen = seen.Slice(0, 0, count) > 0;
         Value left = (!isSeen).Cast(DataType.Int64).Reduce("ReduceSum", [0], keep: true);
         Value[] best = graph.Op("TopK", 2, [isSeen.Where(scores.Like(double.NegativeInfinity), scores), top.Op("Min", left)]);
-        var catalog = new TensorProto { DataType = (int)DataType.String, Dims = { count } };
-        catalog.StringData.Add(ranker.Catalog.Select(ByteString.CopyFromUtf8));
-        graph.Output(Recommendations, graph.Constant(catalog, "/catalog").Gather(best[1], 0), "found");
+        graph.Output(Recommendations, graph.Strings(ranker.Catalog, "/catalog").Gather(best[1], 0), "found");
         graph.Output(Scores, best[0], "found");
         return graph.Build(metadata);
 

@@ -32,8 +32,7 @@ internal sealed class GraphRewrite(GraphProto graph)
     {
         var node = new NodeProto { OpType = type, Name = Unique($"/{type}"), Input = { inputs } };
         node.Output.Add(Enumerable.Range(0, outputs).Select(_ => Unique("/q")));
-        node.Attribute.Add(attributes.Select(static one =>
-            new AttributeProto { Name = one.Name, Type = AttributeProto.Types.AttributeType.Int, I = one.Value }));
+        node.Attribute.Add(attributes.Select(static one => GraphBuilder.Attribute(one.Name, one.Value)));
         nodes.Add(node);
         return [.. node.Output];
     }
@@ -52,10 +51,5 @@ internal sealed class GraphRewrite(GraphProto graph)
         GraphBuilder.RemoveUnused(graph);
     }
 
-    private string Unique(string name)
-    {
-        string candidate = name;
-        for (int suffix = names.Count; !names.Add(candidate); suffix++) candidate = $"{name}_{suffix}";
-        return candidate;
-    }
+    private string Unique(string name) => GraphBuilder.Unique(names, name);
 }
