@@ -9,18 +9,14 @@ namespace Skein.Collectives.Transports;
 /// The streams of one call: puts the call's signature ahead of the first bytes to each peer, checks the one that
 /// comes in, and moves bytes both ways at once. What the algorithms are written on. One call at a time.
 /// </summary>
-internal sealed unsafe class Links : IDisposable
+internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] members, TimeSpan timeout) : IDisposable
 {
-    private readonly Transport transport;
-    private readonly Waiting waiting;
-    private readonly int[] members;
-    private readonly int[] headerSent;
-    private readonly int[] headerReceived;
-    private readonly CallSignature[] incoming;
-    private readonly TimeSpan timeout;
-    private readonly int[] waitSend;
-    private readonly int[] waitReceive;
-    private readonly int pieceBytes;
+    private readonly int[] headerSent = new int[members.Length];
+    private readonly int[] headerReceived = new int[members.Length];
+    private readonly CallSignature[] incoming = new CallSignature[members.Length];
+    private readonly int[] waitSend = new int[members.Length];
+    private readonly int[] waitReceive = new int[members.Length];
+    private readonly int pieceBytes = transport.PieceBytes;
     private byte* scratch;
     private nint scratchBytes;
     private byte* workspace;
@@ -30,20 +26,6 @@ internal sealed unsafe class Links : IDisposable
 
     // 0 in a call that is not traced.
     private long chunkBegan;
-
-    public Links(Transport transport, Waiting waiting, int[] members, TimeSpan timeout)
-    {
-        this.transport = transport;
-        this.waiting = waiting;
-        this.members = members;
-        this.timeout = timeout;
-        pieceBytes = transport.PieceBytes;
-        headerSent = new int[members.Length];
-        headerReceived = new int[members.Length];
-        incoming = new CallSignature[members.Length];
-        waitSend = new int[members.Length];
-        waitReceive = new int[members.Length];
-    }
 
     public int Rank => transport.Rank;
 

@@ -8,19 +8,10 @@ namespace Skein.ParameterServer.Shards;
 /// The gradients of one push, whole in memory before any of it is applied: a worker that dies half-way leaves no trace.
 /// Goes back to its pool when the last of those who share it releases it.
 /// </summary>
-internal sealed unsafe class StagedPush
+internal sealed unsafe class StagedPush(StagingPool pool, long length)
 {
-    private readonly StagingPool pool;
-    private readonly float* dense;
-    private readonly long length;
+    private readonly float* dense = (float*)NativePages.Allocate(checked((nint)(length * sizeof(float))));
     private int references;
-
-    internal StagedPush(StagingPool pool, long length)
-    {
-        this.pool = pool;
-        this.length = length;
-        dense = (float*)NativePages.Allocate(checked((nint)(length * sizeof(float))));
-    }
 
     /// <summary>The header that came before the gradients.</summary>
     public MessageHeader Header { get; set; }

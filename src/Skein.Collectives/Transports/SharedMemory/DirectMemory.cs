@@ -13,20 +13,17 @@ namespace Skein.Collectives.Transports.SharedMemory;
 /// Each rank counts the chunks it has made readable (copied) and the slices it has reduced, and waits for its peers'
 /// counts. The sum is always taken in rank order, so that it is the same on all ranks, at all sizes.
 /// </remarks>
-internal sealed unsafe partial class DirectMemory
+internal sealed unsafe partial class DirectMemory(
+    SharedMemoryTransport transport, SharedLayout layout, SharedRegions regions, SpinWaiter patience, int[] members)
 {
     /// <summary>Looks at a peer's count before the time is asked for: about two microseconds.</summary>
     private const int Looks = 4000;
 
-    private readonly SharedLayout layout;
-    private readonly SharedRegions regions;
-    private readonly SpinWaiter patience;
-    private readonly int[] members;
-    private readonly int rank;
-    private readonly int worldSize;
-    private readonly byte* segment;
-    private readonly nint[] sources;
-    private readonly nint[] buffers;
+    private readonly int rank = transport.Rank;
+    private readonly int worldSize = transport.WorldSize;
+    private readonly byte* segment = transport.Base;
+    private readonly nint[] sources = new nint[transport.WorldSize];
+    private readonly nint[] buffers = new nint[transport.WorldSize];
     private readonly PeerCopy copies = new();
     private long turn;
     private long staged;
@@ -37,20 +34,6 @@ internal sealed unsafe partial class DirectMemory
 
     // 0 without a trace.
     private long chunkBegan;
-
-    public DirectMemory(
-        SharedMemoryTransport transport, SharedLayout layout, SharedRegions regions, SpinWaiter patience, int[] members)
-    {
-        this.layout = layout;
-        this.regions = regions;
-        this.patience = patience;
-        this.members = members;
-        rank = transport.Rank;
-        worldSize = transport.WorldSize;
-        segment = transport.Base;
-        sources = new nint[worldSize];
-        buffers = new nint[worldSize];
-    }
 
     /// <summary>Bytes that this rank has made readable for others or written to their memory since it joined.</summary>
     public long BytesSent { get; private set; }

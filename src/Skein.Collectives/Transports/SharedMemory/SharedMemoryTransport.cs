@@ -4,34 +4,20 @@ namespace Skein.Collectives.Transports.SharedMemory;
 
 /// <summary>Streams through rings in memory that all ranks of a host have mapped.</summary>
 /// <remarks>Waiting ranks sleep on their doorbell, which a peer rings when it has written to a ring or made room in one.</remarks>
-internal sealed unsafe class SharedMemoryTransport : Transport
+/// <param name="rank">This process's rank in the group.</param>
+/// <param name="slots">For each rank of the group its place in the segment, or -1 on another host.</param>
+/// <param name="segment">The mapped segment; it outlives the transport.</param>
+/// <param name="layout">What lies where.</param>
+/// <param name="channel">Which of the segment's sets of rings.</param>
+/// <param name="name">The name to show.</param>
+internal sealed unsafe class SharedMemoryTransport(
+    int rank, int[] slots, SharedSegment segment, SharedLayout layout, int channel, string name) : Transport(rank, slots.Length)
 {
-    private readonly SharedSegment segment;
-    private readonly SharedLayout layout;
-    private readonly int[] slots;
-    private readonly int slot;
-    private readonly int channel;
+    private readonly int slot = slots[rank];
     private int seen;
     private int shown;
 
-    /// <param name="rank">This process's rank in the group.</param>
-    /// <param name="slots">For each rank of the group its place in the segment, or -1 on another host.</param>
-    /// <param name="segment">The mapped segment; it outlives the transport.</param>
-    /// <param name="layout">What lies where.</param>
-    /// <param name="channel">Which of the segment's sets of rings.</param>
-    /// <param name="name">The name to show.</param>
-    public SharedMemoryTransport(int rank, int[] slots, SharedSegment segment, SharedLayout layout, int channel, string name)
-        : base(rank, slots.Length)
-    {
-        this.slots = slots;
-        this.segment = segment;
-        this.layout = layout;
-        this.channel = channel;
-        slot = slots[rank];
-        Name = name;
-    }
-
-    public override string Name { get; }
+    public override string Name { get; } = name;
 
     public override int PieceBytes => layout.RingBytes / 2;
 

@@ -10,22 +10,13 @@ namespace Skein.Training.Compression.Codecs;
 /// that the expected value is the value itself. The scale makes the block's largest magnitude 2^(bits-1) - 1, as in the paper's
 /// experiments. Levels are written in a fixed number of bits, or in Elias' gamma code (1975) where that is shorter.
 /// </summary>
-internal sealed class QsgdCodec : LevelCodec
+/// <remarks>Makes a codec with 2 to 8 bits for each value, its sign included.</remarks>
+internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
 {
     private const byte Fixed = 0;
     private const byte Elias = 1;
 
-    private readonly int bits;
-    private readonly int largestLevel;
-    private readonly long seed;
-
-    /// <summary>Makes a codec with 2 to 8 bits for each value, its sign included.</summary>
-    public QsgdCodec(int bits, long seed)
-    {
-        this.bits = bits;
-        this.seed = seed;
-        largestLevel = (1 << (bits - 1)) - 1;
-    }
+    private readonly int largestLevel = (1 << (bits - 1)) - 1;
 
     public override bool HasFixedLength => false;
 

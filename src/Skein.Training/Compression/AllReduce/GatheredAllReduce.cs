@@ -4,19 +4,11 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training.Compression.AllReduce;
 
 /// <summary>Sends every rank's payload to every other, for payloads so small that their number does not matter.</summary>
-internal sealed class GatheredAllReduce : CompressedAllReduce
+internal sealed class GatheredAllReduce(ProcessGroup group, Codec codec, int length) : CompressedAllReduce(group)
 {
-    private readonly Codec codec;
-    private readonly byte[] payload;
-    private readonly int[] lengths;
+    private readonly byte[] payload = Buffer(codec.MaxEncodedLength(length));
+    private readonly int[] lengths = new int[group.WorldSize];
     private byte[] received = [];
-
-    public GatheredAllReduce(ProcessGroup group, Codec codec, int length) : base(group)
-    {
-        this.codec = codec;
-        payload = Buffer(codec.MaxEncodedLength(length));
-        lengths = new int[group.WorldSize];
-    }
 
     public override void Average(Span<float> values, Span<float> kept)
     {

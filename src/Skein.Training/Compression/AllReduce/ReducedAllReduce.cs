@@ -8,22 +8,14 @@ namespace Skein.Training.Compression.AllReduce;
 /// Averages by one ordinary all-reduce of the payload, for codecs whose payloads are numbers that can be summed as they are.
 /// </summary>
 /// <typeparam name="T">The payload's numbers.</typeparam>
-internal sealed class ReducedAllReduce<T> : CompressedAllReduce where T : unmanaged
+/// <param name="group">The ranks.</param>
+/// <param name="codec">The codec, the same on all ranks.</param>
+/// <param name="head">The bytes of a payload before its numbers, which are the same on all ranks.</param>
+/// <param name="length">The number of values.</param>
+internal sealed class ReducedAllReduce<T>(ProcessGroup group, Codec codec, int head, int length)
+    : CompressedAllReduce(group) where T : unmanaged
 {
-    private readonly Codec codec;
-    private readonly int head;
-    private readonly byte[] payload;
-
-    /// <param name="group">The ranks.</param>
-    /// <param name="codec">The codec, the same on all ranks.</param>
-    /// <param name="head">The bytes of a payload before its numbers, which are the same on all ranks.</param>
-    /// <param name="length">The number of values.</param>
-    public ReducedAllReduce(ProcessGroup group, Codec codec, int head, int length) : base(group)
-    {
-        this.codec = codec;
-        this.head = head;
-        payload = Buffer(codec.MaxEncodedLength(length));
-    }
+    private readonly byte[] payload = Buffer(codec.MaxEncodedLength(length));
 
     public override void Average(Span<float> values, Span<float> kept)
     {

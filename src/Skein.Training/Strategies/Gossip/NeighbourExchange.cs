@@ -7,28 +7,18 @@ namespace Skein.Training;
 /// One message to and from each neighbour: a payload, and when training is to stop. A wish to stop spreads from neighbour
 /// to neighbour, and names a step so far ahead that everyone has heard of it by then. Not thread-safe.
 /// </summary>
-internal sealed class NeighbourExchange
+/// <param name="group">All peers.</param>
+/// <param name="neighbours">This rank's, in a graph that is symmetric.</param>
+/// <param name="capacity">The most bytes of a payload.</param>
+internal sealed class NeighbourExchange(ProcessGroup group, IReadOnlyList<int> neighbours, int capacity)
 {
     private const int Tag = 0x6055;
     private const int HeaderLength = 2 * sizeof(int);
 
-    private readonly ProcessGroup group;
-    private readonly IReadOnlyList<int> neighbours;
-    private readonly byte[] outgoing;
-    private readonly byte[][] incoming;
+    private readonly byte[] outgoing = NewMessage(capacity);
+    private readonly byte[][] incoming = [.. neighbours.Select(_ => NewMessage(capacity))];
     private readonly List<CollectiveHandle> calls = [];
     private long stopAfter = long.MaxValue;
-
-    /// <param name="group">All peers.</param>
-    /// <param name="neighbours">This rank's, in a graph that is symmetric.</param>
-    /// <param name="capacity">The most bytes of a payload.</param>
-    public NeighbourExchange(ProcessGroup group, IReadOnlyList<int> neighbours, int capacity)
-    {
-        this.group = group;
-        this.neighbours = neighbours;
-        outgoing = NewMessage(capacity);
-        incoming = [.. neighbours.Select(_ => NewMessage(capacity))];
-    }
 
     /// <summary>All messages' bytes so far.</summary>
     public long BytesSent { get; private set; }

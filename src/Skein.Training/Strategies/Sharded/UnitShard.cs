@@ -8,28 +8,19 @@ namespace Skein.Training;
 /// This rank's shard of a unit, as the optimizer has it: in single precision, as one parameter or as a piece for each of the model's, and
 /// with the gradient that the ranks have reduced to it.
 /// </summary>
-internal sealed class UnitShard : IDisposable
+/// <param name="layout">Of the unit.</param>
+/// <param name="parameters">The unit's.</param>
+/// <param name="values">The shard's, which stay where they are.</param>
+internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter> parameters, Tensor values) : IDisposable
 {
-    private readonly UnitLayout layout;
-    private readonly IReadOnlyList<NamedParameter> parameters;
     private IReadOnlyList<ParameterHolder>? pieces;
 
     // Kept between steps: what is freed and allocated in each of them tears the heap into pieces.
     private Tensor? gradient;
     private bool isFirstReduction;
 
-    /// <param name="layout">Of the unit.</param>
-    /// <param name="parameters">The unit's.</param>
-    /// <param name="values">The shard's, which stay where they are.</param>
-    public UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter> parameters, Tensor values)
-    {
-        this.layout = layout;
-        this.parameters = parameters;
-        Whole = (Parameter)new Parameter(values).DetachFromDisposeScope();
-    }
-
     /// <summary>All of it.</summary>
-    public Parameter Whole { get; }
+    public Parameter Whole { get; } = (Parameter)new Parameter(values).DetachFromDisposeScope();
 
     /// <summary>True if the optimizer updates it: else it has no gradient.</summary>
     public bool IsTrained { get; set; }
