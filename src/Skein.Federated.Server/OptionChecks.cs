@@ -20,65 +20,35 @@ internal static class OptionChecks
             _ when options.RoundTime <= TimeSpan.Zero => $"RoundTime must be positive, but is {options.RoundTime}",
             _ => null,
         };
-        if (problem is not null) throw new ArgumentException(problem, nameof(options));
+        if ((problem ?? FindConflict(options)) is { } found) throw new ArgumentException(found, nameof(options));
+    }
+
+    private static string? FindConflict(FederatedServerOptions options)
+    {
         FederatedStrategy strategy = options.CreateStrategy();
-        if (strategy.NeedsSimulation is { } reason)
-        {
-            throw new ArgumentException($"{strategy.GetType().Name} works in simulations only: {reason}", nameof(options));
-        }
-
-        if (strategy.NeedsSgd is { } assumption && strategy.Configure(options.Local).Optimizer != LocalTraining.Sgd)
-        {
-            throw new ArgumentException(
-                $"{strategy.GetType().Name} works only with plain SGD on the clients, because {assumption}", nameof(options));
-        }
-
         DifferentialPrivacy? privacy = options.CreatePrivacy?.Invoke();
+        string name = strategy.GetType().Name;
         bool needsAll = privacy is ClientPrivacy || options.SecureAggregation;
-        if (needsAll && strategy.NeedsSingleUpdates is { } need)
+        return options switch
         {
-            throw new ArgumentException(
-                $"{strategy.GetType().Name} cannot be used with secure aggregation or client-level privacy: {need}", nameof(options));
-        }
-
-        if (options.OverSelection > 1 && needsAll)
-        {
-            throw new ArgumentException(
-                "over-selection cannot be used with secure aggregation or client-level privacy", nameof(options));
-        }
-
-        if (options is { SecureAggregation: true, Compression: not null })
-        {
-            throw new ArgumentException(
-                "compression of updates cannot be used with secure aggregation, which masks every value", nameof(options));
-        }
-
-        if (strategy.BufferSize is not null && (options.Fraction < 1 || options.OverSelection > 1))
-        {
-            throw new ArgumentException(
-                $"{strategy.GetType().Name} is asynchronous and uses all devices: set the fraction and over-selection to 1",
-                nameof(options));
-        }
-
-        if (privacy is SamplePrivacy && options.SamplesPerClient is not >= 1)
-        {
-            throw new ArgumentException(
+            _ when strategy.NeedsSimulation is { } reason => $"{name} works in simulations only: {reason}",
+            _ when strategy.NeedsSgd is { } assumption && strategy.Configure(options.Local).Optimizer != LocalTraining.Sgd =>
+                $"{name} works only with plain SGD on the clients, because {assumption}",
+            _ when needsAll && strategy.NeedsSingleUpdates is { } need =>
+                $"{name} cannot be used with secure aggregation or client-level privacy: {need}",
+            { OverSelection: > 1 } when needsAll => "over-selection cannot be used with secure aggregation or client-level privacy",
+            { SecureAggregation: true, Compression: not null } =>
+                "compression of updates cannot be used with secure aggregation, which masks every value",
+            { Fraction: < 1 } or { OverSelection: > 1 } when strategy.BufferSize is not null =>
+                $"{name} is asynchronous and uses all devices: set the fraction and over-selection to 1",
+            { SamplesPerClient: not >= 1 } when privacy is SamplePrivacy =>
                 $"sample-level privacy needs the expected number of samples per device: set {nameof(options.SamplesPerClient)}",
-                nameof(options));
-        }
-
-        if (privacy is ClientPrivacy { AdaptiveClip: not null })
-        {
-            throw new ArgumentException(
+            _ when privacy is ClientPrivacy { AdaptiveClip: not null } =>
                 $"{nameof(ClientPrivacy.AdaptiveClip)} works only in simulations: set a fixed {nameof(ClientPrivacy.Clip)}",
-                nameof(options));
-        }
-
-        if (!options.Allow(privacy))
-        {
-            throw new ArgumentException(
+            _ when !options.Allow(privacy) =>
                 $"with a noise multiplier of {privacy!.NoiseMultiplier} one round alone costs more than an epsilon of {privacy.Budget}: "
-                + "raise the noise multiplier or the budget", nameof(options));
-        }
+                + "raise the noise multiplier or the budget",
+            _ => null,
+        };
     }
 }

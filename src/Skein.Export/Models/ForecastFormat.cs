@@ -1,4 +1,3 @@
-using System.Text.Json;
 using Onnx;
 using Skein.Data;
 using Skein.Data.Prediction;
@@ -69,21 +68,19 @@ internal sealed class ForecastFormat(ModelDescription description) : TaskFormat
     private static Backtest? BacktestOf(TrainedModel model, ForecastPredictor predictor, ModelExportOptions options, List<string> notices)
     {
         if (options.CalibrationData is { } given) return predictor.BacktestOf([given], new()).Backtest;
-        string reason = "";
+        Exception? failure = null;
         try
         {
             var run = TaskOptions.OfRun(model.Folder);
             string[] data = run.TestData is { } test ? [run.Data, test] : [run.Data];
             if (run.Data is not "") return predictor.BacktestOf(data, new PredictionOptions { Table = run.Reading }).Backtest;
         }
-        catch (Exception error) when (error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException)
+        catch (Exception error) when (ExportData.IsUnreadable(error))
         {
-            reason = $" ({error.Message})";
+            failure = error;
         }
 
-        notices.Add(
-            $"the run's data is not available{reason}, so the export was verified on synthetic rows and there are no metrics: pass "
-            + "--calibration-data");
+        notices.Add(ExportData.NoticeOfMissingData(failure));
         return null;
     }
 }

@@ -1,4 +1,3 @@
-using System.Text.Json;
 using Onnx;
 using Skein.Data.Prediction;
 using Skein.Edge;
@@ -90,14 +89,9 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
                 notices = ["the model has learned all of its training data, so these metrics only compare it with its export"];
             }
         }
-        catch (Exception error) when (options.CalibrationData is null
-            && error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException)
+        catch (Exception error) when (options.CalibrationData is null && ExportData.IsUnreadable(error))
         {
-            notices =
-            [
-                $"the run's held-out data is not available ({error.Message}), so the export was verified on synthetic histories and there "
-                + "are no metrics: pass --calibration-data",
-            ];
+            notices = [ExportData.NoticeOfMissingData(error)];
         }
 
         IReadOnlyDictionary<string, double> none = new Dictionary<string, double>();

@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using System.Security.Cryptography;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
 namespace Skein.Federated.Devices;
@@ -31,17 +32,8 @@ public static class ModuleSignature
 
     private static byte[] HashOf(Tensor tensor)
     {
-        // A span cannot cover a tensor above 2 GiB.
-        const long PieceValues = 1 << 24;
-        using var scope = NewDisposeScope();
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
-        Tensor values = tensor.detach().cpu().contiguous().flatten();
-        for (long start = 0; start < values.numel(); start += PieceValues)
-        {
-            using Tensor piece = values.narrow(0, start, Math.Min(PieceValues, values.numel() - start)).clone();
-            hash.AppendData(piece.bytes);
-        }
-
+        TensorStream.Write(tensor, hash.AppendData);
         return hash.GetHashAndReset();
     }
 }

@@ -37,11 +37,7 @@ public static class TableFile
                 for (int column = 0; column < names.Count; column++)
                 {
                     ReadOnlySpan<char> cell = reader[record, table.Header.Fields[column]];
-                    if (!table.Numbers[column].TryParse(cell, out double value))
-                    {
-                        value = CellText.ParseBoolean(cell) is { } flag ? flag ? 1 : 0 : double.NaN;
-                    }
-
+                    CellConverter.ReadNumber(cell, table.Numbers[column], out double value);
                     if (!float.IsFinite((float)value))
                     {
                         throw new InvalidDataException(
