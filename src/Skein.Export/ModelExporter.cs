@@ -102,7 +102,7 @@ public static class ModelExporter
         }
 
         byte[] content = OnnxFormat.Serialize(graph.Around(shrinking.Quantize(network.Model)));
-        if (format is TableFormat) content = FileChecksum.Append(content);
+        content = FileChecksum.Append(content);
         using OnnxModel runtime = Verifier.Open(content);
         var comparison = new ModelComparison(model.Module, runtime, graph, token);
         // The extreme values of synthetic rows say little about an approximation.

@@ -1,7 +1,6 @@
 using System.Text;
 using Onnx;
 using Skein.Collectives.Files;
-using Skein.Data.Preprocessing;
 using Skein.Edge;
 using Skein.Edge.Runtime;
 using Skein.Export.Graphs;
@@ -60,7 +59,7 @@ internal abstract class TaskFormat
         Threshold = options.Threshold;
         byte[] content = OnnxFormat.Serialize(
             Build(model, new() { [ModelGraph.DescriptionKey] = Encoding.UTF8.GetString(model.Description.ToJson()) }));
-        if (model.Description.PreprocessingKind == TablePreprocessor.Kind) content = FileChecksum.Append(content);
+        content = FileChecksum.Append(content);
         using OnnxModel runtime = Verifier.Open(content);
         ExportCheck check = Verify(model, runtime, options);
         ModelComparison.RequireEqual(check.MaxDifference);

@@ -126,6 +126,12 @@ public sealed class ServedTaskTests : IDisposable
         Assert.NotEqual(Json(expect(before)), Json(expect(after)));
         IEnumerable<string> calls = Enumerable.Repeat("call", callsEach);
         Assert.Equal(["refused", .. calls, "loaded", .. calls], measured);
+
+        byte[] damaged = await File.ReadAllBytesAsync(first);
+        damaged[damaged.Length / 2] ^= 1;
+        await File.WriteAllBytesAsync(Served, damaged);
+        Assert.False(model.Reload());
+        MessageAssert.Names("checksum", (await HealthAsync(services)).Description!);
     }
 
     private ServiceProvider Start(Action<IServiceCollection, string>? addMore = null)
