@@ -167,7 +167,22 @@ internal sealed class CompressedAverage
 
     private CompressedAllReduce CreateAllReduce()
     {
-        CompressedAllReduce made = new CompressedVector(group, Spec, options, places, length, index).CreateAllReduce();
+        // A shared codec makes the same random choices on all ranks.
+        long seed = unchecked((options.Seed * 1_000_003) + index);
+        Codec Shared() => Spec.CreateCodec(seed, options.WarmupSteps);
+        Codec Own() => Spec.CreateCodec(unchecked((seed * 1_000_003) + group.Rank + 1), options.WarmupSteps);
+        CompressedAllReduce made = (Spec.IsCustom ? null : Spec.Name) switch
+        {
+            "none" => new PlainAllReduce(group),
+            "fp16" => new Float16AllReduce(group, Shared(), length),
+            "bf16" => new ReducedAllReduce<BFloat16>(group, Shared(), head: 0, length),
+            "topk" => new GatheredAllReduce(group, Own(), length),
+            "randomk" => new ReducedAllReduce<float>(group, Shared(), PayloadLayout.RandomKHead, length),
+            "powersgd" => new PowerSgdAllReduce(group, places, (int)Spec.Parameter, seed),
+            "auto" => throw new NotSupportedException(
+                $"compression {Spec} cannot run directly: it must first be resolved to a concrete method"),
+            _ => new TwoPassAllReduce(group, Own(), length, Spec.HasErrorFeedback),
+        };
         made.Clock = options.Clock;
         return made;
     }
