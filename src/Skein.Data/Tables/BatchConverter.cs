@@ -113,6 +113,7 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         }
 
         long?[]? integers = kind == ColumnKind.WholeNumber ? new long?[count] : null;
+        Func<int, bool?>? isDayFirst = kind == ColumnKind.DateTime ? OrderOf(at, batch) : null;
         for (int row = 0; row < count; row++)
         {
             ReadOnlySpan<char> text = cells.TextOf(row);
@@ -120,8 +121,7 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
             string? problem = kind switch
             {
                 ColumnKind.Boolean => CellConverter.ReadBoolean(text, out value),
-                ColumnKind.DateTime => CellConverter.ReadDate(
-                    text, (self: this, at, batch, row), static cell => cell.self.IsDayFirst(cell.at, cell.batch, cell.row), out value),
+                ColumnKind.DateTime => CellConverter.ReadDate(text, row, isDayFirst!, out value),
                 _ => CellConverter.ReadNumber(text, cells.Numbers, out value),
             };
             if (problem is not null) reject(row);
@@ -170,7 +170,7 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         isNoted[at] = true;
     }
 
-    private bool IsDayFirst(int at, RawBatch batch, int row)
+    private Func<int, bool?> OrderOf(int at, RawBatch batch) => row =>
     {
         bool? own = dateOrders.IsDayFirst(indices[at]);
         if (options.DayFirst is null && own is not null && own == !specs[at].DayFirst)
@@ -183,5 +183,5 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         return own ?? specs[at].DayFirst ?? throw new InvalidDataException(
             $"{batch.Places.Describe(row)}, column '{specs[at].Name}': the date {CellText.Quote(batch.Columns[at].TextOf(row))} is "
             + "ambiguous, since it may start with the day or the month; pass --date-order dmy or mdy, or write dates as 2024-01-31");
-    }
+    };
 }
