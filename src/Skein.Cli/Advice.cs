@@ -1,5 +1,4 @@
 using System.CommandLine;
-using System.CommandLine.Parsing;
 using System.Text.RegularExpressions;
 
 namespace Skein.Cli;
@@ -16,7 +15,7 @@ internal static class Advice
     /// <summary>Removes the clauses that advise a table option which the command lacks.</summary>
     public static string For(ParseResult parsed, string message)
     {
-        if (!Readers.Contains(parsed.RootCommandResult.Children.OfType<CommandResult>().FirstOrDefault()?.Command.Name)) return message;
+        if (!Readers.Contains(parsed.TopCommand())) return message;
         foreach (string option in Options.Except(parsed.CommandResult.Command.Options.Select(static option => option.Name)))
         {
             // A clause ends at a comma or semicolon outside quotes. If it was the first remedy, the next one takes its place.

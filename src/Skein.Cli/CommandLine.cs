@@ -9,19 +9,11 @@ namespace Skein.Cli;
 /// <summary>Runs a command and turns whatever goes wrong into one line on stderr and an exit code.</summary>
 internal static class CommandLine
 {
-    /// <summary>The beginning of the line of an error.</summary>
-    public const string Prefix = Messages.Prefix;
-
-    public const int Failed = ExitCodes.Failed;
-    public const int BadUsage = ExitCodes.BadUsage;
-
     /// <summary>A diagnosis has found something.</summary>
     public const int Found = 3;
 
-    /// <summary>A SIGTERM ended a training that has been saved, and can go on. In sysexits.h: try again later.</summary>
-    public const int Saved = ExitCodes.Saved;
-    public const int Interrupted = ExitCodes.Interrupted;
-    public const int Terminated = ExitCodes.Terminated;
+    // These only apply the user's files, so a missing or invalid one is bad usage whenever it is found.
+    private static readonly string[] Readers = ["predict", "evaluate", "explain", "export", "generate", "data"];
 
     public static async Task<int> RunAsync(RootCommand root, string[] args)
     {
@@ -31,8 +23,8 @@ internal static class CommandLine
         var parsed = root.Parse(args, new ParserConfiguration { ResponseFileTokenReplacer = null });
         if (parsed.Action is ParseErrorAction)
         {
-            Report($"{Describe(parsed)}; see skein --help");
-            return BadUsage;
+            Messages.Report($"{Describe(parsed)}; see skein --help");
+            return ExitCodes.BadUsage;
         }
 
         try
@@ -44,21 +36,22 @@ internal static class CommandLine
         }
         catch (OperationCanceledException)
         {
-            return Interrupted;
+            return ExitCodes.Interrupted;
         }
         catch (Exception error)
         {
-            Report(Advice.For(parsed, Describe(error)));
+            Messages.Report(Advice.For(parsed, Messages.Describe(error)));
             if (parsed.GetValue(CommonOptions.Verbose)) Console.Error.WriteLine(LocalPath.HidePasswords(error.ToString()));
-            return error is UsageException or ClusterException { IsBadRequest: true } ? BadUsage : Failed;
+            bool isBadInput = Readers.Contains(parsed.TopCommand()) && error
+                is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or FormatException or ArgumentException;
+            bool isRefusal = isBadInput || error is UsageException or ClusterException { IsBadRequest: true };
+            return isRefusal ? ExitCodes.BadUsage : ExitCodes.Failed;
         }
         finally
         {
             RemoteArguments.Release(parsed);
         }
     }
-
-    public static string Describe(Exception error) => Messages.Describe(error);
 
     /// <summary>Returns the first error of a command line that did not parse.</summary>
     public static string Describe(ParseResult parsed)
@@ -75,7 +68,4 @@ internal static class CommandLine
         var type = message.IndexOf(" as expected type", StringComparison.Ordinal);
         return type < 0 ? message : message[..type];
     }
-
-    /// <summary>Writes the one line of an error.</summary>
-    public static void Report(string message) => Messages.Report(message);
 }

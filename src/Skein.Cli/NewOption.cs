@@ -21,6 +21,14 @@ internal static class NewOption
     public static Option<T> WithDefault<T>(string name, string helpName, string description, T value) =>
         new(name) { HelpName = helpName, Description = description, DefaultValueFactory = _ => value };
 
+    /// <summary>Makes an option that must be written.</summary>
+    public static Option<T> Required<T>(string name, string helpName, string description) =>
+        new(name) { HelpName = helpName, Description = description, Required = true };
+
+    /// <summary>Makes an option that may be written several times.</summary>
+    public static Option<string[]> Repeated(string name, string helpName, string description) =>
+        new(name) { HelpName = helpName, Description = description };
+
     /// <summary>Makes an option that is written or not.</summary>
     public static Option<bool> Flag(string name, string description) => new(name) { Description = description };
 }

@@ -17,10 +17,6 @@ internal static class Numbers
         foreach (Command under in command.Subcommands) ReadBy(under);
     }
 
-    /// <summary>Reads a number of that type.</summary>
-    public static bool TryParse<T>(ReadOnlySpan<char> text, out T value) where T : struct, INumber<T> =>
-        Usage.TryParseNumber(text, out value);
-
     private static void ReadBy(Option option)
     {
         switch (option)
@@ -40,7 +36,7 @@ internal static class Numbers
     private static T? IfGiven<T>(ArgumentResult result) where T : struct, INumber<T>
     {
         if (result.Tokens is not [var token]) return null;
-        if (TryParse(token.Value, out T value)) return value;
+        if (Usage.TryParseNumber(token.Value, out T value)) return value;
         string name = result.Parent is OptionResult { Option: { } option } ? option.Name : result.Argument.Name;
         string wanted = IsWhole<T>() ? "a whole number" : "a number such as 0.05";
         result.AddError($"Cannot parse argument '{token.Value}' for option '{name}': expected {wanted}");

@@ -16,8 +16,7 @@ internal static class PathOptions
     {
         foreach (string variable in Variables) Check(variable, Environment.GetEnvironmentVariable(variable) ?? "");
         // These commands upload their run directory, or pass it to one that does.
-        bool uploads = parsed.RootCommandResult.Children.OfType<CommandResult>()
-            .Any(static command => command.Command.Name is "train" or "launch" or "submit");
+        bool uploads = parsed.TopCommand() is "train" or "launch" or "submit";
         bool isUrl = parsed.GetResult(CommonOptions.RunDirectory) is { Tokens: [var run] } && RunUrl.Of(run.Value) is not null;
         Check(parsed.RootCommandResult, uploads && isUrl ? CommonOptions.RunDirectory : null);
     }

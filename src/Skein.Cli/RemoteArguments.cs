@@ -19,7 +19,7 @@ internal static class RemoteArguments
     {
         if (RunUrl.Of(run) is null) return run;
         RunCopy copy = Keep(parsed, RunCopy.OfRecords(run, parsed.GetValue(CheckpointPlace.Endpoint)));
-        if (follows) copy.Follow(CommandLine.Report);
+        if (follows) copy.Follow(Messages.Report);
         return copy.Path;
     }
 

@@ -45,7 +45,7 @@ public sealed class DiagnoseCommandTests : IDisposable
     {
         if (metrics is not null) await File.WriteAllTextAsync(Path.Combine(directory, "metrics.jsonl"), metrics);
         (int code, _, string[] errors) = await InProcess.RunAsync("diagnose", directory);
-        Assert.Equal(CommandLine.Failed, code);
+        Assert.Equal(ExitCodes.Failed, code);
         MessageAssert.Names($"skein: {directory} …rank-N.recorder…metrics.jsonl", Assert.Single(errors));
     }
 }

@@ -55,7 +55,7 @@ internal static class InProcess
         string error = Assert.Single(errors);
         if (message.Contains('…')) Assert.Matches($"^{string.Join(".*", $"skein: {message}".Split('…').Select(Regex.Escape))}$", error);
         else Assert.Equal($"skein: {message}", error);
-        Assert.Equal(CommandLine.BadUsage, code);
+        Assert.Equal(ExitCodes.BadUsage, code);
         Assert.Empty(output);
     }
 

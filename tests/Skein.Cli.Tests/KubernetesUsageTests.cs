@@ -46,7 +46,7 @@ public sealed class KubernetesUsageTests : IDisposable
     {
         await File.WriteAllTextAsync(Path.Combine(folder, "config"), content);
         var (code, _, errors) = await InProcess.RunAsync("submit", "kubernetes", "--image", "skein", "--", "true");
-        Assert.Equal(CommandLine.BadUsage, code);
+        Assert.Equal(ExitCodes.BadUsage, code);
         Assert.StartsWith($"skein: cannot use the kubeconfig {folder}", Assert.Single(errors));
         Assert.DoesNotContain("hidden", errors[0]);
     }

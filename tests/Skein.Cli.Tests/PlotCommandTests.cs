@@ -64,7 +64,7 @@ public sealed class PlotCommandTests : IDisposable
             "--output is loss.gif: … .svg or .png", "plot", directory, "--output", "loss.gif");
         await InProcess.RefusesAsync("… nowhere …", "plot", "nowhere");
         (int code, _, string[] errors) = await InProcess.RunAsync("plot", Path.Combine(directory, "slow"), "--field", "accuracy");
-        Assert.Equal(CommandLine.Failed, code);
+        Assert.Equal(ExitCodes.Failed, code);
         Assert.EndsWith("accuracy: choose one of step, loss, samples", Assert.Single(errors), StringComparison.Ordinal);
     }
 

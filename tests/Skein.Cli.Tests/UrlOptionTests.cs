@@ -49,7 +49,7 @@ public sealed class UrlOptionTests
     public async Task A_URL_that_is_not_served_is_bad_usage(string command)
     {
         (int code, string[] output, string[] errors) = await InProcess.RunAsync(command.Replace("URL", Url).Split(' '));
-        Assert.True(code == CommandLine.BadUsage, string.Join('\n', errors));
+        Assert.True(code == ExitCodes.BadUsage, string.Join('\n', errors));
         Assert.DoesNotContain("hunter2", string.Join('\n', [.. output, .. errors]));
         Assert.Empty(Directory.GetDirectories(".", "*:"));
     }

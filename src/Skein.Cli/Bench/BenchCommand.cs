@@ -35,13 +35,13 @@ internal static class BenchCommand
             RunDirectory = directory,
             Output = LaunchOutput.RankZero,
         });
-        if (outcome.ExitCode is CommandLine.Failed or CommandLine.BadUsage or CommandLine.Interrupted || outcome.Failure is null)
+        if (outcome.ExitCode is ExitCodes.Failed or ExitCodes.BadUsage or ExitCodes.Interrupted || outcome.Failure is null)
         {
             return outcome.ExitCode;
         }
 
-        CommandLine.Report(outcome.Failure);
-        return CommandLine.Failed;
+        Messages.Report(outcome.Failure);
+        return ExitCodes.Failed;
     }
 
     /// <summary>Measures with one algorithm after the other, each in a job of its own, and keeps the fastest per size.</summary>
@@ -64,7 +64,7 @@ internal static class BenchCommand
                 int exitCode = await LaunchAsync(options, arguments, directory);
                 if (exitCode != 0) return exitCode;
                 byte[] report = await File.ReadAllBytesAsync(Path.Combine(directory, BenchWorker.ReportFile));
-                reports.Add(JsonSerializer.Deserialize<BenchReport>(report, BenchReport.Json)!);
+                reports.Add(JsonSerializer.Deserialize<BenchReport>(report, TrainSummary.Json)!);
             }
 
             var fastest = new List<(long, AllReduceAlgorithm)>();

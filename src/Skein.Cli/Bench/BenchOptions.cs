@@ -72,16 +72,13 @@ internal sealed record BenchOptions
 
     public required bool Json { get; init; }
 
-    public static Command Syntax(Func<BenchOptions, Task<int>> run)
-    {
-        var command = new Command("bench", "Benchmark a collective between local processes")
-        {
+    public static Command Syntax(Func<BenchOptions, Task<int>> run) => NewCommand.Of(
+        "bench", "Benchmark a collective between local processes",
+        [
             CollectiveSyntax, ProcessesSyntax, SizesSyntax, TypeSyntax, TransportSyntax, AlgorithmSyntax, IterationsSyntax, BuffersSyntax,
             CalibrateSyntax,
-        };
-        command.SetAction(Read, (options, _) => run(options));
-        return command;
-    }
+        ],
+        Read, (options, _) => run(options));
 
     internal static BenchOptions Read(ParseResult parsed)
     {

@@ -1,7 +1,3 @@
-using System.Globalization;
-using System.Text;
-using System.Text.Json;
-
 namespace Skein.Cli.Bench;
 
 /// <summary>
@@ -30,24 +26,13 @@ internal sealed record BenchReport(
     string Buffers,
     IReadOnlyList<BenchResult> Results)
 {
-    public static JsonSerializerOptions Json { get; } = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
-
-    public string ForPeople()
-    {
-        var text = new StringBuilder();
-        text.AppendLine($"{Collective}, {WorldSize} ranks, {Dtype}, {Transport}, {Buffers} buffers");
-        text.AppendLine("       bytes       median          p99  algorithm GB/s  bus GB/s  cores apart  path");
-        foreach (BenchResult result in Results)
-        {
-            text.Append(
-                CultureInfo.InvariantCulture,
-                $"{result.Bytes,12:N0} {result.MedianSeconds * 1e6,9:N1} µs {result.P99Seconds * 1e6,9:N1} µs");
-            text.Append(CultureInfo.InvariantCulture, $" {result.AlgorithmBandwidth / 1e9,15:F2} {result.BusBandwidth / 1e9,9:F2}");
-            text.Append(CultureInfo.InvariantCulture, $" {result.CoreRoundTripSeconds * 1e9,9:N0} ns");
-            text.Append($"  {result.Algorithm}{(result.Path is null ? "" : ", " + result.Path)}".TrimEnd());
-            text.AppendLine(result.Correct ? "" : "  WRONG RESULT");
-        }
-
-        return text.ToString().TrimEnd();
-    }
+    public string ForPeople() => string.Join(Environment.NewLine,
+    [
+        $"{Collective}, {WorldSize} ranks, {Dtype}, {Transport}, {Buffers} buffers",
+        "       bytes       median          p99  algorithm GB/s  bus GB/s  cores apart  path",
+        .. Results.Select(static result => $"{result.Bytes,12:N0} {result.MedianSeconds * 1e6,9:N1} µs {result.P99Seconds * 1e6,9:N1} µs"
+            + $" {result.AlgorithmBandwidth / 1e9,15:F2} {result.BusBandwidth / 1e9,9:F2} {result.CoreRoundTripSeconds * 1e9,9:N0} ns"
+            + $"  {result.Algorithm}{(result.Path is null ? "" : ", " + result.Path)}".TrimEnd()
+            + (result.Correct ? "" : "  WRONG RESULT")),
+    ]);
 }

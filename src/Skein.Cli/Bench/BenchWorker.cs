@@ -46,7 +46,7 @@ internal static class BenchWorker
             options.Collective == "allreduce" ? group.AlgorithmName : null,
             options.SharedBuffers ? BenchOptions.Shared : BenchOptions.Ordinary,
             results);
-        string json = JsonSerializer.Serialize(report, BenchReport.Json);
+        string json = JsonSerializer.Serialize(report, TrainSummary.Json);
         if (Environment.GetEnvironmentVariable("SKEIN_RUN_DIR") is { Length: > 0 } directory)
         {
             await File.WriteAllTextAsync(Path.Combine(directory, ReportFile), json);
@@ -54,8 +54,8 @@ internal static class BenchWorker
 
         Console.WriteLine(options.Json ? json : report.ForPeople());
         if (results.All(result => result.Correct)) return 0;
-        CommandLine.Report("a collective returned a wrong result; please report this bug and include the output above");
-        return CommandLine.Failed;
+        Messages.Report("a collective returned a wrong result; please report this bug and include the output above");
+        return ExitCodes.Failed;
     }
 
     private static BenchResult[] Measure<T>(

@@ -21,6 +21,9 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
     public static readonly Option<long?> Any = NewOption.Number<long?>(
         "--step", "N", "Use only the checkpoint saved after step N [default: all]");
 
+    /// <summary>The place of the commands that take one.</summary>
+    public static readonly Argument<string> Location = Argument();
+
     /// <summary>Makes the argument that names a place.</summary>
     public static Argument<string> Argument(string name = "DIR") => new(name)
     {
@@ -31,11 +34,12 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
     /// <param name="place">A folder, or a bucket with a prefix.</param>
     /// <param name="parsed">Has the endpoint.</param>
     /// <exception cref="UsageException">It cannot be one.</exception>
-    public static CheckpointStorage Open(string place, ParseResult parsed) => CheckpointLocation.Open(place, parsed.GetValue(Endpoint));
+    public static CheckpointStorage Open(string place, ParseResult parsed) =>
+        Usage.Of(() => CheckpointLocation.Open(place, parsed.GetValue(Endpoint)));
 
     /// <summary>Returns the place that an argument names, and the step that it or an option does.</summary>
     /// <exception cref="UsageException">There is no such folder, or the two name different steps.</exception>
-    public static CheckpointPlace Read(ParseResult parsed, Argument<string> argument, Option<long?>? option = null)
+    public static CheckpointPlace Read(ParseResult parsed, Argument<string> argument, Option<long?> option) => Usage.Of(() =>
     {
         string place = parsed.GetRequiredValue(argument).TrimEnd('/', Path.DirectorySeparatorChar);
         bool isFolder = LocalPath.SchemeOf(place) is null;
@@ -57,12 +61,12 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
             place = $"{place}/{RunFiles.CheckpointFolder}";
         }
 
-        long? asked = option is null ? null : parsed.GetValue(option);
+        long? asked = parsed.GetValue(option);
         (string storage, long? step) = CheckpointLocation.Split(place);
         return asked is null || step is null || asked == step
             ? new CheckpointPlace(Open(storage, parsed), step ?? asked)
-            : throw new UsageException($"{option!.Name} is {asked}, but {place} is the checkpoint of step {step}");
-    }
+            : throw new UsageException($"{option.Name} is {asked}, but {place} is the checkpoint of step {step}");
+    });
 
     /// <summary>Opens the one that is meant, or else the latest.</summary>
     public Checkpoint Open() => Checkpoint.Open(Storage, Step);

@@ -20,21 +20,22 @@ internal static class ConvertCommand
     {
         Argument<string> place = CheckpointPlace.Argument();
         place.Arity = ArgumentArity.ZeroOrOne;
-        var command = new Command("convert", "Export a checkpoint's model to safetensors, or import a model as a checkpoint")
-        {
-            place, To, From, Output, CheckpointPlace.OneStep, CheckpointPlace.Endpoint,
-        };
-        command.SetAction((parsed, _) => ConvertAsync(parsed, Usage.Of(() => Read(parsed, place))));
-        return command;
+        return NewCommand.Of(
+            "convert", "Export a checkpoint's model to safetensors, or import a model as a checkpoint",
+            [place, To, From, Output, CheckpointPlace.OneStep, CheckpointPlace.Endpoint], parsed => ConvertAsync(parsed, place));
     }
 
-    private static Asked Read(ParseResult parsed, Argument<string> place)
+    private static async Task<int> ConvertAsync(ParseResult parsed, Argument<string> place)
     {
         (string? to, string? from, string? output) = (parsed.GetValue(To), parsed.GetValue(From), parsed.GetValue(Output));
         bool hasPlace = parsed.GetValue(place) is not null;
         if (hasPlace && to is not null && from is null && output is null)
         {
-            return new Asked(to, CheckpointPlace.Read(parsed, place, CheckpointPlace.OneStep), null);
+            var source = CheckpointPlace.Read(parsed, place, CheckpointPlace.OneStep);
+            await LibTorchFetch.EnsureLoadedAsync();
+            Checkpoint read = source.Open();
+            SafeTensors.Write(to, read.ReadModel());
+            return Print(parsed, read, to, $"from {read.Name} to {to}");
         }
 
         if (hasPlace || to is not null || from is null || output is null)
@@ -43,31 +44,18 @@ internal static class ConvertCommand
                 $"pass DIR {To.Name} FILE to export a checkpoint's model, or {From.Name} FILE {Output.Name} DIR to create a checkpoint");
         }
 
-        return Path.Exists(from)
-            ? new Asked(from, null, CheckpointPlace.Open(output, parsed))
-            : throw new UsageException($"there is no file {from}");
+        if (!Path.Exists(from)) throw new UsageException($"there is no file {from}");
+        CheckpointStorage storage = CheckpointPlace.Open(output, parsed);
+        await LibTorchFetch.EnsureLoadedAsync();
+        var created = Checkpoint.Create(storage, IsPickled(from) ? PyTorchFile.Read(from) : SafeTensors.Read(from));
+        return Print(parsed, created, from, $"from {from} to {created.Name}");
     }
 
-    private static async Task<int> ConvertAsync(ParseResult parsed, Asked asked)
+    private static int Print(ParseResult parsed, Checkpoint checkpoint, string file, string direction)
     {
-        await LibTorchFetch.EnsureLoadedAsync();
-        Checkpoint checkpoint;
-        if (asked.Output is { } output)
-        {
-            checkpoint = Checkpoint.Create(output, IsPickled(asked.File) ? PyTorchFile.Read(asked.File) : SafeTensors.Read(asked.File));
-        }
-        else
-        {
-            checkpoint = asked.Place!.Open();
-            SafeTensors.Write(asked.File, checkpoint.ReadModel());
-        }
-
         string[] tensors = [.. checkpoint.ModelNames];
-        (string source, string target) = asked.Output is null ? (checkpoint.Name, asked.File) : (asked.File, checkpoint.Name);
-        CheckpointCommand.Print(
-            parsed, new { Checkpoint = checkpoint.Name, File = Path.GetFullPath(asked.File), Tensors = tensors },
-            [$"{tensors.Length} tensors from {source} to {target}"]);
-        return 0;
+        var result = new { Checkpoint = checkpoint.Name, File = Path.GetFullPath(file), Tensors = tensors };
+        return parsed.Print(result, $"{tensors.Length} tensors {direction}");
     }
 
     // Whatever its name. A safetensors file has eight bytes with a length before its header; PyTorch's is an archive, or in its old
@@ -80,6 +68,4 @@ internal static class ConvertCommand
         return file.ReadAtLeast(begin, begin.Length, throwOnEndOfStream: false) == begin.Length
             && begin[^1] != '{' && (begin.StartsWith("PK"u8) || begin[0] == 0x80);
     }
-
-    private sealed record Asked(string File, CheckpointPlace? Place, CheckpointStorage? Output);
 }

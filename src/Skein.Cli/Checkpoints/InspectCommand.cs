@@ -8,21 +8,15 @@ namespace Skein.Cli.Checkpoints;
 /// <summary>Runs <c>skein checkpoint inspect</c>.</summary>
 internal static class InspectCommand
 {
-    public static Command Create()
-    {
-        Argument<string> place = CheckpointPlace.Argument();
-        var command = new Command("inspect", "Show a checkpoint's ranks, training progress and tensors, or a safetensors model's tensors")
-        {
-            place, CheckpointPlace.OneStep, CheckpointPlace.Endpoint,
-        };
-        command.SetAction(parsed => SavedWeights.AreAt(parsed.GetRequiredValue(place))
-            ? SavedWeights.Inspect(parsed, parsed.GetRequiredValue(place))
-            : Inspect(parsed, Usage.Of(() => CheckpointPlace.Read(parsed, place, CheckpointPlace.OneStep))));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "inspect", "Show a checkpoint's ranks, training progress and tensors, or a safetensors model's tensors",
+        [CheckpointPlace.Location, CheckpointPlace.OneStep, CheckpointPlace.Endpoint], Inspect);
 
-    private static int Inspect(ParseResult parsed, CheckpointPlace place)
+    private static int Inspect(ParseResult parsed)
     {
+        string path = parsed.GetRequiredValue(CheckpointPlace.Location);
+        if (SavedWeights.AreAt(path)) return SavedWeights.Inspect(parsed, path);
+        var place = CheckpointPlace.Read(parsed, CheckpointPlace.Location, CheckpointPlace.OneStep);
         Checkpoint checkpoint = place.Open();
         CheckpointIndex index = checkpoint.Index;
         TrainingPosition position = index.Position;
@@ -37,8 +31,7 @@ internal static class InspectCommand
             ("command", index.Command ?? ""),
             ("Skein", index.SkeinVersion ?? ""),
         ];
-        CheckpointCommand.Print(
-            parsed,
+        return parsed.Print(
             new
             {
                 Checkpoint = checkpoint.Name,
@@ -54,17 +47,16 @@ internal static class InspectCommand
                     static tensor => new { tensor.Name, tensor.Dtype, tensor.Shape, tensor.Rule, tensor.Copies }),
             },
             [
-                .. CheckpointCommand.Columns(
+                .. Printing.Columns(
                 [
                     .. told.Where(static row => row.value.Trim().Length > 0).Select(static row => (string[])[row.name, row.value.Trim()]),
                 ]),
                 "",
-                .. CheckpointCommand.Columns(
+                .. Printing.Columns(
                 [
                     .. index.Tensors.Select(static tensor =>
                         (string[])[tensor.Name, tensor.Dtype, CheckpointCommand.Shape(tensor.Shape), tensor.Rule]),
                 ]),
             ]);
-        return 0;
     }
 }

@@ -1,5 +1,4 @@
 using System.CommandLine;
-using System.Globalization;
 using Skein.Core.Units;
 using Skein.Training.Checkpointing;
 
@@ -8,36 +7,28 @@ namespace Skein.Cli.Checkpoints;
 /// <summary>Runs <c>skein checkpoint list</c>.</summary>
 internal static class ListCommand
 {
-    public static Command Create()
-    {
-        Argument<string> place = CheckpointPlace.Argument();
-        var command = new Command("list", "List checkpoints and show which ones can be resumed")
-        {
-            place, CheckpointPlace.Any, CheckpointPlace.Endpoint,
-        };
-        command.SetAction(parsed => List(parsed, Usage.Of(() => CheckpointPlace.Read(parsed, place, CheckpointPlace.Any))));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "list", "List checkpoints and show which ones can be resumed",
+        [CheckpointPlace.Location, CheckpointPlace.Any, CheckpointPlace.Endpoint], List);
 
-    private static int List(ParseResult parsed, CheckpointPlace place)
+    private static int List(ParseResult parsed)
     {
-        if (Checkpoint.DescribeOtherFiles(place.Storage) is { } others) CommandLine.Report(others);
+        var place = CheckpointPlace.Read(parsed, CheckpointPlace.Location, CheckpointPlace.Any);
+        if (Checkpoint.DescribeOtherFiles(place.Storage) is { } others) Messages.Report(others);
         IEnumerable<long> steps = place.Step is { } one ? [one] : Checkpoint.Steps(place.Storage).Order();
         Row[] rows = [.. steps.Select(step => Look(place.Storage, step))];
         if (rows.Length == 0) throw new InvalidDataException($"{place.Storage.Name} has no checkpoints");
-        CheckpointCommand.Print(
-            parsed, new { Directory = place.Storage.Name, Checkpoints = rows },
-            CheckpointCommand.Columns(
+        return parsed.Print(
+            new { Directory = place.Storage.Name, Checkpoints = rows },
+            Printing.Columns(
             [
                 ["step", "size", "ranks", "strategy", "complete"],
                 .. rows.Select(static row => (string[])
                 [
-                    row.Step.ToString(CultureInfo.InvariantCulture), row.Bytes is { } bytes ? Quantity.FormatBytes(bytes) : "",
-                    row.WorldSize?.ToString(CultureInfo.InvariantCulture) ?? "", row.Strategy ?? "",
-                    row.Problem is null ? "yes" : $"no: {row.Problem}",
+                    $"{row.Step}", row.Bytes is { } bytes ? Quantity.FormatBytes(bytes) : "",
+                    $"{row.WorldSize}", row.Strategy ?? "", row.Problem is null ? "yes" : $"no: {row.Problem}",
                 ]),
             ]));
-        return 0;
     }
 
     private static Row Look(CheckpointStorage storage, long step)

@@ -23,18 +23,17 @@ internal static class SavedWeights
         string[] files = [.. tensors.Select(static tensor => Path.GetFullPath(tensor.File)).Distinct()];
         (long bytes, long elements) = (files.Sum(LengthOf), tensors.Sum(static tensor => tensor.Count));
         var rows = tensors.Select(static one => new { one.Name, Dtype = $"{one.Type}".ToLowerInvariant(), one.Shape }).ToArray();
-        CheckpointCommand.Print(
-            parsed, new { Model = Path.GetFullPath(path), Bytes = bytes, Files = files, Tensors = rows },
+        return parsed.Print(
+            new { Model = Path.GetFullPath(path), Bytes = bytes, Files = files, Tensors = rows },
             [
                 $"{path}: {elements:N0} values in {files.Length} file(s), {Quantity.FormatBytes(bytes)}; weights only, no training state",
                 "",
-                .. CheckpointCommand.Columns(
+                .. Printing.Columns(
                 [
                     ["tensor", "dtype", "shape"],
                     .. rows.Select(static row => (string[])[row.Name, row.Dtype, CheckpointCommand.Shape(row.Shape)]),
                 ]),
             ]);
-        return 0;
     }
 
     public static async Task<int> VerifyAsync(ParseResult parsed, string path)
@@ -49,11 +48,11 @@ internal static class SavedWeights
             if (!owned.isfinite().all().item<bool>()) damage.Add($"{path}: {name} has NaN or infinite values");
         }
 
-        damage.ForEach(CommandLine.Report);
-        CheckpointCommand.Print(
-            parsed, new { Model = Path.GetFullPath(path), Tensors = count, Sound = damage.Count == 0, Damage = damage },
+        damage.ForEach(Messages.Report);
+        parsed.Print(
+            new { Model = Path.GetFullPath(path), Tensors = count, Sound = damage.Count == 0, Damage = damage },
             damage.Count == 0 ? [$"{count} tensors: complete and finite (safetensors has no checksums)"] : []);
-        return damage.Count == 0 ? 0 : CommandLine.Failed;
+        return damage.Count == 0 ? 0 : ExitCodes.Failed;
     }
 
     // FileInfo would give the length of a symbolic link, as in a hub cache.

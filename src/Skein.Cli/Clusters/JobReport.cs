@@ -19,9 +19,6 @@ internal static class JobReport
         ["submitted_at"] = job.SubmittedAt,
     };
 
-    public static string DryRun(ClusterJob job, string description) =>
-        new JsonObject { ["name"] = job.Name, ["dry_run"] = description }.ToJsonString();
-
     /// <summary>Returns the status as the predicate of a sentence about the job.</summary>
     public static string Ending(JobStatus status) => status.State switch
     {

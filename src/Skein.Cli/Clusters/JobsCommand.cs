@@ -1,5 +1,4 @@
 using System.CommandLine;
-using System.Globalization;
 using System.Text.Json.Nodes;
 using Skein.Hosting.Clusters;
 
@@ -43,9 +42,7 @@ internal static class JobsCommand
             : await jobs.ListAsync(onlyOwn: false, cancellationToken);
         JsonObject[] rows = await Task.WhenAll(records.Select(async record =>
             JobReport.Of(record.Job, await jobs.TryGetStatusAsync(record, cancellationToken))));
-        if (parsed.GetValue(CommonOptions.Json)) Console.WriteLine(new JsonObject { ["jobs"] = new JsonArray(rows) }.ToJsonString());
-        else if (rows.Length == 0) Console.WriteLine("no jobs: start one with skein submit");
-        else PrintTable(records, rows);
+        parsed.Print(new { Jobs = rows }, rows.Length == 0 ? ["no jobs: start one with skein submit"] : Table(records, rows));
     }
 
     private static async Task StatusAsync(ParseResult parsed, KnownJobs jobs, CancellationToken cancellationToken)
@@ -63,7 +60,7 @@ internal static class JobsCommand
         if (!hasLines && await jobs.TryGetStatusAsync(new JobRecord(job), cancellationToken) is { } status)
         {
             string cause = status.IsFinal ? "printed nothing, or the cluster has removed its output" : "has printed nothing yet";
-            CommandLine.Report($"job {job.Name} {cause}; it {JobReport.Ending(status)}");
+            Messages.Report($"job {job.Name} {cause}; it {JobReport.Ending(status)}");
         }
 
         if (lines is not null) Console.WriteLine(new JsonObject { ["name"] = job.Name, ["lines"] = lines }.ToJsonString());
@@ -77,24 +74,16 @@ internal static class JobsCommand
         Print(parsed, job, await jobs.RunnerOf(job).CancelAsync(job, cancellationToken));
     }
 
-    private static void Print(ParseResult parsed, SubmittedJob job, JobStatus status) => Console.WriteLine(
-        parsed.GetValue(CommonOptions.Json)
-            ? JobReport.Of(job, status).ToJsonString()
-            : $"job {job.Name} ({job.Backend} {job.Id}) {JobReport.Ending(status)}");
+    private static void Print(ParseResult parsed, SubmittedJob job, JobStatus status) =>
+        parsed.Print(JobReport.Of(job, status), $"job {job.Name} ({job.Backend} {job.Id}) {JobReport.Ending(status)}");
 
-    private static void PrintTable(IReadOnlyList<JobRecord> records, JsonObject[] rows)
-    {
-        string[][] table =
-        [
-            ["NAME", "BACKEND", "ID", "SUBMITTED", "STATE", "EXIT", "REASON"],
-            .. records.Zip(rows, static (record, row) => new[]
-            {
-                record.Job.Name, record.Job.Backend, record.Job.Id,
-                record.Job.SubmittedAt.ToLocalTime().ToString("yyyy-MM-dd HH:mm", CultureInfo.InvariantCulture),
-                $"{row["state"]}", $"{row["exit_code"]}", $"{row["reason"]}",
-            }),
-        ];
-        int[] widths = [.. table[0].Select((_, column) => table.Max(row => row[column].Length))];
-        foreach (string[] row in table) Console.WriteLine(string.Join("  ", row.Select((cell, i) => cell.PadRight(widths[i]))).TrimEnd());
-    }
+    private static IEnumerable<string> Table(IReadOnlyList<JobRecord> records, JsonObject[] rows) => Printing.Columns(
+    [
+        ["NAME", "BACKEND", "ID", "SUBMITTED", "STATE", "EXIT", "REASON"],
+        .. records.Zip(rows, static (record, row) => new[]
+        {
+            record.Job.Name, record.Job.Backend, record.Job.Id, $"{record.Job.SubmittedAt.ToLocalTime():yyyy-MM-dd HH:mm}",
+            $"{row["state"]}", $"{row["exit_code"]}", $"{row["reason"]}",
+        }),
+    ]);
 }

@@ -14,7 +14,7 @@ internal sealed class KnownJobs : IDisposable
     /// <summary>Returns all jobs or only the user's own, oldest first. A cluster that cannot be asked is a warning.</summary>
     public async Task<IReadOnlyList<JobRecord>> ListAsync(bool onlyOwn, CancellationToken cancellationToken)
     {
-        List<JobRecord> records = [.. registry.List(CommandLine.Report)];
+        List<JobRecord> records = [.. registry.List(Messages.Report)];
         foreach (BackendSyntax syntax in BackendSyntax.All.Where(syntax => !(onlyOwn && syntax.ListsOthersJobs)))
         {
             try
@@ -25,7 +25,7 @@ internal sealed class KnownJobs : IDisposable
             }
             catch (ClusterException error)
             {
-                CommandLine.Report($"cannot list the jobs on {syntax.Name}: {error.Message}");
+                Messages.Report($"cannot list the jobs on {syntax.Name}: {error.Message}");
             }
         }
 
@@ -77,7 +77,7 @@ internal sealed class KnownJobs : IDisposable
         }
         catch (ClusterException error)
         {
-            CommandLine.Report($"the state of job {record.Job.Name} is unknown: {error.Message}");
+            Messages.Report($"the state of job {record.Job.Name} is unknown: {error.Message}");
             return null;
         }
     }

@@ -90,7 +90,7 @@ internal static class KubernetesSyntax
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or InvalidDataException or ArgumentException)
         {
-            throw new UsageException($"cannot read the {Template.Name} file {value}: {CommandLine.Describe(error)}");
+            throw new UsageException($"cannot read the {Template.Name} file {value}: {Messages.Describe(error)}");
         }
     }
 

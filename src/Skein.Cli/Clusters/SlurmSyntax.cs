@@ -16,11 +16,8 @@ internal static class SlurmSyntax
     private static readonly Option<string?> Gpus = NewOption.Text("--gpus", "N", "GPUs per node, as N or TYPE:N");
     private static readonly Option<string?> Memory = NewOption.Text("--memory", "SIZE", "Memory per node, for example 64G");
 
-    private static readonly Option<string[]> Sbatch = new("--sbatch")
-    {
-        Description = "Another sbatch option, as in --sbatch=--qos=high; repeatable",
-        HelpName = "OPTION",
-    };
+    private static readonly Option<string[]> Sbatch = NewOption.Repeated(
+        "--sbatch", "OPTION", "Another sbatch option, as in --sbatch=--qos=high; repeatable");
 
     private static readonly Option<int> MaxRequeues = NewOption.WithDefault(
         "--max-requeues", "N", "How often the job may requeue itself", new SlurmOptions().MaxRequeues);

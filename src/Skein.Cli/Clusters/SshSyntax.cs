@@ -7,12 +7,8 @@ namespace Skein.Cli.Clusters;
 /// <summary>The options of <c>skein submit ssh</c>.</summary>
 internal static class SshSyntax
 {
-    private static readonly Option<string> Hosts = new("--hosts")
-    {
-        Description = "File with one [USER@]HOST[:PORT] or ssh alias per line",
-        HelpName = "FILE",
-        Required = true,
-    };
+    private static readonly Option<string> Hosts = NewOption.Required<string>(
+        "--hosts", "FILE", "File with one [USER@]HOST[:PORT] or ssh alias per line");
 
     private static readonly Option<string?> Configuration = NewOption.Text("--ssh-config", "FILE", "Use this instead of ~/.ssh/config");
 

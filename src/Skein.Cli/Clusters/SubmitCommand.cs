@@ -29,17 +29,11 @@ internal static class SubmitCommand
 
     private static readonly Option<double> Grace = NewOption.WithDefault("--grace", "SECONDS", "Time to save after SIGTERM", 30.0);
 
-    private static readonly Option<string[]> Variables = new("--env")
-    {
-        Description = "Set an environment variable on every node; repeatable, and not for secrets",
-        HelpName = "NAME=VALUE",
-    };
+    private static readonly Option<string[]> Variables = NewOption.Repeated(
+        "--env", "NAME=VALUE", "Set an environment variable on every node; repeatable, and not for secrets");
 
-    private static readonly Option<string[]> LaunchOptions = new("--launch")
-    {
-        Description = "An option for each node's skein launch, as in --launch=--servers=2; repeatable",
-        HelpName = "OPTION",
-    };
+    private static readonly Option<string[]> LaunchOptions = NewOption.Repeated(
+        "--launch", "OPTION", "An option for each node's skein launch, as in --launch=--servers=2; repeatable");
 
     private static readonly Option<bool> DryRun = NewOption.Flag("--dry-run", "Print the script or manifests, and submit nothing");
 
@@ -55,19 +49,12 @@ internal static class SubmitCommand
     public static Command Create()
     {
         var submit = new Command("submit", "Run a program on a cluster, follow its output and exit with its code");
+        Option[] shared = [Nodes, Workers, Elastic, Name, CheckpointEvery, Resume, Grace, Variables, LaunchOptions, DryRun, Detach];
         foreach (BackendSyntax syntax in BackendSyntax.All)
         {
-            var command = new Command(syntax.Name, syntax.Description) { Program };
-            Option[] shared = [Nodes, Workers, Elastic, Name, CheckpointEvery, Resume, Grace, Variables, LaunchOptions, DryRun, Detach];
-            foreach (Option option in syntax.Options.Concat(shared)) command.Add(option);
-            command.SetAction(
-                parsed =>
-                {
-                    (IClusterBackend backend, ClusterJob job) = syntax.Create(parsed, ReadJob(parsed));
-                    return (Parsed: parsed, Backend: backend, Job: SubmittedProgram.Resolve(parsed, job, syntax));
-                },
-                static (asked, cancellationToken) => RunAsync(asked.Parsed, asked.Backend, asked.Job, cancellationToken));
-            submit.Add(command);
+            submit.Add(NewCommand.Of(
+                syntax.Name, syntax.Description, [Program, .. syntax.Options, .. shared],
+                (parsed, stop) => RunAsync(parsed, syntax, stop)));
         }
 
         return submit;
@@ -83,28 +70,29 @@ internal static class SubmitCommand
             : BackendSyntax.All.Single(syntax => syntax.Name == parsed.CommandResult.Command.Name).Create(parsed, ReadJob(parsed));
     }
 
-    private static async Task<int> RunAsync(ParseResult parsed, IClusterBackend backend, ClusterJob job, CancellationToken cancellation)
+    private static async Task<int> RunAsync(ParseResult parsed, BackendSyntax syntax, CancellationToken cancellation)
     {
+        (IClusterBackend backend, ClusterJob asked) = Usage.Of(() => syntax.Create(parsed, ReadJob(parsed)));
         using var owned = backend as IDisposable;
+        ClusterJob job = Usage.Of(() => SubmittedProgram.Resolve(parsed, asked, syntax));
         bool json = parsed.GetValue(CommonOptions.Json);
         if (parsed.GetValue(DryRun))
         {
             string description = backend.Describe(job);
-            Console.WriteLine(json ? JobReport.DryRun(job, description) : description.TrimEnd('\n'));
-            return 0;
+            return parsed.Print(new { job.Name, DryRun = description }, description.TrimEnd('\n'));
         }
 
         using var interruption = new Interruption(cancellationToken: cancellation);
         using (var known = new KnownJobs()) await known.CheckUnusedAsync(job.Name, interruption.Token);
         var runner = new ClusterRunner(backend) { Output = json ? Console.Error.WriteLine : Console.WriteLine };
         JobRecord record = await runner.RunAsync(job, interruption.Token);
-        if (record.Result is { State: not JobState.Succeeded } result) CommandLine.Report($"job {job.Name} {JobReport.Ending(result)}");
+        if (record.Result is { State: not JobState.Succeeded } result) Messages.Report($"job {job.Name} {JobReport.Ending(result)}");
         if (json) Console.WriteLine(JobReport.Of(record.Job, record.Result ?? new JobStatus(JobState.Pending)).ToJsonString());
         else if (job.Detach) Console.WriteLine(job.Name);
         return interruption.Token.IsCancellationRequested ? interruption.ExitCode : ExitCodeOf(record.Result);
     }
 
-    private static int ExitCodeOf(JobStatus? result) => result is null ? 0 : result.ExitCode ?? CommandLine.Failed;
+    private static int ExitCodeOf(JobStatus? result) => result is null ? 0 : result.ExitCode ?? ExitCodes.Failed;
 
     private static ClusterJob ReadJob(ParseResult parsed)
     {

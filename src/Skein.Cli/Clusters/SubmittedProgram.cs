@@ -86,7 +86,7 @@ internal static class SubmittedProgram
         job = (job with { Arguments = [.. host, "train"] }).WithTraining(spec);
         job = job with { Arguments = [.. job.Arguments, .. general] };
         if (remoteConfig is null) return job;
-        CommandLine.Report(
+        Messages.Report(
             $"the --config file {remoteConfig} is not on this machine, so each node must have it, and restarts get --resume. If it sets "
             + "run_dir, grace, elastic, chaos, trace or hang_after, pass them as flags too");
         return job with { Arguments = [.. job.Arguments, "--config", remoteConfig], Resolution = new(IsTraining: true, CanResume: true) };
@@ -101,7 +101,7 @@ internal static class SubmittedProgram
             string conflict = $"the job's {option.Name} is {value}, but that of skein train is {option.ValueIn(spec)}";
             if (!train.IsWritten(JobFlags.Get(option.Name))) spec = spec.With(option.Name, value);
             else if (option.Name == "--run-dir") throw new UsageException($"{conflict}: give only one");
-            else CommandLine.Report($"{conflict}, which applies");
+            else Messages.Report($"{conflict}, which applies");
         }
 
         return spec;

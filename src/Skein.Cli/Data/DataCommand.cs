@@ -1,5 +1,4 @@
 using System.CommandLine;
-using System.Globalization;
 using System.Text.Json.Nodes;
 using Skein.Cli.Checkpoints;
 using Skein.Data;
@@ -20,18 +19,15 @@ internal static class DataCommand
     private static readonly Option<string?> WriteSchema = NewOption.Text(
         "--write-schema", "FILE", "Write a first schema for skein federated server --schema; a table needs --target");
 
+    private static readonly Option[] Reading = [Types, Ignore, .. TableFlags.All, CheckpointPlace.Endpoint];
+
     public static Command Create() => new("data", "Inspect and convert tables")
     {
-        Create(InspectCommand(), Inspect),
-        Create(new("convert", "Write a table, as Skein reads it, as Parquet, CSV or JSON Lines") { Source, Output }, Convert),
+        NewCommand.Of(
+            "inspect", "Show a table's columns, their inferred types and statistics",
+            [Source, WriteSchema, .. Drafting, ExampleInspection.Model, .. ExampleInspection.Flags, .. Reading], Inspect),
+        NewCommand.Of("convert", "Write a table, as Skein reads it, as Parquet, CSV or JSON Lines", [Source, Output, .. Reading], Convert),
     };
-
-    private static Command InspectCommand()
-    {
-        var command = new Command("inspect", "Show a table's columns, their inferred types and statistics") { Source, WriteSchema };
-        foreach (Option option in Drafting.Append(ExampleInspection.Model).Concat(ExampleInspection.Flags)) command.Add(option);
-        return command;
-    }
 
     /// <summary>Writes the schema, if one is asked for, and returns it.</summary>
     private static DataSchema? DraftSchema(ParseResult parsed)
@@ -49,25 +45,6 @@ internal static class DataCommand
         return schema;
     }
 
-    private static Command Create(Command command, Action<ParseResult> run)
-    {
-        foreach (Option option in (Option[])[Types, Ignore, .. TableFlags.All, CheckpointPlace.Endpoint]) command.Add(option);
-        command.SetAction(parsed =>
-        {
-            try
-            {
-                run(parsed);
-            }
-            catch (Exception error) when (error is InvalidDataException or FileNotFoundException or FormatException or ArgumentException)
-            {
-                throw new UsageException(error is ArgumentException { ParamName: { } name }
-                    ? error.Message.Replace($" (Parameter '{name}')", "")
-                    : error.Message);
-            }
-        });
-        return command;
-    }
-
     private static (Table Table, TableProfile Profile) Open(ParseResult parsed)
     {
         IReadOnlyDictionary<string, ColumnType> types = ColumnTypes.ParseOverrides(parsed.GetValue(Types) ?? []);
@@ -80,42 +57,33 @@ internal static class DataCommand
         return (table, profile);
     }
 
-    private static void Inspect(ParseResult parsed)
+    private static int Inspect(ParseResult parsed)
     {
-        if (ExampleInspection.Print(parsed, parsed.GetRequiredValue(Source), [WriteSchema, Types, Ignore, .. Drafting])) return;
+        if (ExampleInspection.Print(parsed, parsed.GetRequiredValue(Source), [WriteSchema, Types, Ignore, .. Drafting])) return 0;
         if (DraftSchema(parsed) is { Image: { } shape } images)
         {
-            Print(parsed, JsonNode.Parse(images.ToJson())!.AsObject(), [$"{shape} images of {string.Join(", ", images.Target.Values)}"]);
-            return;
+            return parsed.Print(JsonNode.Parse(images.ToJson()), [$"{shape} images of {string.Join(", ", images.Target.Values)}"]);
         }
 
         (Table table, TableProfile profile) = Open(parsed);
-        var result = new JsonObject
-        {
-            ["rows"] = profile.Rows,
-            ["skipped_rows"] = profile.SkippedRows,
-            ["columns"] = new JsonArray([.. profile.Columns.Select(ToJson)]),
-        };
+        var result = new { profile.Rows, profile.SkippedRows, Columns = profile.Columns.Select(ToJson) };
         string[][] rows = [["column", "type", "missing", "distinct", "min", "mean", "max"], .. profile.Columns.Select(static column => new[]
         {
             CellText.Quote(column.Name)[1..^1], column.Type.ToName(), $"{column.Missing:N0}", $"{column.Distinct:N0}",
-            Show(column.Min), Show(column.Mean), Show(column.Max),
+            $"{column.Min:G7}", $"{column.Mean:G7}", $"{column.Max:G7}",
         })];
         string files = table.Files.Count > 1 ? $" in {table.Files.Count} files" : "";
-        Print(parsed, result,
-            [$"{table.Name}: {profile.Rows:N0} rows, {profile.Columns.Count:N0} columns{files}", "", .. CheckpointCommand.Columns(rows)]);
-
-        static string Show(double? value) => value?.ToString("G7", CultureInfo.InvariantCulture) ?? "";
+        return parsed.Print(result,
+            [$"{table.Name}: {profile.Rows:N0} rows, {profile.Columns.Count:N0} columns{files}", "", .. Printing.Columns(rows)]);
     }
 
-    private static void Convert(ParseResult parsed)
+    private static int Convert(ParseResult parsed)
     {
         string output = parsed.GetRequiredValue(Output);
         TableWriter.CheckPath(output);
         (Table table, TableProfile profile) = Open(parsed);
         long rows = TableWriter.Convert(table, profile, output);
-        Print(parsed, new() { ["rows"] = rows, ["skipped_rows"] = profile.SkippedRows, ["output"] = output },
-            [$"wrote {rows:N0} rows to {output}"]);
+        return parsed.Print(new { rows, profile.SkippedRows, output }, [$"wrote {rows:N0} rows to {output}"]);
     }
 
     private static JsonNode ToJson(ColumnProfile column)
@@ -134,7 +102,4 @@ internal static class DataCommand
 
         return json;
     }
-
-    private static void Print(ParseResult parsed, JsonObject result, string[] lines) =>
-        Console.WriteLine(parsed.GetValue(CommonOptions.Json) ? result.ToJsonString() : string.Join('\n', lines));
 }

@@ -1,5 +1,4 @@
 using System.CommandLine;
-using System.Text.Json;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
 
@@ -42,9 +41,7 @@ internal static class ExampleInspection
             TokenizedExample.Read(PretrainedModel.Find(folder) ?? PretrainedModel.Open(folder), data, options);
         TokenizedExample[] examples = [.. all.Take(Shown)];
         foreach (string line in report) Console.Error.WriteLine(line);
-        Console.WriteLine(parsed.GetValue(CommonOptions.Json)
-            ? JsonSerializer.Serialize(new { Examples = examples, Report = report }, TrainSummary.Json)
-            : string.Join("\n\n", examples.Select(Format)));
+        parsed.Print(new { Examples = examples, Report = report }, string.Join("\n\n", examples.Select(Format)));
         return true;
     }
 

@@ -32,12 +32,8 @@ internal static class DoctorCommand
 
     private static readonly Option<bool> Fix = NewOption.Flag("--fix", "Download LibTorch into the package cache first, if it is missing");
 
-    public static Command Create()
-    {
-        var command = new Command("doctor", "Check this machine's setup and explain how to fix any problems") { MeshChecks.Mesh, Fix };
-        command.SetAction(RunAsync);
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "doctor", "Check this machine's setup and explain how to fix any problems", [MeshChecks.Mesh, Fix], RunAsync);
 
     private static async Task<int> RunAsync(ParseResult parsed, CancellationToken cancellationToken)
     {
@@ -68,7 +64,7 @@ internal static class DoctorCommand
             Console.WriteLine(JsonSerializer.Serialize(new { ok, checks }, Format));
         }
 
-        return ok ? 0 : CommandLine.Failed;
+        return ok ? 0 : ExitCodes.Failed;
     }
 
     private static string Label(FindingStatus status) => status switch

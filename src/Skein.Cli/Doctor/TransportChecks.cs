@@ -45,7 +45,8 @@ internal static class TransportChecks
         if (Environment.GetEnvironmentVariable("SKEIN_REDIS_STORE") is { Length: > 0 } configured) return ConfiguredRedis(Name, configured);
         try
         {
-            using var client = Connect(IPEndPoint.Parse(Address));
+            using var client = new TcpClient();
+            client.ConnectAsync(IPEndPoint.Parse(Address)).WaitAsync(Patience).Block();
             client.GetStream().Write("PING\r\n"u8);
             client.GetStream().ReadTimeout = (int)Patience.TotalMilliseconds;
             var reply = new byte[64];
@@ -107,29 +108,5 @@ internal static class TransportChecks
             }
         })));
         return correct.All(each => each);
-    }
-
-    private static TcpClient Connect(EndPoint endpoint)
-    {
-        var client = new TcpClient();
-        try
-        {
-            if (!client.Client.ConnectAsync(endpoint).Wait(Patience))
-            {
-                throw new TimeoutException($"no answer from {endpoint} in {Patience.TotalSeconds:0} s");
-            }
-
-            return client;
-        }
-        catch (AggregateException error) when (error.InnerException is SocketException inner)
-        {
-            client.Dispose();
-            throw inner;
-        }
-        catch
-        {
-            client.Dispose();
-            throw;
-        }
     }
 }

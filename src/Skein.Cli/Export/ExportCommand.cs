@@ -28,16 +28,10 @@ internal static class ExportCommand
         "--calibration-data", "DATA", "Data on which to calibrate, verify and measure the export [default: the run's own data]");
     private static readonly Option<string?> Quantize = NewOption.Text(
         "--quantize", "FORMAT", "Make the file smaller: int8, int8-dynamic (needs no calibration) or fp16");
-    private static readonly Option<double> Prune = new("--prune")
-    {
-        HelpName = "FRACTION",
-        Description = "Remove this share of the channels and neurons, then fine-tune",
-    };
-    private static readonly Option<int?> FineTuneSteps = new("--fine-tune-steps")
-    {
-        HelpName = "N",
-        Description = "Steps of fine-tuning after --prune, or 0 for none [default: 100 to 1500, fewer for larger models]",
-    };
+    private static readonly Option<double> Prune = NewOption.Number<double>(
+        "--prune", "FRACTION", "Remove this share of the channels and neurons, then fine-tune");
+    private static readonly Option<int?> FineTuneSteps = NewOption.Number<int?>(
+        "--fine-tune-steps", "N", "Steps of fine-tuning after --prune, or 0 for none [default: 100 to 1500, fewer for larger models]");
 
     private static readonly Dictionary<string, Quantization> Formats = new()
     {
@@ -46,16 +40,13 @@ internal static class ExportCommand
         ["fp16"] = Quantization.Float16,
     };
 
-    public static Command Create()
-    {
-        var command = new Command("export", "Write a trained model as one ONNX file, a Hugging Face folder or a peft adapter")
-        {
+    public static Command Create() => NewCommand.Of(
+        "export", "Write a trained model as one ONNX file, a Hugging Face folder or a peft adapter",
+        [
             Model, Output, Format, FolderExport.Dtype, Quantize, Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold,
             CheckpointPlace.Endpoint,
-        };
-        command.SetAction(static (parsed, _) => RunAsync(parsed));
-        return command;
-    }
+        ],
+        RunAsync);
 
     private static async Task<int> RunAsync(ParseResult parsed)
     {
@@ -79,57 +70,45 @@ internal static class ExportCommand
         if (prune is not (>= 0 and < 1)) throw new UsageException($"--prune is {prune}, but must be at least 0 and below 1, such as 0.5");
         if (steps is not null && prune == 0) throw new UsageException("--fine-tune-steps needs --prune FRACTION");
         Usage.AtLeast("--fine-tune-steps", steps ?? 0, 0);
-        ModelExportResult result;
-        try
+        // Wrong paths are reported before LibTorch is downloaded or loaded.
+        ModelExporter.CheckPath(output);
+        ModelFolder.Describe(model);
+        S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint) ?? S3Data.EndpointOfRun(ModelFolder.Find(model)));
+        await LibTorchFetch.EnsureLoadedAsync();
+        using var interruption = new Interruption(InterruptGrace);
+        ModelExportResult result = await ModelExporter.ExportAsync(model, output, new ModelExportOptions
         {
-            // Wrong paths are reported before LibTorch is downloaded or loaded.
-            ModelExporter.CheckPath(output);
-            ModelFolder.Describe(model);
-            S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint) ?? S3Data.EndpointOfRun(ModelFolder.Find(model)));
-            await LibTorchFetch.EnsureLoadedAsync();
-            using var interruption = new Interruption(InterruptGrace);
-            result = await ModelExporter.ExportAsync(model, output, new ModelExportOptions
-            {
-                CalibrationData = parsed.GetValue(CalibrationData),
-                Threshold = parsed.GetValue(PredictCommands.Threshold),
-                Quantization = format,
-                Prune = prune,
-                FineTuningSteps = steps,
-                CancellationToken = interruption.Token,
-            });
-        }
-        catch (Exception error) when (
-            error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or ArgumentException)
-        {
-            throw new UsageException(Messages.Describe(error));
-        }
+            CalibrationData = parsed.GetValue(CalibrationData),
+            Threshold = parsed.GetValue(PredictCommands.Threshold),
+            Quantization = format,
+            Prune = prune,
+            FineTuningSteps = steps,
+            CancellationToken = interruption.Token,
+        });
 
         foreach (string notice in result.Notices) NoticeLog.Raise(NoticeCode.Export, RunUrl.Show(notice));
-        Console.WriteLine(parsed.GetValue(CommonOptions.Json) ? ToJson(result) : ToText(result));
-        return ExitCodes.Done;
+        return parsed.Print(ToJson(result), ToText(result));
     }
 
-    private static string ToJson(ModelExportResult result) => JsonSerializer.Serialize(
-        new
-        {
-            Output = Path.GetFullPath(result.Files[0]),
-            result.Bytes,
-            result.OriginalBytes,
-            result.MaxDifference,
-            result.VerifiedDifference,
-            Quantization = NameOf(result.Quantization),
-            Pruning = result.Pruning is { } pruning
-                ? new { pruning.OriginalParameters, pruning.Parameters, pruning.FineTuningSteps } : null,
-            result.Metrics,
-            result.LatencySeconds,
-            result.LatencyBatchSize,
-            result.Rows,
-            Inputs = result.Inputs.Select(static value => new { value.Name, Type = TypeOf(value), value.Shape }),
-            Outputs = result.Outputs.Select(static value => new { value.Name, Type = TypeOf(value), value.Shape }),
-            Files = result.Files.Select(Path.GetFullPath),
-            result.Notices,
-        },
-        TrainSummary.Json);
+    private static object ToJson(ModelExportResult result) => new
+    {
+        Output = Path.GetFullPath(result.Files[0]),
+        result.Bytes,
+        result.OriginalBytes,
+        result.MaxDifference,
+        result.VerifiedDifference,
+        Quantization = NameOf(result.Quantization),
+        Pruning = result.Pruning is { } pruning
+            ? new { pruning.OriginalParameters, pruning.Parameters, pruning.FineTuningSteps } : null,
+        result.Metrics,
+        result.LatencySeconds,
+        result.LatencyBatchSize,
+        result.Rows,
+        Inputs = result.Inputs.Select(static value => new { value.Name, Type = TypeOf(value), value.Shape }),
+        Outputs = result.Outputs.Select(static value => new { value.Name, Type = TypeOf(value), value.Shape }),
+        Files = result.Files.Select(Path.GetFullPath),
+        result.Notices,
+    };
 
     private static string ToText(ModelExportResult result)
     {

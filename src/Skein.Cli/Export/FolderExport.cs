@@ -1,5 +1,4 @@
 using System.CommandLine;
-using System.Text.Json;
 using Skein.Cli.LibTorch;
 using Skein.Core.Units;
 using Skein.Workloads;
@@ -26,33 +25,26 @@ internal static class FolderExport
     public static async Task<int> RunAsync(ParseResult parsed, string path, string output, string format)
     {
         string dtype = Usage.OneOf("dtype", parsed.GetValue(Dtype) ?? "fp32", Dtypes.Keys);
+        PretrainedModel model = PretrainedModel.Find(path) ?? throw new UsageException(
+            $"{path} holds a model of '{ModelFolder.Describe(path).Architecture.Workload}', but --format {format} needs one that was "
+            + "fine-tuned from a Hugging Face folder: export it as ONNX instead");
         try
         {
-            PretrainedModel model = PretrainedModel.Find(path) ?? throw new UsageException(
-                $"{path} holds a model of '{ModelFolder.Describe(path).Architecture.Workload}', but --format {format} needs one that was "
-                + "fine-tuned from a Hugging Face folder: export it as ONNX instead");
-            try
-            {
-                model.CheckOutput(output);
-            }
-            catch (IOException error)
-            {
-                throw new UsageException(error.Message);
-            }
-
-            if (format == Peft)
-            {
-                PretrainedExporter.ExportAdapter(model, output);
-            }
-            else
-            {
-                await LibTorchFetch.EnsureLoadedAsync();
-                PretrainedExporter.ExportModel(model, output, Dtypes[dtype]);
-            }
+            model.CheckOutput(output);
         }
-        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or ArgumentException)
+        catch (IOException error)
         {
-            throw new UsageException(Messages.Describe(error));
+            throw new UsageException(error.Message);
+        }
+
+        if (format == Peft)
+        {
+            PretrainedExporter.ExportAdapter(model, output);
+        }
+        else
+        {
+            await LibTorchFetch.EnsureLoadedAsync();
+            PretrainedExporter.ExportModel(model, output, Dtypes[dtype]);
         }
 
         if (dtype != "fp32") NoticeLog.Raise(NoticeCode.Export, $"rounding to {dtype} changes the logits, and can erase a small update");
@@ -60,11 +52,8 @@ internal static class FolderExport
         FileInfo[] files = [.. folder.GetFiles().Where(static file => file.Name[0] != '.').OrderBy(static file => file.Name)];
         IEnumerable<string> paths = files.Select(static file => file.FullName);
         long bytes = files.Sum(static file => file.Length);
-        Console.WriteLine(parsed.GetValue(CommonOptions.Json)
-            ? JsonSerializer.Serialize(
-                new { Output = folder.FullName, Format = format, Dtype = dtype, Bytes = bytes, Files = paths },
-                TrainSummary.Json)
-            : $"wrote {output} ({Quantity.FormatBytes(bytes)}): {string.Join(", ", files.Select(static file => file.Name))}");
-        return ExitCodes.Done;
+        return parsed.Print(
+            new { Output = folder.FullName, Format = format, Dtype = dtype, Bytes = bytes, Files = paths },
+            $"wrote {output} ({Quantity.FormatBytes(bytes)}): {string.Join(", ", files.Select(static file => file.Name))}");
     }
 }

@@ -11,15 +11,11 @@ internal static class AuditCommand
 {
     private static readonly Argument<string> Run = new("RUN_DIR") { Description = "Run directory, or a server's state directory" };
 
-    public static Command Create()
-    {
-        var command = new Command("audit", "Verify a run's privacy ledger and recompute its epsilon") { Run };
-        command.SetAction(static parsed => Audit(parsed.GetRequiredValue(Run), parsed.GetValue(CommonOptions.Json)));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of("audit", "Verify a run's privacy ledger and recompute its epsilon", [Run], Audit);
 
-    private static int Audit(string directory, bool json)
+    private static int Audit(ParseResult parsed)
     {
+        string directory = parsed.GetRequiredValue(Run);
         NoticeLog.Begin();
         string path = Path.Combine(directory, RoundLedger.FileName);
         if (!File.Exists(path))
@@ -48,25 +44,17 @@ internal static class AuditCommand
                 + "Skein that wrote it accounted --privacy updates at half its sensitivity");
         }
 
-        if (json)
-        {
-            string? model = entries is [.., var end] ? end.Model : null;
-            Notice[] notices = NoticeLog.All;
-            var result = new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, model, head, hasResult, noiseIsSeeded, notices };
-            Console.WriteLine(JsonSerializer.Serialize(result, TrainSummary.Json));
-        }
-        else
-        {
-            string cost = noiseIsSeeded ? "epsilon not confirmed"
-                : privacy is null ? "no differential privacy"
-                : $"epsilon {privacy.Epsilon:0.####} at delta {privacy.Delta}, recomputed from their sampling and noise";
-            Console.WriteLine($"{entries.Count} rounds, none of them changed; {cost}");
-            Console.WriteLine($"head {head}: keep a copy elsewhere to detect a truncated or rewritten ledger");
-        }
-
+        string? model = entries is [.., var end] ? end.Model : null;
+        string cost = noiseIsSeeded ? "epsilon not confirmed"
+            : privacy is null ? "no differential privacy"
+            : $"epsilon {privacy.Epsilon:0.####} at delta {privacy.Delta}, recomputed from their sampling and noise";
+        parsed.PrintWithNotices(
+            new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, model, head, hasResult, noiseIsSeeded },
+            $"{entries.Count} rounds, none of them changed; {cost}",
+            $"head {head}: keep a copy elsewhere to detect a truncated or rewritten ledger");
         if (!noiseIsSeeded) return 0;
-        CommandLine.Report("the run has no privacy guarantee: its noise follows from a seed and can be subtracted; run it without --seed");
-        return CommandLine.Failed;
+        Messages.Report("the run has no privacy guarantee: its noise follows from a seed and can be subtracted; run it without --seed");
+        return ExitCodes.Failed;
     }
 
     // Older ledgers do not record seeded noise, but their runs' configuration does.

@@ -1,7 +1,6 @@
 using System.CommandLine;
 using System.Security.Cryptography;
 using System.Text;
-using System.Text.Json;
 using Skein.Cli.Data;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Train;
@@ -14,19 +13,11 @@ namespace Skein.Cli.Federated;
 /// <summary><c>skein federated client</c>: runs a <see cref="DeviceJob"/>.</summary>
 internal static class ClientCommand
 {
-    private static readonly Option<string> Server = new("--server")
-    {
-        HelpName = "URL",
-        Description = "Coordinator address, as https://HOST:PORT",
-        Required = true,
-    };
+    private static readonly Option<string> Server = NewOption.Required<string>(
+        "--server", "URL", "Coordinator address, as https://HOST:PORT");
 
-    private static readonly Option<string> TokenFile = new("--token-file")
-    {
-        HelpName = "FILE",
-        Description = "Path to the coordinator's enrolment.token; needed only until the device has enrolled",
-        Required = true,
-    };
+    private static readonly Option<string> TokenFile = NewOption.Required<string>(
+        "--token-file", "FILE", "Path to the coordinator's enrolment.token; needed only until the device has enrolled");
 
     private static readonly Option<string?> Certificate = NewOption.Text(
         "--server-certificate", "FILE",
@@ -50,19 +41,15 @@ internal static class ClientCommand
     private static readonly Option<string?> Name = NewOption.Text(
         "--name", "NAME", "Name of this device in the coordinator's log, device list and results [default: the machine's name]");
 
-    public static Command Create()
-    {
-        var command = new Command("client", "Join a federated run as a device and train until the last round")
-        {
+    public static Command Create() => NewCommand.Of(
+        "client", "Join a federated run as a device and train until the last round",
+        [
             Server, TokenFile, Certificate, FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members, State,
-            Name,
-        };
-        foreach (Option option in PrivacyPolicySyntax.Options.Concat(TableFlags.All)) command.Add(option);
-        command.SetAction(Read, static (asked, _) => RunAsync(asked.Job, asked.Json));
-        return command;
-    }
+            Name, .. PrivacyPolicySyntax.Options, .. TableFlags.All,
+        ],
+        RunAsync);
 
-    private static (DeviceJob Job, bool Json) Read(ParseResult parsed)
+    private static DeviceJob Read(ParseResult parsed)
     {
         string address = parsed.GetRequiredValue(Server), part = parsed.GetRequiredValue(Part);
         string tokenFile = parsed.GetRequiredValue(TokenFile);
@@ -100,7 +87,7 @@ internal static class ClientCommand
             Logger = LauncherEnvironment.CreateLogger(variable =>
                 Environment.GetEnvironmentVariable(variable) ?? (isVerbose && variable == "SKEIN_LOG_LEVEL" ? "information" : null)),
         };
-        var job = new DeviceJob
+        return new DeviceJob
         {
             Options = options,
             Data = data,
@@ -114,18 +101,15 @@ internal static class ClientCommand
             RunDirectory = parsed.GetValue(CommonOptions.RunDirectory),
             InstallLibTorch = static () => LibTorchFetch.EnsureLoadedAsync(),
         };
-        return (job, parsed.GetValue(CommonOptions.Json));
     }
 
-    private static async Task<int> RunAsync(DeviceJob job, bool json)
+    private static async Task<int> RunAsync(ParseResult parsed)
     {
         using var interruption = new Interruption();
-        DeviceResult result = await job.RunAsync(interruption.Token);
-        Console.WriteLine(json
-            ? JsonSerializer.Serialize(result, TrainSummary.Json)
-            : $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
+        DeviceResult result = await Usage.Of(() => Read(parsed)).RunAsync(interruption.Token);
+        return parsed.Print(result,
+            $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
                 + $"{result.ParameterChecksum[..12]}, saved in {result.ModelDirectory}");
-        return 0;
     }
 
     // The same device for the same coordinator, and another one for each part of the data.

@@ -14,14 +14,13 @@ internal static class FederatedSyntax
     private static readonly Option<string?> Algorithm =
         NewOption.Text("--strategy", "S", $"Aggregation algorithm: {FederatedJob.StrategyNames} [default: fedavg]");
 
-    /// <summary>Adds the flags of every option that simulations or coordinators accept. They count rounds, not epochs.</summary>
-    public static Command With(Command command, Strategies accepting)
+    /// <summary>Returns the flags of every option that simulations or coordinators accept. They count rounds, not epochs.</summary>
+    public static IEnumerable<Option> Flags(Strategies accepting)
     {
         IEnumerable<Option> flags = JobOption.All
             .Where(option => option.IsFor(accepting) && option.Name is not ("--workload" or "--strategy" or "--epochs"))
             .Select(static option => JobFlags.Federated(option.Name));
-        foreach (Option option in flags.Except(CommonOptions.All).Prepend(Algorithm).Prepend(WorkloadName)) command.Add(option);
-        return command;
+        return [WorkloadName, Algorithm, .. flags.Except(CommonOptions.All)];
     }
 
     public static JobSpec Read(ParseResult parsed) => JobFlags.Read(parsed) with

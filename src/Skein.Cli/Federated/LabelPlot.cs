@@ -12,12 +12,8 @@ internal static class LabelPlot
     private const string Font = "DejaVu Sans";
 
     // Paul Tol's muted colours, which the colour-blind tell apart, in an order that alternates dark and light ones for print.
-    // As text: every command that only asks for Formats would load ScottPlot else.
     private static readonly string[] Colours =
         ["332288", "88CCEE", "117733", "DDCC77", "882255", "44AA99", "AA4499", "DDDDDD", "999933", "CC6677"];
-
-    /// <summary>The endings of files that it can write.</summary>
-    public static IReadOnlyList<string> Formats { get; } = [".svg", ".png"];
 
     /// <summary>Writes the picture; its format is the file's ending.</summary>
     /// <exception cref="InvalidOperationException">This machine has no fonts.</exception>

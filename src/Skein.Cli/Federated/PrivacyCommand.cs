@@ -1,5 +1,4 @@
 using System.CommandLine;
-using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Federated.Privacy.Accounting;
 
@@ -8,14 +7,14 @@ namespace Skein.Cli.Federated;
 /// <summary><c>skein federated privacy</c>: what a training costs in privacy, or the noise that keeps it within a budget.</summary>
 internal static class PrivacyCommand
 {
-    private static readonly Option<double> SamplingRate = NewOption.Number<double>(
+    private static readonly Option<double> SamplingRate = NewOption.Required<double>(
         "--sampling-rate", "Q", "Probability that a record (or client) is sampled in a step");
 
     private static readonly Option<double?> Noise = JobFlags.Get<double?>("--noise-multiplier");
     private static readonly Option<double?> Budget = JobFlags.Get<double?>("--target-epsilon");
-    private static readonly Option<long> Steps = NewOption.Number<long>("--steps", "T", "Number of training steps or rounds");
+    private static readonly Option<long> Steps = NewOption.Required<long>("--steps", "T", "Number of training steps or rounds");
 
-    private static readonly Option<double> Delta = NewOption.Number<double>(
+    private static readonly Option<double> Delta = NewOption.Required<double>(
         "--delta", "D", "Delta of (epsilon, delta)-differential privacy; choose it well below 1 / the number of records");
 
     private static readonly Option<string> Accountant = NewOption.WithDefault(
@@ -26,18 +25,9 @@ internal static class PrivacyCommand
         "--conversion", "improved|classic",
         "Conversion from RDP to epsilon: improved (Canonne et al. 2020) or classic (Mironov 2017) [default: improved]");
 
-    private static readonly JsonSerializerOptions Format = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
-
-    public static Command Create()
-    {
-        foreach (Option option in (Option[])[SamplingRate, Steps, Delta]) option.Required = true;
-        var command = new Command("privacy", "Compute epsilon for a noise multiplier, or the noise multiplier for a target epsilon")
-        {
-            SamplingRate, Noise, Budget, Steps, Delta, Accountant, Conversion,
-        };
-        command.SetAction(static parsed => Usage.Of(() => Run(parsed)));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "privacy", "Compute epsilon for a noise multiplier, or the noise multiplier for a target epsilon",
+        [SamplingRate, Noise, Budget, Steps, Delta, Accountant, Conversion], static parsed => Usage.Of(() => Run(parsed)));
 
     private static int Run(ParseResult parsed)
     {
@@ -53,10 +43,9 @@ internal static class PrivacyCommand
         PrivacyAccountant accountant = newAccountant();
         accountant.Spend(new SampledGaussian(samplingRate, noise), steps);
         PrivacyCost cost = accountant.CostAt(delta);
-        Console.WriteLine(parsed.GetValue(CommonOptions.Json)
-            ? JsonSerializer.Serialize(new Answer(cost.Epsilon, cost.Order, isSought ? noise : null), Format)
-            : $"epsilon {cost.Epsilon:0.####} at delta {delta}, with a noise multiplier of {noise:0.#####}");
-        return 0;
+        return parsed.PrintWithNotices(
+            new Answer(cost.Epsilon, cost.Order, isSought ? noise : null),
+            $"epsilon {cost.Epsilon:0.####} at delta {delta}, with a noise multiplier of {noise:0.#####}");
     }
 
     private static Func<PrivacyAccountant> ReadAccountant(ParseResult parsed)

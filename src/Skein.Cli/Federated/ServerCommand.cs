@@ -35,16 +35,13 @@ internal static class ServerCommand
     private static readonly Option<string?> SiloAddress = NewOption.Text(
         "--silo-address", "IP", "Address that other servers connect to [default: that of --listen; for 0.0.0.0, this host's address]");
 
-    public static Command Create()
-    {
-        Command command = FederatedSyntax.With(
-            new Command("server", "Run the coordinator that trains a model on remote devices"), Strategies.Coordinator);
-        Option[] own =
-            [MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates, CheckpointPlace.Endpoint, Listen, SiloPort, SiloAddress];
-        foreach (Option option in own) command.Add(option);
-        command.SetAction(Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Json));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "server", "Run the coordinator that trains a model on remote devices",
+        [
+            .. FederatedSyntax.Flags(Strategies.Coordinator), MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates,
+            CheckpointPlace.Endpoint, Listen, SiloPort, SiloAddress,
+        ],
+        Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Json));
 
     private static (CoordinatorJob Job, TelemetrySettings Telemetry, bool Json) Read(ParseResult parsed)
     {
@@ -80,7 +77,7 @@ internal static class ServerCommand
         }
         catch (OperationCanceledException) when (isTerminated)
         {
-            return CommandLine.Saved;
+            return ExitCodes.Saved;
         }
     }
 

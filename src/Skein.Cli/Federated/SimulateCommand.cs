@@ -12,12 +12,9 @@ internal static class SimulateCommand
         Arity = ArgumentArity.ZeroOrOne,
     };
 
-    public static Command Create()
-    {
-        var command = new Command("simulate", "Simulate federated training in one process") { Data };
-        command.SetAction(static (parsed, cancellationToken) => TrainCommand.RunAsync(Read(parsed), parsed, cancellationToken));
-        return FederatedSyntax.With(command, Strategies.Simulation);
-    }
+    public static Command Create() => NewCommand.Of(
+        "simulate", "Simulate federated training in one process", [Data, .. FederatedSyntax.Flags(Strategies.Simulation)],
+        static (parsed, cancellationToken) => TrainCommand.RunAsync(Read(parsed), parsed, cancellationToken));
 
     internal static JobSpec Read(ParseResult parsed)
     {

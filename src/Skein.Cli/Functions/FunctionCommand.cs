@@ -1,6 +1,5 @@
 using System.CommandLine;
 using System.Net;
-using Skein.Cli.Checkpoints;
 using Skein.Cli.LibTorch;
 using Skein.Collectives.Rendezvous;
 using Skein.Jobs.Functions;
@@ -15,12 +14,8 @@ internal static class FunctionCommand
     private static readonly Option<string> Listen = NewOption.WithDefault(
         "--listen", "ADDRESS", "IP address to listen on; a container needs 0.0.0.0. The port is PORT, or else 8080", "127.0.0.1");
 
-    public static Command Create()
-    {
-        var command = new Command("function", "Serve the invocations of skein train --functions, on AWS Lambda or over HTTP") { Listen };
-        command.SetAction(static (parsed, _) => RunAsync(parsed));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "function", "Serve the invocations of skein train --functions, on AWS Lambda or over HTTP", [Listen], RunAsync);
 
     private static async Task<int> RunAsync(ParseResult parsed)
     {
@@ -42,7 +37,7 @@ internal static class FunctionCommand
         await FunctionServer.RunAsync(endpoint, secret, Print, CancellationToken.None);
         return ExitCodes.Done;
 
-        void Print(Uri address) => CheckpointCommand.Print(parsed, new { Address = address }, [$"{address}"]);
+        void Print(Uri address) => parsed.Print(new { Address = address }, [$"{address}"]);
     }
 
     private static IPEndPoint ReadEndpoint(ParseResult parsed)
@@ -55,9 +50,7 @@ internal static class FunctionCommand
             throw new UsageException($"{name} is '{text}': it must be a port from 0 to {IPEndPoint.MaxPort}");
         }
 
-        return IPAddress.TryParse(address, out IPAddress? ip)
-            ? new IPEndPoint(ip, port)
-            : throw new UsageException($"--listen is '{address}': expected an IP address of this host, or 0.0.0.0 for all");
+        return Usage.Endpoint(address, port);
     }
 
     private static string? Variable(string name) => Environment.GetEnvironmentVariable(name) is { Length: > 0 } value ? value : null;

@@ -1,6 +1,5 @@
 using System.CommandLine;
 using System.Diagnostics;
-using System.Text.Json;
 using Skein.Cli.LibTorch;
 using Skein.Collectives.Files;
 using Skein.Training.Checkpointing;
@@ -22,12 +21,7 @@ internal static class GenerateCommand
     {
         Description = "Run directory or model folder of a trained language model, or a Hugging Face model folder",
     };
-    private static readonly Option<string> Prompt = new("--prompt")
-    {
-        HelpName = "TEXT",
-        Description = "Text to continue",
-        Required = true,
-    };
+    private static readonly Option<string> Prompt = NewOption.Required<string>("--prompt", "TEXT", "Text to continue");
 
     private static readonly Option<int?> Tokens = NewOption.Number<int?>(
         "--tokens", "N", $"Number of tokens to generate, unless the model ends the text earlier [default: {Defaults.Tokens}]");
@@ -39,23 +33,15 @@ internal static class GenerateCommand
         "--top-p", "P", "Nucleus sampling: sample from the most likely tokens whose probabilities add up to P [default: all]");
     private static readonly Option<int> Texts = NewOption.Count("--texts", "N", "Number of completions, generated as one batch");
 
-    private static readonly Option<bool> Chat = new("--chat")
-    {
-        Description = "Send the prompt as a user's message in the model's chat template, and print the answer",
-    };
+    private static readonly Option<bool> Chat = NewOption.Flag(
+        "--chat", "Send the prompt as a user's message in the model's chat template, and print the answer");
 
     private static readonly Option<string?> SystemMessage = NewOption.Text(
         "--system", "TEXT", "System message that precedes the prompt; implies --chat");
 
-    public static Command Create()
-    {
-        var command = new Command("generate", "Generate text with a trained or pretrained language model")
-        {
-            Run, Prompt, Chat, SystemMessage, Tokens, Temperature, TopK, TopP, Texts, DeviceOption.Option,
-        };
-        command.SetAction(Read, GenerateAsync);
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "generate", "Generate text with a trained or pretrained language model",
+        [Run, Prompt, Chat, SystemMessage, Tokens, Temperature, TopK, TopP, Texts, DeviceOption.Option], Read, GenerateAsync);
 
     private static Asked Read(ParseResult parsed)
     {
@@ -79,16 +65,9 @@ internal static class GenerateCommand
 
     private static async Task<int> GenerateAsync(Asked asked, CancellationToken cancellationToken)
     {
-        try
-        {
-            if (PretrainedModel.Find(asked.Directory) is { } pretrained) await GeneratePretrainedAsync(asked, pretrained);
-            else await GenerateBuiltInAsync(asked);
-            return ExitCodes.Done;
-        }
-        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or FormatException or ArgumentException)
-        {
-            throw new UsageException(Messages.Describe(error));
-        }
+        if (PretrainedModel.Find(asked.Directory) is { } pretrained) await GeneratePretrainedAsync(asked, pretrained);
+        else await GenerateBuiltInAsync(asked);
+        return ExitCodes.Done;
     }
 
     private static async Task GenerateBuiltInAsync(Asked asked)
@@ -170,19 +149,16 @@ internal static class GenerateCommand
         long start = Stopwatch.GetTimestamp();
         IReadOnlyList<string> texts = generator.Generate(prompt, OptionsOf(asked.Parsed, defaults), asked.Texts);
         double seconds = Stopwatch.GetElapsedTime(start).TotalSeconds;
-        Console.WriteLine(isJson
-            ? JsonSerializer.Serialize(
-                new
-                {
-                    asked.Prompt,
-                    Text = texts[0],
-                    Texts = texts,
-                    Tokens = generator.GeneratedTokens / texts.Count,
-                    Seconds = seconds,
-                    TokensPerSecond = generator.GeneratedTokens / seconds,
-                },
-                TrainSummary.Json)
-            : string.Concat(texts.Skip(1).Select(text => $"\n\n{opening}{text}")));
+        var result = new
+        {
+            asked.Prompt,
+            Text = texts[0],
+            Texts = texts,
+            Tokens = generator.GeneratedTokens / texts.Count,
+            Seconds = seconds,
+            TokensPerSecond = generator.GeneratedTokens / seconds,
+        };
+        asked.Parsed.Print(result, string.Concat(texts.Skip(1).Select(text => $"\n\n{opening}{text}")));
     }
 
     private sealed record Asked(string Directory, string Prompt, bool IsChat, int Texts, ParseResult Parsed);

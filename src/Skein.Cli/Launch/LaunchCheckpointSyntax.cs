@@ -82,7 +82,7 @@ internal static class LaunchCheckpointSyntax
         string directory = variables["SKEIN_CHECKPOINT_DIR"];
         if (LocalPath.SchemeOf(directory) is not null) return;
         if (Path.Exists(directory) && System.IO.Directory.EnumerateFileSystemEntries(directory).Any()) return;
-        CommandLine.Report(
+        Messages.Report(
             $"{Every.Name} had no effect, and {directory} holds no checkpoint: it applies only to a Trainer without its own "
             + $"{nameof(CheckpointOptions)}");
     }

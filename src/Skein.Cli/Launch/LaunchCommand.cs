@@ -19,47 +19,26 @@ internal static class LaunchCommand
         HelpName = "N",
     };
 
-    private static readonly Option<int> Nodes = new("--nodes")
-    {
-        Description = "Number of nodes in the job; start each with the same -n",
-        HelpName = "M",
-        DefaultValueFactory = _ => 1,
-    };
+    private static readonly Option<int> Nodes = NewOption.WithDefault(
+        "--nodes", "M", "Number of nodes in the job; start each with the same -n", 1);
 
-    private static readonly Option<int> NodeRank = new("--node-rank")
-    {
-        Description = "Index of this node, starting at 0",
-        HelpName = "R",
-    };
+    private static readonly Option<int> NodeRank = NewOption.Number<int>("--node-rank", "R", "Index of this node, starting at 0");
 
-    private static readonly Option<string?> Rendezvous = new("--rendezvous")
-    {
-        Description = "Rendezvous address: where node 0 listens and the other nodes connect",
-        HelpName = "HOST:PORT",
-    };
+    private static readonly Option<string?> Rendezvous = NewOption.Text(
+        "--rendezvous", "HOST:PORT", "Rendezvous address: where node 0 listens and the other nodes connect");
 
-    private static readonly Option<string?> EmulateBandwidth = new("--emulate-bandwidth")
-    {
-        Description = "Emulate a slow network by limiting each rank's outgoing bandwidth, for example 100Mbit",
-        HelpName = "RATE",
-    };
+    private static readonly Option<string?> EmulateBandwidth = NewOption.Text(
+        "--emulate-bandwidth", "RATE", "Emulate a slow network by limiting each rank's outgoing bandwidth, for example 100Mbit");
 
-    private static readonly Option<string?> EmulateLatency = new("--emulate-latency")
-    {
-        Description = "Emulate a slow network by delaying each message, for example 20ms",
-        HelpName = "TIME",
-    };
+    private static readonly Option<string?> EmulateLatency = NewOption.Text(
+        "--emulate-latency", "TIME", "Emulate a slow network by delaying each message, for example 20ms");
 
-    private static readonly Option<bool> TolerateLosses = new("--tolerate-losses")
-    {
-        Description = "Keep running when ranks other than 0 fail; the program must support this, as stochastic gradient push does",
-    };
+    private static readonly Option<bool> TolerateLosses = NewOption.Flag(
+        "--tolerate-losses", "Keep running when ranks other than 0 fail; the program must support this, as stochastic gradient push does");
 
-    private static readonly Option<int> Restarts = new("--restarts")
-    {
-        Description = "Maximum total number of restarts of failed ranks on this node [default: 3 with --elastic, 0 with --tolerate-losses]",
-        HelpName = "N",
-    };
+    private static readonly Option<int> Restarts = NewOption.Number<int>(
+        "--restarts", "N",
+        "Maximum total number of restarts of failed ranks on this node [default: 3 with --elastic, 0 with --tolerate-losses]");
 
     private static readonly Option<double?> WaitForNodes = NewOption.Number<double?>(
         "--wait-for-nodes", "SECONDS",
@@ -77,20 +56,14 @@ internal static class LaunchCommand
 
     private static readonly string[] Watching = ["--chaos", "--chaos-seed", "--trace", "--hang-after", "--on-hang"];
 
-    public static Command Create()
-    {
-        var command = new Command("launch", "Run a program as N ranks, like torchrun; by default, all ranks stop when one fails")
-        {
-            Processes, Nodes, NodeRank, Rendezvous, WaitForNodes, TolerateLosses, Restarts, EmulateBandwidth,
-            EmulateLatency, Show, Program,
-        };
-        Option[] shared =
-            [.. JobFlags.Named("--elastic", "--grace"), .. LaunchCheckpointSyntax.All, .. ServerSyntax.All, .. JobFlags.Named(Watching)];
-        foreach (var option in shared) command.Add(option);
-        command.Add(LaunchStorage.Endpoint);
-        command.SetAction(ReadOptions, static (options, token) => LaunchStorage.RunAsync(options, staged => RunAsync(staged, token)));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "launch", "Run a program as N ranks, like torchrun; by default, all ranks stop when one fails",
+        [
+            Processes, Nodes, NodeRank, Rendezvous, WaitForNodes, TolerateLosses, Restarts, EmulateBandwidth, EmulateLatency, Show, Program,
+            .. JobFlags.Named("--elastic", "--grace"), .. LaunchCheckpointSyntax.All, .. ServerSyntax.All, .. JobFlags.Named(Watching),
+            LaunchStorage.Endpoint,
+        ],
+        ReadOptions, static (options, token) => LaunchStorage.RunAsync(options, staged => RunAsync(staged, token)));
 
     private static async Task<int> RunAsync(LaunchOptions options, CancellationToken cancellationToken)
     {
@@ -100,9 +73,9 @@ internal static class LaunchCommand
         var outcome = await (rollback?.LaunchAsync(options, cancellationToken) ?? Launcher.RunAsync(options, cancellationToken));
         rollback?.RestoreIfRefused(outcome);
         if (outcome.ExitCode == 0 && options.NodeRank == 0) LaunchCheckpointSyntax.WarnIfUnused(options.Environment);
-        if (outcome.IsInterrupted || outcome.ExitCode == CommandLine.Saved || outcome.Failure is not { } failure) return outcome.ExitCode;
+        if (outcome.IsInterrupted || outcome.ExitCode == ExitCodes.Saved || outcome.Failure is not { } failure) return outcome.ExitCode;
         IReadOnlyList<string> lines = outcome.FailedRank is { } rank ? outcome.LastLines[rank] : [];
-        CommandLine.Report(lines.Count == 0 ? failure : $"{failure}; its last lines of output:");
+        Messages.Report(lines.Count == 0 ? failure : $"{failure}; its last lines of output:");
         foreach (var line in lines) await Console.Error.WriteLineAsync($"[{outcome.FailedRank}] {line}");
         return outcome.ExitCode;
     }
@@ -199,7 +172,7 @@ internal static class LaunchCommand
             Elastic = size,
             SurvivesLossOf = rank => (tolerates || elastic) && rank != 0,
             Restarts = restarts,
-            LossSurvived = CommandLine.Report,
+            LossSurvived = Messages.Report,
             Logger = settings.Logger,
             Environment = ReadEmulation(parsed).Concat(checkpoints).Concat(LaunchStorage.Variables(parsed)).ToDictionary(),
         };

@@ -25,28 +25,21 @@ internal static class DashboardCommand
         "--listen", "ADDRESS",
         "IP address to listen on; a non-loopback address exposes the dashboard to other hosts over unencrypted HTTP", "127.0.0.1");
 
-    public static Command Create()
-    {
-        var command = new Command("dashboard", "Serve a web dashboard for live and finished runs")
-        {
-            Directories, Port, Listen, CheckpointPlace.Endpoint,
-        };
-        command.SetAction(
-            static parsed => (Parsed: parsed, Folders: Folders(parsed), Endpoint: Endpoint(parsed)),
-            static (asked, _) => ServeAsync(asked.Parsed, asked.Folders, asked.Endpoint));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "dashboard", "Serve a web dashboard for live and finished runs", [Directories, Port, Listen, CheckpointPlace.Endpoint], ServeAsync);
 
-    private static async Task<int> ServeAsync(ParseResult parsed, string[] folders, IPEndPoint endpoint)
+    private static async Task<int> ServeAsync(ParseResult parsed)
     {
+        string[] folders = Folders(parsed);
+        IPEndPoint endpoint = Usage.Endpoint(parsed.GetRequiredValue(Listen), parsed.GetValue(Port) ?? UsualPort);
         using var interruption = new Interruption();
         await using Dashboard dashboard = await StartAsync(folders, endpoint, mayMove: !parsed.IsWritten(Port), interruption.Token);
         if (dashboard.Runs == 0)
         {
-            CommandLine.Report($"there are no runs in {string.Join(", ", folders)} yet: they will appear when they start");
+            Messages.Report($"there are no runs in {string.Join(", ", folders)} yet: they will appear when they start");
         }
 
-        CheckpointCommand.Print(parsed, new { dashboard.Address }, [$"{dashboard.Address}"]);
+        parsed.Print(new { dashboard.Address }, [$"{dashboard.Address}"]);
         await Task.Delay(Timeout.Infinite, interruption.Token);
         return 0;
     }
@@ -68,18 +61,4 @@ internal static class DashboardCommand
         parsed.GetValue(Directories) is { Length: > 0 } named
             ? [.. named.Select(run => RunArgument.Open(parsed, run, follows: true))]
             : [UsualFolder];
-
-    private static IPEndPoint Endpoint(ParseResult parsed)
-    {
-        int port = parsed.GetValue(Port) ?? UsualPort;
-        string address = parsed.GetRequiredValue(Listen);
-        if (port is < 0 or > IPEndPoint.MaxPort)
-        {
-            throw new UsageException($"--port is {port}: it must be between 0 and {IPEndPoint.MaxPort}");
-        }
-
-        return IPAddress.TryParse(address, out IPAddress? ip)
-            ? new IPEndPoint(ip, port)
-            : throw new UsageException($"--listen is '{address}': expected an IP address of this host");
-    }
 }

@@ -10,26 +10,18 @@ internal static class DiagnoseCommand
 {
     private const string Inconclusive = "inconclusive: this run could not be judged completely, for the reasons above";
 
-    private static readonly Argument<string> Directory = RunArgument.Create();
-
-    public static Command Create()
-    {
-        var command = new Command("diagnose", "Explain why a run is slow, hung or failed; exits with code 3 if it finds a problem")
-        {
-            Directory, CheckpointPlace.Endpoint,
-        };
-        command.SetAction(parsed => Diagnose(parsed, RunArgument.Read(parsed, Directory)));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "diagnose", "Explain why a run is slow, hung or failed; exits with code 3 if it finds a problem",
+        [RunArgument.Run, CheckpointPlace.Endpoint], parsed => Diagnose(parsed, RunArgument.Read(parsed)));
 
     private static int Diagnose(ParseResult parsed, string directory)
     {
         List<string> notes = [];
         IReadOnlyList<Finding> findings = Diagnosis.Of(directory, notes.Add);
-        notes.ForEach(CommandLine.Report);
+        notes.ForEach(Messages.Report);
         string verdict = findings.Count > 0 ? "problems" : notes.Count > 0 ? "inconclusive" : "healthy";
-        CheckpointCommand.Print(
-            parsed, new { RunDirectory = RunUrl.Show(Path.GetFullPath(directory)), Findings = findings, Verdict = verdict, Notes = notes },
+        parsed.Print(
+            new { RunDirectory = RunUrl.Show(Path.GetFullPath(directory)), Findings = findings, Verdict = verdict, Notes = notes },
             findings.Count > 0 ? Lines(findings).Select(RunUrl.Show) : [notes.Count > 0 ? Inconclusive : "no problems found in this run"]);
         return findings.Count == 0 ? 0 : CommandLine.Found;
     }

@@ -15,55 +15,34 @@ internal static class PlotCommand
         Arity = ArgumentArity.OneOrMore,
     };
 
-    private static readonly Option<string> Output = new("--output")
-    {
-        Description = "Image file to write (.svg or .png)",
-        HelpName = "FILE",
-        DefaultValueFactory = static _ => "loss.svg",
-    };
+    private static readonly Option<string> Output = NewOption.WithDefault(
+        "--output", "FILE", "Image file to write (.svg or .png)", "loss.svg");
 
-    private static readonly Option<string> Field = new("--field")
-    {
-        Description = $"Field of {RunFiles.Metrics} to plot, such as loss, learning_rate, samples_per_second or step_seconds",
-        HelpName = "NAME",
-        DefaultValueFactory = static _ => "loss",
-    };
+    private static readonly Option<string> Field = NewOption.WithDefault(
+        "--field", "NAME", $"Field of {RunFiles.Metrics} to plot, such as loss, learning_rate, samples_per_second or step_seconds", "loss");
 
     private static readonly Option<double> Smoothing = NewOption.WithDefault(
         "--smoothing", "S", "Weight of the exponential moving average, at least 0 (no smoothing) and less than 1", 0.0);
 
     private static readonly Option<bool> Logarithmic = NewOption.Flag("--log", "Use a logarithmic y-axis");
 
-    public static Command Create()
-    {
-        var command = new Command("plot", "Plot a metric of one or more runs")
-        {
-            Directories, Output, Field, Smoothing, Logarithmic, CheckpointPlace.Endpoint,
-        };
-        command.SetAction(Read, static (settings, _) => Task.FromResult(Draw(settings)));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "plot", "Plot a metric of one or more runs", [Directories, Output, Field, Smoothing, Logarithmic, CheckpointPlace.Endpoint], Draw);
 
-    private static PlotSettings Read(ParseResult parsed)
+    private static int Draw(ParseResult parsed)
     {
         string output = Picture.Checked(Output.Name, parsed.GetValue(Output)!);
         double smoothing = parsed.GetValue(Smoothing);
         if (smoothing is not (>= 0 and < 1)) throw new UsageException($"--smoothing is {smoothing}: it must be at least 0 and less than 1");
-        return new PlotSettings(
-            [.. parsed.GetValue(Directories)!.Select(run => RunArgument.Open(parsed, run))], output, parsed.GetValue(Field)!, smoothing,
-            parsed.GetValue(Logarithmic));
-    }
-
-    private static int Draw(PlotSettings settings)
-    {
+        string[] directories = [.. parsed.GetValue(Directories)!.Select(run => RunArgument.Open(parsed, run))];
+        (string field, bool isLogarithmic) = (parsed.GetValue(Field)!, parsed.GetValue(Logarithmic));
         using var plot = new Plot();
         var axes = new SortedSet<string>(StringComparer.Ordinal);
-        foreach (string directory in settings.Directories)
+        foreach (string directory in directories)
         {
-            (double[] steps, double[] values, double[] min, double[] max, string axis) =
-                StepSeries.ReadWithExtremes(directory, settings.Field);
+            (double[] steps, double[] values, double[] min, double[] max, string axis) = StepSeries.ReadWithExtremes(directory, field);
             axes.Add(axis);
-            Smooth(values, settings.Smoothing);
+            Smooth(values, smoothing);
             var curve = plot.Add.ScatterLine(steps, Array.ConvertAll(values, Scaled));
             // Aggregated steps are drawn as a band, so that their spikes stay visible.
             (double Step, double Top, double Bottom)[] band =
@@ -81,7 +60,7 @@ internal static class PlotCommand
             curve.LegendText = Path.GetFileName(Path.TrimEndingDirectorySeparator(Path.GetFullPath(directory)));
         }
 
-        if (settings.IsLogarithmic)
+        if (isLogarithmic)
         {
             plot.Axes.Left.TickGenerator = new ScottPlot.TickGenerators.NumericAutomatic
             {
@@ -92,13 +71,13 @@ internal static class PlotCommand
         }
 
         plot.XLabel(string.Join(" or ", axes));
-        plot.YLabel(settings.Field.Replace('_', ' '));
-        if (settings.Directories.Count > 1) plot.ShowLegend(Alignment.UpperRight);
-        Picture.Save(plot, settings.Output);
-        Console.WriteLine(settings.Output);
+        plot.YLabel(field.Replace('_', ' '));
+        if (directories.Length > 1) plot.ShowLegend(Alignment.UpperRight);
+        Picture.Save(plot, output);
+        Console.WriteLine(output);
         return 0;
 
-        double Scaled(double value) => !settings.IsLogarithmic ? value : value > 0 ? Math.Log10(value) : double.NaN;
+        double Scaled(double value) => !isLogarithmic ? value : value > 0 ? Math.Log10(value) : double.NaN;
     }
 
     // Exponentially, as TensorBoard does; the first values are not drawn towards 0.
@@ -113,7 +92,4 @@ internal static class PlotCommand
             values[i] = mean / weight;
         }
     }
-
-    private sealed record PlotSettings(
-        IReadOnlyList<string> Directories, string Output, string Field, double Smoothing, bool IsLogarithmic);
 }

@@ -1,5 +1,4 @@
 using System.CommandLine;
-using System.Globalization;
 using Skein.Cli.Checkpoints;
 using Skein.Collectives.Recording;
 using Skein.Hosting.Observability;
@@ -12,17 +11,9 @@ internal static class RecorderCommand
     private const int CallsShown = 8;
     private const int RanksShown = 8;
 
-    private static readonly Argument<string> Directory = RunArgument.Create();
-
-    public static Command Create()
-    {
-        var command = new Command("recorder", "Show each rank's most recent collectives side by side, from the flight recorder")
-        {
-            Directory, CheckpointPlace.Endpoint,
-        };
-        command.SetAction(parsed => Show(parsed, RunArgument.Read(parsed, Directory)));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "recorder", "Show each rank's most recent collectives side by side, from the flight recorder",
+        [RunArgument.Run, CheckpointPlace.Endpoint], parsed => Show(parsed, RunArgument.Read(parsed)));
 
     private static int Show(ParseResult parsed, string directory)
     {
@@ -58,8 +49,7 @@ internal static class RecorderCommand
                 Description = collective.Describe(recordings),
             }),
         };
-        CheckpointCommand.Print(parsed, result, Lines(recordings, open));
-        return 0;
+        return parsed.Print(result, Lines(recordings, open));
     }
 
     private static object ToJson(RecordedCall call) => new
@@ -83,8 +73,8 @@ internal static class RecorderCommand
     {
         foreach (FlightRecording recording in recordings)
         {
-            string dropped = recording.Dropped == 0 ? "" : $", of which the oldest {Number(recording.Dropped)} were overwritten";
-            yield return $"rank {recording.Rank} on {recording.Host}: {Number(recording.Calls)} collectives{dropped}; {recording.Fate}";
+            string dropped = recording.Dropped == 0 ? "" : $", of which the oldest {recording.Dropped:N0} were overwritten";
+            yield return $"rank {recording.Rank} on {recording.Host}: {recording.Calls:N0} collectives{dropped}; {recording.Fate}";
             if (recording.Messages is not [.., var last]) continue;
             foreach (RecordedCall message in recording.Messages
                 .Where(call => call == last || (call.State != CallState.Done && call.Group.Generation == last.Group.Generation))
@@ -137,7 +127,7 @@ internal static class RecorderCommand
             }
         }
 
-        return CheckpointCommand.Columns(rows);
+        return Printing.Columns(rows);
     }
 
     private static string Describe(RecordedCall call) => call.State switch
@@ -150,12 +140,10 @@ internal static class RecorderCommand
 
     private static string NameOf(CallState state) => state.ToString().ToLowerInvariant();
 
-    private static string Number(long value) => value.ToString("N0", CultureInfo.InvariantCulture);
-
     private static string Seconds(double seconds) => seconds switch
     {
-        < 1e-3 => string.Create(CultureInfo.InvariantCulture, $"{seconds * 1e6:0} µs"),
-        < 1 => string.Create(CultureInfo.InvariantCulture, $"{seconds * 1e3:0.0} ms"),
-        _ => string.Create(CultureInfo.InvariantCulture, $"{seconds:0.0} s"),
+        < 1e-3 => $"{seconds * 1e6:0} µs",
+        < 1 => $"{seconds * 1e3:0.0} ms",
+        _ => $"{seconds:0.0} s",
     };
 }

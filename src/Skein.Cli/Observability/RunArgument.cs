@@ -7,11 +7,11 @@ namespace Skein.Cli.Observability;
 /// <summary>The run that a command looks at.</summary>
 internal static class RunArgument
 {
-    public static Argument<string> Create() => new("RUN_DIR") { Description = "Directory or s3:// URL of a live or finished run" };
+    public static Argument<string> Run { get; } = new("RUN_DIR") { Description = "Directory or s3:// URL of a live or finished run" };
 
     /// <summary>Returns the folder that was named.</summary>
     /// <exception cref="UsageException">There is none.</exception>
-    public static string Read(ParseResult parsed, Argument<string> argument) => Open(parsed, parsed.GetValue(argument)!);
+    public static string Read(ParseResult parsed) => Open(parsed, parsed.GetRequiredValue(Run));
 
     /// <summary>Returns the directory, or a local copy of one on <c>s3://</c>.</summary>
     /// <param name="parsed">The command line.</param>
@@ -38,7 +38,7 @@ internal static class RunArgument
     /// <exception cref="InvalidDataException">No rank has recorded anything there.</exception>
     public static IReadOnlyList<FlightRecording> Recordings(string directory)
     {
-        IReadOnlyList<FlightRecording> recordings = FlightRecording.ReadAll(directory, CommandLine.Report);
+        IReadOnlyList<FlightRecording> recordings = FlightRecording.ReadAll(directory, Messages.Report);
         return recordings.Count > 0
             ? recordings
             : throw new InvalidDataException(

@@ -17,14 +17,9 @@ internal static class TopCommand
         Arity = ArgumentArity.ZeroOrOne,
     };
 
-    public static Command Create()
-    {
-        var command = new Command("top", "Show the live status of a job's ranks in the terminal") { Job, CheckpointPlace.Endpoint };
-        command.SetAction(
-            static parsed => (Parsed: parsed, Directory: Find(parsed, parsed.GetValue(Job))),
-            static (asked, _) => ShowAsync(asked.Parsed, asked.Directory));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "top", "Show the live status of a job's ranks in the terminal", [Job, CheckpointPlace.Endpoint],
+        static parsed => ShowAsync(parsed, Usage.Of(() => Find(parsed, parsed.GetValue(Job)))));
 
     private static async Task<int> ShowAsync(ParseResult parsed, string directory)
     {
@@ -36,8 +31,7 @@ internal static class TopCommand
                 State = RunState.Read(directory),
                 Ranks = RankState.ReadAll(directory),
             };
-            CheckpointCommand.Print(parsed, all, []);
-            return 0;
+            return parsed.Print(all);
         }
 
         using var interruption = new Interruption();

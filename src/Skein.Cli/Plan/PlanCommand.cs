@@ -1,4 +1,5 @@
 using System.CommandLine;
+using System.Text.Json;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Units;
 using Skein.Training.Planning;
@@ -31,7 +32,7 @@ internal static class PlanCommand
                 ? [.. impossible.Select(static entry => new ImpossibleRow(entry.Plan.Mesh.ToString(), (int?)entry.Plan.Zero, entry.Reason))]
                 : null,
             check);
-        if (runner.Json) Console.WriteLine(report.ToJson());
+        if (runner.Json) Console.WriteLine(JsonSerializer.Serialize(report, TrainSummary.Json));
         else report.WriteForPeople(Console.Out, runner.Verbose);
         return fits
             ? 0

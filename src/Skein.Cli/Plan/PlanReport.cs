@@ -1,6 +1,3 @@
-using System.Globalization;
-using System.Text.Encodings.Web;
-using System.Text.Json;
 using Skein.Core.Units;
 using Skein.Training.Planning;
 using Spectre.Console;
@@ -23,20 +20,12 @@ internal sealed record PlanReport(
     // A person reads the first few.
     private const int ShownPlans = 12;
 
-    private static readonly JsonSerializerOptions Format = new()
-    {
-        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
-        Encoder = JavaScriptEncoder.UnsafeRelaxedJsonEscaping,
-    };
-
     public static PlanRow Row(PlanPrediction prediction, PlanOptions options) => new(
         prediction.Plan.Mesh.ToString(), (int?)prediction.Plan.Zero, prediction.Plan.Schedule?.ToString(),
         prediction.Plan.Schedule is null ? null : prediction.Plan.MicroBatches,
         (long)prediction.MemoryBytes, prediction.MemoryBytes <= options.MemoryBytes,
         prediction.BubbleFraction, (long)prediction.BytesPerStep,
         prediction.StepSeconds, prediction.SamplesPerSecond, CommandOf(prediction, options));
-
-    public string ToJson() => JsonSerializer.Serialize(this, Format);
 
     public void WriteForPeople(TextWriter writer, bool all)
     {
@@ -50,33 +39,33 @@ internal sealed record PlanReport(
         {
             table.AddRow(
                 row.Mesh,
-                row.Zero is { } zero ? Invariant($"{zero}") : "",
-                row.Schedule is null ? "" : Invariant($"{row.Schedule}, {row.MicroBatches} micro-batches"),
+                row.Zero is { } zero ? $"{zero}" : "",
+                row.Schedule is null ? "" : $"{row.Schedule}, {row.MicroBatches} micro-batches",
                 Quantity.FormatBytes(row.MemoryBytes),
                 row.Fits ? "yes" : "no",
-                row.Schedule is null ? "" : Invariant($"{row.BubbleFraction:P0}"),
-                Invariant($"{row.BytesPerStep / 1e6:0.0}"),
-                Invariant($"{row.StepSeconds:0.0000}"),
-                Invariant($"{row.SamplesPerSecond:0.0}"));
+                row.Schedule is null ? "" : $"{row.BubbleFraction:P0}",
+                $"{row.BytesPerStep / 1e6:0.0}",
+                $"{row.StepSeconds:0.0000}",
+                $"{row.SamplesPerSecond:0.0}");
         }
 
         string memory = Quantity.FormatBytes(MemoryBytes);
-        writer.WriteLine(Invariant(
-            $"{Workload} {Model}, {Workers} workers with {memory} each, batch size {BatchSize}; MB sent is per worker and step"));
+        writer.WriteLine(
+            $"{Workload} {Model}, {Workers} workers with {memory} each, batch size {BatchSize}; MB sent is per worker and step");
         console.Write(table);
-        if (!all && Plans.Count > ShownPlans) writer.WriteLine(Invariant($"and {Plans.Count - ShownPlans} more; use --verbose to see all"));
+        if (!all && Plans.Count > ShownPlans) writer.WriteLine($"and {Plans.Count - ShownPlans} more; use --verbose to see all");
         foreach (ImpossibleRow row in Impossible ?? [])
         {
-            writer.WriteLine(Invariant($"not {row.Mesh}{(row.Zero is { } zero ? $" zero {zero}" : "")}: {row.Reason}"));
+            writer.WriteLine($"not {row.Mesh}{(row.Zero is { } zero ? $" zero {zero}" : "")}: {row.Reason}");
         }
 
         if (Plans[0].Fits) writer.WriteLine($"best: {Plans[0].Command}");
         if (Check is not { } check) return;
         double steps = check.PredictedStepSeconds / check.StepSeconds, bytes = (double)check.PredictedMemoryBytes / check.MemoryBytes;
         (string predicted, string measured) = (Quantity.FormatBytes(check.PredictedMemoryBytes), Quantity.FormatBytes(check.MemoryBytes));
-        writer.WriteLine(Invariant(
-            $"step: predicted {check.PredictedStepSeconds:0.0000} s, measured {check.StepSeconds:0.0000} s ({steps:0.00} times)"));
-        writer.WriteLine(Invariant($"memory: predicted {predicted}, measured {measured} ({bytes:0.00} times)"));
+        writer.WriteLine(
+            $"step: predicted {check.PredictedStepSeconds:0.0000} s, measured {check.StepSeconds:0.0000} s ({steps:0.00} times)");
+        writer.WriteLine($"memory: predicted {predicted}, measured {measured} ({bytes:0.00} times)");
     }
 
     /// <summary>Returns the shell command that trains with a plan.</summary>
@@ -87,7 +76,7 @@ internal sealed record PlanReport(
         string[] last = ["--workers", "--strategy", "--mesh", "--zero", "--schedule", "--micro-batches"];
         IEnumerable<string> flags = JobOption.All.OrderBy(option => Array.IndexOf(last, option.Name))
             .SelectMany(option => option.ToArguments(spec with { Workload = null }));
-        string step = Invariant($"{prediction.StepSeconds:0.######}");
+        string step = $"{prediction.StepSeconds:0.######}";
         string[] words = ["skein", "train", spec.Workload!, .. options.WorkloadArguments, .. flags, "--planned-step", step];
         return string.Join(' ', words.Select(Quote));
     }
@@ -96,6 +85,4 @@ internal sealed record PlanReport(
         argument.All(static letter => char.IsAsciiLetterOrDigit(letter) || "-_./:=,".Contains(letter, StringComparison.Ordinal))
             ? argument
             : $"'{argument.Replace("'", "'\\''", StringComparison.Ordinal)}'";
-
-    private static string Invariant(FormattableString text) => text.ToString(CultureInfo.InvariantCulture);
 }

@@ -25,21 +25,15 @@ internal static class PlanSyntax
         Arity = ArgumentArity.ZeroOrOne,
     };
 
-    public static Command Create(Func<PlanOptions, Task<int>> run)
-    {
-        var command = new Command("plan", "Predict the memory use and step time of each parallelization plan, and rank the plans")
-        {
-            Workload, Memory, Bandwidth, Latency, Check,
-        };
-        string[] shared =
-        [
-            "--model", "--workers", "--batch-size", "--optimizer", "--text", "--tokenizer", "--context", "--target", "--task", "--ignore",
-            "--column", "--skip-bad-rows", "--set", .. Skein.Data.TableOptions.Flags,
-        ];
-        foreach (Option option in JobFlags.Named(shared)) command.Add(option);
-        command.SetAction(Read, (options, _) => run(options));
-        return command;
-    }
+    private static readonly string[] Shared =
+    [
+        "--model", "--workers", "--batch-size", "--optimizer", "--text", "--tokenizer", "--context", "--target", "--task", "--ignore",
+        "--column", "--skip-bad-rows", "--set", .. Skein.Data.TableOptions.Flags,
+    ];
+
+    public static Command Create(Func<PlanOptions, Task<int>> run) => NewCommand.Of(
+        "plan", "Predict the memory use and step time of each parallelization plan, and rank the plans",
+        [Workload, Memory, Bandwidth, Latency, Check, .. JobFlags.Named(Shared)], Read, (options, _) => run(options));
 
     internal static PlanOptions Read(ParseResult parsed)
     {

@@ -1,7 +1,5 @@
 using System.CommandLine;
 using System.Diagnostics;
-using System.Text.Json;
-using System.Text.Json.Nodes;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.Data;
 using Skein.Cli.LibTorch;
@@ -27,12 +25,8 @@ internal static class PredictCommands
     private static readonly Argument<string> Model =
         new("MODEL") { Description = "Run directory, model folder or exported .onnx file; may be on s3://" };
     private static readonly Argument<string> Data = new("DATA") { Description = "Data file, folder, glob, s3:// URL or workload name" };
-    private static readonly Option<string> Output = new("--output")
-    {
-        HelpName = "FILE",
-        Description = "File for the predictions: .csv, .parquet or .jsonl",
-        Required = true,
-    };
+    private static readonly Option<string> Output = NewOption.Required<string>(
+        "--output", "FILE", "File for the predictions: .csv, .parquet or .jsonl");
 
     private static readonly Option<int?> Workers = NewOption.Number<int?>(
         "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
@@ -50,14 +44,10 @@ internal static class PredictCommands
     public static Option<float?> Threshold { get; } = NewOption.Number<float?>(
         "--threshold", "P", "Predict the positive class of two from this probability upwards [default: the model's threshold]");
 
-    public static Command CreatePredict()
-    {
-        var command = new Command("predict", "Write a trained model's predictions for new data")
-        {
-            Model, Data, Output, Workers, Copy, Explain, Top, Threshold, DeviceOption.Option,
-        };
-        foreach (Option option in TableFlags.Layout.Append(CheckpointPlace.Endpoint)) command.Add(option);
-        command.SetAction(static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
+    public static Command CreatePredict() => NewCommand.Of(
+        "predict", "Write a trained model's predictions for new data",
+        [Model, Data, Output, Workers, Copy, Explain, Top, Threshold, DeviceOption.Option, .. TableFlags.Layout, CheckpointPlace.Endpoint],
+        static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
         {
             string output = parsed.GetRequiredValue(Output);
             string[] copied =
@@ -66,37 +56,29 @@ internal static class PredictCommands
                 data, output, options with { CopyColumns = copied, Explain = parsed.GetValue(Explain), Top = parsed.GetValue(Top) });
             return (new { Rows = rows, Output = Path.GetFullPath(output) }, $"wrote {rows:N0} predictions to {output}");
         }));
-        return command;
-    }
 
-    public static Command CreateEvaluate()
-    {
-        var command = new Command("evaluate", "Measure a trained model on labeled data")
-        {
-            Model, Data, Labels, History, Workers, Threshold, DeviceOption.Option,
-        };
-        foreach (Option option in TableFlags.All.Concat(ExampleInspection.Flags).Append(CheckpointPlace.Endpoint)) command.Add(option);
-        command.SetAction(static (parsed, _) => IsPretrainedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
+    public static Command CreateEvaluate() => NewCommand.Of(
+        "evaluate", "Measure a trained model on labeled data",
+        [
+            Model, Data, Labels, History, Workers, Threshold, DeviceOption.Option, .. TableFlags.All, .. ExampleInspection.Flags,
+            CheckpointPlace.Endpoint,
+        ],
+        static (parsed, _) => IsPretrainedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
             ? RunAsync(parsed, OpenLanguageAsync, (opened, data, options) => EvaluateLanguage(parsed, opened, data, options))
             : ExampleInspection.Flags.FirstOrDefault(parsed.IsWritten) is { } useless
                 ? throw new UsageException($"{useless.Name} applies only to pretrained language models")
                 : RunAsync(parsed, OpenForEvaluationAsync, Evaluate));
-        return command;
-    }
 
-    public static Command CreateExplain()
-    {
-        var command = new Command("explain", "Rank a table model's columns by importance") { Model, Data, Workers, DeviceOption.Option };
-        foreach (Option option in TableFlags.All.Append(CheckpointPlace.Endpoint)) command.Add(option);
-        command.SetAction(static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
+    public static Command CreateExplain() => NewCommand.Of(
+        "explain", "Rank a table model's columns by importance",
+        [Model, Data, Workers, DeviceOption.Option, .. TableFlags.All, CheckpointPlace.Endpoint],
+        static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
         {
             if (predictor is AnomalyPredictor detector) predictor = detector.Scores;
             ImportanceReport report = (predictor as TablePredictor)?.Explain(data, options)
                 ?? throw new UsageException($"{parsed.GetValue(Model)} is not a table model, so it has no columns to rank");
             return (report, ImportanceTable.Format(report, predictor.Target));
         }));
-        return command;
-    }
 
     private static (object Json, string Text) Evaluate(Predictor predictor, string data, PredictionOptions options)
     {
@@ -187,44 +169,28 @@ internal static class PredictCommands
         TableOptions table = TableFlags.Read(parsed);
         bool isJson = parsed.GetValue(CommonOptions.Json);
         NoticeLog.Begin();
-        try
+        S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
+        Workload? workload = Workload.Find(parsed.GetRequiredValue(Data));
+        TModel model = await open(parsed, RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)), workload);
+        using var owned = model as IDisposable;
+        using var interruption = new Interruption(InterruptGrace);
+        if (workload is not null) await Skein.Jobs.ExternalFiles.FetchAsync(workload, interruption.Token);
+        (object json, string text) = run(model, parsed.GetRequiredValue(Data), new PredictionOptions
         {
-            S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
-            Workload? workload = Workload.Find(parsed.GetRequiredValue(Data));
-            TModel model = await open(parsed, RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)), workload);
-            using var owned = model as IDisposable;
-            using var interruption = new Interruption(InterruptGrace);
-            if (workload is not null) await Skein.Jobs.ExternalFiles.FetchAsync(workload, interruption.Token);
-            (object json, string text) = run(model, parsed.GetRequiredValue(Data), new PredictionOptions
+            Workers = workers,
+            Threshold = parsed.GetValue(Threshold),
+            TargetColumn = parsed.GetValue(Labels),
+            History = parsed.GetValue(History),
+            Table = table,
+            Progress = ProgressLines(),
+            NoticeRaised = notice =>
             {
-                Workers = workers,
-                Threshold = parsed.GetValue(Threshold),
-                TargetColumn = parsed.GetValue(Labels),
-                History = parsed.GetValue(History),
-                Table = table,
-                Progress = ProgressLines(),
-                NoticeRaised = notice =>
-                {
-                    // The table of metrics ends with its caveat.
-                    if (isJson || notice.Kind != NoticeCode.ScoreCaveat) NoticeLog.Raise(notice);
-                },
-                CancellationToken = interruption.Token,
-            });
-            Console.WriteLine(isJson ? WithNotices(json) : text);
-            return ExitCodes.Done;
-        }
-        catch (Exception error)
-            when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or ArgumentException)
-        {
-            throw new UsageException(Messages.Describe(error));
-        }
-    }
-
-    private static string WithNotices(object result)
-    {
-        JsonNode fields = JsonSerializer.SerializeToNode(result, TrainSummary.Json)!;
-        fields["notices"] = JsonSerializer.SerializeToNode(NoticeLog.All, TrainSummary.Json);
-        return fields.ToJsonString();
+                // The table of metrics ends with its caveat.
+                if (isJson || notice.Kind != NoticeCode.ScoreCaveat) NoticeLog.Raise(notice);
+            },
+            CancellationToken = interruption.Token,
+        });
+        return parsed.PrintWithNotices(json, text);
     }
 
     private static Action<long> ProgressLines()

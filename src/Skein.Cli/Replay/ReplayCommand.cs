@@ -11,14 +11,10 @@ internal static class ReplayCommand
         Description = "Run directory, containing config.json and membership.jsonl",
     };
 
-    public static Command Create()
-    {
-        var command = new Command("replay", "Replay an elastic run without its failures and reproduce its result bit for bit") { Run };
-        command.SetAction(
-            static parsed => (Replay: Read(parsed), Runner: TrainCommand.CreateRunner(parsed)),
-            static async (asked, cancellationToken) => (await asked.Replay.RunAsync(asked.Runner, cancellationToken)).ExitCode);
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "replay", "Replay an elastic run without its failures and reproduce its result bit for bit", [Run],
+        static parsed => (Replay: Read(parsed), Runner: TrainCommand.CreateRunner(parsed)),
+        static async (asked, cancellationToken) => (await asked.Replay.RunAsync(asked.Runner, cancellationToken)).ExitCode);
 
     private static JobReplay Read(ParseResult parsed)
     {

@@ -16,24 +16,15 @@ namespace Skein.Cli.Servers;
 /// <summary>Runs <c>skein parameter-server</c>: the parts of a job with parameter servers, each started on its own host.</summary>
 internal static class ParameterServerCommand
 {
-    private static readonly Option<string?> CoordinatorAddress = new("--coordinator")
-    {
-        HelpName = "HOST:PORT",
-        Description = "Address of the job's coordinator [default: SKEIN_COORDINATOR]",
-    };
+    private static readonly Option<string?> CoordinatorAddress = NewOption.Text(
+        "--coordinator", "HOST:PORT", "Address of the job's coordinator [default: SKEIN_COORDINATOR]");
 
-    private static readonly Option<string> Listen = new("--listen")
-    {
-        HelpName = "ADDRESS",
-        Description = "Address to listen on; it must be reachable from the other hosts",
-        DefaultValueFactory = _ => "127.0.0.1",
-    };
+    private static readonly Option<string> Listen = NewOption.WithDefault(
+        "--listen", "ADDRESS", "Address to listen on; it must be reachable from the other hosts", "127.0.0.1");
 
-    private static readonly Option<int?> Number = new("--number")
-    {
-        HelpName = "N",
-        Description = "Index of this server, starting at 0; the lowest indices are the shards' primaries [default: the next free index]",
-    };
+    private static readonly Option<int?> Number = NewOption.Number<int?>(
+        "--number", "N",
+        "Index of this server, starting at 0; the lowest indices are the shards' primaries [default: the next free index]");
 
     private static readonly Option<int> Port = NewOption.Number<int>(
         "--port", "P", "Port of the coordinator [default: a free port]");
@@ -45,27 +36,20 @@ internal static class ParameterServerCommand
         "--rule", "R", "Placement rule: ByLoad or ConsistentHash", PlacementRule.ByLoad);
     private static readonly Argument<string> WorkloadName = new("WORKLOAD") { Description = "Workload, for example fashion-mnist" };
 
-    public static Command Create()
+    public static Command Create() => new("parameter-server", "Run parameter servers and their coordinator on separate hosts")
     {
-        var serve = new Command("serve", "Serve one parameter shard until the job ends")
-        {
-            CoordinatorAddress, Listen, Number,
-        };
-        foreach (Option option in JobFlags.Named("--metrics-port", "--otlp")) serve.Add(option);
-        serve.SetAction(ServeAsync);
-        var coordinate = new Command("coordinate", "Run the coordinator that servers and workers register with") { Workers, Listen, Port };
-        foreach (var option in ServerSyntax.All.Concat(JobCheckpointSyntax.All)) coordinate.Add(option);
-        coordinate.SetAction(CoordinateAsync);
-        var placement = new Command(
-            "placement", "Show how a model's parameters would be assigned to servers") { WorkloadName, Model, Shards, Rule };
-        placement.SetAction(PrintPlacementAsync);
-        return new Command("parameter-server", "Run parameter servers and their coordinator on separate hosts")
-        {
-            serve, coordinate, placement,
-        };
-    }
+        NewCommand.Of(
+            "serve", "Serve one parameter shard until the job ends",
+            [CoordinatorAddress, Listen, Number, .. JobFlags.Named("--metrics-port", "--otlp")], ServeAsync),
+        NewCommand.Of(
+            "coordinate", "Run the coordinator that servers and workers register with",
+            [Workers, Listen, Port, .. ServerSyntax.All, .. JobCheckpointSyntax.All], CoordinateAsync),
+        NewCommand.Of(
+            "placement", "Show how a model's parameters would be assigned to servers", [WorkloadName, Model, Shards, Rule],
+            PrintPlacementAsync),
+    };
 
-    private static async Task<int> ServeAsync(ParseResult parsed, CancellationToken cancellationToken)
+    private static async Task<int> ServeAsync(ParseResult parsed)
     {
         string? address = parsed.GetValue(CoordinatorAddress)
             ?? Environment.GetEnvironmentVariable(ParameterServerOptions.CoordinatorVariable);
@@ -75,7 +59,7 @@ internal static class ParameterServerCommand
         }
 
         (string host, int port) = ShardServerOptions.ParseCoordinator(address);
-        IPAddress listen = ParseListen(parsed);
+        IPAddress listen = Usage.Endpoint(parsed.GetRequiredValue(Listen)).Address;
         JobSecret secret = RequireSecret();
         using TelemetryExport? export = TelemetrySettings.Of(JobFlags.Read(parsed)).Start();
         using var interruption = new Interruption();
@@ -94,14 +78,14 @@ internal static class ParameterServerCommand
         return 0;
     }
 
-    private static async Task<int> CoordinateAsync(ParseResult parsed, CancellationToken cancellationToken)
+    private static async Task<int> CoordinateAsync(ParseResult parsed)
     {
         int workers = Usage.AtLeast(parsed, Workers, 1);
         ShardServerOptions server = ServerSyntax.Read(parsed);
         JobSettings settings = Usage.Of(
             () => server.ToSettings(workers, "sgd", 0, parsed.GetValue(CommonOptions.Seed), ShardServerOptions.ReadTimeout()));
         settings = JobCheckpointSyntax.Apply(parsed, settings);
-        var listen = new IPEndPoint(ParseListen(parsed), ParsePort(parsed));
+        IPEndPoint listen = Usage.Endpoint(parsed.GetRequiredValue(Listen), parsed.GetValue(Port));
         JobSecret secret = RequireSecret();
         using var interruption = new Interruption();
         await using var coordinator = await CoordinatorHost.StartAsync(new CoordinatorOptions
@@ -116,10 +100,10 @@ internal static class ParameterServerCommand
         return await coordinator.Finished.WaitAsync(interruption.Token) is { } failure ? throw new ParameterServerException(failure) : 0;
     }
 
-    private static async Task<int> PrintPlacementAsync(ParseResult parsed, CancellationToken cancellationToken)
+    private static async Task<int> PrintPlacementAsync(ParseResult parsed)
     {
-        string name = parsed.GetRequiredValue(WorkloadName);
-        (Workload workload, string modelName) = TrainSyntax.ReadModel(name, parsed.GetValue(Model));
+        Workload workload = WorkloadChoice.Find(parsed.GetRequiredValue(WorkloadName));
+        string modelName = WorkloadChoice.ModelOf(workload, parsed.GetValue(Model));
         int servers = Usage.AtLeast(parsed, Shards, 1);
         await LibTorchFetch.EnsureLoadedAsync();
         using var model = workload.CreateModel(modelName, 0);
@@ -133,12 +117,4 @@ internal static class ParameterServerCommand
         ?? throw new UsageException(
             "no secret for the job: set SKEIN_JOB_SECRET (or SKEIN_JOB_SECRET_FILE) to the output of: openssl rand -hex 32, the same "
             + "for every process");
-
-    private static int ParsePort(ParseResult parsed) => parsed.GetValue(Port) is >= 0 and <= IPEndPoint.MaxPort and var port
-        ? port
-        : throw new UsageException($"--port is {parsed.GetValue(Port)}: give a number from 0 to {IPEndPoint.MaxPort}");
-
-    private static IPAddress ParseListen(ParseResult parsed) => IPAddress.TryParse(parsed.GetRequiredValue(Listen), out IPAddress? address)
-        ? address
-        : throw new UsageException($"--listen is '{parsed.GetValue(Listen)}': give an IP address of this host");
 }

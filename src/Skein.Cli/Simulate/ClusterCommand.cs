@@ -1,5 +1,4 @@
 using System.CommandLine;
-using System.Text.Json;
 using Skein.Cli.Observability;
 using Skein.Collectives;
 using Skein.Collectives.Simulation;
@@ -22,30 +21,25 @@ internal static class ClusterCommand
         "--algorithm", "A", "All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical", "auto");
     private static readonly Option<string> Sizes = NewOption.WithDefault(
         "--sizes", "S", "Comma-separated message sizes per rank", "4KiB,64KiB,1MiB,16MiB,100MiB");
-    private static readonly Option<long> Parameters = NewOption.Number<long>(
+    private static readonly Option<long> Parameters = NewOption.Required<long>(
         "--parameters", "P", "Number of model parameters; each gradient takes 4 bytes");
-    private static readonly Option<double> StepSeconds = NewOption.Number<double>(
+    private static readonly Option<double> StepSeconds = NewOption.Required<double>(
         "--step-seconds", "S", "Step time of a single rank without communication, in seconds");
     private static readonly Option<double> BucketMib = NewOption.WithDefault(
         "--bucket-mib", "M", "Gradient bucket size in MiB", 25.0);
     private static readonly Option<string?> Plot = NewOption.Text(
         "--plot", "FILE", "Plot scaling efficiency against the number of ranks to this file (.svg or .png)");
 
-    public static Command Create()
+    public static Command Create() => new("simulate", "Simulate collectives on a virtual cluster")
     {
-        foreach (Option option in (Option[])[Parameters, StepSeconds]) option.Required = true;
-        var allReduce = new Command("allreduce", "Simulate the duration of an all-reduce at each message size")
-        {
-            Ranks, Hosts, Bandwidth, Latency, Loss, Algorithm, Sizes,
-        };
-        allReduce.SetAction(static (parsed, _) => RunAsync(() => ShowAllReduce(parsed)));
-        var train = new Command("train", "Simulate the step time of data-parallel training as the number of ranks grows")
-        {
-            Ranks, Hosts, Bandwidth, Latency, Loss, Algorithm, Parameters, StepSeconds, BucketMib, JobFlags.Get("--straggler"), Plot,
-        };
-        train.SetAction(static (parsed, _) => RunAsync(() => ShowTraining(parsed)));
-        return new Command("simulate", "Simulate collectives on a virtual cluster") { allReduce, train };
-    }
+        NewCommand.Of(
+            "allreduce", "Simulate the duration of an all-reduce at each message size",
+            [Ranks, Hosts, Bandwidth, Latency, Loss, Algorithm, Sizes], static parsed => RunAsync(() => ShowAllReduce(parsed))),
+        NewCommand.Of(
+            "train", "Simulate the step time of data-parallel training as the number of ranks grows",
+            [Ranks, Hosts, Bandwidth, Latency, Loss, Algorithm, Parameters, StepSeconds, BucketMib, JobFlags.Get("--straggler"), Plot],
+            static parsed => RunAsync(() => ShowTraining(parsed))),
+    };
 
     /// <summary>Simulates on another thread, which an interrupted command does not wait for.</summary>
     private static async Task<int> RunAsync(Func<int> show)
@@ -68,20 +62,10 @@ internal static class ClusterCommand
             BytesSentPerRank = result.run.BytesSent,
             result.run.NetworkBytes,
         }).ToArray();
-        if (parsed.GetValue(CommonOptions.Json))
-        {
-            Console.WriteLine(JsonSerializer.Serialize(new { cluster.Ranks, cluster.Hosts, Results = results }, TrainSummary.Json));
-            return 0;
-        }
-
-        Console.WriteLine($"{"bytes",12}  {"time",12}  {"bus GB/s",9}  {"sent by a rank",14}");
-        foreach (var result in results)
-        {
-            Console.WriteLine(
-                $"{result.Bytes,12}  {result.Seconds * 1e3,9:0.000} ms  {result.BusBandwidth / 1e9,9:0.00}  {result.BytesSentPerRank,14}");
-        }
-
-        return 0;
+        IEnumerable<string> rows = results.Select(static result =>
+            $"{result.Bytes,12}  {result.Seconds * 1e3,9:0.000} ms  {result.BusBandwidth / 1e9,9:0.00}  {result.BytesSentPerRank,14}");
+        string header = $"{"bytes",12}  {"time",12}  {"bus GB/s",9}  {"sent by a rank",14}";
+        return parsed.Print(new { cluster.Ranks, cluster.Hosts, Results = results }, [header, .. rows]);
     }
 
     private static int ShowTraining(ParseResult parsed)
@@ -103,19 +87,10 @@ internal static class ClusterCommand
             Console.Error.WriteLine(picture);
         }
 
-        if (parsed.GetValue(CommonOptions.Json))
-        {
-            Console.WriteLine(JsonSerializer.Serialize(new { Results = results }, TrainSummary.Json));
-            return 0;
-        }
-
-        Console.WriteLine($"{"ranks",5}  {"hosts",5}  {"step",10}  efficiency");
-        foreach (var result in results)
-        {
-            Console.WriteLine($"{result.Ranks,5}  {result.Hosts,5}  {result.StepSeconds * 1e3,7:0.0} ms  {result.Efficiency,10:0.000}");
-        }
-
-        return 0;
+        IEnumerable<string> rows = results.Select(static result =>
+            $"{result.Ranks,5}  {result.Hosts,5}  {result.StepSeconds * 1e3,7:0.0} ms  {result.Efficiency,10:0.000}");
+        string header = $"{"ranks",5}  {"hosts",5}  {"step",10}  efficiency";
+        return parsed.Print(new { Results = results }, [header, .. rows]);
     }
 
     /// <summary>Returns the cluster, or a part of it with as many ranks on each host.</summary>

@@ -8,12 +8,9 @@ namespace Skein.Cli.Train;
 /// <summary><c>skein train</c>: hands a <see cref="JobSpec"/> to a <see cref="JobRunner"/>, and prints the summary.</summary>
 internal static class TrainCommand
 {
-    public static Command Create()
-    {
-        Command command = TrainSyntax.Create("train", "Train a model on your own data, or a built-in or custom workload");
-        command.SetAction(static (parsed, cancellationToken) => RunAsync(TrainSyntax.Read(parsed), parsed, cancellationToken));
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "train", "Train a model on your own data, or a built-in or custom workload", TrainSyntax.Symbols,
+        static (parsed, cancellationToken) => RunAsync(TrainSyntax.Read(parsed), parsed, cancellationToken));
 
     public static async Task<int> RunAsync(JobSpec spec, ParseResult parsed, CancellationToken cancellationToken)
     {

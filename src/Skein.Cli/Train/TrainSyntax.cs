@@ -20,14 +20,12 @@ internal static class TrainSyntax
         DefaultValueFactory = static _ => WorkloadChoice.Default,
     };
 
-    /// <summary>Creates a command that takes a job, without its action.</summary>
-    public static Command Create(string name, string description)
-    {
-        var command = new Command(name, description) { WorkloadName, Config };
-        IEnumerable<Option> flags = JobFlags.Named(JobOption.All.Select(static option => option.Name).Except(["--workload"]));
-        foreach (Option option in flags.Except(CommonOptions.All)) command.Add(option);
-        return command;
-    }
+    /// <summary>The syntax of a command that takes a job.</summary>
+    public static Symbol[] Symbols { get; } =
+    [
+        WorkloadName, Config,
+        .. JobFlags.Named(JobOption.All.Select(static option => option.Name).Except(["--workload"])).Except(CommonOptions.All),
+    ];
 
     /// <summary>Returns the job: the file of <c>--config</c> or the parent process's specification, overridden by the flags.</summary>
     /// <exception cref="UsageException">The file is invalid.</exception>
@@ -38,13 +36,5 @@ internal static class TrainSyntax
         bool readsFile = parsed.GetValue(Config) is not null && (inherited is null || !LauncherEnvironment.HasRank());
         JobSpec spec = JobFlags.Read(parsed, readsFile ? JobSpec.Load(parsed.GetValue(Config)!) : inherited);
         return parsed.GetResult(WorkloadName) is { Tokens: [var name] } ? spec with { Workload = name.Value } : spec;
-    }
-
-    /// <summary>Returns a workload and the name of one of its models; null selects the first.</summary>
-    /// <exception cref="UsageException">There is no such workload or model; the message lists them.</exception>
-    public static (Workload Workload, string Model) ReadModel(string workloadName, string? modelName)
-    {
-        Workload workload = WorkloadChoice.Find(workloadName);
-        return (workload, WorkloadChoice.ModelOf(workload, modelName));
     }
 }

@@ -32,8 +32,7 @@ internal static class StudyReport
             .. result.Rank().Take(MostRows).Select(static trial =>
                 (string[])[$"{trial.Number}", StateOf(trial), $"{trial.Value:G5}", $"{trial.Steps}", trial.DescribeParameters()]),
         ];
-        IEnumerable<string> table = rows.Select(row =>
-            string.Join("  ", row.Select((cell, column) => cell.PadRight(rows.Max(other => other[column].Length)))).TrimEnd());
+        IEnumerable<string> table = Printing.Columns(rows);
         return string.Join('\n',
         [
             .. table, total, $"best: trial {best.Number}, validation {result.Metric} {best.Value:G5}, with {best.DescribeParameters()}",

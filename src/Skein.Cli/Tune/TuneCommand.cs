@@ -47,13 +47,9 @@ internal static class TuneCommand
     public static IReadOnlyList<Option> Options { get; } =
         [Space, Trials, Parallel, SamplerName, Scheduler, Rungs, Factor, Metric, Submit, TrialDirectory, JobFlags.Get("--resume")];
 
-    public static Command Create()
-    {
-        Command command = TrainSyntax.Create("tune", "Search for the best hyperparameters; also takes the options of skein train");
-        foreach (Option option in Options.Except(command.Options).ToArray()) command.Add(option);
-        command.SetAction(Read, RunAsync);
-        return command;
-    }
+    public static Command Create() => NewCommand.Of(
+        "tune", "Search for the best hyperparameters; also takes the options of skein train", [.. TrainSyntax.Symbols.Union(Options)],
+        Read, RunAsync);
 
     private static Request Read(ParseResult parsed)
     {
@@ -120,8 +116,8 @@ internal static class TuneCommand
         }
         catch (OperationCanceledException) when (hasBegun)
         {
-            CommandLine.Report("the study was stopped: continue it with --resume and its --run-dir");
-            return isTerminated ? CommandLine.Saved : CommandLine.Interrupted;
+            Messages.Report("the study was stopped: continue it with --resume and its --run-dir");
+            return isTerminated ? ExitCodes.Saved : ExitCodes.Interrupted;
         }
 
         if (result.Trials.Count < (asked.Study.Trials ?? asked.Study.TrialCount))
@@ -130,8 +126,8 @@ internal static class TuneCommand
         }
 
         Console.WriteLine(asked.Json ? JsonSerializer.Serialize(result, TrainSummary.Json) : StudyReport.Of(result));
-        if (result.Failure is { } failure) CommandLine.Report(failure);
-        return result.Failure is null ? 0 : CommandLine.Failed;
+        if (result.Failure is { } failure) Messages.Report(failure);
+        return result.Failure is null ? 0 : ExitCodes.Failed;
 
         void Show(Trial trial)
         {

@@ -22,7 +22,7 @@ internal sealed class PreparedDetection
         Name = path;
         AnnotatedImage[][] listed = List(task);
         if (!HasObjects(listed[0])) throw new InvalidDataException($"{path} has no training image with a box: add annotations");
-        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task.Size));
+        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task.CheckSize()));
         bool keep = listed.Sum(static images => (long)images.Length) * input.Shape.Length <= task.CacheBytes;
         task.Group.CheckSame(path, $"{string.Join(" + ", listed.Select(static part => part.Length))} images of {input.Shape}");
         var scan = new ImageScan(input.Shape, keep, task.SkipBadImages, task.Group);
@@ -139,11 +139,6 @@ internal sealed class PreparedDetection
 
     private ImageShape ChooseShape(AnnotatedImage[] images, int? requested)
     {
-        if (requested is < 1 or > ImagePreprocessing.MaxSide)
-        {
-            throw new ArgumentException($"the image size is {requested}: it must be from 1 to {ImagePreprocessing.MaxSide}");
-        }
-
         double aspect = Median(images.Select(static image => (double)image.Size.Width / image.Size.Height));
         double original = Median(images.Select(static image => (double)Math.Max(image.Size.Height, image.Size.Width)));
         (double width, double height) = (Math.Min(1, aspect), Math.Min(1, 1 / aspect));

@@ -30,17 +30,7 @@ public sealed class ImageEntry
 
     /// <summary>Returns the upright size in pixels.</summary>
     /// <exception cref="InvalidDataException">The file is unreadable, not an image, or too large; the message names it.</exception>
-    public (int Height, int Width) Measure()
-    {
-        try
-        {
-            return ImageDecoder.Measure(ReadBytes());
-        }
-        catch (Exception error) when (IsDamage(error))
-        {
-            throw Undecodable(error);
-        }
-    }
+    public (int Height, int Width) Measure() => Parse(static encoded => ImageDecoder.Measure(encoded));
 
     /// <summary>Decodes the image as <see cref="ImageDecoder.Decode"/> does.</summary>
     /// <exception cref="InvalidDataException">The file is unreadable, damaged or too large; the message names it.</exception>
@@ -58,17 +48,7 @@ public sealed class ImageEntry
 
     /// <summary>Returns the samples of a 16-bit PNG as <see cref="DeepPng.Read"/> does; null for any other image.</summary>
     /// <exception cref="InvalidDataException">The file is unreadable, damaged or too large; the message names it.</exception>
-    internal ushort[]? ReadDeep()
-    {
-        try
-        {
-            return ReadBytes() is var encoded && DeepPng.Is(encoded) ? DeepPng.Read(encoded) : null;
-        }
-        catch (Exception error) when (IsDamage(error))
-        {
-            throw Undecodable(error);
-        }
-    }
+    internal ushort[]? ReadDeep() => Parse(static encoded => DeepPng.Is(encoded) ? DeepPng.Read(encoded) : null);
 
     /// <summary>Returns the EXIF orientation of an image that has been measured, from 1 to 8.</summary>
     internal int ReadOrientation() => ImageDecoder.OrientationOf(ReadBytes());
@@ -95,6 +75,18 @@ public sealed class ImageEntry
 
     private static bool IsDamage(Exception error) =>
         error is (InvalidDataException or IOException or UnauthorizedAccessException) and not DownloadException;
+
+    private T Parse<T>(Func<byte[], T> parse)
+    {
+        try
+        {
+            return parse(ReadBytes());
+        }
+        catch (Exception error) when (IsDamage(error))
+        {
+            throw Undecodable(error);
+        }
+    }
 
     private byte[] ReadBytes() => read?.Invoke() ?? BoundedFile.ReadAllBytes(Path, ImageDecoder.MaxBytes);
 

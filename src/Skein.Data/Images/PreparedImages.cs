@@ -22,11 +22,7 @@ public sealed class PreparedImages
     public PreparedImages(string path, ImageTask? task = null)
     {
         task ??= new();
-        if (task.Size is < 1 or > ImagePreprocessing.MaxSide)
-        {
-            throw new ArgumentException($"the image size is {task.Size}: it must be from 1 to {ImagePreprocessing.MaxSide}");
-        }
-
+        task.CheckSize();
         var splits = new ImageSplits(path, task, notices);
         (Name, ImageEntry[][] listed) = (splits.Name, new[] { splits.Training, splits.Validation, splits.Test });
         if (splits.WarnOfClasses() is { } warning) notices.Add(NoticeCode.SuspectLabels, warning);
