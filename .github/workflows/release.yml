@@ -1,4 +1,4 @@
-# A tag such as v0.2.0 runs CI, packs, and publishes. Starting the workflow by hand only packs.
+# A tag such as v0.2.0 runs CI, packs, tries the tool on each system, and publishes. Starting the workflow by hand publishes nothing.
 # The environment "release" needs the variable NUGET_SOURCE (the feed's address) and the secret NUGET_API_KEY.
 name: Release
 
@@ -35,9 +35,32 @@ jobs:
           name: packages
           path: artifacts/packages
 
+  try:
+    needs: pack
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04, windows-2022, macos-15]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          path: checkout
+          sparse-checkout: data
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages
+          path: packages
+      - uses: actions/setup-dotnet@v4
+        with:
+          dotnet-version: 10.0.x
+      - run: dotnet tool install Skein.Cli --prerelease --source packages --tool-path tool
+      - run: tool/skein train checkout/data/penguins.csv --target species --model auto --workers 2
+
   publish:
     if: github.event_name == 'push'
-    needs: [ci, pack]
+    needs: [ci, try]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     environment: release
@@ -48,8 +71,12 @@ jobs:
       - uses: actions/setup-dotnet@v4
         with:
           dotnet-version: 10.0.x
-      # Each package's symbols are pushed with it.
-      - run: dotnet nuget push '*.nupkg' --source "${NUGET_SOURCE:?}" --skip-duplicate
+      # Each package's symbols are pushed with it. Skein.Cli is last, because it cannot be installed without the systems' packages.
+      - run: |
+          mkdir last
+          mv Skein.Cli.[0-9]*.nupkg last
+          dotnet nuget push '*.nupkg' --source "${NUGET_SOURCE:?}" --skip-duplicate
+          dotnet nuget push last/*.nupkg --source "$NUGET_SOURCE" --skip-duplicate
         env:
           NUGET_SOURCE: ${{ vars.NUGET_SOURCE }}
           NUGET_API_KEY: ${{ secrets.NUGET_API_KEY }}
