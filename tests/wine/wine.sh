@@ -1,13 +1,15 @@
 #!/bin/bash
 # Runs programs of this checkout's last Release build as Windows x64 programs under Wine. The assemblies are portable, so nothing is
-# compiled: they are copied to artifacts/wine, beside the Windows runtime and native libraries.
-#   wine.sh prepare PROJECT...      creates the prefix if necessary, and lays out the projects' programs
-#   wine.sh run PROJECT ARGUMENT... runs one of them, as in: wine.sh run Skein.Cli doctor
+# compiled: the tool is packed as for a release and installed by the Windows SDK, and test projects are copied beside Windows libraries.
+#   wine.sh prepare [PROJECT...]    creates the prefix if necessary, installs the tool, and lays out the projects' programs
+#   wine.sh run PROGRAM ARGUMENT... runs skein or one of the projects, as in: wine.sh run skein doctor
 #   wine.sh stop                    ends the prefix's processes
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/../..")
 work=$root/artifacts/wine
-export WINEPREFIX=$work/prefix WINEARCH=win64 WINEDEBUG=${WINEDEBUG:--all} WINEDLLOVERRIDES='mshtml=;winemenubuilder.exe=' LC_ALL=C.UTF-8
+sdk=$root/artifacts/windows-sdk/dotnet
+export WINEPREFIX=$work/prefix WINEARCH=win64 WINEDEBUG=${WINEDEBUG:--all} LC_ALL=C.UTF-8
+export WINEDLLOVERRIDES="mshtml=;winemenubuilder.exe=${WINEDLLOVERRIDES:+;$WINEDLLOVERRIDES}"
 
 # Debian's Wine has no preloader, so a randomly placed heap can occupy an address that Windows fixes, and the program then dies silently.
 if (((0x$(</proc/self/personality) & 0x40000) == 0)) && setarch -R true 2>/dev/null; then exec setarch -R "$0" "$@"; fi
@@ -28,16 +30,21 @@ create_prefix() {
     touch "$WINEPREFIX/complete"
 }
 
-link_runtime() {
-    rm -rf "$work/dotnet"
-    for framework in Microsoft.NETCore.App Microsoft.AspNetCore.App; do
-        local pack=$cache/${framework,,}.runtime.win-x64/$version/runtimes/win-x64 shared=$work/dotnet/shared/$framework/$version
-        mkdir -p "$shared"
-        find "$pack" -type f -exec ln -s -t "$shared" {} +
-    done
-    mkdir -p "$work/dotnet/host/fxr/$version"
-    mv "$work/dotnet/shared/Microsoft.NETCore.App/$version/hostfxr.dll" "$work/dotnet/host/fxr/$version"
+exec_windows() {
+    # Wine 8 lacks a function that OpenMP calls to place its threads, and .NET 10's protection of generated code fails under it.
+    export KMP_AFFINITY=disabled DOTNET_EnableWriteXorExecute=0 DOTNET_ROOT_X64="Z:${sdk//\//\\}" \
+        NUGET_PACKAGES="Z:${work//\//\\}\\packages"
+    # On a busy machine, Wine 8 sometimes breaks a thread that .NET suspends. With these settings, short programs are not suspended.
+    export DOTNET_GCgen0size=20000000 DOTNET_GCgen0MaxBudget=20000000 DOTNET_GCLOHThreshold=1000000 DOTNET_gcConcurrent=0 \
+        DOTNET_TC_DeleteCallCountingStubsAfter=0
+    exec wine "$@"
 }
+
+install_tool() (
+    cd "$work"
+    export DOTNET_CLI_TELEMETRY_OPTOUT=1 DOTNET_NOLOGO=1 DOTNET_GENERATE_ASPNET_CERTIFICATE=false
+    exec_windows "$sdk/dotnet.exe" tool install Skein.Cli --prerelease --source feed --tool-path skein
+)
 
 copy_project() {
     local built=$root/artifacts/bin/$1/release folder=$work/$1
@@ -57,7 +64,7 @@ copy_project() {
     for configuration in "$built"/*.runtimeconfig.json; do
         name=$(basename "$configuration" .runtimeconfig.json)
         NAME=$name.dll perl -0777 -pe 's/c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2/pack("a64", $ENV{NAME})/e' \
-            "$cache/microsoft.netcore.app.host.win-x64/$version/runtimes/win-x64/native/apphost.exe" >"$folder/$name.exe"
+            "$sdk"/sdk/*/AppHostTemplate/apphost.exe >"$folder/$name.exe"
     done
 }
 
@@ -66,24 +73,19 @@ case ${1-} in
         mkdir -p "$work"
         # Wine's background processes would keep the caller's pipes open.
         if [ ! -f "$WINEPREFIX/complete" ]; then create_prefix </dev/null >"$work/prefix.log" 2>&1 & fi
-        version=$(dotnet msbuild "$root/tests/wine/Runtime.proj" -t:Restore -nodeReuse:false -getProperty:BundledNETCoreAppPackageVersion)
+        rm -rf "$work/feed" "$work/skein"
+        "$root/eng/quick-dotnet" pack "$root/src/Skein.Cli" --no-build -m:1 -p:PacksEverySystem=true -o "$work/feed" >&2
         cache=$(dotnet nuget locals global-packages --list | sed -n 's/^global-packages: //p')
         ln -sfn "$cache" "$work/packages"
-        link_runtime
         for project in "${@:2}"; do copy_project "$project"; done
         wait
         [ -f "$WINEPREFIX/complete" ] || { cat "$work/prefix.log" >&2 && exit 1; }
         # Started here, the server stays for ten minutes after the last program instead of three seconds.
         { wineserver -p600 || true; wine cmd /c exit; } </dev/null >/dev/null 2>&1
+        install_tool </dev/null >&2
         ;;
     run)
-        # Wine 8 lacks a function that OpenMP calls to place its threads, and .NET 10's protection of generated code fails under it.
-        export KMP_AFFINITY=disabled DOTNET_EnableWriteXorExecute=0 DOTNET_ROOT_X64="Z:${work//\//\\}\\dotnet" \
-            NUGET_PACKAGES="Z:${work//\//\\}\\packages"
-        # On a busy machine, Wine 8 sometimes breaks a thread that .NET suspends. With these settings, short programs are not suspended.
-        export DOTNET_GCgen0size=20000000 DOTNET_GCgen0MaxBudget=20000000 DOTNET_GCLOHThreshold=1000000 DOTNET_gcConcurrent=0 \
-            DOTNET_TC_DeleteCallCountingStubsAfter=0
-        exec wine "$work/$2/$2.exe" "${@:3}"
+        exec_windows "$work/$2/$2.exe" "${@:3}"
         ;;
     stop)
         wineserver -k || true

@@ -4,33 +4,13 @@ using static Skein.EndToEnd.Packages.SmallPrograms;
 namespace Skein.EndToEnd.Packages;
 
 /// <summary><c>./skein install</c> after the first installation, which <see cref="PackageFeed"/> makes for all package tests.</summary>
-[Collection(nameof(PackageFeed))]
 [Trait("Tries", "Published")]
-public sealed class InstallTests(PackageFeed feed)
+public sealed class InstallTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     [Fact]
-    public async Task Installing_the_same_version_again_updates_the_tool_the_template_and_existing_projects()
+    public async Task Installing_the_same_version_again_updates_everything_and_uninstalling_removes_only_that()
     {
         const string Changed = "second installation";
-        string project = await feed.WriteProgramAsync("existing", Sum, "", ("Skein.Collectives", PackageFeed.Version));
-        await feed.DotnetAsync(project, [], "restore");
-
-        // MSBuild reads the variable as a property, which changes the content of every package and not its version.
-        await feed.InstallAsync([("PackageReleaseNotes", Changed)], "--no-build");
-        await feed.DotnetAsync(project, [], "restore");
-
-        Assert.All([".dotnet/tools/.store/skein.cli", ".templateengine/packages", ".nuget/packages/skein.collectives"], place =>
-        {
-            string[] packages = Directory.GetFiles(Path.Combine(feed.Home, place), "*.nupkg", SearchOption.AllDirectories);
-            Assert.NotEmpty(packages);
-            Assert.All(packages, static path => Assert.Contains(Changed, PackageFeed.Metadata(path).Elements().Select(e => e.Value)));
-        });
-        Assert.Single(Sources(feed.Home), source => source == feed.Folder);
-    }
-
-    [Fact]
-    public async Task Uninstalling_removes_what_was_installed_and_nothing_else()
-    {
         // Another home, because the other tests need the shared installation.
         string home = feed.MakeFolder("leaving"), packages = Path.Combine(home, ".local/share/skein/feed");
         (string, string?)[] environment = [("HOME", home)];
@@ -39,6 +19,21 @@ public sealed class InstallTests(PackageFeed feed)
         await feed.DotnetAsync(home, environment, "nuget", "add", "source", packages, "--name", "skein-local");
         await feed.DotnetAsync(home, environment, "tool", "install", "-g", "Skein.Cli", "--prerelease", "--source", packages);
         await feed.DotnetAsync(home, environment, "new", "install", Path.Combine(packages, $"Skein.Templates.{PackageFeed.Version}.nupkg"));
+        string project = await feed.WriteProgramAsync("existing", Sum, "", ("Skein.Collectives", PackageFeed.Version));
+        await feed.DotnetAsync(project, environment, "restore");
+
+        // MSBuild reads the variable as a property, which changes the content of every package and not its version.
+        await feed.InstallAsync([.. environment, ("PackageReleaseNotes", Changed)], "--no-build");
+        await feed.DotnetAsync(project, environment, "restore");
+
+        Assert.All([".dotnet/tools/.store/skein.cli", ".templateengine/packages", ".nuget/packages/skein.collectives"], place =>
+        {
+            string[] packages = Directory.GetFiles(Path.Combine(home, place), "*.nupkg", SearchOption.AllDirectories);
+            Assert.NotEmpty(packages);
+            Assert.All(packages, static path => Assert.Contains(Changed, PackageFeed.Metadata(path).Elements().Select(e => e.Value)));
+        });
+        Assert.Single(Sources(home), source => source == packages);
+
         string[] cached = [.. ((string[])[$"skein.training/{PackageFeed.Version}", "skein.training/9.0.0", "skein.other/1.0.0"])
             .Select(name => Directory.CreateDirectory(Path.Combine(home, ".nuget/packages", name)).FullName)];
         string[] others = [.. Sources(home).Except([packages])];

@@ -5,9 +5,8 @@ using static Skein.EndToEnd.Packages.SmallPrograms;
 namespace Skein.EndToEnd.Packages;
 
 /// <summary>The tool as installed from its package, outside the checkout.</summary>
-[Collection(nameof(PackageFeed))]
 [Trait("Tries", "Published")]
-public sealed class InstalledToolTests(PackageFeed feed)
+public sealed class InstalledToolTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     private const string Downloading = "LibTorch (first use only)";
 

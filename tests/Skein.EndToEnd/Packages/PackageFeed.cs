@@ -8,18 +8,26 @@ namespace Skein.EndToEnd.Packages;
 /// <summary>
 /// A user who has run <c>./skein install</c>: a temporary home with the feed, the tool and the template, shared by all package tests.
 /// </summary>
-[CollectionDefinition(nameof(PackageFeed))]
-public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed>
+public sealed class PackageFeed : IDisposable
 {
     // Differs from every version that the real package cache may have. Not a prerelease, for which packing has looser rules.
     public const string Version = "0.1.999";
 
+    // MSBuild, the compilers and the trimmer run long enough to need optimized code, but not profiles. Numbers are hexadecimal.
+    private static readonly (string, string?)[] BuildSettings =
+    [
+        ("DOTNET_TC_CallCountingDelayMs", null), ("DOTNET_TC_CallCountThreshold", "1000"), ("DOTNET_TieredPGO", "0"),
+        ("DOTNET_gcServer", "0"), ("DOTNET_gcConcurrent", "0"), ("DOTNET_GCgen0size", "8000000"),
+    ];
+
     private readonly string root = Directory.CreateTempSubdirectory("skein-packages-").FullName;
     private readonly Lazy<Task<string>> programs;
+    private readonly Lazy<Task> installed;
 
     public PackageFeed()
     {
         programs = new(BuildProgramsAsync);
+        installed = new(InstallFirstAsync);
         Home = MakeFolder("home");
         Scenarios = new(this);
     }
@@ -29,6 +37,9 @@ public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed
 
     /// <summary>The real package folder that has LibTorch.</summary>
     public static string LibTorchCache => Caches.First(static cache => LibTorchPackage.FindIn(cache) is not null);
+
+    /// <summary>The installation, which starts when the first test asks for it.</summary>
+    public Task Installed => installed.Value;
 
     public string Home { get; }
 
@@ -54,30 +65,12 @@ public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed
         ("HOME", Home), ("DOTNET_CLI_HOME", null), ("XDG_CACHE_HOME", null), ("XDG_DATA_HOME", null), ("NUGET_PACKAGES", null),
         ("NUGET_FALLBACK_PACKAGES", string.Join(';', Caches)),
         ("DOTNET_CLI_TELEMETRY_OPTOUT", "1"), ("DOTNET_NOLOGO", "1"), ("DOTNET_GENERATE_ASPNET_CERTIFICATE", "false"),
-        ("MSBUILDDISABLENODEREUSE", "1"),
+        ("DOTNET_CLI_WORKLOAD_UPDATE_NOTIFY_DISABLE", "true"), ("MSBUILDDISABLENODEREUSE", "1"),
         // Properties of every build. Without the links, each program would copy LibTorch's 500 MB.
         ("CreateHardLinksForCopyLocalIfPossible", "true"), ("RunAnalyzers", "false"), ("NuGetAudit", "false"),
     ];
 
-    public async ValueTask InitializeAsync()
-    {
-        await InstallAsync([], "--no-build");
-        await File.WriteAllTextAsync(Path.Combine(root, "Directory.Build.props"), """
-            <Project>
-              <PropertyGroup>
-                <TargetFramework>net10.0</TargetFramework>
-                <OutputType>Exe</OutputType>
-                <ImplicitUsings>enable</ImplicitUsings>
-              </PropertyGroup>
-            </Project>
-            """);
-    }
-
-    public ValueTask DisposeAsync()
-    {
-        Directory.Delete(root, recursive: true);
-        return ValueTask.CompletedTask;
-    }
+    public void Dispose() => Directory.Delete(root, recursive: true);
 
     /// <summary>The package's description.</summary>
     public static XElement Metadata(string path)
@@ -108,8 +101,8 @@ public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed
     }
 
     /// <summary>
-    /// Returns the program of a sample, built with packages in place of the checkout's sources, or one of <see cref="SmallPrograms"/>;
-    /// all are built at once.
+    /// Returns the program of a sample, built with packages in place of the checkout's sources, one of <see cref="SmallPrograms"/>, or
+    /// the template's, which is named Mine. All are built at once.
     /// </summary>
     public async Task<string> ProgramAsync(string name) => Path.Combine(await programs.Value, "bin", name, "release", $"{name}.dll");
 
@@ -123,22 +116,6 @@ public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed
 
     /// <summary>Creates a folder outside the checkout.</summary>
     public string MakeFolder(string name) => Directory.CreateDirectory(Path.Combine(root, name)).FullName;
-
-    /// <summary>A package like LibTorch's in that version, without its content.</summary>
-    public void OfferOtherLibTorch(string version)
-    {
-        const string name = "libtorch-cpu-linux-x64";
-        using ZipArchive package = ZipFile.Open(Path.Combine(Folder, $"{name}.{version}.nupkg"), ZipArchiveMode.Create);
-        using (var nuspec = new StreamWriter(package.CreateEntry($"{name}.nuspec").Open()))
-        {
-            nuspec.Write(
-                $"<package><metadata><id>{name}</id><version>{version}</version><authors>tests</authors>" +
-                "<description>tests</description></metadata></package>");
-        }
-
-        using Stream library = package.CreateEntry("runtimes/linux-x64/native/libtorch_cpu.so").Open();
-        library.WriteByte(0);
-    }
 
     /// <summary>Runs <c>./skein install</c>, which must succeed.</summary>
     public async Task InstallAsync((string Name, string? Value)[] environment, string option)
@@ -164,21 +141,58 @@ public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed
         return (await process.ExitAsync(TimeSpan.FromMinutes(10)), process.Output, process.Errors);
     }
 
-    internal SkeinProcess Start(string program, string folder, (string Name, string? Value)[] environment, params string[] arguments) =>
-        SkeinProcess.StartIn(folder, program, [.. UserEnvironment, .. environment], arguments);
+    internal SkeinProcess Start(string program, string folder, (string Name, string? Value)[] environment, params string[] arguments)
+    {
+        (string, string?)[] settings = arguments is ["build" or "publish" or "install", ..] ? BuildSettings : [];
+        return SkeinProcess.StartIn(folder, program, [.. UserEnvironment, .. settings, .. environment], arguments);
+    }
+
+    private async Task InstallFirstAsync()
+    {
+        await InstallAsync([], "--no-build");
+        OfferOtherLibTorch("2.9.9");
+        await File.WriteAllTextAsync(Path.Combine(root, "Directory.Build.props"), """
+            <Project>
+              <PropertyGroup>
+                <TargetFramework>net10.0</TargetFramework>
+                <OutputType>Exe</OutputType>
+                <ImplicitUsings>enable</ImplicitUsings>
+              </PropertyGroup>
+            </Project>
+            """);
+    }
+
+    /// <summary>A package like LibTorch's in that version, without its content.</summary>
+    private void OfferOtherLibTorch(string version)
+    {
+        const string name = "libtorch-cpu-linux-x64";
+        using ZipArchive package = ZipFile.Open(Path.Combine(Folder, $"{name}.{version}.nupkg"), ZipArchiveMode.Create);
+        using (var nuspec = new StreamWriter(package.CreateEntry($"{name}.nuspec").Open()))
+        {
+            nuspec.Write(
+                $"<package><metadata><id>{name}</id><version>{version}</version><authors>tests</authors>" +
+                "<description>tests</description></metadata></package>");
+        }
+
+        using Stream library = package.CreateEntry("runtimes/linux-x64/native/libtorch_cpu.so").Open();
+        library.WriteByte(0);
+    }
 
     private async Task<string> BuildProgramsAsync()
     {
         string[] small = await Task.WhenAll(SmallPrograms.All.Select(program =>
             WriteProgramAsync(program.Name, program.Source, program.Properties, program.Packages)));
+        string template = MakeFolder("Mine");
+        await DotnetAsync(template, [], "new", "skein-train", "--no-update-check");
         string solution = WriteSolution("programs",
         [
             .. Directory.GetFiles(Repository.PathOf("samples"), "*.csproj", SearchOption.AllDirectories),
-            .. small.Select(static folder => Directory.GetFiles(folder, "*proj").Single()),
+            .. small.Append(template).Select(static folder => Directory.GetFiles(folder, "*proj").Single()),
         ]);
         string artifacts = Path.GetDirectoryName(solution)!;
         await DotnetAsync(
-            artifacts, [], "build", solution, "-c", "Release", "-v", "q", $"-p:SkeinVersion={Version}", $"-p:ArtifactsPath={artifacts}");
+            artifacts, [], "build", solution, "-c", "Release", "-v", "q", "-m:1",
+            $"-p:SkeinVersion={Version}", $"-p:ArtifactsPath={artifacts}");
         return artifacts;
     }
 }

@@ -5,9 +5,8 @@ using System.Xml.Linq;
 namespace Skein.EndToEnd.Packages;
 
 /// <summary>What is in the packages, and what they say of themselves.</summary>
-[Collection(nameof(PackageFeed))]
 [Trait("Tries", "Published")]
-public sealed class PackageTests(PackageFeed feed)
+public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     [Fact]
     public void Every_package_says_what_it_is_and_under_which_licence()
@@ -95,6 +94,19 @@ public sealed class PackageTests(PackageFeed feed)
         content.Position = 0;
         using var image = new PEReader(content);
         Assert.Equal(expected, image.PEHeaders.CorHeader!.ManagedNativeHeaderDirectory.Size > 0);
+    }
+
+    // They use each other's internals. Since each also leads to Skein.Core, NuGet reports any two versions in one program.
+    [Fact]
+    public void Libraries_depend_on_the_exact_version_of_each_other()
+    {
+        string[] independent = ["Skein.Core", "Skein.Cli", "Skein.Templates", "Skein.Workloads.LectureRatings"];
+        Assert.All(Directory.GetFiles(feed.Folder, "Skein.*.nupkg"), path =>
+        {
+            string[] expected = independent.Contains(Value(PackageFeed.Metadata(path), "id")) ? [] : [$"[{PackageFeed.Version}]"];
+            Assert.Equal(expected, Dependencies(path).Where(static other => other.Id.StartsWith("Skein.", StringComparison.Ordinal))
+                .Select(static other => other.Version).Distinct());
+        });
     }
 
     [Fact]

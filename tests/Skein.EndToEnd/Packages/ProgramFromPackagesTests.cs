@@ -5,14 +5,12 @@ using static Skein.EndToEnd.Packages.SmallPrograms;
 namespace Skein.EndToEnd.Packages;
 
 /// <summary>Programs of users in repositories of their own.</summary>
-[Collection(nameof(PackageFeed))]
 [Trait("Tries", "Published")]
-public sealed class ProgramFromPackagesTests(PackageFeed feed)
+public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     [Fact]
     public async Task A_LibTorch_that_is_missing_or_not_TorchSharps_is_named_when_the_program_is_built()
     {
-        feed.OfferOtherLibTorch("2.9.9");
         string lacks = await feed.WriteProgramAsync("lacks", Sum, "", TrainingPackage);
         string arm = await feed.WriteProgramAsync(
             "arm", Sum, "<RuntimeIdentifier>linux-arm64</RuntimeIdentifier><UseAppHost>false</UseAppHost>", TrainingPackage);
@@ -20,7 +18,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed)
         string solution = feed.WriteSolution(
             "refused", ((string[])[lacks, arm, other]).Select(static folder => Directory.GetFiles(folder, "*.csproj").Single()));
         (int code, string[] output, _) =
-            await feed.RunAsync("dotnet", lacks, [], "build", solution, "-c", "Release", "-v", "q", "--nologo");
+            await feed.RunAsync("dotnet", lacks, [], "build", solution, "-c", "Release", "-v", "q", "-m:1", "--nologo");
         Assert.Equal(1, code);
         Assert.All(
             [
@@ -144,10 +142,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed)
     [Fact]
     public async Task The_templates_program_trains_on_two_processes_as_on_one()
     {
-        string folder = feed.MakeFolder("Mine");
-        await feed.DotnetAsync(folder, [], "new", "skein-train", "--no-update-check");
-        await feed.DotnetAsync(folder, [], "build", "-c", "Release", "-v", "q");
-        string program = Path.Combine("bin", "Release", "net10.0", "Mine.dll");
+        string program = await feed.ProgramAsync("Mine"), folder = feed.MakeFolder("Mine");
         string alone = Assert.Single(await feed.DotnetAsync(folder, [], program));
         Assert.StartsWith("1 ranks, 1000 steps, accuracy 0.9", alone, StringComparison.Ordinal);
 

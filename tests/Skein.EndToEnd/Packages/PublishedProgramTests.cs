@@ -7,9 +7,8 @@ using static Skein.EndToEnd.Packages.SmallPrograms;
 namespace Skein.EndToEnd.Packages;
 
 /// <summary>File-based apps of users, after <c>dotnet publish</c>.</summary>
-[Collection(nameof(PackageFeed))]
 [Trait("Tries", "Published")]
-public sealed class PublishedProgramTests(PackageFeed feed)
+public sealed class PublishedProgramTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     private const string Device = """
         using System.Runtime.CompilerServices;
@@ -91,7 +90,8 @@ public sealed class PublishedProgramTests(PackageFeed feed)
         string[] edge = [$"package Skein.Edge@{PackageFeed.Version}", logging, "property InvariantGlobalization=true"];
         string[] trimmed = [.. edge, "property TargetFramework=net8.0", "property PublishAot=false", "property PublishTrimmed=true"];
         // A file-based app is published with Native AOT by default.
-        string[] programs = await Task.WhenAll(PublishAsync("trimmed", Device, trimmed), PublishAsync("native", Device, edge));
+        string[] native = [.. edge, "property NativeDebugSymbols=false", "property StripSymbols=false"];
+        string[] programs = await Task.WhenAll(PublishAsync("trimmed", Device, trimmed), PublishAsync("native", Device, native));
         string folder = feed.MakeFolder("devices");
         await RunAsync(feed.Tool, folder, "data", "inspect", Penguins, "--target", "species", "--write-schema", "schema.json");
 

@@ -1,9 +1,10 @@
+using System.IO.Compression;
 using System.Text.Json;
 using Skein.TestKit;
 
 namespace Skein.EndToEnd.Platforms;
 
-/// <summary>The Windows build under Wine, in a folder whose name has spaces and letters beyond ASCII.</summary>
+/// <summary>The installed Windows tool under Wine, in a folder whose name has spaces and letters beyond ASCII.</summary>
 [Trait("Platform", "Wine")]
 public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
 {
@@ -20,6 +21,40 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     [MemberData(nameof(PortableTests))]
     public Task Portable_unit_tests_pass(string project) =>
         SucceedAsync(wine.StartAsync(folder, project, "--filter-trait", "Platform=Any", "--no-ansi", "--progress", "off"));
+
+    [Theory]
+    [InlineData("linux-x64", "libSkiaSharp.so", "libLibTorchSharp.so libonnxruntime.so ParquetSharpNative.so lib_lightgbm.so")]
+    [InlineData("win-x64", "libSkiaSharp.dll", "LibTorchSharp.dll onnxruntime.dll ParquetSharpNative.dll lib_lightgbm.dll")]
+    [InlineData("osx-arm64", "libSkiaSharp.dylib", "libLibTorchSharp.dylib libonnxruntime.dylib ParquetSharpNative.dylib")]
+    public async Task A_released_tool_has_the_native_libraries_of_its_system_only(string runtime, string skia, string libraries)
+    {
+        using ZipArchive package = await ZipFile.OpenReadAsync(await wine.PackageAsync(runtime));
+        string[] files = [.. package.Entries.Select(static entry => entry.FullName.Replace("tools/net10.0/any/", ""))];
+        using var reader = new StreamReader(package.Entries.Single(static entry => entry.Name == "Skein.Cli.deps.json").Open());
+        string dependencies = await reader.ReadToEndAsync(), native = $"runtimes/{runtime}/native/";
+
+        Assert.Equal([skia], files.Where(static file => file.Contains("libSkiaSharp")));
+        Assert.All(files.Where(static file => file.Contains("/native/")), file => Assert.StartsWith(native, file));
+        Assert.All(libraries.Split(' '), library => Assert.Contains(native + library, files));
+        Assert.All(libraries.Split(' '), library => Assert.Contains(native + library, dependencies));
+    }
+
+    [Fact]
+    public async Task LibTorch_and_ONNX_Runtime_name_a_missing_Visual_Cpp_runtime_in_one_line()
+    {
+        File.Copy(Repository.PathOf("data/penguins.csv"), PathOf("penguins.csv"));
+        await OnLinuxAsync("train penguins.csv --target species --max-steps 1 --run-dir run");
+        await OnLinuxAsync("export run --output model.onnx");
+
+        (string, string)[] cases = [("train digits", "msvcp140"), ("predict model.onnx penguins.csv --output out.csv", "ONNX Runtime")];
+        foreach ((string command, string library) in cases)
+        {
+            await using SkeinProcess process =
+                await wine.StartAsync(folder, "skein", [("WINEDLLOVERRIDES", "msvcp140=")], command.Split(' '));
+            Assert.Equal(1, await process.ExitAsync());
+            Assert.Matches($@"{library}.*install the Visual C\+\+ Redistributable", Assert.Single(process.Errors));
+        }
+    }
 
     [Fact]
     public async Task Checkpoints_and_models_move_between_Linux_and_Windows()
@@ -56,7 +91,7 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     public async Task A_training_on_two_threads_ends_with_the_losses_of_Linux()
     {
         const string Train = "train digits --max-steps 5 --json";
-        string[] output = await SucceedAsync(wine.StartAsync(folder, "Skein.Cli", [("OMP_NUM_THREADS", "2")], Train.Split(' ')));
+        string[] output = await SucceedAsync(wine.StartAsync(folder, "skein", [("OMP_NUM_THREADS", "2")], Train.Split(' ')));
         TrainingResult.AssertSameLosses(Last(await OnLinuxAsync(Train)).Losses(), Last(output).Losses());
     }
 
@@ -207,7 +242,7 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
 
     private string PathOf(string name) => Path.Combine(folder, name);
 
-    private Task<SkeinProcess> StartAsync(string command) => wine.StartAsync(folder, "Skein.Cli", command.Split(' '));
+    private Task<SkeinProcess> StartAsync(string command) => wine.StartAsync(folder, "skein", command.Split(' '));
 
     private SkeinProcess StartOnLinux(string command) =>
         SkeinProcess.StartIn(folder, "dotnet", [], [SkeinProcess.Program, .. command.Split(' ')]);

@@ -3,7 +3,7 @@ using Skein.TestKit;
 
 namespace Skein.EndToEnd.Platforms;
 
-/// <summary>The last build's programs under Wine, which <c>tests/wine/wine.sh</c> prepares when the first test asks.</summary>
+/// <summary>The packed tool and the portable tests under Wine, which <c>tests/wine/wine.sh</c> prepares on first use.</summary>
 public sealed class Wine : IAsyncDisposable
 {
     /// <summary>The test projects that have classes with the trait <c>Platform=Any</c>.</summary>
@@ -11,23 +11,37 @@ public sealed class Wine : IAsyncDisposable
 
     private static readonly string Script = Repository.PathOf("tests/wine/wine.sh");
 
-    private readonly Lazy<Task> prepared = new(static () => ScriptAsync(["prepare", "Skein.Cli", .. PortableTests]));
+    private readonly Lazy<Task> prepared = new(static () => ScriptAsync(["prepare", .. PortableTests]));
 
     public async ValueTask DisposeAsync()
     {
         if (prepared.IsValueCreated) await ScriptAsync("stop");
     }
 
-    /// <summary>Starts a project's program, or skips the test if Wine is not installed.</summary>
+    /// <summary>Starts <c>skein</c> or a project's program, or skips the test if Wine is not installed.</summary>
     internal Task<SkeinProcess> StartAsync(string folder, string project, params string[] arguments) =>
         StartAsync(folder, project, [], arguments);
 
     internal async Task<SkeinProcess> StartAsync(
         string folder, string project, (string Name, string? Value)[] environment, string[] arguments)
     {
-        Assert.SkipUnless(File.Exists("/usr/bin/wine") && File.Exists("/usr/bin/ld"), "needs Debian's wine, wine64 and binutils");
-        await prepared.Value;
+        await PrepareAsync();
         return SkeinProcess.StartIn(folder, Script, environment, ["run", project, .. arguments]);
+    }
+
+    /// <summary>Returns the path of the tool's package for a runtime, packed as for a release.</summary>
+    internal async Task<string> PackageAsync(string runtime)
+    {
+        await PrepareAsync();
+        return Directory.GetFiles(Repository.PathOf("artifacts/wine/feed"), $"Skein.Cli.{runtime}.*.nupkg").Single();
+    }
+
+    private Task PrepareAsync()
+    {
+        Assert.SkipUnless(
+            File.Exists("/usr/bin/wine") && File.Exists("/usr/bin/ld") && Directory.Exists(Repository.PathOf("artifacts/windows-sdk")),
+            "needs Wine, binutils and the .NET SDK for Windows, which .ci/install installs");
+        return prepared.Value;
     }
 
     // Not a SkeinProcess, which would kill the server that the script leaves running.
