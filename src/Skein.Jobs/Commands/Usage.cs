@@ -17,14 +17,7 @@ public static class Usage
     public static T Of<T>(Func<T> read)
     {
         ArgumentNullException.ThrowIfNull(read);
-        try
-        {
-            return read();
-        }
-        catch (Exception error) when (error is FormatException or ArgumentException or OverflowException)
-        {
-            throw new UsageException(Messages.Describe(error));
-        }
+        return Refusing(static error => error is FormatException or ArgumentException or OverflowException, read);
     }
 
     /// <summary>Loads data, and turns the errors of missing, unreadable or bad files into a <see cref="UsageException"/>.</summary>
@@ -74,6 +67,30 @@ public static class Usage
         if (typeof(T) == typeof(float) || typeof(T) == typeof(double)) style |= NumberStyles.AllowDecimalPoint | NumberStyles.AllowExponent;
         return T.TryParse(text, style, CultureInfo.InvariantCulture, out value) && T.IsFinite(value);
     }
+
+    /// <summary>Reads data, and turns the errors of missing, unreadable or bad files into a <see cref="UsageException"/>.</summary>
+    internal static T OfData<T>(Func<T> read) => Refusing(IsBadData, read);
+
+    /// <summary>Turns the errors that the user's input causes into a <see cref="UsageException"/>, optionally reworded.</summary>
+    internal static T Refusing<T>(Predicate<Exception> isOfInput, Func<T> work, Func<string, string>? reword = null)
+    {
+        try
+        {
+            return work();
+        }
+        catch (Exception error) when (isOfInput(error))
+        {
+            throw new UsageException(reword?.Invoke(Messages.Describe(error)) ?? Messages.Describe(error));
+        }
+    }
+
+    internal static void Refusing(Predicate<Exception> isOfInput, Action work) => Refusing(isOfInput, () =>
+    {
+        work();
+        return true;
+    });
+
+    internal static bool IsBadDataOrArgument(Exception error) => IsBadData(error) || error is ArgumentException;
 
     internal static bool IsBadData(Exception error) =>
         error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or UnauthorizedAccessException;

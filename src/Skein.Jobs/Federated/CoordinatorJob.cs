@@ -127,14 +127,7 @@ public sealed record CoordinatorJob : FederatedJob
             RedisPassword = Environment.GetEnvironmentVariable("SKEIN_REDIS_PASSWORD"),
             Listen = Listen,
         };
-        try
-        {
-            FederatedServer.Validate(options);
-            return (task, options);
-        }
-        catch (Exception error) when (error is FederatedException or ArgumentException)
-        {
-            throw new UsageException(Messages.Describe(error));
-        }
+        Usage.Refusing(static error => error is FederatedException or ArgumentException, () => FederatedServer.Validate(options));
+        return (task, options);
     }
 }

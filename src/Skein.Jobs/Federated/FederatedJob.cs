@@ -199,14 +199,7 @@ public abstract record FederatedJob
         if (text is null or "none") return null;
         CompressionSpec method = Usage.Of(() => CompressionSpec.Parse(text));
         if (known.Length > 0) Usage.OneOf($"method of {option}", method.Name, known);
-        try
-        {
-            method.CreateCodec(seed: 0);
-            return method;
-        }
-        catch (NotSupportedException error)
-        {
-            throw new UsageException(error.Message);
-        }
+        Usage.Refusing(static error => error is NotSupportedException, () => method.CreateCodec(seed: 0));
+        return method;
     }
 }

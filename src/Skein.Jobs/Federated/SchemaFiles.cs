@@ -11,11 +11,11 @@ internal static class SchemaFiles
     public static IReadOnlyList<string> DraftOptions { get; } = ["--target", "--task", "--image-size", "--ignore", "--column"];
 
     /// <exception cref="UsageException">The file is missing or invalid.</exception>
-    public static DataSchema Load(string path) => Refusing(() => DataSchema.Load(path));
+    public static DataSchema Load(string path) => Usage.Refusing(IsOfInput, () => DataSchema.Load(path));
 
     /// <summary>Drafts the schema of a table or of images.</summary>
     /// <exception cref="UsageException">The data is bad, or an option does not suit it.</exception>
-    public static DataSchema Draft(JobSpec spec, string data) => Refusing(() =>
+    public static DataSchema Draft(JobSpec spec, string data) => Usage.Refusing(IsOfInput, () =>
     {
         bool hasImages = ImageSet.Holds(data);
         string[] unused = hasImages ? ["--target", "--ignore", "--column"] : ["--image-size"];
@@ -40,17 +40,13 @@ internal static class SchemaFiles
     /// <exception cref="UsageException">The file cannot be written.</exception>
     public static void Write(DataSchema schema, string path)
     {
-        if (Refusing(() => new FileInfo(path) is { Exists: true, Length: > 0 } file
+        if (Usage.Refusing(IsOfInput, () => new FileInfo(path) is { Exists: true, Length: > 0 } file
             && (file.Length > DataSchema.SizeLimit || !File.ReadAllText(path).Contains("skein-schema", StringComparison.Ordinal))))
         {
             throw new UsageException($"{path} exists and is not a schema: choose another name");
         }
 
-        Refusing(() =>
-        {
-            schema.Save(path);
-            return path;
-        });
+        Usage.Refusing(IsOfInput, () => schema.Save(path));
         string disclosed = schema.Image is null
             ? "the columns' names and types, all labels, a rounded range of each number and date column, and every category and word that "
                 + $"occurs in {schema.MinimumCount} or more rows"
@@ -58,15 +54,6 @@ internal static class SchemaFiles
         Messages.Inform($"wrote {path}, which discloses {disclosed}. No privacy guarantee covers it: review it before you share it.");
     }
 
-    private static T Refusing<T>(Func<T> work)
-    {
-        try
-        {
-            return Usage.Of(work);
-        }
-        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
-        {
-            throw new UsageException(error.Message);
-        }
-    }
+    private static bool IsOfInput(Exception error) => error
+        is InvalidDataException or IOException or UnauthorizedAccessException or FormatException or ArgumentException or OverflowException;
 }

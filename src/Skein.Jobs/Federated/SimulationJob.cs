@@ -161,15 +161,7 @@ public sealed record SimulationJob : FederatedJob
     /// <summary>Raises the refusals that need the model or the data, while the run directory is still unchanged.</summary>
     private async Task CheckAsync(FederatedSimulation simulation, SimulationData data, CancellationToken cancellationToken)
     {
-        try
-        {
-            simulation.Validate();
-        }
-        catch (Exception error) when (error is NotSupportedException or ArgumentException)
-        {
-            throw new UsageException(Messages.Describe(error));
-        }
-
+        Usage.Refusing(static error => error is NotSupportedException or ArgumentException, simulation.Validate);
         if (!simulation.IsWithinBudget)
         {
             throw new UsageException(

@@ -48,7 +48,7 @@ public sealed class TableModel : IDisposable
     public static TableModel Load(string path)
     {
         ArgumentNullException.ThrowIfNull(path);
-        return new(path, Refusing(() => Open(path, null, TrainedModel.LoadPredictor)), null, null);
+        return new(path, Usage.Refusing(Usage.IsBadDataOrArgument, () => Open(path, null, TrainedModel.LoadPredictor)), null, null);
     }
 
     /// <summary>Predicts for one row.</summary>
@@ -154,18 +154,6 @@ public sealed class TableModel : IDisposable
         return load(copy.Path);
     }
 
-    private static T Refusing<T>(Func<T> work, Func<string, string>? explain = null)
-    {
-        try
-        {
-            return work();
-        }
-        catch (Exception error) when (Usage.IsBadData(error) || error is ArgumentException)
-        {
-            throw new UsageException(explain?.Invoke(Messages.Describe(error)) ?? Messages.Describe(error));
-        }
-    }
-
     private T Read<T>(
         IEnumerable rows, PredictionOptions? options, bool withTarget, Func<T> ofNoRows, Func<Predictor, string, PredictionOptions, T> work)
     {
@@ -181,7 +169,7 @@ public sealed class TableModel : IDisposable
 
         try
         {
-            if (rows is string data) return Refusing(() => work(model, data, options));
+            if (rows is string data) return Usage.Refusing(Usage.IsBadDataOrArgument, () => work(model, data, options));
             string?[] labels = withTarget ? [options.TargetColumn, model.RowPreprocessor?.Target.Name] : [];
             return ReadRecords(
                 rows, options, [.. options.CopyColumns, .. labels.OfType<string>()], ofNoRows, reading => work(model, RowsName, reading));
@@ -227,6 +215,6 @@ public sealed class TableModel : IDisposable
             Notice = options.Notice is { } notice ? line => notice(writer.Explain(line, RowsName)) : null,
             NoticeRaised = found => options.NoticeRaised?.Invoke(found with { Text = writer.Explain(found.Text, RowsName) }),
         };
-        return Refusing(() => work(reading), message => writer.Explain(message, RowsName));
+        return Usage.Refusing(Usage.IsBadDataOrArgument, () => work(reading), message => writer.Explain(message, RowsName));
     }
 }

@@ -46,15 +46,8 @@ internal sealed partial class RunMirror : IDisposable
     /// <exception cref="UsageException">The bucket does not exist.</exception>
     public S3Folder List(string folder)
     {
-        try
-        {
-            S3Folder found = Storage.ListFolder(folder);
-            return found with { Files = [.. found.Files.Where(static file => IsSafe(file.Key))] };
-        }
-        catch (FileNotFoundException error)
-        {
-            throw new UsageException(error.Message);
-        }
+        S3Folder found = Usage.Refusing(static error => error is FileNotFoundException, () => Storage.ListFolder(folder));
+        return found with { Files = [.. found.Files.Where(static file => IsSafe(file.Key))] };
     }
 
     /// <summary>Downloads an object into a directory, atomically and with the object's time, by which readers tell a live run.</summary>

@@ -47,17 +47,12 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     public static void CheckUnused(TrainOptions options)
     {
         CheckpointSettings settings = options.Checkpoints;
-        try
+        Usage.Refusing(static error => error is InvalidDataException, () =>
         {
             // Without a run directory there will be a new one, which has no checkpoints.
             if (settings.Storage is null && options.RunDirectory is null) settings.ResumeFrom?.Open();
             else settings.ToOptions(options.RunDirectory ?? "", options).CheckResume();
-        }
-        catch (InvalidDataException error)
-        {
-            throw new UsageException(error.Message);
-        }
-
+        });
         if (settings.Resume) WarnOfChangedSettings(options);
         if (options is not { Checkpoints.Storage: null, RunDirectory: { } run } || settings.Continues(run)) return;
         if (Checkpoint.CompletedSteps(settings.StorageOf(run)) is not [> 0 and var last, ..]) return;

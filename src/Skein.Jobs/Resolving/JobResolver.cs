@@ -74,16 +74,12 @@ internal static class JobResolver
     /// <param name="fold">The fold to hold out, whose whole model one worker trains; null for the job itself.</param>
     public static TrainOptions PrepareData(TrainOptions job, ProcessGroup? group = null, int? fold = null)
     {
-        try
+        return Usage.Refusing(Usage.IsBadDataOrArgument, () =>
         {
             TaskOptions options = job.Spec.ToTaskOptions(SharedReading.Of(group));
             if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
             return FillDefaults(job with { Data = job.Task.Prepare(options) });
-        }
-        catch (Exception error) when (Usage.IsBadData(error) || error is ArgumentException)
-        {
-            throw new UsageException(Messages.Describe(error));
-        }
+        });
     }
 
     /// <summary>Stage 3: gives the options that the user left out the defaults of the network as fitted to its data.</summary>

@@ -29,17 +29,9 @@ internal static class PretrainedChoice
     }
 
     /// <summary>Runs <paramref name="open"/>, and reports a bad option, or a missing or bad model or file, as bad usage.</summary>
-    public static T Opening<T>(Func<T> open)
-    {
-        try
-        {
-            return Usage.Of(open);
-        }
-        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException or NotSupportedException)
-        {
-            throw new UsageException(error.Message);
-        }
-    }
+    public static T Opening<T>(Func<T> open) => Usage.Refusing(
+        static error => error is InvalidDataException or IOException or UnauthorizedAccessException or NotSupportedException,
+        () => Usage.Of(open));
 
     private static bool HoldsModel(string folder) => File.Exists(Path.Combine(folder, RunFiles.Job))
         // Run directories are often named after the built-in model that they trained.

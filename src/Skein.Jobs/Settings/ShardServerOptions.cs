@@ -67,17 +67,8 @@ public sealed record ShardServerOptions
 
     /// <summary>Parses a coordinator's address.</summary>
     /// <exception cref="UsageException">It is not HOST:PORT.</exception>
-    public static (string Host, int Port) ParseCoordinator(string address)
-    {
-        try
-        {
-            return ParameterServerOptions.ParseAddress(address);
-        }
-        catch (RendezvousException error)
-        {
-            throw new UsageException(error.Message);
-        }
-    }
+    public static (string Host, int Port) ParseCoordinator(string address) =>
+        Usage.Refusing(static error => error is RendezvousException, () => ParameterServerOptions.ParseAddress(address));
 
     /// <summary>Returns the settings that launch the servers as <c>skein parameter-server serve</c> processes.</summary>
     /// <param name="command">The program and leading arguments that start <c>skein</c>.</param>

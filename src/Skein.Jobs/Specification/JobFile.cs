@@ -84,14 +84,7 @@ internal sealed class JobFile(string source)
             throw Error(node, $"'version' is {Describe(node)}: expected {JobSpec.Format.Version}");
         }
 
-        try
-        {
-            JobSpec.Format.Check(source, version);
-        }
-        catch (InvalidDataException error)
-        {
-            throw new UsageException(error.Message);
-        }
+        Usage.Refusing(static error => error is InvalidDataException, () => JobSpec.Format.Check(source, version));
     }
 
     private object? ReadValue(JobOption option, string name, ConfigNode node)

@@ -104,14 +104,9 @@ public sealed class ClientSplit
         ArgumentNullException.ThrowIfNull(data);
         if (Clients is not { } clients) return [.. Sources(data).Select(static client => client.Train)];
         if (SamplesDrawn(Partition) is { } samples) return new DrawnClients(data.Train.Count, clients, samples, seed);
-        try
-        {
-            return Usage.Of(() => (DataPartition.Parse(Partition) ?? new EvenPartition()).Divide(data.Train, clients, seed));
-        }
-        catch (InvalidOperationException error)
-        {
-            throw new UsageException(error.Message);
-        }
+        return Usage.Refusing(
+            static error => error is InvalidOperationException,
+            () => Usage.Of(() => (DataPartition.Parse(Partition) ?? new EvenPartition()).Divide(data.Train, clients, seed)));
     }
 
     /// <summary>Returns the indices of each client's samples, given every sample's class.</summary>

@@ -80,8 +80,8 @@ internal sealed record DeviceData(
         ModelDescription description = columns is null ? task.Agree(null) : ModelDescription.Parse(
             Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, columns, cancellationToken)),
             "the coordinator's model description");
-        InMemoryDataset? calibration = task.Calibration is not null ? BadInput.Refuse(() => train.Encode(description, heldOut)) : null;
-        return BadInput.Refuse(() => new DeviceData(
+        InMemoryDataset? calibration = task.Calibration is not null ? Usage.OfData(() => train.Encode(description, heldOut)) : null;
+        return Usage.OfData(() => new DeviceData(
             task.CreateModel(description, job.Seed), description, train.Encode(description, kept),
             test?.Encode(description, test.All) ?? calibration)
         { Calibration = calibration });

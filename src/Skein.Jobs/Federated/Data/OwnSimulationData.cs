@@ -72,7 +72,7 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
         PooledStatistics? statistics = task.Plan is not { } plan ? null : Usage.Of(() => SimulatedStatistics.Compute(
             plan, [.. Clients.Select(ColumnsOf)], privacy, secureAggregation));
         (Agreed, isPrivate) = (Usage.Of(() => task.Agree(statistics)), privacy is not null);
-        Samples = BadInput.Refuse(
+        Samples = Usage.OfData(
             () => new WorkloadData(train.Samples.Encode(Agreed, train.Rows), test.Samples.Encode(Agreed, test.Rows)));
 
         LocalColumns ColumnsOf(IReadOnlyList<int> own) =>

@@ -15,7 +15,7 @@ internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> mo
 
     /// <summary>Returns the names of all columns but the label, in the file's order.</summary>
     /// <exception cref="UsageException">The file is not a table, or has no label.</exception>
-    public IReadOnlyList<string> FeaturesOf(string path) => BadInput.Refuse<IReadOnlyList<string>>(() =>
+    public IReadOnlyList<string> FeaturesOf(string path) => Usage.OfData<IReadOnlyList<string>>(() =>
     {
         Table table = Table.Open(path, options);
         string label = table.GetColumn(Label);
@@ -24,7 +24,7 @@ internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> mo
 
     /// <summary>Reads the named features, in that order, and the label.</summary>
     /// <exception cref="UsageException">A column is missing, or the model cannot use a row; names the file and the line.</exception>
-    public InMemoryDataset Read(string path, IReadOnlyList<string> features) => BadInput.Refuse(() =>
+    public InMemoryDataset Read(string path, IReadOnlyList<string> features) => Usage.OfData(() =>
     {
         long size = workload.SampleShape.Aggregate(1L, static (product, length) => product * length);
         if (workload.SampleShape.Count > 0 && size != features.Count)
@@ -104,24 +104,6 @@ internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> mo
         catch (Exception error) when (error is ExternalException or ArgumentException)
         {
             return $"the model of {workload.Name} cannot use this row: {error.Message.Split('\n')[0]}";
-        }
-    }
-}
-
-/// <summary>Turns the errors of the readers of users' files into refusals.</summary>
-internal static class BadInput
-{
-    /// <exception cref="UsageException">A file is missing or invalid.</exception>
-    public static T Refuse<T>(Func<T> read)
-    {
-        try
-        {
-            return read();
-        }
-        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException
-            or UnauthorizedAccessException)
-        {
-            throw new UsageException(error.Message);
         }
     }
 }

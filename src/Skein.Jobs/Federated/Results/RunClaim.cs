@@ -36,15 +36,8 @@ internal sealed class RunClaim : IDisposable
     public static RunClaim Take(string? requested, string name)
     {
         var claim = new RunClaim(requested, name);
-        try
-        {
-            ModelFolder.CheckReplaceable(Path.Combine(claim.FullPath, ModelFolder.Name));
-        }
-        catch (IOException error)
-        {
-            throw new UsageException(error.Message);
-        }
-
+        string model = Path.Combine(claim.FullPath, ModelFolder.Name);
+        Usage.Refusing(static error => error is IOException, () => ModelFolder.CheckReplaceable(model));
         if (!RunDirectoryLock.IsKeptByLauncher(claim.FullPath)) claim.held = RunDirectoryLock.Take(claim.FullPath);
         return claim;
     }

@@ -21,7 +21,7 @@ internal sealed class SchemaTask : FederatedTask
 
     private SchemaTask(string json, string source, TaskOptions options)
     {
-        Schema = BadInput.Refuse(() => DataSchema.Parse(json, source));
+        Schema = Usage.OfData(() => DataSchema.Parse(json, source));
         (task, recipe) = PretrainedChoice.Opening(() => TaskRegistry.All
             .Select(one => (one, Recipe: one.Federate(Schema, options)!)).First(static offer => offer.Recipe is not null));
         Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) : null;
@@ -79,7 +79,7 @@ internal sealed class SchemaTask : FederatedTask
     /// <summary>Reads and checks labeled data; <see cref="PartyFile"/> describes the arguments.</summary>
     /// <exception cref="UsageException">A column is missing, a label is unknown, or a row is bad; names the file.</exception>
     public PartySamples Read(string path, TableOptions options, string? sourceColumn = null) =>
-        BadInput.Refuse(() => recipe.Read(new(path, options, sourceColumn, NoticeLog.Raise)));
+        Usage.OfData(() => recipe.Read(new(path, options, sourceColumn, NoticeLog.Raise)));
 
     public override Task<SimulationData> LoadAsync(SimulationJob job, ClientSplit split, CancellationToken cancellationToken) =>
         Task.FromResult<SimulationData>(OwnSimulationData.Read(job, this, split));
