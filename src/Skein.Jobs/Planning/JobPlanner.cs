@@ -1,6 +1,6 @@
 using System.ComponentModel;
 using Skein.Collectives;
-using Skein.Core.Platform;
+using Skein.Core;
 using Skein.Core.Runs;
 using Skein.Training.Planning;
 
@@ -106,26 +106,19 @@ public sealed class JobPlanner
     {
         ArgumentNullException.ThrowIfNull(runner);
         ArgumentNullException.ThrowIfNull(prediction);
-        string directory = Directory.CreateTempSubdirectory("skein-plan-").FullName;
-        try
+        using var directory = new TemporaryDirectory("skein-plan-");
+        // Enough epochs for the steps, however few samples there are.
+        JobSpec trial = Apply(prediction.Plan) with { Epochs = steps, MaxSteps = steps, RunDirectory = directory.FullPath };
+        JobResult result = await runner.RunIsolatedAsync(trial, null, cancellationToken);
+        if (result.Summary is not { } summary)
         {
-            // Enough epochs for the steps, however few samples there are.
-            JobSpec trial = Apply(prediction.Plan) with { Epochs = steps, MaxSteps = steps, RunDirectory = directory };
-            JobResult result = await runner.RunIsolatedAsync(trial, null, cancellationToken);
-            if (result.Summary is not { } summary)
-            {
-                throw new InvalidOperationException($"the trial run of the best plan failed: {result.Failure ?? "it was interrupted"}");
-            }
+            throw new InvalidOperationException($"the trial run of the best plan failed: {result.Failure ?? "it was interrupted"}");
+        }
 
-            IReadOnlyList<StepLine> lines = RunReader.ReadSteps(Path.Combine(directory, RunFiles.Metrics));
-            double[] durations = [.. lines.Skip(WarmUpSteps).DefaultIfEmpty(lines[^1]).Select(static line => line.StepSeconds).Order()];
-            return new PlanCheck(
-                steps, prediction.StepSeconds, durations[durations.Length / 2], (long)prediction.MemoryBytes, summary.PeakRssBytes);
-        }
-        finally
-        {
-            SystemFiles.Current.DiscardDirectory(directory);
-        }
+        IReadOnlyList<StepLine> lines = RunReader.ReadSteps(directory.PathOf(RunFiles.Metrics));
+        double[] durations = [.. lines.Skip(WarmUpSteps).DefaultIfEmpty(lines[^1]).Select(static line => line.StepSeconds).Order()];
+        return new PlanCheck(
+            steps, prediction.StepSeconds, durations[durations.Length / 2], (long)prediction.MemoryBytes, summary.PeakRssBytes);
     }
 
     /// <summary>Profiles the model, in a process that <see cref="RankAsync"/> has started.</summary>

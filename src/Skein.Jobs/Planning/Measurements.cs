@@ -1,5 +1,5 @@
 using System.Text.Json;
-using Skein.Core.Platform;
+using Skein.Core;
 using Skein.Hosting;
 using Skein.Training.Planning;
 
@@ -60,33 +60,26 @@ internal static class Measurements
 
     private static async Task<string> RunAsync(JobRunner runner, string[] arguments, JobSpec spec, int processes, string file)
     {
-        string directory = Directory.CreateTempSubdirectory("skein-plan-").FullName;
-        try
+        using var directory = new TemporaryDirectory("skein-plan-");
+        LaunchOutcome outcome = await Launcher.RunAsync(new LaunchOptions
         {
-            LaunchOutcome outcome = await Launcher.RunAsync(new LaunchOptions
-            {
-                Program = runner.Command[0],
-                Arguments = [.. runner.Command.Skip(1), .. arguments],
-                Environment = new Dictionary<string, string> { [JobSpec.Variable] = spec.ToJson() },
-                ProcessesPerNode = processes,
-                RunDirectory = directory,
-                Output = LaunchOutput.None,
-            });
-            if (outcome.ExitCode == ExitCodes.Interrupted) throw new OperationCanceledException();
-            if (outcome.ExitCode != 0)
-            {
-                string cause = (outcome.FailedRank is { } failed ? Messages.LastIn(outcome.LastLines[failed]) : null)
-                    ?? $"the measurement run failed: {outcome.Failure}";
-                cause = ThreadWorkers.Explain(cause, runner, spec);
-                throw outcome.ExitCode == ExitCodes.BadUsage ? new UsageException(cause) : new InvalidOperationException(cause);
-            }
+            Program = runner.Command[0],
+            Arguments = [.. runner.Command.Skip(1), .. arguments],
+            Environment = new Dictionary<string, string> { [JobSpec.Variable] = spec.ToJson() },
+            ProcessesPerNode = processes,
+            RunDirectory = directory.FullPath,
+            Output = LaunchOutput.None,
+        });
+        if (outcome.ExitCode == ExitCodes.Interrupted) throw new OperationCanceledException();
+        if (outcome.ExitCode != 0)
+        {
+            string cause = (outcome.FailedRank is { } failed ? Messages.LastIn(outcome.LastLines[failed]) : null)
+                ?? $"the measurement run failed: {outcome.Failure}";
+            cause = ThreadWorkers.Explain(cause, runner, spec);
+            throw outcome.ExitCode == ExitCodes.BadUsage ? new UsageException(cause) : new InvalidOperationException(cause);
+        }
 
-            return await File.ReadAllTextAsync(Path.Combine(directory, file));
-        }
-        finally
-        {
-            SystemFiles.Current.DiscardDirectory(directory);
-        }
+        return await File.ReadAllTextAsync(directory.PathOf(file));
     }
 
     private sealed record BenchReport(string Transport, BenchResult[] Results);

@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Formats.Tar;
 using System.Text.RegularExpressions;
+using Skein.Core;
 
 namespace Skein.Workloads.Fetching;
 
@@ -31,26 +32,20 @@ internal sealed partial class DebianPackage(string name, IProgress<FetchProgress
     /// <exception cref="FetchException">apt does not know the package, or does not reach its sources.</exception>
     internal async Task<Uri> LocateAsync(CancellationToken cancellationToken)
     {
-        string folder = Directory.CreateTempSubdirectory("skein-apt-").FullName;
-        try
-        {
-            string[] locate = ["-qq", "download", "--print-uris", name];
-            string systems = Configure(folder, "systems.conf", "");
-            Said answer = await AskAptAsync(["-c", systems, .. locate], folder, cancellationToken).ConfigureAwait(false);
-            if (ReadAddress(answer) is { } known) return known;
+        using var temporary = new TemporaryDirectory("skein-apt-");
+        string folder = temporary.FullPath;
+        string[] locate = ["-qq", "download", "--print-uris", name];
+        string systems = Configure(folder, "systems.conf", "");
+        Said answer = await AskAptAsync(["-c", systems, .. locate], folder, cancellationToken).ConfigureAwait(false);
+        if (ReadAddress(answer) is { } known) return known;
 
-            progress?.Report(new($"looking up {name} in the Debian package sources"));
-            string lists = Directory.CreateDirectory(Path.Combine(folder, "lists", "partial")).Parent!.FullName;
-            string fresh = Configure(folder, "fresh.conf", $"Dir::State::lists \"{lists}/\";");
-            Said update = await AskAptAsync(["-c", fresh, "-qq", "update"], folder, cancellationToken).ConfigureAwait(false);
-            answer = await AskAptAsync(["-c", fresh, .. locate], folder, cancellationToken).ConfigureAwait(false);
-            return ReadAddress(answer) ?? throw new FetchException(update.Problem ?? answer.Problem ??
-                "apt-get returned no download URL for the package");
-        }
-        finally
-        {
-            Directory.Delete(folder, recursive: true);
-        }
+        progress?.Report(new($"looking up {name} in the Debian package sources"));
+        string lists = Directory.CreateDirectory(Path.Combine(folder, "lists", "partial")).Parent!.FullName;
+        string fresh = Configure(folder, "fresh.conf", $"Dir::State::lists \"{lists}/\";");
+        Said update = await AskAptAsync(["-c", fresh, "-qq", "update"], folder, cancellationToken).ConfigureAwait(false);
+        answer = await AskAptAsync(["-c", fresh, .. locate], folder, cancellationToken).ConfigureAwait(false);
+        return ReadAddress(answer) ?? throw new FetchException(update.Problem ?? answer.Problem ??
+            "apt-get returned no download URL for the package");
     }
 
     /// <summary>Writes those of a downloaded package's files that are in one of its folders into another.</summary>

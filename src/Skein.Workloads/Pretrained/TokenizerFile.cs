@@ -2,6 +2,7 @@ using System.Buffers.Binary;
 using System.Buffers.Text;
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using Skein.Core;
 using Tokenizers.HuggingFace.Tokenizer;
 
 namespace Skein.Workloads.Pretrained;
@@ -43,17 +44,10 @@ internal sealed class TokenizerFile
         content.Fields["padding"] = null;
 
         // The library reads only files.
-        DirectoryInfo temporary = Directory.CreateTempSubdirectory("skein-tokenizer-");
-        try
-        {
-            string path = System.IO.Path.Combine(temporary.FullName, Name);
-            File.WriteAllBytes(path, JsonSerializer.SerializeToUtf8Bytes(content.Fields));
-            return (file, file.Call(() => Tokenizer.FromFile(path)));
-        }
-        finally
-        {
-            temporary.Delete(recursive: true);
-        }
+        using var temporary = new TemporaryDirectory("skein-tokenizer-");
+        string path = temporary.PathOf(Name);
+        File.WriteAllBytes(path, JsonSerializer.SerializeToUtf8Bytes(content.Fields));
+        return (file, file.Call(() => Tokenizer.FromFile(path)));
     }
 
     public int[] Encode(Tokenizer native, string text, bool addSpecialTokens) =>

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Core;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
@@ -28,35 +29,21 @@ internal sealed class RoundFiles(CheckpointStorage storage, long jobId)
 
     public void Write(string name, IEnumerable<(string Name, Tensor Value)> tensors)
     {
-        DirectoryInfo temporary = Directory.CreateTempSubdirectory("skein-round-");
-        try
-        {
-            string path = Path.Combine(temporary.FullName, name);
-            SafeTensors.Write(path, tensors);
-            using FileStream content = File.OpenRead(path);
-            storage.Write(folder, name, content);
-        }
-        finally
-        {
-            temporary.Delete(recursive: true);
-        }
+        using var temporary = new TemporaryDirectory("skein-round-");
+        string path = temporary.PathOf(name);
+        SafeTensors.Write(path, tensors);
+        using FileStream content = File.OpenRead(path);
+        storage.Write(folder, name, content);
     }
 
     /// <summary>Enumerates a file's tensors, which the caller disposes.</summary>
     /// <exception cref="FileNotFoundException">The storage does not have the file.</exception>
     public IEnumerable<(string Name, Tensor Value)> Read(string name)
     {
-        DirectoryInfo temporary = Directory.CreateTempSubdirectory("skein-round-");
-        try
-        {
-            string path = Path.Combine(temporary.FullName, name);
-            Download(name, path);
-            foreach ((string Name, Tensor Value) tensor in SafeTensors.Read(path)) yield return tensor;
-        }
-        finally
-        {
-            temporary.Delete(recursive: true);
-        }
+        using var temporary = new TemporaryDirectory("skein-round-");
+        string path = temporary.PathOf(name);
+        Download(name, path);
+        foreach ((string Name, Tensor Value) tensor in SafeTensors.Read(path)) yield return tensor;
     }
 
     /// <summary>Deletes the files of all other steps.</summary>
