@@ -1,3 +1,4 @@
+using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Collectives;
@@ -113,17 +114,8 @@ internal abstract class FederatedTask
         return model;
     }
 
-    private static PublishedTask? Read(string? description)
-    {
-        try
-        {
-            return description is null ? null : JsonSerializer.Deserialize<PublishedTask>(description, JsonSerializerOptions.Web);
-        }
-        catch (JsonException)
-        {
-            return null;
-        }
-    }
+    private static PublishedTask? Read(string? description) =>
+        description is null ? null : ForeignJson.ParseOrNull<PublishedTask>(Encoding.UTF8.GetBytes(description), JsonSerializerOptions.Web);
 
     protected sealed record PublishedTask(string? Workload, string? Model, string? Schema = null)
     {

@@ -81,7 +81,8 @@ internal sealed partial class FunctionClient : IDisposable
         {
             using HttpResponseMessage response = await client.SendAsync(request, cancellationToken);
             HasAnswered = true;
-            return Parse(await response.Content.ReadAsByteArrayAsync(cancellationToken)) ?? OfPlatform((int)response.StatusCode);
+            byte[] body = await response.Content.ReadAsByteArrayAsync(cancellationToken);
+            return ForeignJson.ParseOrNull<InvocationResult>(body, Invocation.Json) ?? OfPlatform((int)response.StatusCode);
         }
         catch (Exception error) when (error is HttpRequestException or IOException or AmazonClientException
             || (error is OperationCanceledException && !cancellationToken.IsCancellationRequested))
@@ -91,18 +92,6 @@ internal sealed partial class FunctionClient : IDisposable
     }
 
     public void Dispose() => client.Dispose();
-
-    private static InvocationResult? Parse(byte[] body)
-    {
-        try
-        {
-            return JsonSerializer.Deserialize<InvocationResult>(body, Invocation.Json);
-        }
-        catch (JsonException)
-        {
-            return null;
-        }
-    }
 
     // The answer is not the function's. Lambda's Invoke API reports a crash with 200.
     private InvocationResult OfPlatform(int status) => status switch

@@ -1,7 +1,6 @@
 using System.Diagnostics;
 using System.Security.Cryptography;
 using System.Text;
-using System.Text.Json;
 using Skein.Hosting.Clusters;
 
 namespace Skein.Jobs.Tuning;
@@ -137,29 +136,19 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
     /// <summary>Finds a job's summary and error in its output, since the tuner may not see its run directory.</summary>
     private sealed class JobLog
     {
-        private string? json;
+        private byte[]? json;
 
         public string? Error { get; private set; }
 
-        public TrainSummary? Summary
-        {
-            get
-            {
-                try
-                {
-                    return json is null ? null : JsonSerializer.Deserialize<TrainSummary>(json, TrainSummary.Json);
-                }
-                catch (JsonException)
-                {
-                    return null;
-                }
-            }
-        }
+        public TrainSummary? Summary => json is null ? null : ForeignJson.ParseOrNull<TrainSummary>(json, TrainSummary.Json);
 
         // Back ends may put a node's name before each line.
         public void Add(string line)
         {
-            if (line.IndexOf("{\"workload\":", StringComparison.Ordinal) is >= 0 and var start) json = line[start..];
+            if (line.IndexOf("{\"workload\":", StringComparison.Ordinal) is >= 0 and var start)
+            {
+                json = Encoding.UTF8.GetBytes(line[start..]);
+            }
             else if (line.IndexOf(Messages.Prefix, StringComparison.Ordinal) is >= 0 and var prefix)
             {
                 // A rank's error is followed by its launcher's, which names only the exit code.
