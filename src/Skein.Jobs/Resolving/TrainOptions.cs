@@ -62,7 +62,7 @@ internal sealed record TrainOptions
     public double LearningRate { get; init; }
 
     /// <summary>The precision: <c>fp32</c>, <c>bf16</c>, <c>bf16-mixed</c> or <c>fp16-mixed</c>.</summary>
-    public required string Precision { get; init; }
+    public string Precision => PrecisionSettings.Read(Spec);
 
     /// <summary>The adapters to train. Null: the whole model is trained.</summary>
     public LoraOptions? Lora { get; init; }
@@ -71,7 +71,7 @@ internal sealed record TrainOptions
     public required int GradientAccumulation { get; init; }
 
     /// <summary>The device: <c>cpu</c> or <c>cuda</c>.</summary>
-    public required string Device { get; init; }
+    public string Device => Spec.Device ?? "cpu";
 
     /// <summary>Null: as the environment says, else automatic.</summary>
     public required TransportKind? Transport { get; init; }
@@ -89,7 +89,7 @@ internal sealed record TrainOptions
     public required CheckpointSettings Checkpoints { get; init; }
 
     /// <summary>The seed of the initial parameters and of the order of the samples, 0 or more.</summary>
-    public required long Seed { get; init; }
+    public long Seed => Spec.Seed ?? 0;
 
     /// <summary>The rank that is slowed down, and the factor by which its computation takes longer. Null: none.</summary>
     public required (int Rank, double Factor)? Straggler { get; init; }

@@ -6,12 +6,11 @@ using Skein.Training.Data;
 namespace Skein.Jobs;
 
 /// <summary><c>--strategy gossip</c>: workers average parameters with their neighbours, in step with each other.</summary>
-internal sealed class GossipTraining : TrainStrategy
+internal class GossipTraining(string mode, GossipOptions options, DataPartition? partition) : TrainStrategy(Gossip)
 {
-    public const string Gossip = "gossip";
+    protected const string Push = "push";
 
-    private const string Average = "average";
-    private const string Push = "push";
+    private const string Gossip = "gossip", Average = "average";
 
     // The history thins itself out, so this bounds what measuring costs in a long run.
     private const int MeasureEvery = 10;
@@ -19,40 +18,19 @@ internal sealed class GossipTraining : TrainStrategy
     public static StrategyKind Kind { get; } =
         new(Gossip, Strategies.Gossip, static (spec, asked) => asked with { Strategy = Read(spec, asked) });
 
-    private readonly GossipOptions options;
-
-    private GossipTraining(GossipOptions options, DataPartition? partition, TrainOptions asked)
-        : base(Gossip)
-    {
-        CompressionRules? rules = asked.Compression?.Rules;
-        bool changes = asked.Compression is { WarmupSteps: > 0 } or { ClipNorm: not null };
-        if (rules is not null && (changes || rules.Specs.Distinct().Count() > 1))
-        {
-            throw new UsageException(
-                $"--compression is {rules}, but gossip does not support per-parameter rules, warm-up or clipping");
-        }
-
-        this.options = options with { Compression = rules?.Common ?? CompressionSpec.None };
-        this.options.Validate(asked.WorldSize);
-        Partition = partition;
-    }
-
-    public override DataPartition? Partition { get; }
+    public override DataPartition? Partition => partition;
 
     public override bool IsElastic => true;
 
-    public override TrainConfiguration Describe(TrainConfiguration configuration) => Describe(configuration, Average, options, Partition);
+    protected GossipOptions Options => options;
 
-    /// <summary>Adds what both ways to gossip have in <c>config.json</c>.</summary>
-    public static TrainConfiguration Describe(
-        TrainConfiguration configuration, string mode, GossipOptions options, DataPartition? partition) =>
-        configuration with
-        {
-            Gossip = mode,
-            Topology = options.Topology.ToString(),
-            ConsensusStep = options.ConsensusStep,
-            Partition = partition?.ToString() ?? configuration.Partition,
-        };
+    public override TrainConfiguration Describe(TrainConfiguration configuration) => configuration with
+    {
+        Gossip = mode,
+        Topology = options.Topology.ToString(),
+        ConsensusStep = options.ConsensusStep,
+        Partition = partition?.ToString() ?? configuration.Partition,
+    };
 
     public override Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
@@ -67,7 +45,7 @@ internal sealed class GossipTraining : TrainStrategy
         });
     }
 
-    private static TrainStrategy Read(JobSpec spec, TrainOptions asked)
+    private static GossipTraining Read(JobSpec spec, TrainOptions asked)
     {
         bool pushes = spec.Gossip == Push;
         if (pushes && spec.ConsensusStep is not null)
@@ -84,8 +62,22 @@ internal sealed class GossipTraining : TrainStrategy
         };
         DataPartition? partition = spec.Partition is { } text ? DataPartition.Parse(text) : null;
         if (pushes) return new PushTraining(options, partition, spec.Restarts ?? 0, asked);
-        return spec.Restarts is null or 0 ? new GossipTraining(options, partition, asked) : throw new UsageException(
-            $"--restarts is {spec.Restarts}, which needs --strategy gossip --gossip push: only that mode lets workers rejoin");
+        if (spec.Restarts is not (null or 0))
+        {
+            throw new UsageException(
+                $"--restarts is {spec.Restarts}, which needs --strategy gossip --gossip push: only that mode lets workers rejoin");
+        }
+
+        CompressionRules? rules = asked.Compression?.Rules;
+        bool changes = asked.Compression is { WarmupSteps: > 0 } or { ClipNorm: not null };
+        if (rules is not null && (changes || rules.Specs.Distinct().Count() > 1))
+        {
+            throw new UsageException($"--compression is {rules}, but gossip does not support per-parameter rules, warm-up or clipping");
+        }
+
+        options = options with { Compression = rules?.Common ?? CompressionSpec.None };
+        options.Validate(asked.WorldSize);
+        return new(Average, options, partition);
     }
 
     /// <summary>Adds the fields of gossip; the history is of pairs of a step and the distance after it.</summary>

@@ -4,29 +4,12 @@ using Skein.Training;
 namespace Skein.Jobs;
 
 /// <summary><c>--strategy local-sgd</c>: workers train independently and synchronize periodically.</summary>
-internal sealed class LocalSgdTraining : TrainStrategy
+internal sealed class LocalSgdTraining(LocalSgdOptions options) : TrainStrategy(LocalSgd)
 {
     private const string LocalSgd = "local-sgd";
 
     public static StrategyKind Kind { get; } =
         new(LocalSgd, Strategies.LocalSgd, static (spec, asked) => asked with { Strategy = Read(spec, asked) });
-
-    private readonly LocalSgdOptions options;
-
-    private LocalSgdTraining(JobSpec spec, TrainOptions asked)
-        : base(LocalSgd)
-    {
-        LocalSgdOptions chosen = ReadOuter(spec);
-        options = chosen with
-        {
-            OuterLearningRate = spec.OuterLearningRate ?? chosen.OuterLearningRate,
-            OuterMomentum = spec.OuterMomentum ?? chosen.OuterMomentum,
-            SynchronousSteps = spec.SynchronousSteps ?? chosen.SynchronousSteps,
-            Fragments = spec.Fragments ?? chosen.Fragments,
-            Compression = asked.Compression,
-        };
-        options.Validate();
-    }
 
     public override bool IsElastic => true;
 
@@ -45,8 +28,17 @@ internal sealed class LocalSgdTraining : TrainStrategy
 
     private static TrainStrategy Read(JobSpec spec, TrainOptions asked)
     {
-        var onProcesses = new LocalSgdTraining(spec, asked);
-        return FunctionSettings.Read(spec) is { } functions ? new FunctionTraining(functions, onProcesses.options) : onProcesses;
+        LocalSgdOptions chosen = ReadOuter(spec);
+        LocalSgdOptions options = chosen with
+        {
+            OuterLearningRate = spec.OuterLearningRate ?? chosen.OuterLearningRate,
+            OuterMomentum = spec.OuterMomentum ?? chosen.OuterMomentum,
+            SynchronousSteps = spec.SynchronousSteps ?? chosen.SynchronousSteps,
+            Fragments = spec.Fragments ?? chosen.Fragments,
+            Compression = asked.Compression,
+        };
+        options.Validate();
+        return FunctionSettings.Read(spec) is { } functions ? new FunctionTraining(functions, options) : new LocalSgdTraining(options);
     }
 
     private static LocalSgdOptions ReadOuter(JobSpec spec)

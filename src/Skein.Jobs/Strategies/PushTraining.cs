@@ -8,16 +8,13 @@ namespace Skein.Jobs;
 /// <summary>
 /// The strategy <c>gossip</c> with <c>--gossip push</c>: nobody waits, and workers other than rank 0 may be lost and come back.
 /// </summary>
-internal sealed class PushTraining : TrainStrategy
+internal sealed class PushTraining : GossipTraining
 {
-    private const string Push = "push";
-
-    private readonly GossipOptions options;
     private readonly int restarts;
 
     /// <exception cref="UsageException">Something does not go with it.</exception>
     public PushTraining(GossipOptions options, DataPartition? partition, int restarts, TrainOptions asked)
-        : base(GossipTraining.Gossip)
+        : base(Push, options, partition)
     {
         if (asked.Compression is { Rules: var rules })
         {
@@ -38,16 +35,14 @@ internal sealed class PushTraining : TrainStrategy
 
         asked.RefuseEvaluations("--gossip push");
         options.Validate(asked.WorldSize);
-        this.options = options;
         this.restarts = restarts;
-        Partition = partition;
     }
 
     public override bool HasGroup => false;
 
     public override bool CanValidate => false;
 
-    public override DataPartition? Partition { get; }
+    public override bool IsElastic => false;
 
     public override LaunchOptions Launch(IReadOnlyList<string> command, LaunchOptions launch) => launch with
     {
@@ -56,12 +51,9 @@ internal sealed class PushTraining : TrainStrategy
         // Rank 0 itself says who was lost and who is back.
     };
 
-    public override TrainConfiguration Describe(TrainConfiguration configuration) =>
-        GossipTraining.Describe(configuration, Push, options, Partition);
-
     public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
-        GossipPush strategy = await GossipPush.JoinAsync(worker.Place, options, cancellationToken);
+        GossipPush strategy = await GossipPush.JoinAsync(worker.Place, Options, cancellationToken);
         return new JoinedStrategy(worker, strategy)
         {
             BytesSent = () => strategy.BytesSent,
@@ -69,7 +61,7 @@ internal sealed class PushTraining : TrainStrategy
             {
                 Transport = "tcp",
                 Gossip = Push,
-                Topology = options.Topology.ToString(),
+                Topology = Options.Topology.ToString(),
                 ConsensusDistance = strategy.ConsensusDistance,
                 Restarts = strategy.Restarts,
             },

@@ -11,58 +11,11 @@ namespace Skein.Jobs;
 /// <summary>
 /// The strategy <c>parameter-server</c>: the parameters live on servers, to which workers push gradients and from which they pull.
 /// </summary>
-internal sealed class ServerTraining : TrainStrategy
+internal sealed class ServerTraining(ShardServerOptions server, JobSettings settings, TrainOptions asked) : TrainStrategy(ParameterServer)
 {
     private const string ParameterServer = "parameter-server";
 
-    public static StrategyKind Kind { get; } = new(
-        ParameterServer, Strategies.ParameterServer, static (spec, asked) =>
-        {
-            ShardServerOptions server = ShardServerOptions.Of(spec);
-            if (asked.Redundancy is { } redundancy)
-            {
-                server = redundancy is { Losses: 1, UseParity: false }
-                    ? server with { Replicas = 2 }
-                    : throw new UsageException(
-                        $"--redundancy is {redundancy}, but a parameter server can have only one backup: use 1");
-            }
-
-            // The servers' optimizer makes the step.
-            if (server.Optimizer is { } optimizer && spec.LearningRate is null)
-            {
-                asked = asked with { LearningRate = OptimizerChoice.LearningRateOf(optimizer, asked.Defaults!) };
-            }
-
-            return asked with { Redundancy = null, Strategy = new ServerTraining(server, spec.Coordinator, asked) };
-        });
-
-    private readonly ShardServerOptions server;
-    private readonly string? coordinator;
-    private readonly JobSettings settings;
-    private readonly Func<int, IEnumerable<string>> telemetry;
-
-    private ServerTraining(ShardServerOptions server, string? coordinator, TrainOptions asked)
-        : base(ParameterServer)
-    {
-        if (coordinator is not null) ShardServerOptions.ParseCoordinator(coordinator);
-        if (asked.Transport is not (null or TransportKind.Auto or TransportKind.Tcp))
-        {
-            throw new UsageException($"--transport is {OptionNames.Of(asked.Transport.Value)}, but parameter servers support only tcp");
-        }
-
-        if (asked.Algorithm is not (null or AllReduceAlgorithm.Auto))
-        {
-            throw new UsageException("--algorithm needs --strategy ddp: parameter servers do not use all-reduce");
-        }
-
-        if (server.Balance) asked.RefuseEvaluations("--balance");
-        settings = server.ToSettings(
-            asked.WorldSize, asked.Optimizer, asked.Defaults!.WeightDecay ?? 0, asked.Seed, ShardServerOptions.ReadTimeout());
-        this.server = server;
-        this.coordinator = coordinator;
-        // Behind those of the ranks.
-        telemetry = number => asked.Telemetry.ToArguments(asked.WorldSize + number);
-    }
+    public static StrategyKind Kind { get; } = new(ParameterServer, Strategies.ParameterServer, Read);
 
     public override bool HasGroup => server.Aggregate > 1;
 
@@ -78,7 +31,7 @@ internal sealed class ServerTraining : TrainStrategy
     /// <exception cref="UsageException">Several workers are to join a job at once.</exception>
     public override bool IsLaunched(int worldSize)
     {
-        string? joined = coordinator ?? Environment.GetEnvironmentVariable(ParameterServerOptions.CoordinatorVariable);
+        string? joined = asked.Spec.Coordinator ?? Environment.GetEnvironmentVariable(ParameterServerOptions.CoordinatorVariable);
         if (string.IsNullOrEmpty(joined)) return true;
         return worldSize == 1
             ? false
@@ -92,11 +45,12 @@ internal sealed class ServerTraining : TrainStrategy
         return launch with
         {
             Secret = given,
+            // The servers' metrics ports follow those of the ranks.
             Servers = server.ToLaunch(command, settings, started =>
             {
                 if (!settings.Elastic || given is null) return;
                 Messages.Inform($"to add workers, start them with the same SKEIN_JOB_SECRET and --coordinator {started}");
-            }, telemetry),
+            }, number => asked.Telemetry.ToArguments(asked.WorldSize + number)),
             SurvivesLossOf = rank => settings.Elastic && rank != 0,
         };
     }
@@ -105,9 +59,9 @@ internal sealed class ServerTraining : TrainStrategy
 
     public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
-        ParameterServerOptions job = coordinator is null
-            ? ParameterServerOptions.FromEnvironment()
-            : ParameterServerOptions.FromEnvironment(coordinator);
+        ParameterServerOptions job = asked.Spec.Coordinator is { } coordinator
+            ? ParameterServerOptions.FromEnvironment(coordinator)
+            : ParameterServerOptions.FromEnvironment();
         if (server.Aggregate == 1)
         {
             ParameterServerStrategy alone = await ParameterServerStrategy.JoinAsync(job, cancellationToken);
@@ -116,6 +70,40 @@ internal sealed class ServerTraining : TrainStrategy
 
         HostAggregatedServers hosts = await HostAggregatedServers.JoinAsync(worker.Group!, server.Aggregate, job, cancellationToken);
         return Joined(worker, hosts, hosts.Leader, hosts.Settings);
+    }
+
+    private static TrainOptions Read(JobSpec spec, TrainOptions asked)
+    {
+        ShardServerOptions server = ShardServerOptions.Of(spec);
+        if (asked.Redundancy is { } redundancy)
+        {
+            server = redundancy is { Losses: 1, UseParity: false }
+                ? server with { Replicas = 2 }
+                : throw new UsageException(
+                    $"--redundancy is {redundancy}, but a parameter server can have only one backup: use 1");
+        }
+
+        // The servers' optimizer makes the step.
+        if (server.Optimizer is { } optimizer && spec.LearningRate is null)
+        {
+            asked = asked with { LearningRate = OptimizerChoice.LearningRateOf(optimizer, asked.Defaults!) };
+        }
+
+        if (spec.Coordinator is { } coordinator) ShardServerOptions.ParseCoordinator(coordinator);
+        if (asked.Transport is not (null or TransportKind.Auto or TransportKind.Tcp))
+        {
+            throw new UsageException($"--transport is {OptionNames.Of(asked.Transport.Value)}, but parameter servers support only tcp");
+        }
+
+        if (asked.Algorithm is not (null or AllReduceAlgorithm.Auto))
+        {
+            throw new UsageException("--algorithm needs --strategy ddp: parameter servers do not use all-reduce");
+        }
+
+        if (server.Balance) asked.RefuseEvaluations("--balance");
+        JobSettings settings = server.ToSettings(
+            asked.WorldSize, asked.Optimizer, asked.Defaults!.WeightDecay ?? 0, asked.Seed, ShardServerOptions.ReadTimeout());
+        return asked with { Redundancy = null, Strategy = new ServerTraining(server, settings, asked) };
     }
 
     /// <param name="worker">The worker.</param>
@@ -140,7 +128,9 @@ internal sealed class ServerTraining : TrainStrategy
     {
         IReadOnlyList<ShardStatistics> shards = await servers.GetStatisticsAsync(cancellationToken);
         bool bounded = Consistency.Parse(servers.Settings.Consistency) is { Bound: > 0 };
-        long[] histogram = Add(shards.Select(shard => bounded ? shard.ClockStaleness : shard.UpdateStaleness));
+        IReadOnlyList<long>[] ofShards = [.. shards.Select(shard => bounded ? shard.ClockStaleness : shard.UpdateStaleness)];
+        var histogram = new long[ofShards.Max(static own => own.Count)];
+        foreach ((int staleness, long seen) in ofShards.SelectMany(static own => own.Index())) histogram[staleness] += seen;
         long count = histogram.Sum();
         return summary with
         {
@@ -157,17 +147,5 @@ internal sealed class ServerTraining : TrainStrategy
             StalenessHistogram = histogram,
             ServerUpdates = [.. shards.Select(static shard => shard.Updates)],
         };
-    }
-
-    private static long[] Add(IEnumerable<IReadOnlyList<long>> histograms)
-    {
-        IReadOnlyList<long>[] all = [.. histograms];
-        var sum = new long[all.Max(static histogram => histogram.Count)];
-        foreach (IReadOnlyList<long> histogram in all)
-        {
-            for (int i = 0; i < histogram.Count; i++) sum[i] += histogram[i];
-        }
-
-        return sum;
     }
 }
