@@ -1,6 +1,4 @@
-using System.Globalization;
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Models;
@@ -38,26 +36,11 @@ internal static class Digits
 
     private static WorkloadData Load()
     {
-        using Stream resource = typeof(Digits).Assembly.GetManifestResourceStream("digits.csv.gz")!;
-        using var reader = new CsvReader(resource, "digits.csv.gz", ',');
-        var pixels = new float[Count * Pixels];
-        var labels = new long[Count];
-        foreach ((int row, string[] fields) in reader.ReadAll().Index())
-        {
-            int column = 0;
-            foreach (string field in fields)
-            {
-                byte value = byte.Parse(field, CultureInfo.InvariantCulture);
-                if (column < Pixels) pixels[(row * Pixels) + column++] = value / 16f;
-                else labels[row] = value;
-            }
-        }
-
-        using Tensor allPixels = tensor(pixels, Count, Pixels);
-        using Tensor allLabels = tensor(labels);
-        using Tensor isTest = arange(Count).remainder(TestEvery).eq(0);
+        using var scope = NewDisposeScope();
+        Tensor all = tensor(EmbeddedTable.Read(typeof(Digits).Assembly, "digits.csv.gz", hasHeader: false), Count, Pixels + 1);
+        Tensor isTest = arange(Count).remainder(TestEvery).eq(0);
         return new WorkloadData(Rows(isTest.logical_not()), Rows(isTest));
 
-        InMemoryDataset Rows(Tensor mask) => new(allPixels[mask], allLabels[mask]);
+        InMemoryDataset Rows(Tensor mask) => new(all.narrow(1, 0, Pixels)[mask] / 16, all.select(1, Pixels)[mask].to(int64));
     }
 }

@@ -59,12 +59,9 @@ internal static class FashionMnist
 
     private static InMemoryDataset Read(string directory, string part, int count)
     {
-        Tensor images = IdxFile.Read(Path.Combine(directory, $"{part}-images-idx3-ubyte.gz"), count, 28, 28);
+        using Tensor images = IdxFile.Read(Path.Combine(directory, $"{part}-images-idx3-ubyte.gz"), count, 28, 28);
         using Tensor labels = IdxFile.Read(Path.Combine(directory, $"{part}-labels-idx1-ubyte.gz"), count);
-        using (images)
-        {
-            return new InMemoryDataset(images.unsqueeze(1), labels.to(int64), Normalize);
-        }
+        return new InMemoryDataset(images.unsqueeze(1), labels.to(int64), Normalize);
     }
 
     private static Tensor Normalize(Tensor pixels) =>

@@ -1,6 +1,4 @@
-using System.Globalization;
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
 using Skein.Training.Data;
 using Skein.Workloads.Models;
 using static TorchSharp.torch;
@@ -37,7 +35,7 @@ internal static class Hospitals
 
     private static ModelDescription Describe(string model)
     {
-        float[][] training = [.. Read().Features.Chunk(Measurements + 1).Where(static (_, row) => row % TestEvery != 0)];
+        float[][] training = [.. Read().Chunk(Measurements + 1).Where(static (_, row) => row % TestEvery != 0)];
         JsonArray means = [], deviations = [];
         for (int column = 0; column < Measurements; column++)
         {
@@ -56,28 +54,19 @@ internal static class Hospitals
         };
     }
 
-    private static (float[] Features, long[] Labels) Read()
-    {
-        using Stream resource = typeof(Hospitals).Assembly.GetManifestResourceStream("breast_cancer.csv.gz")!;
-        using var reader = new CsvReader(resource, "breast_cancer.csv.gz", ',');
-        var features = new float[Count * (Measurements + 1)];
-        var labels = new long[Count];
-        var seen = new int[Shares.Length];
-        foreach ((int row, string[] fields) in reader.ReadAll().Skip(1).Index())
-        {
-            Span<float> feature = features.AsSpan(row * (Measurements + 1), Measurements + 1);
-            for (int i = 0; i < Measurements; i++) feature[i] = float.Parse(fields[i], CultureInfo.InvariantCulture);
-            int label = fields[Measurements] == "0" ? 0 : 1;
-            labels[row] = label;
-            feature[Measurements] = HospitalOf(label, seen[label]++);
-        }
-
-        return (features, labels);
-    }
+    private static float[] Read() => EmbeddedTable.Read(typeof(Hospitals).Assembly, "breast_cancer.csv.gz", hasHeader: true);
 
     private static WorkloadData Load()
     {
-        (float[] features, long[] labels) = Read();
+        float[] features = Read();
+        long[] labels = [.. features.Chunk(Measurements + 1).Select(static row => (long)row[^1])];
+        var seen = new int[Shares.Length];
+        // The hospital replaces the label at the end of each row.
+        foreach ((int row, long label) in labels.Index())
+        {
+            features[(row * (Measurements + 1)) + Measurements] = HospitalOf((int)label, seen[label]++);
+        }
+
         using var scope = NewDisposeScope();
         Tensor isTest = arange(Count).remainder(TestEvery).eq(0), isTraining = isTest.logical_not();
         Tensor all = tensor(features, Count, Measurements + 1);

@@ -40,23 +40,15 @@ internal static class TextWindows
                 + "--context");
         }
 
-        using Tensor stream = tensor(Array.ConvertAll([.. tokens], static token => (long)token));
+        using var scope = NewDisposeScope();
+        Tensor stream = tensor(Array.ConvertAll([.. tokens], static token => (long)token));
         return new WorkloadData(Windows(stream[..^test]), Windows(stream[^test..]));
 
         // Both parts are views of the one stream: the tokens are in memory once.
         InMemoryDataset Windows(Tensor part)
         {
-            using (part)
-            {
-                long count = (part.shape[0] - 1) / context;
-                return new InMemoryDataset(Rows(0), Rows(1));
-
-                Tensor Rows(long offset)
-                {
-                    using Tensor range = part.narrow(0, offset, count * context);
-                    return range.view(count, context);
-                }
-            }
+            long length = (part.shape[0] - 1) / context * context;
+            return new(part.narrow(0, 0, length).view(-1, context), part.narrow(0, 1, length).view(-1, context));
         }
     }
 }

@@ -1,6 +1,4 @@
-using System.Globalization;
 using System.Reflection;
-using Skein.Data.Csv;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -23,7 +21,7 @@ internal static class LectureRatings
     private const double Mean = 3.2;
 
     // Where the columns of the features are in the file: s, d, studage, lectage, service, dept, y.
-    private static readonly int[] FileColumns = [0, 1, 5, 2, 3, 4];
+    private static readonly long[] FileColumns = [0, 1, 5, 2, 3, 4];
     private const int FileRating = 6;
 
     internal static Workload Workload { get; } = new()
@@ -48,11 +46,11 @@ internal static class LectureRatings
     };
 
     // The ratings have another licence than this assembly: they are an assembly of their own, which a program may leave out.
-    private static Stream Open()
+    private static float[] Read()
     {
         try
         {
-            return Assembly.Load(DataAssembly).GetManifestResourceStream("insteval.csv.gz")!;
+            return EmbeddedTable.Read(Assembly.Load(DataAssembly), "insteval.csv.gz", hasHeader: true);
         }
         catch (FileNotFoundException)
         {
@@ -63,22 +61,8 @@ internal static class LectureRatings
 
     private static WorkloadData Load()
     {
-        using Stream resource = Open();
-        using var reader = new CsvReader(resource, "insteval.csv.gz", ',');
-        var values = new long[Count * RatingShape.Columns];
-        var ratings = new float[Count];
-        foreach ((int row, string[] fields) in reader.ReadAll().Skip(1).Index())
-        {
-            for (int column = 0; column < FileColumns.Length; column++)
-            {
-                values[(row * FileColumns.Length) + column] = long.Parse(fields[FileColumns[column]], CultureInfo.InvariantCulture);
-            }
-
-            ratings[row] = float.Parse(fields[FileRating], CultureInfo.InvariantCulture);
-        }
-
         using var scope = NewDisposeScope();
-        Tensor features = tensor(values, Count, RatingShape.Columns);
+        Tensor all = tensor(Read(), Count, RatingShape.Columns + 1), features = all.index_select(1, tensor(FileColumns)).to(int64);
         for (int column = 0; column < RatingShape.Columns; column++)
         {
             (_, Tensor? indices, _) = features.select(1, column).unique(sorted: true, return_inverse: true);
@@ -90,6 +74,6 @@ internal static class LectureRatings
         isTest[tensor(order.Order[..TestCount].ToArray())] = true;
         return new WorkloadData(Rows(isTest.logical_not()), Rows(isTest));
 
-        InMemoryDataset Rows(Tensor mask) => new(features[mask], tensor(ratings)[mask]);
+        InMemoryDataset Rows(Tensor mask) => new(features[mask], all.select(1, FileRating)[mask]);
     }
 }

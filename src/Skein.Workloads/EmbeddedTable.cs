@@ -1,0 +1,18 @@
+using System.Globalization;
+using System.Reflection;
+using Skein.Data.Csv;
+
+namespace Skein.Workloads;
+
+/// <summary>Reads the data of the built-in workloads that need no download.</summary>
+internal static class EmbeddedTable
+{
+    /// <summary>Returns the numbers of a CSV resource, row after row.</summary>
+    public static float[] Read(Assembly assembly, string name, bool hasHeader)
+    {
+        using Stream resource = assembly.GetManifestResourceStream(name)!;
+        using var reader = new CsvReader(resource, name, ',');
+        IEnumerable<string> cells = reader.ReadAll().Skip(hasHeader ? 1 : 0).SelectMany(static row => row);
+        return [.. cells.Select(static cell => float.Parse(cell, CultureInfo.InvariantCulture))];
+    }
+}
