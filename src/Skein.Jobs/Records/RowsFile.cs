@@ -1,6 +1,6 @@
-using System.Security.Cryptography;
 using Skein.Collectives.Files;
 using Skein.Core.Platform;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
 
@@ -38,11 +38,7 @@ internal sealed class RowsFile : IDisposable
         SystemFiles.Current.CreatePrivate(FullPath, new() { Mode = FileMode.CreateNew, Access = FileAccess.Write, BufferSize = 0 });
 
     /// <summary>Returns a short hash of the content.</summary>
-    public string Hash()
-    {
-        using FileStream file = File.OpenRead(FullPath);
-        return Convert.ToHexStringLower(SHA256.HashData(file))[..12];
-    }
+    public string Hash() => ModelFiles.Sha256(FullPath)[..12];
 
     public void Dispose()
     {

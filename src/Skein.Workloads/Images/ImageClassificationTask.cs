@@ -58,12 +58,8 @@ internal sealed class ImageClassificationTask : LearningTask
         }
 
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? "shift", ignoreCase: true);
-        if (options.Initial is { } initial) return ImageWorkload.Retrain(initial, Open, augmentation);
-        return options.Pretrained is { } weights
-            ? ImageWorkload.FineTune(ResNetWeights.Open(weights), Open, augmentation)
-            : ImageWorkload.Create(Open, augmentation);
-
-        PreparedImages Open() => new(options.Data, SettingsOf(options));
+        ResNetWeights? start = options is { Initial: null, Pretrained: { } weights } ? ResNetWeights.Open(weights) : null;
+        return ImageWorkload.Deferred(() => new(options.Data, SettingsOf(options)), augmentation, start, options.Initial);
     }
 
     public override TaskData Prepare(TaskOptions options) => new NetworkData(this, options, Check(options));

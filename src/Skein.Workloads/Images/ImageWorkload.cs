@@ -21,7 +21,7 @@ public static class ImageWorkload
     /// <param name="prepare">Reads the images; called at most once.</param>
     /// <param name="augmentation">The random changes to training images.</param>
     public static Workload Create(Func<PreparedImages> prepare, ImageAugmentation augmentation = ImageAugmentation.Shift) =>
-        Deferred(() => Create(prepare(), augmentation), start: null);
+        Outline(DeferredWorkload.Unfitted, start: null, initial: null).FittedBy(() => Create(prepare(), augmentation));
 
     /// <summary>
     /// Returns a workload that fine-tunes a ResNet, and reads no image until it is inspected or loaded. Its one model is named
@@ -34,7 +34,7 @@ public static class ImageWorkload
         ResNetWeights start, Func<PreparedImages> prepare, ImageAugmentation augmentation = ImageAugmentation.Shift)
     {
         ArgumentNullException.ThrowIfNull(start);
-        return Deferred(() => Fit(prepare(), augmentation, start), start);
+        return Deferred(prepare, augmentation, start, initial: null);
     }
 
     /// <summary>Returns the workload for prepared images, with defaults that suit their number.</summary>
@@ -73,12 +73,10 @@ public static class ImageWorkload
     /// <summary>Turns bytes [n, height, width, channels] into the model's input [n, channels, height, width].</summary>
     public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing) => ImageDataset.Standardize(pixels, preprocessing);
 
-    /// <summary>Returns a workload that starts from a trained model. The images must keep that model's preprocessing.</summary>
-    internal static Workload Retrain(InitialModel initial, Func<PreparedImages> prepare, ImageAugmentation augmentation) =>
-        Deferred(() => Fit(prepare(), augmentation, start: null, initial), start: null, initial);
-
-    private static Workload Deferred(Func<Workload> fit, ResNetWeights? start, InitialModel? initial = null) =>
-        Outline(DeferredWorkload.Unfitted, start, initial).FittedBy(fit);
+    /// <summary>Returns a workload that may start from weights, or from a model whose preprocessing the images must keep.</summary>
+    internal static Workload Deferred(
+        Func<PreparedImages> prepare, ImageAugmentation augmentation, ResNetWeights? start, InitialModel? initial) =>
+        Outline(DeferredWorkload.Unfitted, start, initial).FittedBy(() => Fit(prepare(), augmentation, start, initial));
 
     private static Workload Fit(PreparedImages images, ImageAugmentation augmentation, ResNetWeights? start, InitialModel? initial = null)
     {

@@ -22,11 +22,7 @@ public sealed record LanguageOptions
     /// </exception>
     internal void Validate()
     {
-        if (Tokenizer is not null && !TextTokenizer.Names.Contains(Tokenizer))
-        {
-            throw new ArgumentException($"unknown tokenizer '{Tokenizer}'; choose one of: {string.Join(", ", TextTokenizer.Names)}");
-        }
-
+        if (Tokenizer is not null) _ = TextTokenizer.Create(Tokenizer);
         if (Context is < 1 or > LongestContext)
         {
             throw new ArgumentException($"the context length is {Context} tokens: it must be from 1 to {LongestContext}");

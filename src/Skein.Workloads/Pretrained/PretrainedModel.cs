@@ -151,7 +151,7 @@ public sealed class PretrainedModel
         [.. Modules(ShapeFor(labels)).Where(module => !Weights.Has(module)).Select(static module => module.Own)];
 
     /// <summary>Returns the plan for <see cref="TensorParallel"/>, whose number of ranks must divide the key-value heads.</summary>
-    public TensorParallelPlan CreateTensorParallelPlan() => Config.Family.Plan(Config.Shape);
+    public TensorParallelPlan CreateTensorParallelPlan() => PretrainedFamily.Plan(Config.Shape);
 
     /// <summary>Returns the floating-point operations per token of a forward and backward pass over sequences of a length.</summary>
     public double FlopsPerToken(int context) => (Config.Shape with { Context = context }).FlopsPerToken;

@@ -72,14 +72,7 @@ internal static class RatingBaselines
     private static double Rmse(InMemoryDataset data, Func<long, long, double> predict)
     {
         (long[] users, long[] items, float[] ratings) = Columns(data);
-        double sum = 0;
-        for (int i = 0; i < ratings.Length; i++)
-        {
-            double error = ratings[i] - predict(users[i], items[i]);
-            sum += error * error;
-        }
-
-        return Math.Sqrt(sum / ratings.Length);
+        return Math.Sqrt(ratings.Select((rating, i) => rating - predict(users[i], items[i])).Average(static error => error * error));
     }
 
     private static (long[] Users, long[] Items, float[] Ratings) Columns(InMemoryDataset data)

@@ -20,7 +20,7 @@ internal static class RatingMetrics
     {
         using var noGradient = no_grad();
         using DisposeScope scope = NewDisposeScope();
-        (Tensor features, Tensor ratings) = data.Test.Gather(arange(data.Test.Count), Recall.DeviceOf(model));
+        (Tensor features, Tensor ratings) = data.Test.Gather(arange(data.Test.Count), ModelScoring.DeviceOf(model));
         return nn.functional.mse_loss(model.call(features), ratings).sqrt().ToDouble();
     }
 }

@@ -28,7 +28,7 @@ internal static class Recall
         Tensor users = counts.nonzero().squeeze(1);
         Tensor items = ItemFeatures(data.Train, shape);                                                 // [items, 6]
         Tensor ages = MostFrequent(data.Train, RatingShape.User, shape.Users, RatingShape.UserAge, shape.UserAges);
-        Device device = DeviceOf(model);
+        Device device = ModelScoring.DeviceOf(model);
         double sum = 0;
         foreach (Tensor some in users.split(UsersAtOnce))
         {
@@ -46,8 +46,6 @@ internal static class Recall
         return sum / users.shape[0];
     }
 
-    internal static Device DeviceOf(nn.Module model) => model.parameters().FirstOrDefault()?.device ?? CPU;
-
     // Which users rated which items.
     private static Tensor Pairs(Tensor features, RatingShape shape)
     {
@@ -60,16 +58,13 @@ internal static class Recall
     {
         Tensor features = zeros(shape.Items, RatingShape.Columns, int64);
         features.select(1, RatingShape.Item).copy_(arange(shape.Items));
-        foreach ((int column, int values) in (ReadOnlySpan<(int, int)>)
-            [
-                (RatingShape.Department, shape.Departments), (RatingShape.LectureAge, shape.LectureAges),
-                (RatingShape.Service, shape.Services),
-            ])
-        {
-            features.select(1, column).copy_(MostFrequent(data, RatingShape.Item, shape.Items, column, values));
-        }
-
+        Fill(RatingShape.Department, shape.Departments);
+        Fill(RatingShape.LectureAge, shape.LectureAges);
+        Fill(RatingShape.Service, shape.Services);
         return features;
+
+        void Fill(int column, int values) =>
+            features.select(1, column).copy_(MostFrequent(data, RatingShape.Item, shape.Items, column, values));
     }
 
     // For each value of one column, the most frequent of another.

@@ -83,9 +83,6 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         ? nn.LayerNorm(width ?? shape.Width, eps: shape.NormEpsilon, bias: shape.HasBias)
         : new RmsNorm(width ?? shape.Width, shape.NormEpsilon, addsOne: shape.Normalization == Normalization.RootMeanSquarePlusOne);
 
-    internal static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias) =>
-        Linear(shape, inputs, outputs, hasBias, InitialDeviation);
-
     /// <summary>
     /// A layer whose output is added to the residual stream: the sum of all of them keeps its size however many there are.
     /// </summary>
@@ -125,7 +122,7 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         return element.expand(shape);
     }
 
-    private static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias, double deviation)
+    internal static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias, double deviation = InitialDeviation)
     {
         if (shape.IsPretrained)
         {

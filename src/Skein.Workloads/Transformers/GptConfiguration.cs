@@ -181,15 +181,11 @@ internal sealed record GptConfiguration
     /// <exception cref="ArgumentException">Something is out of range, or does not divide.</exception>
     public void Validate()
     {
-        foreach ((string name, int value) in (ReadOnlySpan<(string, int)>)
-            [
-                (nameof(Vocabulary), Vocabulary), (nameof(Context), Context), (nameof(Layers), Layers), (nameof(Width), Width),
-                (nameof(Heads), Heads),
-            ])
-        {
-            ArgumentOutOfRangeException.ThrowIfLessThan(value, 1, name);
-        }
-
+        ArgumentOutOfRangeException.ThrowIfLessThan(Vocabulary, 1);
+        ArgumentOutOfRangeException.ThrowIfLessThan(Context, 1);
+        ArgumentOutOfRangeException.ThrowIfLessThan(Layers, 1);
+        ArgumentOutOfRangeException.ThrowIfLessThan(Width, 1);
+        ArgumentOutOfRangeException.ThrowIfLessThan(Heads, 1);
         if (headWidth is null && Width % Heads != 0)
         {
             throw new ArgumentException($"the model width {Width} is not divisible by {Heads} heads");

@@ -15,8 +15,6 @@ internal sealed class KeyValueCache(int capacity) : IDisposable
     /// <summary>The number of tokens that all layers have read.</summary>
     public int Length { get; private set; }
 
-    public int Capacity => capacity;
-
     /// <summary>A view of the tokens that were read, [n, <see cref="Length"/>]; there must be some.</summary>
     public Tensor Tokens => tokens!.narrow(1, 0, Length);
 

@@ -20,19 +20,15 @@ internal sealed record BoosterPlan(TreeModel Model, TreeRows Training, TreeRows?
 internal sealed record BoostingRound(TreeText? Text, double Loss, double? StoppingLoss);
 
 /// <summary>One rank's LightGBM booster, with its share of the rows as bins. All ranks make the same calls.</summary>
-internal sealed unsafe class Booster : IDisposable
+/// <remarks>It has no rows until <see cref="Load"/> is called.</remarks>
+internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : IDisposable
 {
-    private readonly BoosterPlan plan;
-    private readonly TreeNetwork network;
-    private readonly bool isNew;
+    private readonly bool isNew = plan.Model.Rounds == 0;
     private readonly Share training = new(), stopping = new();
     private TreeLoss? loss;
     private float[] gradients = [], hessians = [];
     private nint handle;
     private int rounds;
-
-    /// <summary>Creates a booster without rows. Call <see cref="Load"/> next.</summary>
-    public Booster(BoosterPlan plan, TreeNetwork network) => (this.plan, this.network, isNew) = (plan, network, plan.Model.Rounds == 0);
 
     /// <summary>Streams this rank's rows into the bins of <see cref="TreeBins"/>, and starts LightGBM's booster.</summary>
     public void Load(nint bins) => network.Run(() =>

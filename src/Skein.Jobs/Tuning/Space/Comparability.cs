@@ -1,5 +1,5 @@
-using System.Security.Cryptography;
 using Skein.Data;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Tuning;
 
@@ -39,8 +39,7 @@ internal static class Comparability
         if (spec.Target is null && PretrainedChoice.PathOf(spec) is { } model && Path.Combine(model, "tokenizer.json") is var file
             && File.Exists(file))
         {
-            using FileStream tokenizer = File.OpenRead(file);
-            yield return ("--model", $"has a tokenizer that {Tokens}", Convert.ToHexString(SHA256.HashData(tokenizer)));
+            yield return ("--model", $"has a tokenizer that {Tokens}", ModelFiles.Sha256(file));
             yield return ("--context", Tokens, spec.Context);
             yield return ("--chat-template", Tokens, spec.ChatTemplate);
         }

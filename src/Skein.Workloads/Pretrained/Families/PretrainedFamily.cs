@@ -32,12 +32,10 @@ internal sealed record PretrainedFamily(
     /// <summary>True when published folders name Python code in <c>auto_map</c> that transformers has since built in.</summary>
     public bool HasBuiltInCode { get; init; }
 
-    /// <summary>Returns the plan for tensor parallelism.</summary>
-    public Func<GptConfiguration, TensorParallelPlan> Plan { get; init; } = UsualPlan;
-
     public bool IsUnused(string weight) => Regex.IsMatch(weight, UnusedWeights, RegexOptions.CultureInvariant);
 
-    private static TensorParallelPlan UsualPlan(GptConfiguration shape)
+    /// <summary>Returns the plan for tensor parallelism.</summary>
+    public static TensorParallelPlan Plan(GptConfiguration shape)
     {
         TensorParallelRule[] own =
         [
