@@ -69,6 +69,19 @@ public sealed class ValueTests : ExportTest
             model.Outputs.SelectMany(output => results[output.Name].Values.Cast<long>()));
     }
 
+    // Ten times the example overflows, and LibTorch's GELU of infinity is NaN only with AVX-512.
+    [Fact]
+    public void Module_that_overflows_on_larger_values_is_exported_on_every_processor()
+    {
+        using var scope = NewDisposeScope();
+        using var module = new Lambda(x => nn.functional.gelu(x.exp()).log());
+        Tensor example = Noise(4, 16) + 40;
+
+        OnnxExporter.Export(module, OnnxPath, example);
+
+        AssertComputes([example], example);
+    }
+
     [Fact]
     public void Export_that_differs_only_for_another_mask_is_refused()
     {

@@ -11,7 +11,7 @@ public enum Accuracy { Relative, Absolute, Summed }
 /// <summary>A line of operator-rules.txt. TorchScript reaches every ATen operator by name, which TorchSharp's methods do not.</summary>
 internal sealed class RuleCase : IDisposable
 {
-    private const string FiniteOnly = "# finite";
+    private const string FiniteOnly = "# finite", InFloat64 = "# float64";
 
     public static readonly string[] InputNames = ["x", "y", "z", "image", "n", "m", "k", "mask", "p"];
 
@@ -21,11 +21,13 @@ internal sealed class RuleCase : IDisposable
     private static readonly long[] Integers = [1, 2, 3, 7, int.MaxValue, (1L << 31) + 5, (1L << 32) - 1, (1L << 40) + 1];
 
     private readonly jit.CompilationUnit script;
+    private readonly bool isInFloat64;
 
     public RuleCase(string expressions)
     {
         IsFiniteOnly = expressions.EndsWith(FiniteOnly, StringComparison.Ordinal);
-        if (IsFiniteOnly) expressions = expressions[..^FiniteOnly.Length];
+        isInFloat64 = expressions.EndsWith(InFloat64, StringComparison.Ordinal);
+        expressions = expressions.Split('#')[0];
         script = jit.compile($"""
             def w(p: Tensor, shape: List[int]):
                 count = 1
@@ -88,6 +90,10 @@ internal sealed class RuleCase : IDisposable
 
         static Tensor Longs(Func<long> next) => tensor(Enumerable.Range(0, 48).Select(_ => next()).ToArray(), [6, 8]);
     }
+
+    /// <summary>Returns the results that the export must reproduce.</summary>
+    public Tensor[] Expected(Tensor[] inputs) =>
+        Runner.Run([.. inputs.Select(input => isInFloat64 && input.is_floating_point() ? input.to(float64) : input)]);
 
     public void Dispose()
     {

@@ -53,7 +53,7 @@ public sealed class RuleTests
             Tensor[] inputs = RuleCase.Draw(seed, accuracy);
             var results =
                 model.Run(RuleCase.InputNames.Zip(inputs).ToDictionary(one => one.First, one => OnnxFormat.ToRuntime(one.Second)));
-            foreach ((string name, Tensor expected) in outputs.Zip(rules.Runner.Run(inputs)))
+            foreach ((string name, Tensor expected) in outputs.Zip(rules.Expected(inputs)))
             {
                 Assert.Equal(expected.shape, results[name].Shape);
                 if (FirstDifference(expected, results[name], accuracy, rules.IsFiniteOnly, inputs) is not { } problem) continue;

@@ -40,7 +40,8 @@ public sealed class PretrainedStrategyTests : IDisposable
             {"resid_pdrop": 0, "embd_pdrop": 0, "attn_pdrop": 0, "hidden_dropout_prob": 0, "attention_probs_dropout_prob": 0}
             """);
         var pretrained = PretrainedModel.Open(folder);
-        using nn.Module<Tensor, Tensor> whole = Fixtures.Create(pretrained);
+        // In float64, the reference does not depend on how this processor's kernels round.
+        using nn.Module<Tensor, Tensor> whole = Fixtures.Create(pretrained).to(float64);
         Train(name, whole, new SingleProcess(), withLora);
 
         Ranks.Run(2, TransportKind.Tcp, group =>
@@ -56,7 +57,8 @@ public sealed class PretrainedStrategyTests : IDisposable
         using nn.Module<Tensor, Tensor> loaded = Fixtures.Create(PretrainedModel.Open(saved));
         Dictionary<string, Tensor> before = Fixtures.ExpectedTensors(name);
         Tensor expected = whole.call(before["input_ids"]);
-        Fixtures.AssertClose(expected, loaded.call(before["input_ids"]));
+        // Ten times the distance from float64 of one process in float32: 9e-5 for gemma3, whose steps amplify rounding, else up to 9e-6.
+        Fixtures.AssertClose(expected, loaded.call(before["input_ids"]), name == "gemma3" ? 1e-3 : 1e-4);
         Assert.True((expected - before["logits"]).abs().max().ToDouble() > 0.01);
     }
 
