@@ -56,7 +56,7 @@ internal static class OptimizerState
         if (present is null && taken?.Contains(field.Name) != true) return [];
         Tensor values = present ?? zeros_like(holder.Parameter, requires_grad: false).DetachFromDisposeScope();
         return values.numel() == holder.Parameter.numel()
-            ? holder.Parts(kind, values).Select(part => present is null ? part with { IsPresent = false, Restored = Take } : part)
+            ? holder.Parts(kind, values).Select(part => present is null ? part with { Restored = Take } : part)
             : holder.Pieces.Select(piece =>
                 new StateTensor(
                     kind, piece.Name, values.alias().DetachFromDisposeScope(),

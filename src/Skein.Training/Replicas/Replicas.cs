@@ -1,6 +1,5 @@
 using System.Text;
 using Skein.Collectives;
-using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -14,18 +13,18 @@ internal static class Replicas
     private const int PieceElements = 64 << 20;
 
     /// <summary>
-    /// Checks that all ranks have the same model, and gives its parameters and buffers the values of rank <paramref name="root"/>. Where
-    /// they have these already, as after the same seed, only digests travel: on a slow link the model would take as long as a step.
+    /// Checks that all ranks have the same model, and gives its parameters and buffers the values of rank 0. Where they have these already,
+    /// as after the same seed, only digests travel: on a slow link the model would take as long as a step.
     /// </summary>
     /// <exception cref="InvalidOperationException">
     /// The ranks' models differ; thrown on every rank, naming the first difference and the ranks.
     /// </exception>
-    public static void Unify(ProcessGroup group, nn.Module model, int root = 0)
+    public static void Unify(ProcessGroup group, nn.Module model)
     {
         ParameterData.CheckPresent(model);
         Check(group, model);
         if (Lora.IsApplied(model)) CheckBase(group, model);
-        Unify(group, [.. Sent(model).Where(static parameter => !DeferredWeights.IsDeferred(parameter)), .. model.buffers()], root);
+        Unify(group, [.. Sent(model).Where(static parameter => !DeferredWeights.IsDeferred(parameter)), .. model.buffers()]);
     }
 
     /// <summary>Returns the parameters that ranks send to each other: all but the frozen base of a model with LoRA adapters.</summary>
@@ -47,45 +46,9 @@ internal static class Replicas
     }
 
     /// <summary>The same for tensors that are alike on all ranks.</summary>
-    public static void Unify(ProcessGroup group, Tensor[] tensors, int root = 0)
+    public static void Unify(ProcessGroup group, Tensor[] tensors)
     {
-        if (!AreEqual(group, tensors)) Broadcast(group, tensors, root);
-    }
-
-    /// <summary>
-    /// Gives all ranks what rank <paramref name="root"/> has learned: of the model, the optimizer or the strategy. What it has not, such as
-    /// the momentum of an optimizer without a step, becomes zero on ranks that have it. Collective.
-    /// </summary>
-    /// <param name="group">Ranks of which each holds the whole of all tensors, or the same part.</param>
-    /// <param name="state">As on the other ranks, those that it could take included.</param>
-    /// <param name="root">The rank whose values count.</param>
-    /// <exception cref="InvalidOperationException">
-    /// The ranks' tensors differ; thrown on every rank, naming the first difference and the ranks.
-    /// </exception>
-    public static void Unify(ProcessGroup group, IReadOnlyList<StateTensor> state, int root = 0)
-    {
-        string[] lines = [.. state.Select(static part => Line(part.Name, part.Value))];
-        if (FirstDifference(group, lines, static line => $"'{line[0]}' {line[1]}") is (int index, string sides))
-        {
-            throw new InvalidOperationException(
-                $"the ranks hold different training state: tensor {index} is {sides}; build the same model, optimizer and strategy on "
-                + "every rank");
-        }
-
-        int[] present = [.. state.Select(static part => part.IsPresent ? 1 : 0)];
-        group.Broadcast(present.AsSpan(), root);
-        using var noGradient = no_grad();
-        foreach ((StateTensor part, int isThere) in state.Zip(present))
-        {
-            if (isThere == 0)
-            {
-                if (part.IsPresent) part.Value.zero_();
-                continue;
-            }
-
-            Broadcast(group, [part.Value], root);
-            part.Restored?.Invoke();
-        }
+        if (!AreEqual(group, tensors)) Broadcast(group, tensors);
     }
 
     /// <summary>
@@ -96,7 +59,8 @@ internal static class Replicas
     /// </exception>
     public static void Check(ProcessGroup group, nn.Module model)
     {
-        if (FirstDifference(group, Describe(model), static line => $"'{line[0]}' {line[1]}") is (int index, string sides))
+        string[][] models = Exchange(group, Describe(model));
+        if (FirstDifference([.. models.Index()], static line => $"'{line[0]}' {line[1]}") is (int index, string sides))
         {
             throw new InvalidOperationException(
                 $"the ranks hold different models: tensor {index} is {sides}; build the same model on every rank");
@@ -148,9 +112,6 @@ internal static class Replicas
             $"the ranks hold different base models, which LoRA does not broadcast: the hash of {difference}; load the same weights on "
             + "every rank");
     }
-
-    private static (int Index, string Sides)? FirstDifference(ProcessGroup group, string[] lines, Func<string[], string> describe) =>
-        FirstDifference([.. Exchange(group, lines).Index()], describe);
 
     private static (int Index, string Sides)? FirstDifference(
         IReadOnlyList<(int Rank, string[] Lines)> all, Func<string[], string> describe)

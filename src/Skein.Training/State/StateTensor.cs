@@ -30,9 +30,6 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
     /// </summary>
     public bool FollowsParameter { get; init; }
 
-    /// <summary>True if the rank has it: an optimizer that has made no step may have no momentum yet, but can take one.</summary>
-    internal bool IsPresent { get; init; } = true;
-
     /// <summary>Takes what was written into <see cref="Value"/>, where that is a copy.</summary>
     internal Action? Restored { get; init; }
 

@@ -84,10 +84,6 @@ public sealed class TrainingState
             name.StartsWith(around[0], StringComparison.Ordinal) && name.EndsWith(around[1], StringComparison.Ordinal));
     }
 
-    /// <summary>Gives a rank its part.</summary>
-    /// <returns>Whether there was one.</returns>
-    internal bool Restore(StateTensor target) => Restore([target]).Count > 0;
-
     /// <summary>Gives a rank its parts, and reads several at a time.</summary>
     /// <returns>The names of those that there were.</returns>
     internal IReadOnlySet<string> Restore(IReadOnlyList<StateTensor> targets)

@@ -4,7 +4,6 @@ using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
-using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 
 namespace Skein.Training.Tests;
 
@@ -293,49 +292,6 @@ public sealed class TrainingStateTests : IDisposable
         Assert.Contains("the saved state does not match this model: it has no 'first.weight'", error.ToString(), StringComparison.Ordinal);
     }
 
-    [Fact]
-    public async Task All_ranks_take_over_what_one_of_them_has_learned() => await RankThreads.Run(3, group =>
-    {
-        using InMemoryDataset data = Models.Data();
-        using nn.Module<Tensor, Tensor> model = Models.Mlp(seed: group.Rank);
-        IReadOnlyList<ParameterHolder> holders = new SingleProcess().Layout.Holders(model);
-        using var adam = optim.AdamW(model.parameters(), 0.01);
-        using var sgd = optim.SGD(model.parameters(), 0.01, momentum: 0.9);
-        for (int step = 0; step < group.Rank; step++)
-        {
-            model.zero_grad();
-            Models.CrossEntropy(model.call(data.Features), data.Labels).backward();
-            adam.step();
-            sgd.step();
-        }
-
-        // Rank 0 has made no step, so that it has no momentum yet.
-        StateTensor[] own =
-        [
-            .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)),
-            .. OptimizerState.Of(adam, holders),
-            .. OptimizerState.Of(sgd, holders, new HashSet<string> { "momentum_buffer" })
-                .Select(static part => part with { Kind = $"other {part.Kind}" }),
-        ];
-        float[] before = Values();
-        Replicas.Unify(group, own, root: 2);
-        float[] after = Values();
-        var everyone = new float[after.Length * 3];
-        group.AllGather<float>(after, everyone.AsSpan());
-        if (group.Rank == 2) Assert.Equal(before, after);
-        Assert.All(everyone.Chunk(after.Length), rank => Assert.Equal(after, rank));
-        Assert.Contains(2, adam.state_dict().State.Cast<AdamW.State>().Select(static state => state.step));
-        return true;
-
-        float[] Values() =>
-        [
-            .. Models.Parameters(model),
-            .. adam.state_dict().State.Cast<AdamW.State>()
-                .SelectMany(static state => state.exp_avg.data<float>().ToArray().Append(state.step)),
-            .. sgd.state_dict().State.Cast<SGD.State>()
-                .SelectMany(static state => state.momentum_buffer is { } buffer ? buffer.data<float>().ToArray() : new float[1]),
-        ];
-    });
 
     private async Task GoesOn(Half half, string kind, int ranks)
     {
