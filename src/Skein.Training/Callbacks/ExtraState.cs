@@ -66,5 +66,5 @@ public sealed class ExtraState
 
     private static StateTensor View(string name, Tensor value) => value.IsInvalid
         ? throw new ObjectDisposedException(name, $"the registered state '{name}' was disposed: keep it alive, and update it in place")
-        : new(Kind, name, value.detach().DetachFromDisposeScope(), Placement.Whole(value.shape));
+        : StateTensor.Whole(Kind, value.detach(), name);
 }

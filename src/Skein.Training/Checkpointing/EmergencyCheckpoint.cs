@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
@@ -12,11 +10,7 @@ internal sealed record EmergencyCheckpoint(
     CheckpointOptions Options, Func<TrainingPosition, CheckpointIndex> Describe, IReadOnlyCollection<string> Parameters)
 {
     /// <summary>Returns the position that a state in memory has.</summary>
-    public static TrainingPosition PositionOf(TrainingState state)
-    {
-        using Tensor numbers = state[StateTensor.NameOf("position")][0].Read();
-        return TrainingPosition.OfNumbers(numbers.data<long>().ToArray());
-    }
+    public static TrainingPosition PositionOf(TrainingState state) => TrainingPosition.OfNumbers(state.Numbers("position"));
 
     /// <summary>Writes the state. The caller makes sure that no other process does so at the same time.</summary>
     /// <returns>The step that is saved; null, after a warning, if the state is incomplete or the storage fails.</returns>

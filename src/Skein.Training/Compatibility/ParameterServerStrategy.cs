@@ -19,9 +19,7 @@ public sealed partial class ParameterServerStrategy
 
     private void NoteResumed(TrainingState saved)
     {
-        if (saved[StateTensor.NameOf("position")] is not [var position, ..]) return;
-        using TorchSharp.torch.Tensor numbers = position.Read();
-        resumedFrom = TrainingPosition.OfNumbers(numbers.data<long>().ToArray()).TotalSteps;
+        if (saved.Numbers("position") is [_, ..] position) resumedFrom = TrainingPosition.OfNumbers(position).TotalSteps;
     }
 }
 

@@ -48,8 +48,7 @@ internal sealed class FitEvaluations(bool largerIsBetter, int? patience, double 
         // Checkpoints and mirrors are planned anew whenever a shape changes.
         var padded = new byte[Math.Max(FewestBytes, BitOperations.RoundUpToPowerOf2((uint)text.Length))];
         text.CopyTo(padded, 0);
-        Tensor value = tensor(padded).DetachFromDisposeScope();
-        return new StateTensor(Kind, "", value, Placement.Whole(value.shape));
+        return StateTensor.Whole(Kind, tensor(padded));
     }
 
     /// <summary>Goes on with what <see cref="State"/> told, by the settings of today.</summary>

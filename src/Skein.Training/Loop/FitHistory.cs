@@ -49,16 +49,14 @@ internal sealed class FitHistory
         int count = fits.Count - (isLastOpen ? 1 : 0);
         if (count == 0) yield break;
         long[] rows = [.. fits.Take(count).SelectMany(static fit => (long[])[fit.Epochs, (long)fit.Why, .. fit.End.ToNumbers()])];
-        Tensor value = tensor(rows, [count, Numbers]).DetachFromDisposeScope();
-        yield return new StateTensor(Kind, "", value, Placement.Whole(value.shape));
+        yield return StateTensor.Whole(Kind, tensor(rows, [count, Numbers]));
     }
 
     /// <summary>Takes what <see cref="State"/> told, unless a fit has been called before.</summary>
     public void Restore(TrainingState saved)
     {
-        if (called > 0 || saved[StateTensor.NameOf(Kind)] is not [var part, ..]) return;
-        using Tensor rows = part.Read();
-        fits.AddRange(rows.data<long>().Chunk(Numbers).Select(static row =>
+        if (called > 0) return;
+        fits.AddRange(saved.Numbers(Kind).Chunk(Numbers).Select(static row =>
             new EndedFit(checked((int)row[0]), (FitEnd)row[1], TrainingPosition.OfNumbers(row.AsSpan(2)))));
     }
 }

@@ -49,10 +49,8 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
     {
         float[] losses = history.ToArray(), padded = new float[TrainingReport.LossHistoryLimit];
         losses.CopyTo(padded, 0);
-        Tensor values = tensor(padded).DetachFromDisposeScope();
-        yield return new StateTensor(Losses, "", values, Placement.Whole(values.shape));
-        Tensor sums = tensor((double[])[losses.Length, epochLoss, epochWeight, trainLoss]).DetachFromDisposeScope();
-        yield return new StateTensor(Sums, "", sums, Placement.Whole(sums.shape));
+        yield return StateTensor.Whole(Losses, tensor(padded));
+        yield return StateTensor.Whole(Sums, tensor((double[])[losses.Length, epochLoss, epochWeight, trainLoss]));
     }
 
     /// <summary>Goes on with what <see cref="State"/> told.</summary>

@@ -94,16 +94,10 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     /// <summary>Returns what the position does not say.</summary>
     public IEnumerable<StateTensor> State()
     {
-        if (step is not null && !WaitsForPlateau && epochEnds.Count > 0)
-        {
-            Tensor ends = tensor(epochEnds.ToArray(), [epochEnds.Count]).DetachFromDisposeScope();
-            yield return new StateTensor(EpochsKind, "", ends, Placement.Whole(ends.shape));
-        }
-
+        if (step is not null && !WaitsForPlateau && epochEnds.Count > 0) yield return StateTensor.OfNumbers(EpochsKind, [.. epochEnds]);
         if (measured.Count == 0) yield break;
         double[] numbers = [.. measured.SelectMany(static entry => (double[])[entry.Steps, entry.Value])];
-        Tensor value = tensor(numbers, [measured.Count, 2]).DetachFromDisposeScope();
-        yield return new StateTensor(Kind, "", value, Placement.Whole(value.shape));
+        yield return StateTensor.Whole(Kind, tensor(numbers, [measured.Count, 2]));
     }
 
     /// <summary>The next fit begins where <paramref name="saved"/> was.</summary>
@@ -112,8 +106,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         isRestored = true;
         using Tensor? value = saved[StateTensor.NameOf(Kind)] is [var part, ..] ? part.Read() : null;
         measured = [.. value?.data<double>().ToArray().Chunk(2).Select(static entry => ((long)entry[0], entry[1])) ?? []];
-        using Tensor? ends = saved[StateTensor.NameOf(EpochsKind)] is [var stored, ..] ? stored.Read() : null;
-        epochEnds = [.. ends?.data<long>().ToArray() ?? []];
+        epochEnds = [.. saved.Numbers(EpochsKind)];
     }
 
     // Epochs without a record, as after setting Position by hand, are taken to be equally long.

@@ -75,9 +75,12 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
         };
     }
 
+    /// <summary>A tensor that is the same on all ranks. It is detached from its dispose scope.</summary>
+    internal static StateTensor Whole(string kind, Tensor value, string parameter = "") =>
+        new(kind, parameter, value.DetachFromDisposeScope(), Placement.Whole(value.shape));
+
     /// <summary>Whole numbers that are the same on all ranks.</summary>
-    internal static StateTensor OfNumbers(string kind, long[] numbers) =>
-        new(kind, "", tensor(numbers, [numbers.Length]).DetachFromDisposeScope(), Placement.Whole(numbers.Length));
+    internal static StateTensor OfNumbers(string kind, long[] numbers) => Whole(kind, tensor(numbers, [numbers.Length]));
 
     /// <summary>A whole number.</summary>
     internal static StateTensor OfNumber(string kind, string parameter, long number, Placement placement, Action<long> restored)

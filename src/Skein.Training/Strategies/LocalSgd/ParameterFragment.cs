@@ -78,19 +78,12 @@ internal sealed class ParameterFragment : IDisposable
     public IEnumerable<StateTensor> State()
     {
         long offset = 0;
-        foreach ((int index, Parameter parameter) in parameters.Index())
+        foreach ((string name, Parameter parameter) in names.Zip(parameters))
         {
-            Placement whole = Placement.Whole(parameter.shape);
-            yield return new StateTensor("local-sgd.anchor", names[index], View(anchor, parameter, offset), whole)
-            {
-                FollowsParameter = true,
-            };
-            yield return new StateTensor("local-sgd.momentum", names[index], View(momentum, parameter, offset), whole)
-            {
-                FollowsParameter = true,
-            };
+            yield return StateTensor.Whole("local-sgd.anchor", View(anchor, parameter, offset), name) with { FollowsParameter = true };
+            yield return StateTensor.Whole("local-sgd.momentum", View(momentum, parameter, offset), name) with { FollowsParameter = true };
             yield return StateTensor.OfNumber(
-                "local-sgd.has-stepped", names[index], HasStepped ? 1 : 0, whole, restored => HasStepped = restored > 0);
+                "local-sgd.has-stepped", name, HasStepped ? 1 : 0, Placement.Whole(), restored => HasStepped = restored > 0);
             offset += parameter.numel();
         }
 

@@ -51,13 +51,10 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
         {
             UpdatedRows[] rows = [.. client.PullUpdatedRows(index, vectors.Length)];
             if (rows.Length == 0) continue;
-            yield return Part(Ids, tensor(rows.SelectMany(static piece => piece.Ids).ToArray()));
-            yield return Part(Updates, tensor(rows.SelectMany(static piece => piece.Updates).ToArray()));
-            yield return Part(
-                Rows, tensor(rows.SelectMany(static piece => piece.Values).ToArray()).reshape(-1, table.Dimension * (1 + vectors.Length)));
-
-            StateTensor Part(string kind, Tensor value) =>
-                new(kind, table.Name, value.DetachFromDisposeScope(), Placement.Whole(value.shape));
+            yield return StateTensor.Whole(Ids, tensor(rows.SelectMany(static piece => piece.Ids).ToArray()), table.Name);
+            yield return StateTensor.Whole(Updates, tensor(rows.SelectMany(static piece => piece.Updates).ToArray()), table.Name);
+            Tensor values = tensor(rows.SelectMany(static piece => piece.Values).ToArray());
+            yield return StateTensor.Whole(Rows, values.reshape(-1, table.Dimension * (1 + vectors.Length)), table.Name);
         }
     }
 
