@@ -69,27 +69,20 @@ public sealed partial class Checkpoint
             }
 
             if (values.Count == 0) throw new ArgumentException("there are no tensors", nameof(model));
-            var about = new CheckpointIndex
-            {
-                Format = CheckpointIndex.FormatName,
-                Version = CheckpointIndex.PresentVersion,
-                Step = 0,
-                Position = default,
-                World = new CheckpointWorld(1, "single"),
-                SkeinVersion = TrainingCheckpoints.SkeinVersion,
-                Files = new Dictionary<string, long>(),
-                Tensors = [],
-            };
-            HeldPart[] held =
-            [
-                .. values.Select(static entry => HeldPart.Of(entry.Key, entry.Value.dtype, Placement.Whole(entry.Value.shape))),
-            ];
-            return Write(storage, about, [held], part => values[part.Name].alias());
+            return Create(storage, values, position: default, "single");
         }
         finally
         {
             foreach (Tensor value in values.Values) value.Dispose();
         }
+    }
+
+    /// <summary>Writes whole tensors, by their names in a checkpoint, as one rank's.</summary>
+    internal static Checkpoint Create(
+        CheckpointStorage storage, IReadOnlyDictionary<string, Tensor> tensors, TrainingPosition position, string strategy)
+    {
+        HeldPart[] held = [.. tensors.Select(static one => HeldPart.Of(one.Key, one.Value.dtype, Placement.Whole(one.Value.shape)))];
+        return Write(storage, CheckpointIndex.Empty(position, strategy), [held], part => tensors[part.Name].alias());
     }
 
     private static Checkpoint Write(

@@ -82,6 +82,19 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal int? DataRules { get; init; }
 
+    /// <summary>Returns the index of one rank's checkpoint at a position, without files and tensors.</summary>
+    internal static CheckpointIndex Empty(TrainingPosition position, string strategy, string? mesh = null) => new()
+    {
+        Format = FormatName,
+        Version = PresentVersion,
+        Step = position.TotalSteps,
+        Position = position,
+        World = new CheckpointWorld(1, strategy, mesh),
+        SkeinVersion = typeof(CheckpointIndex).Assembly.GetName().Version?.ToString(3),
+        Files = new Dictionary<string, long>(),
+        Tensors = [],
+    };
+
     /// <summary>The bytes of the file. Its last member is the checksum of all that is before.</summary>
     internal byte[] Write()
     {
@@ -197,16 +210,8 @@ public sealed record SavedTensor(
         rule == StateRule.Placed && isWhole ? "replicated" : Rules.First(entry => entry.Value == rule).Key;
 
     /// <summary>Returns the place of a slice in the tensor.</summary>
-    internal Placement PlacementOf(SavedSlice slice)
-    {
-        TensorSlice box = TensorSlice.Whole(Shape);
-        for (int dimension = 0; dimension < Shape.Count; dimension++)
-        {
-            box = box.Along(dimension, slice.Offset[dimension], slice.Shape[dimension]);
-        }
-
-        return new Placement(box, StateRule, slice.Copy, Copies);
-    }
+    internal Placement PlacementOf(SavedSlice slice) =>
+        new(TensorSlice.OfBox(Shape, slice.Offset, slice.Shape), StateRule, slice.Copy, Copies);
 
     /// <exception cref="InvalidDataException">Something does not fit.</exception>
     internal void Check(IReadOnlyDictionary<string, long> files)

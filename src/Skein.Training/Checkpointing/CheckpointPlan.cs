@@ -158,19 +158,7 @@ internal sealed record HeldPart(
 
     /// <summary>The box that it is of, or all of.</summary>
     [JsonIgnore]
-    public TensorSlice Box
-    {
-        get
-        {
-            TensorSlice slice = TensorSlice.Whole(Shape);
-            for (int dimension = 0; dimension < Shape.Length; dimension++)
-            {
-                slice = slice.Along(dimension, Starts[dimension], Lengths[dimension]);
-            }
-
-            return slice;
-        }
-    }
+    public TensorSlice Box => TensorSlice.OfBox(Shape, Starts, Lengths);
 
     /// <summary>The part as boxes.</summary>
     /// <param name="index">The part's place among those of its rank.</param>

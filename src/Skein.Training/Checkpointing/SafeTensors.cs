@@ -53,7 +53,7 @@ public static class SafeTensors
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
         using SafeTensorsReader reader = SafeTensorsReader.Open(LocalPath.Checked(path));
-        return reader.Entries;
+        return [.. reader.Tensors.Select(static tensor => tensor.Entry)];
     }
 
     /// <summary>Enumerates the tensors in storage order. Each is read on demand into CPU memory and belongs to the caller.</summary>

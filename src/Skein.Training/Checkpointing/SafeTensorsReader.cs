@@ -8,8 +8,9 @@ namespace Skein.Training.Checkpointing;
 /// <summary>A tensor in a file whose values have not been read yet.</summary>
 /// <param name="Name">Its name.</param>
 /// <param name="Shape">Its shape.</param>
+/// <param name="Entry">Its place in its file.</param>
 /// <param name="Read">Reads it into CPU memory; the caller owns the result.</param>
-internal sealed record StoredTensor(string Name, long[] Shape, Func<Tensor> Read);
+internal sealed record StoredTensor(string Name, long[] Shape, SafeTensorsEntry Entry, Func<Tensor> Read);
 
 /// <summary>Opens a safetensors file, or all shards of an index, and validates every header before any value is read.</summary>
 internal sealed class SafeTensorsReader : IDisposable
@@ -23,9 +24,6 @@ internal sealed class SafeTensorsReader : IDisposable
 
     /// <summary>The tensors in storage order; readable until this is disposed.</summary>
     public IReadOnlyList<StoredTensor> Tensors { get; private set; } = [];
-
-    /// <summary>The places of the same tensors in their files.</summary>
-    public List<SafeTensorsEntry> Entries { get; } = [];
 
     /// <summary>Returns the path of the model file or shard index in a directory; null if it has neither.</summary>
     public static string? ModelIn(string directory) =>
@@ -66,14 +64,7 @@ internal sealed class SafeTensorsReader : IDisposable
             }
 
             HashSet<string> wanted = [.. shard];
-            int before = Entries.Count;
-            List<StoredTensor> held = OpenFile(path);
-            for (int i = Entries.Count - 1; i >= before; i--)
-            {
-                if (!wanted.Contains(Entries[i].Name)) Entries.RemoveAt(i);
-            }
-
-            tensors.AddRange(held.Where(tensor => wanted.Remove(tensor.Name)));
+            tensors.AddRange(OpenFile(path).Where(tensor => wanted.Remove(tensor.Name)));
             if (wanted.Count > 0) throw new InvalidDataException($"{index} lists '{wanted.First()}' in {shard.Key}, which lacks it");
         }
 
@@ -107,15 +98,13 @@ internal sealed class SafeTensorsReader : IDisposable
         files.Add(file);
         IReadOnlyList<SafeTensor> tensors = Naming(path, () => ReadHeader(file));
         long origin = file.Position;
-        Entries.AddRange(tensors.Select(tensor => new SafeTensorsEntry(path, origin, tensor)));
-        return
-        [
-            .. tensors.Select(tensor => new StoredTensor(tensor.Name, tensor.Shape, () => Naming(path, () =>
-            {
-                file.Position = origin + tensor.Begin;
-                return TensorStream.Read(file, tensor.Name, tensor.Shape, tensor.Type);
-            }))),
-        ];
+        return [.. tensors.Select(tensor => new StoredTensor(tensor.Name, tensor.Shape, new(path, origin, tensor), () => Read(tensor)))];
+
+        Tensor Read(SafeTensor tensor) => Naming(path, () =>
+        {
+            file.Position = origin + tensor.Begin;
+            return TensorStream.Read(file, tensor.Name, tensor.Shape, tensor.Type);
+        });
     }
 
     private static IReadOnlyList<SafeTensor> ReadHeader(FileStream file)

@@ -55,9 +55,6 @@ public sealed class TrainingCheckpoints : IDisposable
         writer = new CheckpointWriter(folder, strategy.Others.Groups, options.Warn);
     }
 
-    /// <summary>The version that checkpoints say has written them.</summary>
-    internal static string? SkeinVersion => typeof(Strategy).Assembly.GetName().Version?.ToString(3);
-
     /// <summary>The number of checkpoints written so far. Valid only on the first rank.</summary>
     public int Written => writer.Written;
 
@@ -199,21 +196,13 @@ public sealed class TrainingCheckpoints : IDisposable
     }
 
     /// <summary>Returns the index of a checkpoint at a position, without its files and tensors.</summary>
-    internal CheckpointIndex Describe(TrainingPosition position) => new()
+    internal CheckpointIndex Describe(TrainingPosition position) => CheckpointIndex.Empty(position, StrategyName, options.Note.Mesh) with
     {
-        Format = CheckpointIndex.FormatName,
-        Version = CheckpointIndex.PresentVersion,
-        Step = position.TotalSteps,
-        Position = position,
-        World = new CheckpointWorld(1, StrategyName, options.Note.Mesh),
         Workload = options.Note.Workload,
         Model = options.Note.Model,
         Command = options.Note.Command,
         DataRules = options.Note.DataRules,
-        SkeinVersion = SkeinVersion,
         Order = Order,
-        Files = new Dictionary<string, long>(),
-        Tensors = [],
     };
 
     /// <inheritdoc cref="Save(nn.Module, optim.Optimizer, TrainingPosition)"/>

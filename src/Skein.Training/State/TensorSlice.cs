@@ -74,6 +74,14 @@ public sealed class TensorSlice
             : throw new ArgumentException($"a slice of [{string.Join(", ", Shape)}] does not lie in {box}", nameof(box));
     }
 
+    /// <summary>Returns the box with the given start and length in each dimension.</summary>
+    internal static TensorSlice OfBox(IReadOnlyList<long> shape, IReadOnlyList<long> starts, IReadOnlyList<long> lengths)
+    {
+        TensorSlice box = Whole(shape);
+        for (int dimension = 0; dimension < shape.Count; dimension++) box = box.Along(dimension, starts[dimension], lengths[dimension]);
+        return box;
+    }
+
     /// <summary>
     /// The same elements as boxes, one after the other: in as many dimensions as the tensor has, a range of elements is the end of a row,
     /// some whole rows and the beginning of a row.
