@@ -39,7 +39,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             Precision = trainer.MixedPrecision is { } mixed ? (mixed.Type, state.Device.type) : null,
             Scaler = state.Scaler,
         };
-        using AnomalyWatch? anomalies = trainer.DetectAnomaly ? AnomalyWatch.Of(state.Model, batch, state.Strategy.Rank) : null;
+        using AnomalyWatch? anomalies = trainer.DetectAnomaly ? new AnomalyWatch(state.Model, batch, state.Strategy.Rank) : null;
         batch.Anomalies = anomalies;
         ValidationCallback<TBatch>? validation = trainer.Validation is { } settings ? new(settings, trainer.Evaluator, state) : null;
         FitProgress progress = source.Start(epochs);

@@ -35,6 +35,30 @@ internal static class ModuleCalls
         }
     }
 
+    /// <summary>Hooks a model and all its callable modules, without changing their outputs.</summary>
+    /// <param name="model">The model.</param>
+    /// <param name="modelName">The name that the hooks get for the model itself.</param>
+    /// <param name="before">Gets a call's inputs, which it may replace, the module's name, and whether it has no children.</param>
+    /// <param name="after">Gets the output, the module's name and the module.</param>
+    /// <returns>The action that removes the hooks; null if there are none.</returns>
+    public static Action? HookAll(
+        nn.Module model, string modelName, Action<object?[], string, bool> before, Action<object?, string, nn.Module> after)
+    {
+        Action? unhook = null;
+        foreach (var (name, module) in model.named_modules().Append((modelName, model)).DistinctBy(static entry => entry.Item2))
+        {
+            if (!AreTold(module)) continue;
+            bool isLeaf = !module.children().Any();
+            unhook += Hook(module, inputs => before(inputs, name, isLeaf), output =>
+            {
+                after(output, name, module);
+                return output;
+            });
+        }
+
+        return unhook;
+    }
+
     /// <summary>Replaces the tensors of what a module takes or returns: a tensor, or a tuple of such.</summary>
     /// <param name="value">What the module takes or returns.</param>
     /// <param name="replace">Gives the tensor that takes the place of another.</param>

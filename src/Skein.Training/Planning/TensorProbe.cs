@@ -10,10 +10,10 @@ namespace Skein.Training.Planning;
 /// </summary>
 internal sealed class TensorProbe : IDisposable
 {
-    private readonly List<Action> unhook = [];
     private readonly HashSet<nn.Module> divided = new(ReferenceEqualityComparer.Instance);
     private readonly TensorParallelPlan? plan;
     private readonly (string Name, nn.Module Module, TensorParallelRule Rule)[] matches;
+    private Action? unhook;
     private long wholeOutputs;
 
     public TensorProbe(nn.Module model, IReadOnlyList<(string Name, nn.Module<Tensor, Tensor> Layer)> layers, TensorParallelPlan? plan)
@@ -60,11 +60,7 @@ internal sealed class TensorProbe : IDisposable
     public IReadOnlyList<TensorLimit>? Limits() => plan is null ? null : [.. matches.SelectMany(Limit)
         .GroupBy(static limit => (limit.Length, limit.What, limit.Equally)).Select(static alike => alike.First())];
 
-    public void Dispose()
-    {
-        foreach (Action remove in unhook) remove();
-        unhook.Clear();
-    }
+    public void Dispose() => unhook?.Invoke();
 
     private static bool HasParts(TensorParallelRule rule) => rule.Kind
         is TensorParallelKind.Column or TensorParallelKind.GatheredColumn or TensorParallelKind.Row or TensorParallelKind.Embedding
@@ -111,20 +107,20 @@ internal sealed class TensorProbe : IDisposable
     private void Time(nn.Module<Tensor, Tensor> part)
     {
         long start = 0, before = 0;
-        unhook.Add(part.register_forward_pre_hook((_, input) =>
+        unhook += part.register_forward_pre_hook((_, input) =>
         {
             before = ProcessMemory.Current.InUse;
             start = Stopwatch.GetTimestamp();
             return input;
-        }).remove);
-        unhook.Add(part.register_forward_hook((_, _, output) =>
+        }).remove;
+        unhook += part.register_forward_hook((_, _, output) =>
         {
             Seconds += Stopwatch.GetElapsedTime(start).TotalSeconds;
             // The sum over the ranks is whole on each of them.
             Bytes += Math.Max(0, ProcessMemory.Current.InUse - before - wholeOutputs);
             wholeOutputs = 0;
             return output;
-        }).remove);
+        }).remove;
     }
 
     // What PartitionedModel puts around the modules.
@@ -132,7 +128,7 @@ internal sealed class TensorProbe : IDisposable
     {
         bool entered = matches.Any(
             match => match.Rule.Kind == TensorParallelKind.Region && name.StartsWith(match.Name + ".", StringComparison.Ordinal));
-        unhook.Add(module.register_forward_hook((_, input, output) =>
+        unhook += module.register_forward_hook((_, input, output) =>
         {
             if (rule.Kind is TensorParallelKind.Row or TensorParallelKind.Embedding)
             {
@@ -160,7 +156,7 @@ internal sealed class TensorProbe : IDisposable
             }
 
             return output;
-        }).remove);
+        }).remove;
     }
 
     private static long Size(Tensor tensor) => tensor.numel() * tensor.ElementSize;

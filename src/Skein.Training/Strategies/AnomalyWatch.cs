@@ -11,33 +11,20 @@ internal sealed class AnomalyWatch : IDisposable
 {
     private readonly StepBatch batch;
     private readonly int rank;
-    private readonly List<Action> unhook = [];
+    private readonly Action? unhook;
     private readonly Stack<object?[]> calls = [];
     private NonFiniteValueException? first;
     private long step;
-
-    private AnomalyWatch(nn.Module model, StepBatch batch, int rank)
-    {
-        (this.batch, this.rank) = (batch, rank);
-        foreach ((string name, nn.Module module) in model.named_modules().Append(("", model)).DistinctBy(static entry => entry.Item2))
-        {
-            if (!ModuleCalls.AreTold(module)) continue;
-            bool isLeaf = !module.children().Any();
-            unhook.Add(ModuleCalls.Hook(
-                module, inputs => Before(inputs, name, isLeaf),
-                output =>
-                {
-                    After(output, name, module);
-                    return output;
-                }));
-        }
-    }
 
     /// <summary>Follows a model.</summary>
     /// <param name="model">The attached one.</param>
     /// <param name="batch">What it is run on.</param>
     /// <param name="rank">This one's.</param>
-    public static AnomalyWatch Of(nn.Module model, StepBatch batch, int rank) => new(model, batch, rank);
+    public AnomalyWatch(nn.Module model, StepBatch batch, int rank)
+    {
+        (this.batch, this.rank) = (batch, rank);
+        unhook = ModuleCalls.HookAll(model, "", Before, After);
+    }
 
     /// <summary>The anomaly that was found in a backward pass, where nothing may throw.</summary>
     public BackwardFailure Failure { get; } = new();
@@ -54,11 +41,7 @@ internal sealed class AnomalyWatch : IDisposable
     public void EndByLoss() => throw first ?? Found(null, "the loss, although the model's outputs were finite", null);
 
     /// <inheritdoc/>
-    public void Dispose()
-    {
-        foreach (Action remove in unhook) remove();
-        unhook.Clear();
-    }
+    public void Dispose() => unhook?.Invoke();
 
     private void Before(object?[] inputs, string name, bool isLeaf)
     {

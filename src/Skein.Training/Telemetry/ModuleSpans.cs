@@ -22,7 +22,7 @@ internal sealed class ModuleSpans : IDisposable
 
     private readonly TraceLog trace;
     private readonly SampledSteps sampled = new();
-    private readonly List<Action> unhook = [];
+    private readonly Action? unhook;
     private readonly Stack<long> calls = [];
     private bool isOn = true;
     private int looks;
@@ -36,18 +36,7 @@ internal sealed class ModuleSpans : IDisposable
     private ModuleSpans(nn.Module model, TraceLog trace)
     {
         this.trace = trace;
-        foreach ((string name, nn.Module module) in model.named_modules().Append(("model", model)).DistinctBy(static entry => entry.Item2))
-        {
-            if (!ModuleCalls.AreTold(module)) continue;
-            bool isLeaf = !module.children().Any();
-            unhook.Add(ModuleCalls.Hook(
-                module, inputs => Begin(inputs, name, isLeaf),
-                output =>
-                {
-                    End(name);
-                    return output;
-                }));
-        }
+        unhook = ModuleCalls.HookAll(model, "model", Begin, (_, name, _) => End(name));
     }
 
     /// <summary>Follows a model, if this process leaves a trace.</summary>
@@ -79,11 +68,7 @@ internal sealed class ModuleSpans : IDisposable
     }
 
     /// <inheritdoc/>
-    public void Dispose()
-    {
-        foreach (Action remove in unhook) remove();
-        unhook.Clear();
-    }
+    public void Dispose() => unhook?.Invoke();
 
     private void Begin(object?[] inputs, string name, bool isLeaf)
     {

@@ -18,10 +18,10 @@ internal sealed class BackwardObserver : IDisposable
     private const int NotCalled = -1;
     private const int Untracked = int.MinValue;
 
-    private readonly List<Action> unhook = [];
     private readonly Action<int> reached;
     private readonly int[] firstCall;
     private readonly int[][] owners;
+    private Action? unhook;
     private int calls;
     private int generation;
 
@@ -80,11 +80,7 @@ internal sealed class BackwardObserver : IDisposable
         return owners[bucket].Length > 0;
     }
 
-    public void Dispose()
-    {
-        foreach (Action remove in unhook) remove();
-        unhook.Clear();
-    }
+    public void Dispose() => unhook?.Invoke();
 
     private void Hook(nn.Module module, int index, bool boundary)
     {
@@ -94,8 +90,7 @@ internal sealed class BackwardObserver : IDisposable
             return;
         }
 
-        var remover = mapping.register_forward_pre_hook((_, input) => Called(index, boundary, input));
-        unhook.Add(remover.remove);
+        unhook += mapping.register_forward_pre_hook((_, input) => Called(index, boundary, input)).remove;
     }
 
     private Tensor Called(int index, bool boundary, Tensor input)

@@ -31,17 +31,7 @@ internal static class LayerCosts
         long held = 0;
         foreach ((int index, nn.Module<Tensor, Tensor> layer) in layers.Index())
         {
-            nn.Module<Tensor, Tensor>[] counted = [.. Modules(layer).OfType<nn.Module<Tensor, Tensor>>()];
-            Action[] unhook = [.. counted.Select(module =>
-            {
-                var remover = module.register_forward_hook((_, _, output) =>
-                {
-                    cost += output.numel() + Matrices(module).Sum(matrix => 2.0 * output.numel() * matrix.numel() / matrix.shape[0]);
-                    held += output.numel() * output.ElementSize;
-                    return output;
-                });
-                return (Action)remover.remove;
-            })];
+            Action[] unhook = [.. Modules(layer).OfType<nn.Module<Tensor, Tensor>>().Select(Watch)];
             (cost, held) = (0, 0);
             try
             {
@@ -57,6 +47,13 @@ internal static class LayerCosts
         }
 
         return (costs, bytes);
+
+        Action Watch(nn.Module<Tensor, Tensor> module) => module.register_forward_hook((_, _, output) =>
+        {
+            cost += output.numel() + Matrices(module).Sum(matrix => 2.0 * output.numel() * matrix.numel() / matrix.shape[0]);
+            held += output.numel() * output.ElementSize;
+            return output;
+        }).remove;
     }
 
     /// <summary>

@@ -6,10 +6,8 @@ namespace Skein.Training;
 /// Tells when a module's forward and backward begin and end. <see cref="BackwardObserver"/> says why all gradients of the module are
 /// there when the backward pass comes to one of its inputs: all of them were there before the module began.
 /// </summary>
-internal sealed class UnitHooks : IDisposable
+internal static class UnitHooks
 {
-    private Action? unhook;
-
     /// <param name="module">One of which <see cref="ModuleCalls"/> are told.</param>
     /// <param name="forwardBegins">May throw.</param>
     /// <param name="forwardEnds">
@@ -18,9 +16,10 @@ internal sealed class UnitHooks : IDisposable
     /// </param>
     /// <param name="backwardBegins">Must not throw. Called for each of the outputs that are used.</param>
     /// <param name="backwardEnds">Must not throw. Called for each of the inputs that need a gradient.</param>
-    public UnitHooks(
+    /// <returns>The action that removes the hooks.</returns>
+    public static Action Register(
         nn.Module module, Action forwardBegins, Action<bool, bool> forwardEnds, Action backwardBegins, Action backwardEnds) =>
-        unhook = ModuleCalls.Hook(
+        ModuleCalls.Hook(
             module,
             inputs =>
             {
@@ -51,10 +50,4 @@ internal sealed class UnitHooks : IDisposable
                 forwardEnds(hasGraph || !isTold, isTold);
                 return output;
             });
-
-    public void Dispose()
-    {
-        unhook?.Invoke();
-        unhook = null;
-    }
 }

@@ -17,7 +17,7 @@ internal sealed class UnitPasses : IDisposable
 
     // Which modules need which unit, in the order in which the forward pass is expected to come to them.
     private readonly (Visit Visit, nn.Module Module)[] uses;
-    private readonly UnitHooks[] hooks;
+    private readonly Action[] unhook;
     private readonly GradientReducer reducer;
     private readonly BackwardFailure failure = new();
     private int paused;
@@ -40,7 +40,7 @@ internal sealed class UnitPasses : IDisposable
             .. visits.Where(_ => follows).SelectMany(static visit => visit.Unit.Modules, static (visit, module) => (visit, module))
                 .OrderBy(use => Array.IndexOf(order, use.module)),
         ];
-        hooks = [.. uses.Select((use, index) => Hook(index, use.Visit, use.Module, model))];
+        unhook = [.. uses.Select((use, index) => Hook(index, use.Visit, use.Module, model))];
         reducer = new GradientReducer(group, units.Max(static unit => unit.ShardLength), overlaps, waited);
     }
 
@@ -102,11 +102,11 @@ internal sealed class UnitPasses : IDisposable
 
     public void Dispose()
     {
-        foreach (UnitHooks hook in hooks) hook.Dispose();
+        foreach (Action remove in unhook) remove();
         reducer.Dispose();
     }
 
-    private UnitHooks Hook(int index, Visit visit, nn.Module module, nn.Module model)
+    private Action Hook(int index, Visit visit, nn.Module module, nn.Module model)
     {
         // What comes last in the forward pass is first in the backward pass; the model itself is around all others.
         bool keeps = module == uses[^1].Module || module == model;
@@ -114,7 +114,7 @@ internal sealed class UnitPasses : IDisposable
         bool reads = ReadsInBackward(visit.Unit, module);
         // The gradient of tied parameters is summed up where the backward pass comes to them last.
         bool isLast = Array.FindIndex(uses, use => use.Visit == visit) == index;
-        return new UnitHooks(
+        return UnitHooks.Register(
             module,
             () =>
             {
