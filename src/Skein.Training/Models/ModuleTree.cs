@@ -7,6 +7,10 @@ namespace Skein.Training;
 /// <summary>Finds modules by their names in <c>named_modules</c>, and puts others in their place.</summary>
 internal static class ModuleTree
 {
+    /// <summary>Returns each module below <paramref name="root"/> once, and then the root itself.</summary>
+    public static IEnumerable<nn.Module> All(nn.Module root) =>
+        root.named_modules().Select(static entry => entry.module).Append(root).Distinct<nn.Module>(ReferenceEqualityComparer.Instance);
+
     /// <summary>Puts <paramref name="replacement"/> in the place of the module <paramref name="name"/>, which is not disposed.</summary>
     /// <exception cref="ArgumentException">There is no such module, or its parent holds it in a way that allows no other.</exception>
     public static void Replace(nn.Module root, string name, nn.Module<Tensor, Tensor> replacement)

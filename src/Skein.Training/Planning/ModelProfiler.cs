@@ -360,9 +360,8 @@ public sealed class ModelProfiler
         })];
     }
 
-    private static IEnumerable<(nn.Module Owner, Parameter Parameter)> Owned(nn.Module layer) =>
-        layer.named_modules().Select(static entry => entry.module).Append(layer).Distinct<nn.Module>(ReferenceEqualityComparer.Instance)
-            .SelectMany(static module => module.named_parameters(recurse: false).Select(entry => (module, entry.parameter)));
+    private static IEnumerable<(nn.Module Owner, Parameter Parameter)> Owned(nn.Module layer) => ModuleTree.All(layer)
+        .SelectMany(static module => module.named_parameters(recurse: false).Select(entry => (module, entry.parameter)));
 
     /// <summary>The measured costs of one layer with one number of samples: seconds, and bytes of all samples together.</summary>
     private sealed record LayerMeasurement

@@ -101,7 +101,7 @@ internal sealed class TensorProbe : IDisposable
         // Between the layers of an MLP.
         if (divided.Contains(layer) || !layer.parameters().Any()) return [layer];
         return layer.named_children().Select(static child => child.module).OfType<nn.Module<Tensor, Tensor>>()
-            .Where(child => child.named_modules().Select(static entry => entry.module).Append(child).Any(divided.Contains));
+            .Where(child => ModuleTree.All(child).Any(divided.Contains));
     }
 
     private void Time(nn.Module<Tensor, Tensor> part)

@@ -21,7 +21,7 @@ internal static class LayerCosts
     public static (double[] Costs, long[] Bytes) Estimate(IReadOnlyList<nn.Module<Tensor, Tensor>> layers, Tensor? sample, int inFlight)
     {
         double[] costs =
-            [.. layers.Select(static layer => 1.0 + Modules(layer).SelectMany(Matrices).Sum(static matrix => 2.0 * matrix.numel()))];
+            [.. layers.Select(static layer => 1.0 + ModuleTree.All(layer).SelectMany(Matrices).Sum(static one => 2.0 * one.numel()))];
         long[] bytes = [.. layers.Select(static layer => CopiesOfParameters * layer.parameters()
             .Sum(static parameter => parameter.numel() * parameter.ElementSize))];
         if (sample is null) return (costs, bytes);
@@ -31,7 +31,7 @@ internal static class LayerCosts
         long held = 0;
         foreach ((int index, nn.Module<Tensor, Tensor> layer) in layers.Index())
         {
-            Action[] unhook = [.. Modules(layer).OfType<nn.Module<Tensor, Tensor>>().Select(Watch)];
+            Action[] unhook = [.. ModuleTree.All(layer).OfType<nn.Module<Tensor, Tensor>>().Select(Watch)];
             (cost, held) = (0, 0);
             try
             {
@@ -88,7 +88,4 @@ internal static class LayerCosts
     private static IEnumerable<Parameter> Matrices(nn.Module module) =>
         module is Embedding ? [] : module.named_parameters(recurse: false).Select(static entry => entry.parameter).Where(
             static parameter => parameter.dim() >= 2);
-
-    private static IEnumerable<nn.Module> Modules(nn.Module layer) =>
-        layer.named_modules().Select(static entry => entry.module).Append(layer).Distinct<nn.Module>(ReferenceEqualityComparer.Instance);
 }

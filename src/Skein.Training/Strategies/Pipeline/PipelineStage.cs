@@ -30,19 +30,12 @@ internal sealed class PipelineStage
 
         firstEntries = [0, .. layersPerChunk.Select((_, chunk) => mine.Count(layer => layer < layersPerChunk.Take(chunk + 1).Sum()))];
 
-        var places = new Dictionary<Tensor, List<(int Layer, string Name)>>(ModelParameters.Identity);
-        for (int layer = 0; layer < layers.Count; layer++)
-        {
-            foreach ((string name, Parameter parameter) in layers[layer].Layer.named_parameters())
-            {
-                if (!places.TryGetValue(parameter, out List<(int, string)>? list)) places[parameter] = list = [];
-                list.Add((layer, name));
-            }
-        }
-
+        ILookup<Tensor, (int Layer, string Name)> places = layers
+            .SelectMany(static (layer, index) => layer.Layer.named_parameters().Select(entry => (entry.parameter, index, entry.name)))
+            .ToLookup(static entry => entry.parameter, static entry => (entry.index, entry.name), ModelParameters.Identity);
         Parameters = [.. model.named_parameters().Select(entry =>
         {
-            if (!places.TryGetValue(entry.parameter, out List<(int Layer, string Name)>? list))
+            if (!places.Contains(entry.parameter))
             {
                 throw new ArgumentException(
                     $"the parameter '{entry.name}' does not belong to any of the model's layers, so no pipeline stage would own it: the "
@@ -51,7 +44,7 @@ internal sealed class PipelineStage
 
             return new PlacedParameter(entry.name, entry.parameter, entry.parameter.shape,
                 [
-                    .. list.GroupBy(place => stageOf[place.Layer])
+                    .. places[entry.parameter].GroupBy(place => stageOf[place.Layer])
                         .Select(group => (group.Key, Key(group.First().Layer) + "." + group.First().Name)),
                 ]);
         })];
