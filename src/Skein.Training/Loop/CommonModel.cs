@@ -1,4 +1,3 @@
-using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using TorchSharp;
@@ -14,8 +13,6 @@ internal sealed class CommonModel : IDisposable
 {
     /// <summary>The kind of state that a kept model is.</summary>
     public const string Kind = StateKinds.Best;
-
-    private const int PieceElements = 64 << 20;
 
     private readonly Strategy strategy;
     private readonly nn.Module model;
@@ -149,12 +146,7 @@ internal sealed class CommonModel : IDisposable
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         Tensor flat = HostStaging.ToHost(value.detach().to(float32)).view(-1);
-        for (long start = 0; start < flat.numel(); start += PieceElements)
-        {
-            Tensor piece = flat.narrow(0, start, Math.Min(PieceElements, flat.numel() - start));
-            apart!.AllReduce(MemoryMarshal.Cast<byte, float>(piece.bytes), ReduceOperation.Average);
-        }
-
+        foreach (Tensor piece in Replicas.Pieces(flat)) ProcessGroupExtensions.Reduce(apart!, piece, ReduceOperation.Average);
         HostStaging.Upload(flat.view(value.shape), value);
     }
 }

@@ -2,6 +2,7 @@ using System.Collections.Concurrent;
 using System.Diagnostics;
 using System.Runtime.InteropServices;
 using Skein.Collectives;
+using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -135,27 +136,8 @@ public sealed class BackupWorkers : GroupStrategy
     private void Write(StepOutcome mine)
     {
         using var noGradient = no_grad();
-        Span<float> rest = own;
-        Span<float> there = rest[^(parameters.Length + 3)..];
-        foreach ((int i, Parameter parameter) in parameters.Index())
-        {
-            using DisposeScope scope = NewDisposeScope();
-            int length = (int)parameter.numel();
-            Tensor? gradient = parameter.grad;
-            there[i] = gradient is null ? 0 : 1;
-            if (gradient is null)
-            {
-                rest[..length].Clear();
-            }
-            else
-            {
-                Tensor values = HostStaging.ToHost(gradient.to(float32));
-                MemoryMarshal.Cast<byte, float>(values.bytes).CopyTo(rest);
-            }
-
-            rest = rest[length..];
-        }
-
+        Span<float> there = own.AsSpan(^(parameters.Length + 3));
+        Gradients.Flatten(parameters, own, there);
         (there[^3], there[^2], there[^1]) = (mine.Loss, mine.Weight, mine.Stop ? 1 : 0);
     }
 

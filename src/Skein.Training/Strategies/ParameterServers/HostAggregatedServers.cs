@@ -1,10 +1,10 @@
 using System.Diagnostics;
-using System.Runtime.InteropServices;
 using System.Text;
 using Skein.Collectives;
 using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -141,7 +141,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         long start = Stopwatch.GetTimestamp();
         Span<float> all = buffer!.GetSpan(), values = all[..^(Extra + trained.Length)];
         Span<float> present = all[values.Length..^Extra], scalars = all[^Extra..];
-        CopyGradients(values, present);
+        Gradients.Flatten(trained, values, present);
         scalars[0] = loss;
         scalars[1] = (float)step.Weight;
         scalars[2] = (float)step.Part;
@@ -197,27 +197,6 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
 
     // After the gradients and how many ranks have one of each: the loss, its weight, the part of the global batch, and the wish to stop.
     private const int Extra = 4;
-
-    private void CopyGradients(Span<float> values, Span<float> present)
-    {
-        foreach ((int index, Parameter parameter) in trained.Index())
-        {
-            int length = checked((int)parameter.numel());
-            using Tensor? gradient = parameter.grad;
-            present[index] = gradient is null ? 0 : 1;
-            if (gradient is null)
-            {
-                values[..length].Clear();
-            }
-            else
-            {
-                using Tensor dense = HostStaging.ToHost(gradient);
-                MemoryMarshal.Cast<byte, float>(dense.bytes).CopyTo(values);
-            }
-
-            values = values[length..];
-        }
-    }
 
     private static void Divide(Span<float> values, Span<float> present, float weight)
     {
