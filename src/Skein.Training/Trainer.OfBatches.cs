@@ -333,8 +333,8 @@ public class Trainer<TBatch>
     /// </summary>
     public void Restore(TrainingState state) => Core.Restore(Checked(state));
 
-    /// <summary>Trains like <c>FitAsync</c>, but pauses when new ranks are waiting to join an elastic job.</summary>
-    internal Task<FitResult> FitUntilResizeAsync(Dataset<TBatch> data, int epochs, CancellationToken cancellationToken) => calls.Fit(
+    /// <summary>Trains like <c>FitAsync</c>, but pauses and returns null when new ranks are waiting to join an elastic job.</summary>
+    internal Task<TrainingReport?> FitUntilResizeAsync(Dataset<TBatch> data, int epochs, CancellationToken cancellationToken) => calls.Fit(
         token => new FitRunner<TBatch>(this, new IndexedSource<TBatch>(this, data), epochs).Run(mayResize: true, token), cancellationToken);
 
     /// <inheritdoc cref="Predictor.Predict"/>
@@ -349,7 +349,7 @@ public class Trainer<TBatch>
     private Task<TrainingReport> Fit(BatchSource<TBatch> source, int epochs, CancellationToken cancellationToken)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(epochs, 1);
-        return calls.Fit(token => new FitRunner<TBatch>(this, source, epochs).Run(mayResize: false, token).Report!, cancellationToken);
+        return calls.Fit(token => new FitRunner<TBatch>(this, source, epochs).Run(mayResize: false, token)!, cancellationToken);
     }
 
     private protected static T Checked<T>(T argument, [CallerArgumentExpression(nameof(argument))] string? name = null) where T : class =>

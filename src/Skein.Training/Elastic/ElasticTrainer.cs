@@ -136,15 +136,14 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
             try
             {
                 await RegroupAsync(interruption, cancellationToken).ConfigureAwait(false);
-                FitResult result = await Trainer!.FitUntilResizeAsync(data, epochs, cancellationToken).ConfigureAwait(false);
-                if (result.Report is null)
+                if (await Trainer!.FitUntilResizeAsync(data, epochs, cancellationToken).ConfigureAwait(false) is not { } completed)
                 {
                     interruption = null;
                     Keep(LiveState.Of(Trainer.Core.Snapshot(), Trainer.Position.TotalSteps, group!.WorldSize));
                     continue;
                 }
 
-                report = log!.Completed(result.Report, report);
+                report = log!.Completed(completed, report);
                 if (ended is null) return report;
                 await ended(report).ConfigureAwait(false);
                 // A rank that left now could not repeat the final work if another failed before writing its results.

@@ -19,7 +19,9 @@ internal sealed class CommonModel : IDisposable
     private readonly ProcessGroup? apart;
     private StateTensor[]? kept;
 
-    private CommonModel(Strategy strategy, nn.Module model)
+    /// <summary>The attached model's.</summary>
+    /// <exception cref="NotSupportedException">The ranks never meet while they train.</exception>
+    public CommonModel(Strategy strategy, nn.Module model)
     {
         (this.strategy, this.model) = (strategy, model);
         bool hasOwn = strategy.Layout.Holders(model)
@@ -32,10 +34,6 @@ internal sealed class CommonModel : IDisposable
                 + $"validate during one: do not set {nameof(Trainer.Validation)}, and evaluate between fits");
         }
     }
-
-    /// <summary>The attached model's.</summary>
-    /// <exception cref="NotSupportedException">The ranks never meet while they train.</exception>
-    public static CommonModel Of(Strategy strategy, nn.Module model) => new(strategy, model);
 
     /// <summary>
     /// Runs <paramref name="body"/> while the model is the common one; afterwards it has this rank's values again. Collective.

@@ -12,8 +12,9 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
 
     /// <param name="mayResize">Whether the caller re-forms the process group when new ranks are waiting.</param>
     /// <param name="cancellationToken">This rank's.</param>
+    /// <returns>The report; null if all ranks paused after the same step so that new ranks can join.</returns>
     /// <exception cref="TrainingCanceledException">Some rank's token was cancelled.</exception>
-    public FitResult Run(bool mayResize, CancellationToken cancellationToken)
+    public TrainingReport? Run(bool mayResize, CancellationToken cancellationToken)
     {
         source.Open();
         CheckPrecision();
@@ -28,7 +29,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         state.PrepareOptimizer();
         trainer.Objective.Begin(state.Strategy);
         state.Replicas.VerifyAgain();
-        if (state.SkipCompletedFit(epochs) is { } completed) return new FitResult(completed);
+        if (state.SkipCompletedFit(epochs) is { } completed) return completed;
 
         using ModuleSpans? modules = ModuleSpans.Of(state.Model);
         var clock = new StepClock(state.Strategy, modules);
@@ -76,7 +77,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             $"{nameof(trainer.DetectAnomaly)} would report the overflows that float16 loss scaling expects: use bfloat16 or float32");
     }
 
-    private FitResult Train(FitState fit, OptimizerStep<TBatch> step, ValidationCallback<TBatch>? validation)
+    private TrainingReport? Train(FitState fit, OptimizerStep<TBatch> step, ValidationCallback<TBatch>? validation)
     {
         TrainingReport? report;
         try
@@ -105,7 +106,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         }
 
         if (report is not null) state.History.Add(new EndedFit(epochs, report.End, state.NextFitStart));
-        return new FitResult(report);
+        return report;
     }
 
     private TrainingReport? PrepareResize()
@@ -140,7 +141,3 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         };
     }
 }
-
-/// <summary>The outcome of a fit: a report, or an elastic resize.</summary>
-/// <param name="Report">The report; null if all ranks paused after the same step so that new ranks can join.</param>
-internal readonly record struct FitResult(TrainingReport? Report);

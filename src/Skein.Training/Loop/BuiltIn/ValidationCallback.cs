@@ -23,7 +23,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
             state.Strategy, settings.Data, ("the number of steps between evaluations", settings.EverySteps),
             ("the patience", settings.Patience), ("the minimum change", settings.MinimumChange),
             ("whether larger is better", settings.LargerIsBetter), ("whether the best model is kept", settings.KeepBest));
-        CommonModel = CommonModel.Of(state.Strategy, state.Model);
+        CommonModel = new CommonModel(state.Strategy, state.Model);
         Evaluations = new(settings.LargerIsBetter, settings.Patience, settings.MinimumChange) { TotalSteps = state.Position.TotalSteps };
         if (state.Resumed is not { } resumed) return;
         Evaluations.Restore(resumed);

@@ -196,10 +196,15 @@ public sealed class Gossip : GroupStrategy
         copies.Change(options.ConsensusStep, change);
     }
 
-    /// <summary>Leaves the mean in <see cref="change"/>.</summary>
+    /// <summary>Returns √(1/n Σ_i ‖x_i - x̄‖²) and leaves x̄ in <see cref="change"/>, bitwise the same on all ranks. Collective.</summary>
     private double Measure()
     {
         parameters!.Read(own);
-        return ConsensusMeter.Measure(Group, own, change);
+        own.CopyTo(change, 0);
+        Group.AllReduce(change.AsSpan(), ReduceOperation.Average);
+        double distance = TensorPrimitives.Distance(own, change);
+        Span<double> squares = [distance * distance];
+        Group.AllReduce(squares, ReduceOperation.Average);
+        return Math.Sqrt(squares[0]);
     }
 }

@@ -63,7 +63,7 @@ internal sealed class StageRun(
                         break;
                     case PipelineOperationKind.BackwardWeight:
                         Deferred!.Compute(chunk, operation.MicroBatch);
-                        Release(inFlight, chunk, operation.MicroBatch);
+                        Release(chunk, operation.MicroBatch);
                         break;
                     default:
                         Backward(chunk, operation.MicroBatch, batch);
@@ -163,13 +163,13 @@ internal sealed class StageRun(
             exchange.Send(Crossing.Gradient, chunk - 1, microBatch, samples, run.Input.grad ?? zeros_like(run.Input));
         }
 
-        if (Deferred is null) Release(inFlight, chunk, microBatch);
+        if (Deferred is null) Release(chunk, microBatch);
         else run.FreeGraph();
     }
 
-    private void Release(Dictionary<(int, int), InFlight> from, int chunk, int microBatch)
+    private void Release(int chunk, int microBatch)
     {
-        from.Remove((chunk, microBatch), out InFlight? run);
+        inFlight.Remove((chunk, microBatch), out InFlight? run);
         run!.FreeGraph();
         if (run.Received is not null) exchange.Recycle(run.Received);
     }

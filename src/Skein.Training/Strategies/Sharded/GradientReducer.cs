@@ -60,7 +60,7 @@ internal sealed class GradientReducer : IDisposable
         Finish(slot);
         int length = (int)(to - from);
         Memory<float> input = slot.InputBuffer.Memory[..(length * group.WorldSize)], output = slot.OutputBuffer.Memory[..length];
-        using (Tensor copy = slot.Input.narrow(0, 0, input.Length)) unit.CopyGradients(copy, from, to);
+        using (Tensor copy = slot.Input.Host.narrow(0, 0, input.Length)) unit.CopyGradients(copy, from, to);
         (slot.Unit, slot.From, slot.Length) = (unit, from, length);
         long start = Stopwatch.GetTimestamp();
         if (slots.Length > 1) slot.Pending = group.ReduceScatterAsync<float>(input, output, ReduceOperation.Average);
@@ -76,30 +76,27 @@ internal sealed class GradientReducer : IDisposable
         slot.Pending?.Wait();
         slot.Pending = null;
         waited(Stopwatch.GetElapsedTime(start));
-        using Tensor part = slot.Output.narrow(0, 0, slot.Length);
+        using Tensor part = slot.Output.Host.narrow(0, 0, slot.Length);
         unit.Shard.AddGradient(part, slot.From);
     }
 
     private sealed class Slot : IDisposable
     {
-        private readonly UnitMemory input;
-        private readonly UnitMemory output;
-
         public Slot(int inputLength, int outputLength)
         {
-            input = new UnitMemory(inputLength, ScalarType.Float32);
-            output = new UnitMemory(outputLength, ScalarType.Float32);
-            InputBuffer = input.As<float>();
-            OutputBuffer = output.As<float>();
+            Input = new UnitMemory(inputLength, ScalarType.Float32);
+            Output = new UnitMemory(outputLength, ScalarType.Float32);
+            InputBuffer = Input.As<float>();
+            OutputBuffer = Output.As<float>();
         }
+
+        public UnitMemory Input { get; }
+
+        public UnitMemory Output { get; }
 
         public SharedBuffer<float> InputBuffer { get; }
 
         public SharedBuffer<float> OutputBuffer { get; }
-
-        public Tensor Input => input.Host;
-
-        public Tensor Output => output.Host;
 
         public ShardedUnit? Unit { get; set; }
 
@@ -112,8 +109,8 @@ internal sealed class GradientReducer : IDisposable
         public void Dispose()
         {
             Pending?.AsTask().ContinueWith(static _ => { }, TaskScheduler.Default).Wait();
-            input.Dispose();
-            output.Dispose();
+            Input.Dispose();
+            Output.Dispose();
         }
     }
 }
