@@ -39,15 +39,8 @@ public sealed class Sweeper : IAsyncDisposable
         if (sweeper is null) return;
         sweeper.Process.StandardInput.Close();
         using var limit = new CancellationTokenSource(Limit);
-        try
-        {
-            await sweeper.Process.WaitForExitAsync(limit.Token).ConfigureAwait(false);
-        }
-        catch (OperationCanceledException)
-        {
-            // It goes on by itself; the launcher need not stay for it.
-        }
-
+        // After the limit it goes on by itself; the launcher need not stay for it.
+        await sweeper.Process.WaitForExitAsync(limit.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         sweeper.Dispose();
     }
 }

@@ -64,12 +64,8 @@ public sealed record OpenCollective(
     }
 
     // A process may have joined several jobs of its own, one after the other.
-    private static Dictionary<long, RecordedCall> BySequence(IEnumerable<RecordedCall> calls)
-    {
-        var known = new Dictionary<long, RecordedCall>();
-        foreach (RecordedCall call in calls) known[call.Sequence] = call;
-        return known;
-    }
+    private static Dictionary<long, RecordedCall> BySequence(IEnumerable<RecordedCall> calls) =>
+        calls.GroupBy(static call => call.Sequence).ToDictionary(static same => same.Key, static same => same.Last());
 
     private static OpenCollective? In(RecordedGroup group, Dictionary<int, Dictionary<long, RecordedCall>> ranks)
     {

@@ -1,4 +1,5 @@
 using System.Buffers.Binary;
+using System.Numerics;
 using System.Text;
 using PickledDictionary = System.Collections.Generic.List<System.Collections.Generic.KeyValuePair<object?, object?>>;
 
@@ -119,13 +120,8 @@ internal sealed class PickleMachine
     // ("storage", type, entry name, device, number of elements)
     private static PickledTensor Storage(object?[] id) => new(((Opaque)id[1]!).Name, (string)id[2]!, 0, [], []);
 
-    private static object Integer(ReadOnlySpan<byte> digits)
-    {
-        if (digits.Length > sizeof(long)) return new Opaque("large integer");
-        long number = digits is [.., >= 0x80] ? -1 : 0;
-        for (int i = digits.Length - 1; i >= 0; i--) number = (number << 8) | digits[i];
-        return number;
-    }
+    private static object Integer(ReadOnlySpan<byte> digits) =>
+        digits.Length > sizeof(long) ? new Opaque("large integer") : (long)new BigInteger(digits);
 
     private int Int32() => BinaryPrimitives.ReadInt32LittleEndian(Take(sizeof(int)));
 

@@ -78,18 +78,10 @@ internal static class GlibcxxRewrite
     private static Section Strings(Section[] sections, Section user) =>
         user.Link >= 0 && user.Link < sections.Length ? sections[user.Link] : throw Unexpected("a section has no string table");
 
-    private static int FindVersion(byte[] image, Section needs, Section strings, string version)
-    {
-        foreach ((int offset, string name) in VersionRecords(image, needs, strings))
-        {
-            if (name == version)
-            {
-                return offset;
-            }
-        }
-
-        throw Unexpected($"{StandardLibrary} is not asked for {version}");
-    }
+    private static int FindVersion(byte[] image, Section needs, Section strings, string version) =>
+        VersionRecords(image, needs, strings).Find(record => record.Name == version) is { Name: not null } found
+            ? found.Offset
+            : throw Unexpected($"{StandardLibrary} is not asked for {version}");
 
     private static List<(int Offset, string Name)> VersionRecords(byte[] image, Section needs, Section strings)
     {

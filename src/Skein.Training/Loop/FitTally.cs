@@ -10,7 +10,7 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
     private const string Losses = StateKinds.Losses;
     private const string Sums = StateKinds.EpochLoss;
 
-    private readonly LossHistory history = new(TrainingReport.LossHistoryLimit);
+    private readonly Queue<float> history = new();
     private readonly TimeSpan communicationAtStart = strategy.CommunicationTime;
     private readonly long started = Stopwatch.GetTimestamp();
     private double epochLoss;
@@ -36,7 +36,8 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
     public void Add(StepOutcome outcome, int globalSize)
     {
         // Without a sample so far there is no loss to tell.
-        if (outcome.Weight > 0 || isSum) history.Add(outcome.Loss);
+        if (outcome.Weight > 0 || isSum) history.Enqueue(outcome.Loss);
+        if (history.Count > TrainingReport.LossHistoryLimit) history.Dequeue();
         epochLoss += (double)outcome.Loss * outcome.Weight * globalSize;
         epochWeight += outcome.Weight * globalSize;
         samples += globalSize;
@@ -59,7 +60,7 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
         if (saved[StateTensor.NameOf(Sums)] is not [var sums] || saved[StateTensor.NameOf(Losses)] is not [var losses]) return;
         using Tensor numbers = sums.Read(), values = losses.Read();
         double[] four = [.. numbers.data<double>()];
-        foreach (float loss in values.data<float>().Take((int)four[0])) history.Add(loss);
+        foreach (float loss in values.data<float>().Take((int)four[0])) history.Enqueue(loss);
         (epochLoss, epochWeight, trainLoss) = (four[1], four[2], four[3]);
     }
 

@@ -84,13 +84,7 @@ internal sealed class AnomalyWatch : IDisposable
         using var noGradient = no_grad();
         // Some models have several rows for a sample, as one for each token.
         bool[] rows = [.. value.isfinite().reshape(samples.Length, -1).all(1).cpu().data<bool>()];
-        var bad = new List<long>();
-        for (int i = 0; i < rows.Length; i++)
-        {
-            if (!rows[i]) bad.Add(samples[i]);
-        }
-
-        return [.. bad];
+        return [.. samples.ToArray().Where((_, i) => !rows[i])];
     }
 
     private static bool HasOther(Tensor tensor)

@@ -67,37 +67,30 @@ internal sealed class MetricFile(string path, int detail)
             }
 
             if (length == position) return RestartIfAbandoned();
-            byte[] buffer = ArrayPool<byte>.Shared.Rent(pieceBytes);
-            try
+            using IMemoryOwner<byte> rented = MemoryPool<byte>.Shared.Rent(pieceBytes);
+            Span<byte> buffer = rented.Memory.Span;
+            int count = RandomAccess.Read(file, buffer[..pieceBytes], position);
+            int whole = buffer[..count].LastIndexOf((byte)'\n') + 1;
+            if (whole > 0)
             {
-                int count = RandomAccess.Read(file, buffer.AsSpan(0, pieceBytes), position);
-                int whole = buffer.AsSpan(0, count).LastIndexOf((byte)'\n') + 1;
-                if (whole > 0)
-                {
-                    Piece piece = AddLines(buffer.AsSpan(0, whole));
-                    if (position == 0) beginning = buffer[..Math.Min(whole, BeginningBytes)];
-                    position += whole;
-                    if (piece.First <= piece.Last) pieces.Add(piece);
-                    first = Math.Min(first, piece.First);
-                    last = Math.Max(last, piece.Last);
-                    return position < length || RestartIfAbandoned();
-                }
-
-                // Half a line is left for later, unless it is longer than any.
-                if (count < pieceBytes) return RestartIfAbandoned();
-                if (pieceBytes >= LongestLine)
-                {
-                    position += count;
-                    return true;
-                }
-
-                pieceBytes *= 2;
-            }
-            finally
-            {
-                ArrayPool<byte>.Shared.Return(buffer);
+                Piece piece = AddLines(buffer[..whole]);
+                if (position == 0) beginning = buffer[..Math.Min(whole, BeginningBytes)].ToArray();
+                position += whole;
+                if (piece.First <= piece.Last) pieces.Add(piece);
+                first = Math.Min(first, piece.First);
+                last = Math.Max(last, piece.Last);
+                return position < length || RestartIfAbandoned();
             }
 
+            // Half a line is left for later, unless it is longer than any.
+            if (count < pieceBytes) return RestartIfAbandoned();
+            if (pieceBytes >= LongestLine)
+            {
+                position += count;
+                return true;
+            }
+
+            pieceBytes *= 2;
             return ReadOn();
         }
     }
@@ -228,23 +221,17 @@ internal sealed class MetricFile(string path, int detail)
     private void ReadAgain(Piece[] again, MetricTable detailed, long from, long to)
     {
         using SafeFileHandle file = Open();
-        byte[] buffer = ArrayPool<byte>.Shared.Rent(again.Max(static piece => piece.Length));
-        try
+        using IMemoryOwner<byte> rented = MemoryPool<byte>.Shared.Rent(again.Max(static piece => piece.Length));
+        Span<byte> buffer = rented.Memory.Span;
+        foreach (Piece piece in again)
         {
-            foreach (Piece piece in again)
+            int count = RandomAccess.Read(file, buffer[..piece.Length], piece.Offset);
+            ReadOnlySpan<byte> lines = buffer[..count];
+            foreach (Range line in lines.Split((byte)'\n'))
             {
-                int count = RandomAccess.Read(file, buffer.AsSpan(0, piece.Length), piece.Offset);
-                ReadOnlySpan<byte> lines = buffer.AsSpan(0, count);
-                foreach (Range line in lines.Split((byte)'\n'))
-                {
-                    if (!detailed.Line.Parse(lines[line])) continue;
-                    detailed.Add(from, Math.Min(to, resumes.LastKeptStep(piece.Offset + line.Start.Value)));
-                }
+                if (!detailed.Line.Parse(lines[line])) continue;
+                detailed.Add(from, Math.Min(to, resumes.LastKeptStep(piece.Offset + line.Start.Value)));
             }
-        }
-        finally
-        {
-            ArrayPool<byte>.Shared.Return(buffer);
         }
     }
 

@@ -46,8 +46,8 @@ public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> B
 
         IReadOnlyList<PipelineOperation>[] lists =
             [.. Enumerable.Range(0, stages).Select(stage => schedule.Operations(stages, stage, microBatches))];
-        // [chunk, micro-batch]: when the result is there; infinite before.
-        double[,] forward = Unfinished(), backward = Unfinished();
+        // [chunk][micro-batch]: when the result is there; infinite before.
+        double[][] forward = Unfinished(), backward = Unfinished();
         int[] next = new int[stages];
         double[] time = new double[stages], busy = new double[stages];
         for (bool moved = true; moved;)
@@ -82,29 +82,20 @@ public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> B
             (double ready, double length) = operation.Kind switch
             {
                 PipelineOperationKind.Forward =>
-                    (chunk == 0 ? 0 : forward[chunk - 1, batch] + costs[chunk - 1].Communication, cost.Forward),
-                PipelineOperationKind.BackwardWeight => (backward[chunk, batch], cost.BackwardWeight),
+                    (chunk == 0 ? 0 : forward[chunk - 1][batch] + costs[chunk - 1].Communication, cost.Forward),
+                PipelineOperationKind.BackwardWeight => (backward[chunk][batch], cost.BackwardWeight),
                 _ => (
-                    Math.Max(forward[chunk, batch], chunk == chunks - 1 ? 0 : backward[chunk + 1, batch] + costs[chunk + 1].Communication),
+                    Math.Max(forward[chunk][batch], chunk == chunks - 1 ? 0 : backward[chunk + 1][batch] + costs[chunk + 1].Communication),
                     cost.BackwardInput + (operation.Kind == PipelineOperationKind.Backward ? cost.BackwardWeight : 0)),
             };
             if (double.IsPositiveInfinity(ready)) return false;
             time[stage] = Math.Max(time[stage], ready) + length;
             busy[stage] += length;
-            if (operation.Kind == PipelineOperationKind.Forward) forward[chunk, batch] = time[stage];
-            else if (operation.Kind != PipelineOperationKind.BackwardWeight) backward[chunk, batch] = time[stage];
+            if (operation.Kind == PipelineOperationKind.Forward) forward[chunk][batch] = time[stage];
+            else if (operation.Kind != PipelineOperationKind.BackwardWeight) backward[chunk][batch] = time[stage];
             return true;
         }
 
-        double[,] Unfinished()
-        {
-            var times = new double[chunks, microBatches];
-            for (int chunk = 0; chunk < chunks; chunk++)
-            {
-                for (int batch = 0; batch < microBatches; batch++) times[chunk, batch] = double.PositiveInfinity;
-            }
-
-            return times;
-        }
+        double[][] Unfinished() => [.. costs.Select(_ => Enumerable.Repeat(double.PositiveInfinity, microBatches).ToArray())];
     }
 }
