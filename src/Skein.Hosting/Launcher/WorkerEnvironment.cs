@@ -13,20 +13,13 @@ public static partial class WorkerEnvironment
         LaunchOptions options, int localRank, int restarts, DnsEndPoint store, JobSecret secret, string jobId)
     {
         var environment = CreateForCompanion(options, secret, jobId);
-        foreach (var (name, value) in new Dictionary<string, string>
-        {
-            ["RANK"] = Number((options.NodeRank * options.ProcessesPerNode) + localRank),
-            ["WORLD_SIZE"] = Number(options.Nodes * options.ProcessesPerNode),
-            ["LOCAL_RANK"] = Number(localRank),
-            ["LOCAL_WORLD_SIZE"] = Number(options.ProcessesPerNode),
-            ["MASTER_ADDR"] = store.Host,
-            ["MASTER_PORT"] = Number(store.Port),
-            ["SKEIN_LAUNCHER_STORE"] = "1",
-        })
-        {
-            environment[name] = value;
-        }
-
+        environment["RANK"] = Number((options.NodeRank * options.ProcessesPerNode) + localRank);
+        environment["WORLD_SIZE"] = Number(options.Nodes * options.ProcessesPerNode);
+        environment["LOCAL_RANK"] = Number(localRank);
+        environment["LOCAL_WORLD_SIZE"] = Number(options.ProcessesPerNode);
+        environment["MASTER_ADDR"] = store.Host;
+        environment["MASTER_PORT"] = Number(store.Port);
+        environment["SKEIN_LAUNCHER_STORE"] = "1";
         if (options.Elastic is { } size) environment["SKEIN_ELASTIC"] = size.ToString();
         if (restarts > 0) environment["SKEIN_RESTARTS"] = Number(restarts);
         if (options.Faults is { } faults) environment[InjectedFaults.Variable] = faults.ToString();

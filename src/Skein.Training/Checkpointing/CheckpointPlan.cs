@@ -10,26 +10,12 @@ namespace Skein.Training.Checkpointing;
 /// The division of a checkpoint among the ranks that write it: each part is written once, by the rank that has the least to write of those
 /// that have it. Every rank makes the same plan from what all have told, and keeps it as long as they have the same parts.
 /// </summary>
-internal sealed class CheckpointPlan
+/// <param name="Rank">This rank, from 0, in an order of all ranks that they have in common.</param>
+/// <param name="Tag">Tells this plan's files from those of others.</param>
+/// <param name="Ranks">The slices that each rank writes, in their order in its file.</param>
+/// <param name="Parts">The parts that this rank had when the plan was made.</param>
+internal sealed record CheckpointPlan(int Rank, string Tag, IReadOnlyList<PlannedSlice>[] Ranks, IReadOnlyList<HeldPart> Parts)
 {
-    private CheckpointPlan(int rank, string tag, IReadOnlyList<PlannedSlice>[] ranks, IReadOnlyList<HeldPart> parts)
-    {
-        (Rank, Tag, Ranks) = (rank, tag, ranks);
-        Parts = parts;
-    }
-
-    /// <summary>This rank, from 0, in an order of all ranks that they have in common.</summary>
-    public int Rank { get; }
-
-    /// <summary>Tells this plan's files from those of others.</summary>
-    public string Tag { get; }
-
-    /// <summary>The slices that each rank writes, in their order in its file.</summary>
-    public IReadOnlyList<PlannedSlice>[] Ranks { get; }
-
-    /// <summary>The parts that this rank had when the plan was made.</summary>
-    public IReadOnlyList<HeldPart> Parts { get; }
-
     /// <summary>The name of a rank's file.</summary>
     public string FileOf(int rank) => string.Create(CultureInfo.InvariantCulture, $"part-{rank}-of-{Ranks.Length}-{Tag}.safetensors");
 

@@ -1,14 +1,8 @@
 namespace Skein.Training.Data;
 
 /// <summary>The samples that a rank keeps to itself, laid out as a <see cref="DistributedSampler"/>'s order. Not thread-safe.</summary>
-internal sealed class OwnShare
+internal sealed class OwnShare(IReadOnlyList<int> samples, int rank, long seed)
 {
-    private readonly IReadOnlyList<int> samples;
-    private readonly int rank;
-    private readonly long seed;
-
-    private OwnShare(IReadOnlyList<int> samples, int rank, long seed) => (this.samples, this.rank, this.seed) = (samples, rank, seed);
-
     /// <summary>All samples of data that only this rank has.</summary>
     public static OwnShare Of(int count, int rank, long seed) => new([.. Enumerable.Range(0, count)], rank, seed);
 

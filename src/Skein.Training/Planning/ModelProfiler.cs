@@ -187,17 +187,15 @@ public sealed class ModelProfiler
             (double seconds, long peak, long change) = Watch(
                 watchMemory, () => output = i < layers.Length ? layers[i].Layer.call(input) : loss(input, labels));
             graphs[i] = (input, output);
-            measured[i] = new LayerMeasurement
-            {
+            measured[i] = new LayerMeasurement(
                 // Whoever has the first layer fetches what it reads.
-                Forward = seconds + (i == 0 ? fetching : 0),
-                ForwardPeak = peak,
-                Saved = change,
-                OutputBytes = output.numel() * output.ElementSize,
-                DividedSeconds = probe.Seconds,
-                DividedBytes = probe.Bytes,
-                Collectives = [.. probe.Collectives],
-            };
+                Forward: seconds + (i == 0 ? fetching : 0),
+                ForwardPeak: peak,
+                Saved: change,
+                OutputBytes: output.numel() * output.ElementSize,
+                DividedSeconds: probe.Seconds,
+                DividedBytes: probe.Bytes,
+                Collectives: [.. probe.Collectives]);
         }
 
         Tensor? gradient = null;
@@ -364,26 +362,8 @@ public sealed class ModelProfiler
         .SelectMany(static module => module.named_parameters(recurse: false).Select(entry => (module, entry.parameter)));
 
     /// <summary>The measured costs of one layer with one number of samples: seconds, and bytes of all samples together.</summary>
-    private sealed record LayerMeasurement
-    {
-        public double Forward { get; init; }
-
-        public double Backward { get; init; }
-
-        public long Saved { get; init; }
-
-        public long ForwardPeak { get; init; }
-
-        public long BackwardPeak { get; init; }
-
-        public long BackwardChange { get; init; }
-
-        public long OutputBytes { get; init; }
-
-        public double DividedSeconds { get; init; }
-
-        public long DividedBytes { get; init; }
-
-        public IReadOnlyList<TensorCollective> Collectives { get; init; } = [];
-    }
+    private sealed record LayerMeasurement(
+        double Forward, long ForwardPeak, long Saved, long OutputBytes,
+        double DividedSeconds, long DividedBytes, IReadOnlyList<TensorCollective> Collectives,
+        double Backward = 0, long BackwardPeak = 0, long BackwardChange = 0);
 }

@@ -109,14 +109,8 @@ public static class PlanCandidates
         return allTrain ? cut : null;
     }
 
-    private static IEnumerable<ZeroStage?> Stages(MeshShape mesh)
-    {
-        yield return null;
-        if (mesh[MeshShape.Data] == 1) yield break;
-        yield return ZeroStage.OptimizerState;
-        yield return ZeroStage.Gradients;
-        yield return ZeroStage.Parameters;
-    }
+    private static ZeroStage?[] Stages(MeshShape mesh) =>
+        mesh[MeshShape.Data] == 1 ? [null] : [null, ZeroStage.OptimizerState, ZeroStage.Gradients, ZeroStage.Parameters];
 
     private static IEnumerable<PipelineSchedule> Schedules(ModelProfile profile, MeshShape mesh)
     {

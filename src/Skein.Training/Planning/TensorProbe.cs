@@ -73,25 +73,15 @@ internal sealed class TensorProbe : IDisposable
     {
         (string name, nn.Module module, TensorParallelRule rule) = match;
         long[] shape = HasParts(rule) ? module.parameters().First().shape : [];
-        switch (rule.Kind)
+        return rule.Kind switch
         {
-            case TensorParallelKind.Column:
-                yield return rule.Heads > 1
-                    ? new TensorLimit(name, rule.Heads, "heads", true)
-                    : new TensorLimit(name, shape[0], "outputs", true);
-                break;
-            case TensorParallelKind.Row:
-                yield return new TensorLimit(name, shape[1], "inputs", true);
-                break;
-            case TensorParallelKind.GatheredColumn or TensorParallelKind.Head:
-                yield return new TensorLimit(name, shape[0], "outputs", false);
-                break;
-            case TensorParallelKind.Embedding:
-                yield return new TensorLimit(name, shape[0], "rows", false);
-                break;
-            default:
-                break;
-        }
+            TensorParallelKind.Column when rule.Heads > 1 => [new(name, rule.Heads, "heads", Equally: true)],
+            TensorParallelKind.Column => [new(name, shape[0], "outputs", Equally: true)],
+            TensorParallelKind.Row => [new(name, shape[1], "inputs", Equally: true)],
+            TensorParallelKind.GatheredColumn or TensorParallelKind.Head => [new(name, shape[0], "outputs", Equally: false)],
+            TensorParallelKind.Embedding => [new(name, shape[0], "rows", Equally: false)],
+            _ => [],
+        };
     }
 
     // What lies between two divided modules works on divided features: so the whole of the submodule that holds them counts.

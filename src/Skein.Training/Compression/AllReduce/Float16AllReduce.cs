@@ -3,13 +3,9 @@ using Skein.Collectives;
 namespace Skein.Training.Compression.AllReduce;
 
 /// <summary>Averages by one ordinary all-reduce of binary16, once the ranks have agreed on the scales.</summary>
-internal sealed class Float16AllReduce : CompressedAllReduce
+internal sealed class Float16AllReduce(ProcessGroup group, Codec codec, int length) : CompressedAllReduce(group)
 {
-    private readonly Codec codec;
-    private readonly byte[] payload;
-
-    public Float16AllReduce(ProcessGroup group, Codec codec, int length) : base(group) =>
-        (this.codec, payload) = (codec, Buffer(codec.MaxEncodedLength(length)));
+    private readonly byte[] payload = Buffer(codec.MaxEncodedLength(length));
 
     public override void Average(Span<float> values, Span<float> kept)
     {

@@ -7,24 +7,16 @@ namespace Skein.Training;
 /// <summary>
 /// The gradients of a worker's step as they are pushed: those of parameters, in host memory, and those of rows of tables.
 /// </summary>
-internal sealed class StepGradients : IDisposable
+/// <remarks>Creating it takes what the backward passes have left.</remarks>
+internal sealed class StepGradients(HeldParameters held, IEnumerable<RemoteEmbedding> tables) : IDisposable
 {
-    private readonly HeldParameters held;
-    private readonly Tensor?[] gradients;
-
-    /// <summary>Takes what the backward passes have left.</summary>
-    public StepGradients(HeldParameters held, IEnumerable<RemoteEmbedding> tables)
-    {
-        this.held = held;
-        gradients = [.. held.All.Select(static entry => Gradient(entry.Parameter))];
-        Rows = [.. tables.SelectMany(static table => table.TakeGradients())];
-    }
+    private readonly Tensor?[] gradients = [.. held.All.Select(static entry => Gradient(entry.Parameter))];
 
     /// <summary>One for each parameter that servers hold; absent for what has none or is frozen.</summary>
     public ParameterMemory[] Memory => [.. gradients.Zip(held.All, static (gradient, entry) =>
         new ParameterMemory(gradient is null ? 0 : HostStaging.Address(gradient), entry.Parameter.numel()))];
 
-    public IReadOnlyList<RowGradients> Rows { get; private set; }
+    public IReadOnlyList<RowGradients> Rows { get; private set; } = [.. tables.SelectMany(static table => table.TakeGradients())];
 
     /// <summary>Divides all by a weight, where that is 0 there are none.</summary>
     public void Divide(double weight)

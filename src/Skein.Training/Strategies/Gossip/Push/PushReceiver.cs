@@ -6,25 +6,14 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Training;
 
 /// <summary>Takes in what other peers push, whenever it comes. Thread-safe.</summary>
-internal sealed class PushReceiver : IDisposable
+internal sealed class PushReceiver(PushNetwork network, PushSum sum) : IDisposable
 {
-    private readonly PushNetwork network;
-    private readonly PushSum sum;
     private readonly Lock gate = new();
-    private readonly PeerStream?[] links;
-    private readonly int[] received;
-    private readonly bool[] ended;
+    private readonly PeerStream?[] links = new PeerStream?[network.WorldSize];
+    private readonly int[] received = new int[network.WorldSize];
+    private readonly bool[] ended = new bool[network.WorldSize];
     private readonly SemaphoreSlim changed = new(0);
     private bool disposed;
-
-    public PushReceiver(PushNetwork network, PushSum sum)
-    {
-        this.network = network;
-        this.sum = sum;
-        links = new PeerStream?[network.WorldSize];
-        received = new int[network.WorldSize];
-        ended = new bool[network.WorldSize];
-    }
 
     /// <summary>Serves a connection, which replaces an earlier one of that peer, until a later process of that rank is there.</summary>
     public async Task ServeAsync(int peer, long incarnation, PeerStream stream)

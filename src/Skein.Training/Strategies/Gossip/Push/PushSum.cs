@@ -7,24 +7,17 @@ namespace Skein.Training;
 /// others. x / w is the peer's estimate of the mean, whoever sends how much to whom and how late, as long as nothing gets
 /// lost: Σ x and Σ w over the peers and what is under way never change by sending. Thread-safe.
 /// </summary>
-internal sealed class PushSum
+/// <param name="initial">The first x; w begins as 1.</param>
+internal sealed class PushSum(ReadOnlySpan<float> initial)
 {
     /// <summary>Below this weight a peer keeps what it has until it has received something, so that its steps still count.</summary>
     public const double LeastToShare = 0.75;
 
     private readonly Lock gate = new();
-    private readonly float[] vector;
-    private readonly float[] inbox;
-    private double weight;
+    private readonly float[] vector = initial.ToArray();
+    private readonly float[] inbox = new float[initial.Length];
+    private double weight = 1;
     private double inboxWeight;
-
-    /// <summary>Begins with x = <paramref name="values"/> and w = 1.</summary>
-    public PushSum(ReadOnlySpan<float> values)
-    {
-        vector = values.ToArray();
-        inbox = new float[values.Length];
-        weight = 1;
-    }
 
     public int Length => vector.Length;
 
