@@ -42,10 +42,7 @@ internal sealed class ClusterConnection : IDisposable
                 KubeConfigException or IOException or UnauthorizedAccessException or CryptographicException => error.Message.TrimEnd('.'),
                 _ => "it is empty or malformed",
             };
-            throw new ClusterException($"cannot use the kubeconfig {KubeConfig}: {cause}; check it with kubectl config view")
-            {
-                IsBadRequest = true,
-            };
+            throw ClusterException.BadRequest($"cannot use the kubeconfig {KubeConfig}: {cause}; check it with kubectl config view");
         }
     }
 
@@ -96,11 +93,8 @@ internal sealed class ClusterConnection : IDisposable
             string cause = error is OperationCanceledException
                 ? $"no answer within {CallTimeout.TotalSeconds} s"
                 : error.GetBaseException().Message.TrimEnd('.');
-            throw new ClusterException(
-                $"cannot reach the Kubernetes API server at {server}: {cause}; check KUBECONFIG and the network", error)
-            {
-                IsTemporary = true,
-            };
+            throw ClusterException.Temporary(
+                $"cannot reach the Kubernetes API server at {server}: {cause}; check KUBECONFIG and the network", error);
         }
     }
 

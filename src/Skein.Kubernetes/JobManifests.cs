@@ -39,7 +39,7 @@ internal sealed partial class JobManifests
         ArgumentNullException.ThrowIfNull(job);
         job = job.Checked();
         options.Validate();
-        KubernetesOptions.Require(
+        ClusterJob.Require(
             job.Nodes == 1 || !job.Environment.ContainsKey("SKEIN_REDIS_STORE"),
             "SKEIN_REDIS_STORE cannot be set on Kubernetes, where the first pod hosts an empty store for each restart");
         ClusterJob.Require(

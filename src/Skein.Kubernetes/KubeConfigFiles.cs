@@ -1,6 +1,7 @@
 using k8s;
 using k8s.Exceptions;
 using k8s.KubeConfigModels;
+using Skein.Hosting.Clusters;
 
 namespace Skein.Kubernetes;
 
@@ -17,7 +18,7 @@ internal static class KubeConfigFiles
         named ??= Environment.GetEnvironmentVariable("KUBECONFIG");
         string list = string.IsNullOrEmpty(named) ? KubernetesClientConfiguration.KubeConfigDefaultLocation : named;
         string[] files = [.. list.Split(Path.PathSeparator).Where(File.Exists).Select(Path.GetFullPath)];
-        KubernetesOptions.Require(
+        ClusterJob.Require(
             files.Length > 0 || (string.IsNullOrEmpty(named) && KubernetesClientConfiguration.IsInCluster()),
             $"no Kubernetes cluster is configured: there is no file {list}; set KUBECONFIG to your cluster's kubeconfig file");
         return files;

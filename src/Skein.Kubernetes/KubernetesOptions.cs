@@ -1,5 +1,6 @@
 using System.Text.RegularExpressions;
 using Skein.Hosting.Clusters;
+using static Skein.Hosting.Clusters.ClusterJob;
 
 namespace Skein.Kubernetes;
 
@@ -93,11 +94,6 @@ public sealed partial record KubernetesOptions
             Require(volume.Path.StartsWith('/'), $"--volume mounts {volume.Name} at '{volume.Path}': the path must be absolute");
             Require(Volumes.Count(other => other.Path == volume.Path) == 1, $"--volume mounts more than one volume at {volume.Path}");
         }
-    }
-
-    internal static void Require(bool condition, string message)
-    {
-        if (!condition) throw new ClusterException(message) { IsBadRequest = true };
     }
 
     private static void CheckName(string option, string? name) => Require(

@@ -10,4 +10,8 @@ public sealed class ClusterException(string message, Exception? inner = null) : 
 
     /// <summary>Whether the cluster is busy or unreachable, so that the same request may succeed later.</summary>
     public bool IsTemporary { get; init; }
+
+    internal static ClusterException BadRequest(string message, Exception? inner = null) => new(message, inner) { IsBadRequest = true };
+
+    internal static ClusterException Temporary(string message, Exception? inner = null) => new(message, inner) { IsTemporary = true };
 }

@@ -122,7 +122,7 @@ public sealed partial record ClusterJob
 
     internal static void Require(bool condition, string message)
     {
-        if (!condition) throw new ClusterException(message) { IsBadRequest = true };
+        if (!condition) throw ClusterException.BadRequest(message);
     }
 
     [GeneratedRegex(@"^[a-z]([a-z0-9-]*[a-z0-9])?\z")]

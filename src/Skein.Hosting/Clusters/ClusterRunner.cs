@@ -159,10 +159,7 @@ public sealed record ClusterRunner(IClusterBackend Backend)
         }
 
         cancellationToken.ThrowIfCancellationRequested();
-        throw new ClusterException($"lost track of job {job.Name}, which may still be running: see skein jobs status {job.Name}")
-        {
-            IsTemporary = true,
-        };
+        throw ClusterException.Temporary($"lost track of job {job.Name}, which may still be running: see skein jobs status {job.Name}");
     }
 
     private async Task CopyLogsAsync(SubmittedJob job, Action<string> output, CancellationToken cancellationToken)

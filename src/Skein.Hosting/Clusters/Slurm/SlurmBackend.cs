@@ -39,7 +39,7 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
     {
         if (HostSystem.Refusal("submitting to Slurm", "run this on a login node of the cluster") is { } refusal)
         {
-            throw new ClusterException(refusal) { IsBadRequest = true };
+            throw ClusterException.BadRequest(refusal);
         }
 
         string script = Describe(job);
@@ -196,10 +196,7 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
         if (unconfirmed.TryRemove(script, out string[]? earlier) && FindNew(named, earlier) is { } late) return [late];
         if (named.Find(static entry => !entry.Status.IsFinal) is { } other)
         {
-            throw new ClusterException($"Slurm job {other.Job.Id} is already named {job.Name}: cancel it, or choose another --name")
-            {
-                IsBadRequest = true,
-            };
+            throw ClusterException.BadRequest($"Slurm job {other.Job.Id} is already named {job.Name}: cancel it, or choose another --name");
         }
 
         // SBATCH_* variables override the script's directives, but not the command line.
@@ -221,10 +218,7 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
             }
             catch (ClusterException)
             {
-                throw new ClusterException($"{error.Message}; it may be queued all the same: look for {job.Name} in squeue", error)
-                {
-                    IsTemporary = true,
-                };
+                throw ClusterException.Temporary($"{error.Message}; it may be queued all the same: look for {job.Name} in squeue", error);
             }
 
             if (FindNew(named, earlier) is not { } id) throw;

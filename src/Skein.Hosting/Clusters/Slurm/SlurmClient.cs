@@ -33,10 +33,8 @@ internal sealed partial class SlurmClient(string? configuration, string? cluster
         }
         catch (OperationCanceledException) when (!cancellationToken.IsCancellationRequested)
         {
-            throw new ClusterException($"{program} did not finish within {Timeout.TotalSeconds} s: check the cluster with scontrol ping")
-            {
-                IsTemporary = true,
-            };
+            throw ClusterException.Temporary(
+                $"{program} did not finish within {Timeout.TotalSeconds} s: check the cluster with scontrol ping");
         }
     }
 

@@ -21,7 +21,7 @@ internal sealed class Deployment
         // The hosts run a copy of this machine's program, with its native libraries.
         if (HostSystem.Refusal("submitting over SSH", "submit from a Linux machine, or run skein launch on each host") is { } refusal)
         {
-            throw new ClusterException(refusal) { IsBadRequest = true };
+            throw ClusterException.BadRequest(refusal);
         }
 
         string[] launcher = Relocate(job.Launcher);

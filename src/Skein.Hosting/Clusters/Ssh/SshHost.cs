@@ -67,7 +67,7 @@ public sealed partial record SshHost(string Destination)
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            throw new ClusterException($"cannot read the hosts file {path}: {error.Message}", error) { IsBadRequest = true };
+            throw ClusterException.BadRequest($"cannot read the hosts file {path}: {error.Message}", error);
         }
     }
 

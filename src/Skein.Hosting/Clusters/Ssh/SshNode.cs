@@ -23,7 +23,7 @@ internal sealed record NodeEnd(string Host, int? ExitCode, string? StopReason)
     public static JobStatus StatusOf(IReadOnlyList<NodeEnd> ends, bool isElastic)
     {
         NodeEnd first = ends[0];
-        if (ends.All(static end => end.IsUnreachable)) throw new ClusterException(first.Problem!) { IsTemporary = true };
+        if (ends.All(static end => end.IsUnreachable)) throw ClusterException.Temporary(first.Problem!);
         // The launchers of a fixed job end together, so any of them can speak for one that cannot be asked.
         ends = [.. ends.Where(static end => end.Problem is null)];
         int succeeded = ends.Count(static end => end.ExitCode == 0);
