@@ -37,7 +37,7 @@ internal sealed unsafe class GccAbi : CppAbi
             uint name = *(uint*)((nint*)table[Symbols] + (EntryWords * (relocation[1] >> 32)));
             if (Marshal.PtrToStringUTF8(table[Strings] + (nint)name) != symbol.Itanium) continue;
             nint slot = map[0] + relocation[0];
-            if (Protect(slot & -Environment.SystemPageSize, 1, ReadWrite) == 0) return (nint*)slot;
+            if (LinuxPlatform.Protect(slot & -Environment.SystemPageSize, 1, ReadWrite) == 0) return (nint*)slot;
         }
 
         return null;
@@ -45,7 +45,4 @@ internal sealed unsafe class GccAbi : CppAbi
 
     [DllImport("libdl.so.2", EntryPoint = "dlinfo")]
     private static extern int LibraryInfo(nint library, int request, nint** result);
-
-    [DllImport("libc", EntryPoint = "mprotect")]
-    private static extern int Protect(nint address, nuint bytes, int protection);
 }

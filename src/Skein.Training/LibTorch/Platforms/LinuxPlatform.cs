@@ -126,7 +126,7 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
     private static extern nint Map(nint address, nuint length, int protection, int flags, int file, nint offset);
 
     [DllImport("libc", EntryPoint = "mprotect", SetLastError = true)]
-    private static extern int Protect(nint address, nuint length, int protection);
+    internal static extern int Protect(nint address, nuint length, int protection);
 
     [DllImport("libc", EntryPoint = "mremap", SetLastError = true)]
     private static extern nint Remap(nint address, nuint length, nuint newLength, int flags, nint newAddress);

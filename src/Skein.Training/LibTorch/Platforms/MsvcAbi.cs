@@ -41,9 +41,7 @@ internal sealed unsafe class MsvcAbi : CppAbi
         int* directory = (int*)(library + *(int*)(library + HeaderPointer) + Directories) + (2 * ImportAddressTable);
         var table = (nint*)(library + directory[0]);
         int index = new ReadOnlySpan<nint>(table, directory[1] / sizeof(nint)).IndexOf(function), before;
-        return index >= 0 && VirtualProtect(table + index, (nuint)sizeof(nint), ReadWrite, &before) != 0 ? table + index : null;
+        if (index < 0) return null;
+        return WindowsPlatform.VirtualProtect(table + index, (nuint)sizeof(nint), ReadWrite, &before) != 0 ? table + index : null;
     }
-
-    [DllImport("kernel32")]
-    private static extern int VirtualProtect(void* address, nuint length, int protection, int* before);
 }

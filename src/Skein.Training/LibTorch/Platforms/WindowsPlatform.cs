@@ -66,5 +66,5 @@ internal sealed unsafe class WindowsPlatform : NativePlatform
     }
 
     [DllImport("kernel32", SetLastError = true)]
-    private static extern int VirtualProtect(void* address, nuint length, int protection, int* before);
+    internal static extern int VirtualProtect(void* address, nuint length, int protection, int* before);
 }
