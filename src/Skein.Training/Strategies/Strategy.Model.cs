@@ -154,11 +154,7 @@ public abstract partial class Strategy
     protected internal virtual IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler)
     {
         ArgumentNullException.ThrowIfNull(sampler);
-        for (int i = 0; i < sampler.BatchesPerEpoch; i++)
-        {
-            (int start, int count) = sampler.LocalSlice(i);
-            yield return new SampleRange(start, count, sampler.GlobalBatchSize(i));
-        }
+        for (int i = 0; i < sampler.BatchesPerEpoch; i++) yield return sampler.Share(i);
     }
 
     /// <summary>Implements <see cref="NoSync"/>, for strategies that communicate during the backward pass.</summary>

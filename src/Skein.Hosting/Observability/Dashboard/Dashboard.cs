@@ -114,7 +114,7 @@ public sealed class Dashboard : IAsyncDisposable
 
     private static Task SendAsync(HttpContext context, (byte[] Content, string Type)? file)
     {
-        if (file is not { } found) return SendErrorAsync(context, StatusCodes.Status404NotFound, "page not found");
+        if (file is not { } found) return DashboardGate.RefuseAsync(context, StatusCodes.Status404NotFound, "page not found");
         context.Response.ContentType = found.Type;
         return context.Response.Body.WriteAsync(found.Content).AsTask();
     }
@@ -130,11 +130,11 @@ public sealed class Dashboard : IAsyncDisposable
         }
         catch (Exception error) when (error is KeyNotFoundException or DirectoryNotFoundException or FileNotFoundException)
         {
-            await SendErrorAsync(context, StatusCodes.Status404NotFound, error.Message).ConfigureAwait(false);
+            await DashboardGate.RefuseAsync(context, StatusCodes.Status404NotFound, error.Message).ConfigureAwait(false);
         }
         catch (Exception error) when (error is IOException or InvalidDataException or UnauthorizedAccessException)
         {
-            await SendErrorAsync(context, StatusCodes.Status500InternalServerError, error.Message).ConfigureAwait(false);
+            await DashboardGate.RefuseAsync(context, StatusCodes.Status500InternalServerError, error.Message).ConfigureAwait(false);
         }
     }
 
@@ -145,7 +145,7 @@ public sealed class Dashboard : IAsyncDisposable
         string? path = run is null ? null : Path.Combine(run.Directory, ChromeTrace.FileName);
         if (path is null || !File.Exists(path))
         {
-            await SendErrorAsync(context, StatusCodes.Status404NotFound, "this run has no trace").ConfigureAwait(false);
+            await DashboardGate.RefuseAsync(context, StatusCodes.Status404NotFound, "this run has no trace").ConfigureAwait(false);
             return;
         }
 
@@ -181,12 +181,5 @@ public sealed class Dashboard : IAsyncDisposable
         {
             // The page was closed, or the dashboard ends.
         }
-    }
-
-    private static Task SendErrorAsync(HttpContext context, int status, string message)
-    {
-        context.Response.StatusCode = status;
-        context.Response.ContentType = "text/plain; charset=utf-8";
-        return context.Response.WriteAsync($"skein: {message}\n");
     }
 }

@@ -76,7 +76,8 @@ internal sealed class DashboardGate(string token)
     private bool Fits(string? given) =>
         given is not null && CryptographicOperations.FixedTimeEquals(Encoding.UTF8.GetBytes(given), expected);
 
-    private static Task RefuseAsync(HttpContext context, int status, string reason)
+    /// <summary>Answers with an error status and one line of text.</summary>
+    public static Task RefuseAsync(HttpContext context, int status, string reason)
     {
         context.Response.StatusCode = status;
         context.Response.ContentType = "text/plain; charset=utf-8";
