@@ -7,26 +7,30 @@ namespace Skein.Jobs;
 /// <summary>The options of a run as they are kept in <c>config.json</c>, in this order. What does not apply is null.</summary>
 internal sealed record TrainConfiguration
 {
-    public required string Workload { get; init; }
-    public required string Model { get; init; }
-    public required LanguageOptions? Language { get; init; }
-    public required string Strategy { get; init; }
-    public required int WorldSize { get; init; }
-    public required string? Elastic { get; init; }
-    public required string? Redundancy { get; init; }
-    public required int Epochs { get; init; }
-    public required long? MaxSteps { get; init; }
-    public required int BatchSize { get; init; }
+    private readonly TrainOptions asked;
+
+    private TrainConfiguration(TrainOptions asked) => this.asked = asked;
+
+    public string Workload => asked.Task.Name;
+    public string Model => asked.Model;
+    public LanguageOptions? Language => asked.Network?.Language;
+    public string Strategy => asked.Strategy.Name;
+    public int WorldSize => asked.WorldSize;
+    public string? Elastic => asked.Elastic?.ToString();
+    public string? Redundancy => asked.Redundancy?.ToString();
+    public int Epochs => asked.Epochs;
+    public long? MaxSteps => asked.Spec.MaxSteps;
+    public int BatchSize => asked.BatchSize;
     public int? TrainSamples { get; init; }
-    public required string Optimizer { get; init; }
-    public required double LearningRate { get; init; }
-    public required int WarmupSteps { get; init; }
-    public string? LrSchedule { get; init; }
-    public LoraOptions? Lora { get; init; }
-    public required double? WeightDecay { get; init; }
-    public double? MaxGradientNorm { get; init; }
-    public required string Precision { get; init; }
-    public required int GradientAccumulation { get; init; }
+    public string Optimizer => asked.Optimizer;
+    public double LearningRate => asked.LearningRate;
+    public int WarmupSteps => asked.Defaults?.WarmupSteps ?? 0;
+    public string? LrSchedule => asked.Spec.LrSchedule;
+    public LoraOptions? Lora => asked.Lora;
+    public double? WeightDecay => asked.Defaults?.WeightDecay;
+    public double? MaxGradientNorm => asked.Strategy is ServerTraining ? null : asked.Defaults?.MaxGradientNorm;
+    public string Precision => asked.Precision;
+    public int GradientAccumulation => asked.GradientAccumulation;
     public string? Mesh { get; init; }
     public ZeroStage? Zero { get; init; }
     public string? Schedule { get; init; }
@@ -34,56 +38,24 @@ internal sealed record TrainConfiguration
     public bool? SequenceParallel { get; init; }
     public bool? ActivationCheckpointing { get; init; }
     public bool? OffloadOptimizer { get; init; }
-    public required string Device { get; init; }
-    public required int BucketBytes { get; init; }
-    public required long Seed { get; init; }
+    public string Device => asked.Device;
+    public int BucketBytes => asked.BucketBytes;
+    public long Seed => asked.Seed;
     public JobSettings? Servers { get; init; }
     public LocalSgdOptions? LocalSgd { get; init; }
     public string? Gossip { get; init; }
     public string? Topology { get; init; }
     public double? ConsensusStep { get; init; }
     public string Partition { get; init; } = "iid";
-    public required string? Compression { get; init; }
-    public required double? CompressionMomentum { get; init; }
-    public required double? CompressionClip { get; init; }
-    public required int? CompressionWarmup { get; init; }
-    public required string? Straggler { get; init; }
-    public required string? Chaos { get; init; }
-    public required long? ChaosSeed { get; init; }
-    public required long? VerifyReplicas { get; init; }
+    public string? Compression => asked.Compression?.Rules.ToString();
+    public double? CompressionMomentum => asked.Compression?.Momentum;
+    public double? CompressionClip => asked.Compression?.ClipNorm;
+    public int? CompressionWarmup => asked.Compression?.WarmupSteps;
+    public string? Straggler => asked.Straggler is { } straggler ? $"{straggler.Rank}:{straggler.Factor}" : null;
+    public string? Chaos => asked.Faults?.Text;
+    public long? ChaosSeed => asked.Faults?.Seed;
+    public long? VerifyReplicas => asked.Spec.VerifyReplicas;
 
-    public static TrainConfiguration Of(TrainOptions asked) => asked.Strategy.Describe(new TrainConfiguration
-    {
-        Workload = asked.Task.Name,
-        Model = asked.Model,
-        Language = asked.Network?.Language,
-        Strategy = asked.Strategy.Name,
-        WorldSize = asked.WorldSize,
-        Elastic = asked.Elastic?.ToString(),
-        Redundancy = asked.Redundancy?.ToString(),
-        Epochs = asked.Epochs,
-        MaxSteps = asked.Spec.MaxSteps,
-        BatchSize = asked.BatchSize,
-        Optimizer = asked.Optimizer,
-        LearningRate = asked.LearningRate,
-        WarmupSteps = asked.Defaults?.WarmupSteps ?? 0,
-        LrSchedule = asked.Spec.LrSchedule,
-        Lora = asked.Lora,
-        WeightDecay = asked.Defaults?.WeightDecay,
-        MaxGradientNorm = asked.Strategy is ServerTraining ? null : asked.Defaults?.MaxGradientNorm,
-        Precision = asked.Precision,
-        GradientAccumulation = asked.GradientAccumulation,
-        ActivationCheckpointing = asked.Spec.ActivationCheckpointing ? true : null,
-        Device = asked.Device,
-        BucketBytes = asked.BucketBytes,
-        Seed = asked.Seed,
-        Compression = asked.Compression?.Rules.ToString(),
-        CompressionMomentum = asked.Compression?.Momentum,
-        CompressionClip = asked.Compression?.ClipNorm,
-        CompressionWarmup = asked.Compression?.WarmupSteps,
-        Straggler = asked.Straggler is { } straggler ? $"{straggler.Rank}:{straggler.Factor}" : null,
-        Chaos = asked.Faults?.Text,
-        ChaosSeed = asked.Faults?.Seed,
-        VerifyReplicas = asked.Spec.VerifyReplicas,
-    });
+    public static TrainConfiguration Of(TrainOptions asked) =>
+        asked.Strategy.Describe(new(asked) { ActivationCheckpointing = asked.Spec.ActivationCheckpointing ? true : null });
 }
