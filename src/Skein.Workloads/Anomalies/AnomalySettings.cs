@@ -16,21 +16,11 @@ internal sealed record AnomalySettings(double FalseAlarmRate)
     public IReadOnlyDictionary<string, float> Drift { get; init; } = new Dictionary<string, float>();
 
     /// <exception cref="InvalidDataException">The options are damaged.</exception>
-    public static AnomalySettings Of(ModelDescription description)
-    {
-        try
-        {
-            return description.Architecture.Options.Deserialize<AnomalySettings>(ModelDescription.Json)
-                is { FalseAlarmRate: > 0 and < 1, Threshold: null or > 0 } settings
-                && settings.Drift.Values.All(static allowance => allowance is >= 0 and <= 1000)
-                ? settings
-                : throw new JsonException("a value is missing or out of range");
-        }
-        catch (JsonException error)
-        {
-            throw new InvalidDataException($"the detector's options in {ModelFolder.DescriptionFile} are damaged: {error.Message}", error);
-        }
-    }
+    public static AnomalySettings Of(ModelDescription description) => ModelDescription.ReadPart<AnomalySettings>(
+        description.Architecture.Options, $"the detector's options in {ModelFolder.DescriptionFile} are damaged",
+        static settings => settings is { FalseAlarmRate: > 0 and < 1, Threshold: null or > 0 }
+            && settings.Drift.Values.All(static allowance => allowance is >= 0 and <= 1000),
+        "a value is missing or out of range");
 
     /// <exception cref="InvalidDataException">The options are damaged, or have no threshold.</exception>
     public static float ThresholdOf(ModelDescription description) => Of(description).Threshold

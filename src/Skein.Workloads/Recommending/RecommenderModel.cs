@@ -1,4 +1,3 @@
-using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Csv;
@@ -82,19 +81,8 @@ internal sealed class RecommenderModel : nn.Module<Tensor, Tensor>
 
     /// <summary>Reads a part of <c>model.json</c>.</summary>
     /// <exception cref="InvalidDataException">It is damaged.</exception>
-    public static T Parse<T>(JsonObject? fields, Func<T, bool> isValid)
-    {
-        try
-        {
-            return fields.Deserialize<T>(ModelDescription.Json) is { } parsed && isValid(parsed)
-                ? parsed
-                : throw new JsonException("a value is missing, repeated or out of range");
-        }
-        catch (JsonException error)
-        {
-            throw new InvalidDataException($"the recommender's {ModelFolder.DescriptionFile} is damaged: {error.Message}", error);
-        }
-    }
+    public static T Parse<T>(JsonObject? fields, Func<T, bool> isValid) => ModelDescription.ReadPart(
+        fields, $"the recommender's {ModelFolder.DescriptionFile} is damaged", isValid, "a value is missing, repeated or out of range");
 
     /// <summary>Returns the ranker of a loaded model, with a copy of the weights.</summary>
     public static FoldInRanker RankerOf(ModelDescription description, nn.Module module)

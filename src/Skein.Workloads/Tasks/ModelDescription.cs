@@ -120,20 +120,9 @@ public sealed record ModelDescription
 
     /// <summary>Returns the target that <see cref="WithTarget"/> stored, or else one with the <see cref="Labels"/>.</summary>
     /// <exception cref="InvalidDataException">The stored target is damaged, or contradicts the labels.</exception>
-    public Target ReadTarget()
-    {
-        try
-        {
-            Target target = Preprocessing?["target"].Deserialize<Target>(Json) ?? new Target("label") { Labels = Labels };
-            return target.Labels.SequenceEqual(Labels) && target.PositiveClass is 0 or 1
-                ? target
-                : throw new JsonException("it contradicts 'labels'");
-        }
-        catch (JsonException error)
-        {
-            throw new InvalidDataException($"the target in {ModelFolder.DescriptionFile} is damaged: {error.Message}", error);
-        }
-    }
+    public Target ReadTarget() => Preprocessing?["target"] is not { } stored ? new("label") { Labels = Labels } : ReadPart<Target>(
+        stored, $"the target in {ModelFolder.DescriptionFile} is damaged",
+        target => target.Labels.SequenceEqual(Labels) && target.PositiveClass is 0 or 1, "it contradicts 'labels'");
 
     /// <summary>Returns the content of <c>model.json</c> in UTF-8, with the format's name and version.</summary>
     public byte[] ToJson() => ModelFiles.Serialize(ToFields());
@@ -155,6 +144,20 @@ public sealed record ModelDescription
     {
         string file = Path.Combine(folder, ModelFolder.DescriptionFile);
         return Parse(BoundedFile.ReadAllBytes(file, SizeLimit), file);
+    }
+
+    /// <summary>Parses and checks a part of a description that a task defines.</summary>
+    /// <exception cref="InvalidDataException">Says <paramref name="failure"/>, then the JSON error or the given reason.</exception>
+    internal static T ReadPart<T>(JsonNode? part, string failure, Func<T, bool> isValid, string whyInvalid)
+    {
+        try
+        {
+            return part.Deserialize<T>(Json) is { } parsed && isValid(parsed) ? parsed : throw new JsonException(whyInvalid);
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"{failure}: {error.Message}", error);
+        }
     }
 
     /// <exception cref="InvalidDataException">The weights are not those that this description was written for.</exception>

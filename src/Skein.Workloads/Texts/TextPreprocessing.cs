@@ -21,16 +21,10 @@ public sealed record TextPreprocessing(string Column, int Context, string Tokeni
     public static TextPreprocessing Of(ModelDescription description)
     {
         ArgumentNullException.ThrowIfNull(description);
-        try
-        {
-            return description.Preprocessing.Deserialize<TextPreprocessing>(ModelDescription.Json) is { Context: >= 2 } found
-                ? found with { Reading = TableReading.Of(description.Preprocessing) }
-                : throw new JsonException("its 'context' is not 2 or more");
-        }
-        catch (JsonException error)
-        {
-            throw new InvalidDataException($"{ModelFolder.DescriptionFile} has no valid text preprocessing: {error.Message}", error);
-        }
+        TextPreprocessing found = ModelDescription.ReadPart<TextPreprocessing>(
+            description.Preprocessing, $"{ModelFolder.DescriptionFile} has no valid text preprocessing",
+            static text => text.Context >= 2, "its 'context' is not 2 or more");
+        return found with { Reading = TableReading.Of(description.Preprocessing) };
     }
 
     internal JsonObject ToJson()
