@@ -12,6 +12,4 @@ internal sealed class NamedTask(Workload? workload = null) : LearningTask
     };
 
     public override Workload? Check(TaskOptions options) => workload;
-
-    public override TaskData Prepare(TaskOptions options) => new NetworkData(this, options, workload!);
 }

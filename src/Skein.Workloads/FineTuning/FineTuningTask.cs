@@ -11,8 +11,6 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>A task that starts from a Hugging Face folder, and writes a <see cref="FineTunedModel"/>.</summary>
 internal abstract class FineTuningTask : LearningTask
 {
-    public override TaskData Prepare(TaskOptions options) => new NetworkData(this, options, Check(options)!);
-
     public override string? BaseOf(ModelDescription description) => FineTunedModel.BaseOf(description);
 
     public override nn.Module<Tensor, Tensor>? Load(string folder, ModelDescription description)

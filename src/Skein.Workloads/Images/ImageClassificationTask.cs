@@ -62,8 +62,6 @@ internal sealed class ImageClassificationTask : LearningTask
         return ImageWorkload.Deferred(() => new(options.Data, SettingsOf(options)), augmentation, start, options.Initial);
     }
 
-    public override TaskData Prepare(TaskOptions options) => new NetworkData(this, options, Check(options));
-
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
     {
         if (initial.Description.Architecture.Workload != Name) return null;

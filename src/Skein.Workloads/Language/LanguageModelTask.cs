@@ -35,8 +35,6 @@ internal sealed class LanguageModelTask : LearningTask
         return workload with { Models = [kept with { Create = embedding => initial.LoadInto(kept.Create(embedding)) }] };
     }
 
-    public override TaskData Prepare(TaskOptions options) => new NetworkData(this, options, Check(options));
-
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
     {
         if (initial.Description.Architecture.Workload != Name) return null;

@@ -25,7 +25,8 @@ internal abstract class LearningTask
     public abstract Workload? Check(TaskOptions options);
 
     /// <summary>Reads, checks and splits the data, and fits its preprocessing, without loading LibTorch.</summary>
-    public abstract TaskData Prepare(TaskOptions options);
+    /// <remarks>By default, the network of <see cref="Check"/> reads its own data.</remarks>
+    public virtual TaskData Prepare(TaskOptions options) => new NetworkData(this, options, Check(options)!);
 
     /// <summary>Starts or resumes the fit of a task with a <see cref="TaskTraits.Learner"/>. A trainer fits the others.</summary>
     public virtual ILearner Fit(LearnerContext context) => throw new NotSupportedException();
