@@ -84,10 +84,10 @@ public sealed class NewTaskTests : IDisposable
 
     [Theory]
     [InlineData("--learning-rate 0.1", "--learning-rate")]
-    [InlineData("--workers 2 --strategy sharded", "--strategy sharded")]
+    [InlineData("--workers 2 --strategy sharded", "--strategy sharded", "; --workers divides its rows")]
     [InlineData("--image-size 8", "--image-size")]
-    public Task A_learner_refuses_options_that_it_would_ignore(string options, string refused) => InProcess.RefusesAsync(
-        $"{refused} does not apply to …: the mean of each class is computed",
+    public Task A_learner_refuses_options_that_it_would_ignore(string options, string refused, string end = "") => InProcess.RefusesAsync(
+        $"{refused} does not apply to …: the mean of each class is computed{end}",
         ["train", TaskSamples.Table(folder), "--target", "label", "--model", "means", .. options.Split(' ')]);
 
     internal static void Register()

@@ -47,7 +47,7 @@ internal static class TaskSamples
             },
         ["TextClassificationTask"] = new(Texts, new() { Target = "topic", Model = Pretrained("bert"), BatchSize = 6 })
         {
-            Training = (12, 3e-3),
+            Training = (12, 1e-2),
             Exemptions = { [TaskCheck.WorkersAgree] = "BERT has dropout, whose masks each worker draws for itself" },
         },
         ["LanguageModelTask"] = new(Prose, new() { Task = "language-model", Context = 8, BatchSize = 6 })
@@ -119,8 +119,9 @@ internal static class TaskSamples
 
     private static string Texts(string folder)
     {
-        string[] rows = ["the card is lost,card", "the fox serves tea,tea", "is the card late,card", "tea in the rain,tea", "card,card"];
-        return Lines(folder, "texts.csv", Enumerable.Range(0, 35).Select(row => rows[row % rows.Length]).Prepend("question,topic"));
+        string[] words = ["the", "fox", "is", "late", "in", "rain"], topics = ["card", "tea"];
+        var rows = from a in words from b in words from topic in topics select $"{topic} {a} {topic} {b} {topic},{topic}";
+        return Lines(folder, "texts.csv", rows.Prepend("question,topic"));
     }
 
     private static string Prose(string folder) => Lines(folder, "text.txt", Enumerable.Range(0, 40).Select(static line => $"line {line % 10}"));
