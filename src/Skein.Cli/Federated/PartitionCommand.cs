@@ -15,6 +15,7 @@ internal static class PartitionCommand
 
     private static async Task<int> RunAsync(ParseResult parsed, CancellationToken cancellationToken)
     {
+        NoticeLog.Begin();
         JobSpec spec = FederatedSyntax.Read(parsed);
         Workload workload = WorkloadChoice.Find(spec.Workload ?? WorkloadChoice.Default);
         long seed = spec.Seed ?? 0;

@@ -82,7 +82,10 @@ public static class LaunchSettings
 
     private static void Print(HangReport report)
     {
-        NoticeLog.Raise(NoticeCode.NoProgress, $"no rank has made progress for {report.Silence.TotalSeconds:0} s");
+        // Every hang needs its heading, and Raise would print a repeated one only once.
+        var notice = new Notice(NoticeCode.NoProgress, $"no rank has made progress for {report.Silence.TotalSeconds:0} s");
+        NoticeLog.Record(notice);
+        Messages.Inform(notice.ToString());
         foreach (Finding finding in report.Findings) Messages.Inform($"  {finding.Cause}: {finding.Evidence}");
         foreach (HungRank rank in report.Ranks)
         {

@@ -48,7 +48,6 @@ internal sealed class PushTraining : GossipTraining
     {
         SurvivesLossOf = static rank => rank != 0,
         Restarts = restarts,
-        // Rank 0 itself says who was lost and who is back.
     };
 
     public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)

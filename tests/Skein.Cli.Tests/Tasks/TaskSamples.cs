@@ -124,7 +124,8 @@ internal static class TaskSamples
         return Lines(folder, "texts.csv", rows.Prepend("question,topic"));
     }
 
-    private static string Prose(string folder) => Lines(folder, "text.txt", Enumerable.Range(0, 40).Select(static line => $"line {line % 10}"));
+    private static string Prose(string folder) =>
+        Lines(folder, "text.txt", Enumerable.Range(0, 40).Select(static line => $"line {line % 10}"));
 
     private static string Completions(string folder) => Lines(folder, "pairs.jsonl", Enumerable.Range(0, 30).Select(static row =>
         $$"""{"prompt": "the lazy", "completion": " dog{{string.Concat(Enumerable.Repeat(" jumps", row % 4))}}"}"""));

@@ -59,7 +59,8 @@ public sealed class TreeLearnerTests : IDisposable
     {
         JobSpec job = TreeTable.Job(table.Write(0), "learning_rate=0.9", "early_stopping_round=4") with { Trees = 500 };
         using TaskData data = await TreeTable.LoadAsync(job);
-        var unreadable = data.Splits!.Test.Select<(TorchSharp.torch.Tensor, TorchSharp.torch.Tensor)>(static _ => throw new IOException("read"));
+        var unreadable =
+            data.Splits!.Test.Select<(TorchSharp.torch.Tensor, TorchSharp.torch.Tensor)>(static _ => throw new IOException("read"));
 
         Ranks.Run(1, TransportKind.InProcess, group =>
         {
