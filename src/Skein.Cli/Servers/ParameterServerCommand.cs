@@ -1,7 +1,6 @@
 using System.CommandLine;
 using System.Net;
 using Skein.Cli.LibTorch;
-using Skein.Cli.Train;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.Observability;
 using Skein.Hosting.ParameterServers;

@@ -151,7 +151,7 @@ internal sealed class DetectionTask : LearningTask
             $"{images.Name}: {images.Training.Length:N0} training and {images.Validation.Length:N0} validation images{test}",
             $"  {"boxes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
             $"  {"input",-11} {images.Spec.Input.Shape}",
-        ], images.Notices);
+        ], DataReport.NotesFirst(images.Notices));
     }
 
     private static (string Model, ResNetWeights? Pretrained) BackboneOf(TaskOptions options) =>

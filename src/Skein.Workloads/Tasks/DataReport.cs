@@ -16,7 +16,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
 
     public string[] Lines { get; } = [.. lines.Select(Notice.Printable)];
 
-    public Notice[] Notices { get; } = [.. notices.Distinct().OrderBy(static notice => notice.Level)];
+    public Notice[] Notices { get; } = [.. notices.Distinct()];
 
     public int Count => Lines.Length + Notices.Length;
 
@@ -47,7 +47,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
             .. table.Profile.Columns.Where(column => column.Name != table.Columns[^1].Name).GroupBy(static column => column.Type)
                 .OrderBy(static type => type.Key)
                 .Select(static type => $"  {type.Key.ToName(),-11} {Some([.. type.Select(static column => column.Name)], MostNames)}"),
-        ], [.. table.Findings, .. NoteImages(table)]);
+        ], NotesFirst([.. table.Findings, .. NoteImages(table)]));
     }
 
     public static DataReport Of(PreparedImages images)
@@ -58,7 +58,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
             $"{images.Name}: {images.Training.Classes.Count:N0} training and {images.Validation.Classes.Count:N0} validation images{test}",
             $"  {"target",-11} {TaskOf(images.Target)}",
             $"  {"input",-11} {images.Preprocessing.Shape}",
-        ], images.Findings);
+        ], NotesFirst(images.Findings));
     }
 
     public static DataReport Of(PreparedTexts texts, string model, double meanTokens, int truncated, int context, int longest)
@@ -71,7 +71,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
             $"  {"model",-11} {model}",
             $"  {"target",-11} {texts.Target.Name} ({TaskOf(texts.Target)})",
             $"  {"text",-11} {texts.Column} ({meanTokens:N0} tokens on average)",
-        ], truncated > 0 ? [.. texts.Findings, new(NoticeCode.Truncated, cut)] : texts.Findings);
+        ], NotesFirst(truncated > 0 ? [.. texts.Findings, new(NoticeCode.Truncated, cut)] : texts.Findings));
     }
 
     private static Notice[] NoteImages(PreparedTable table)
@@ -93,6 +93,8 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
         : $"regression, mean {target.Center:G5}, standard deviation {target.Spread:G5}";
 
     private static string ShareOf(string label, double share) => $"{label} {100 * share:0.#}%";
+
+    public static IEnumerable<Notice> NotesFirst(IEnumerable<Notice> all) => all.OrderBy(static notice => notice.Level);
 
     public static string Some(string[] names, int most) =>
         string.Join(", ", names.Take(most)) + (names.Length > most ? $" and {names.Length - most} more" : "");

@@ -69,7 +69,7 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
     {
         if (data.Train.Count < 2) throw new InvalidDataException("--validation-metrics needs at least 2 training samples, to hold out one");
         // Not by the job's seed, so that all runs are comparable.
-        (long[] training, long[] heldOut) = new HoldOut(HoldOut.DefaultShare).Shuffled(data.Train.Count, MostSamples);
+        (long[] training, long[] heldOut) = HoldOut.Of(HoldOut.DefaultShare).Shuffled(data.Train.Count, MostSamples);
         TrainingData split = data with { Train = data.Train.Subset(training), Validation = new(data.Train.Subset(heldOut)) };
         // Subsets that are disposable are copies. The others read the original until the process ends.
         if (split.Train is IDisposable && data.Train != data.Test) (data.Train as IDisposable)?.Dispose();
