@@ -13,7 +13,8 @@ namespace Skein.Data.Images;
 /// Maps pixels [n, height, width, channels] to probabilities [n, classes]. It is called from several threads at once.
 /// </param>
 /// <param name="model">Disposed with this predictor, or null.</param>
-public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[], float[]> predict, IDisposable? model = null) : Predictor
+public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[], float[]> predict, IDisposable? model = null)
+    : Predictor(model)
 {
     private const int ChunkBytes = 1 << 20, MostChunkImages = 64;
 
@@ -30,9 +31,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
     {
         var pixels = new byte[shape.Length];
         ImageDecoder.Decode(encoded, shape, pixels);
-        float[] probabilities = predict(pixels);
-        int label = target.Decide(probabilities);
-        return new(target.Labels[label], probabilities[label], probabilities);
+        return RowPrediction.Of(target, predict(pixels));
     }
 
     /// <inheritdoc/>
@@ -58,13 +57,6 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
             [.. images.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],
             images.Chunk(Math.Clamp(ChunkBytes / shape.Length, 1, MostChunkImages))
                 .Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels))));
-    }
-
-    /// <inheritdoc/>
-    protected override void Dispose(bool disposing)
-    {
-        if (disposing) model?.Dispose();
-        base.Dispose(disposing);
     }
 
     private static bool Decodes(ImageEntry image)

@@ -97,4 +97,7 @@ public sealed record RowPrediction(string? Label, float Value, IReadOnlyList<flo
     /// up to the row's score: the predicted number, or the log-odds of the positive class of two, or of the predicted class of more.
     /// </summary>
     public IReadOnlyDictionary<string, double>? Contributions { get; init; }
+
+    internal static RowPrediction Of(Target target, float[] row) =>
+        target.IsClassification && target.Decide(row) is var label ? new(target.Labels[label], row[label], row) : new(null, row[0], []);
 }

@@ -11,6 +11,13 @@ public abstract class Predictor : IDisposable
 {
     private const int MostWorkers = 256;
 
+    private readonly IDisposable? model;
+
+    /// <summary>Creates a predictor whose subclass frees the model.</summary>
+    protected Predictor() { }
+
+    private protected Predictor(IDisposable? model) => this.model = model;
+
     /// <summary>What the model predicts.</summary>
     /// <exception cref="InvalidOperationException">The model neither classifies nor regresses.</exception>
     public abstract Target Target { get; }
@@ -93,7 +100,10 @@ public abstract class Predictor : IDisposable
         : CreateTable(data, options);
 
     /// <summary>Frees the model, if <paramref name="disposing"/>.</summary>
-    protected virtual void Dispose(bool disposing) { }
+    protected virtual void Dispose(bool disposing)
+    {
+        if (disposing) model?.Dispose();
+    }
 
     /// <summary>Opens the data, and checks that the model can read it.</summary>
     /// <param name="data">A file, a folder or a pattern.</param>

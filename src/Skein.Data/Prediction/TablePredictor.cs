@@ -9,7 +9,7 @@ namespace Skein.Data.Prediction;
 /// </param>
 /// <param name="model">Disposed with this predictor, or null.</param>
 public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnlyList<Column>, float[]> predict, IDisposable? model = null)
-    : Predictor
+    : Predictor(model)
 {
     /// <inheritdoc/>
     public override Target Target => preprocessor.Target;
@@ -28,10 +28,8 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
         return Run(Open(table, options, withTarget: false), options, rows => explainer?.AddTo(Decide(rows), rows) ?? Decide(rows))
             .SelectMany(static rows => rows);
 
-        IEnumerable<RowPrediction> Decide(PredictedRows rows) => rows.Predictions.Chunk(target.Width)
-            .Select(row => target.IsClassification && target.Decide(row) is var label
-                ? new RowPrediction(target.Labels[label], row[label], row)
-                : new RowPrediction(null, row[0], []));
+        IEnumerable<RowPrediction> Decide(PredictedRows rows) =>
+            rows.Predictions.Chunk(target.Width).Select(row => RowPrediction.Of(target, row));
     }
 
     /// <summary>Ranks the model's columns by their permutation importance on up to 10,000 random rows. The result is repeatable.</summary>
@@ -58,13 +56,6 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
         ArgumentNullException.ThrowIfNull(options);
         TableOptions reading = options.Table with { Trained = preprocessor.Reading, KeepsEmptyRows = !withTarget };
         return Open(Table.Open(data, reading), options, withTarget);
-    }
-
-    /// <inheritdoc/>
-    protected override void Dispose(bool disposing)
-    {
-        if (disposing) model?.Dispose();
-        base.Dispose(disposing);
     }
 
     /// <summary>Checks that a table has a model's inputs and any target, shows its notices, and returns the columns to copy.</summary>

@@ -4,7 +4,7 @@ namespace Skein.Data.Prediction;
 /// <param name="goal">The model's <c>--task</c>.</param>
 /// <param name="model">Disposed with this predictor, or null.</param>
 /// <param name="accepted">The <see cref="PredictionOptions.Given"/> options that it uses. The others are refused.</param>
-internal abstract class TaskPredictor(string goal, IDisposable? model, params string[] accepted) : Predictor
+internal abstract class TaskPredictor(string goal, IDisposable? model, params string[] accepted) : Predictor(model)
 {
     public sealed override Target Target => throw Unsupported();
 
@@ -20,12 +20,6 @@ internal abstract class TaskPredictor(string goal, IDisposable? model, params st
     protected abstract TaskScore Measure(string data, PredictionOptions options);
 
     protected sealed override PredictionInput Open(string data, PredictionOptions options, bool withTarget) => throw Unsupported();
-
-    protected override void Dispose(bool disposing)
-    {
-        if (disposing) model?.Dispose();
-        base.Dispose(disposing);
-    }
 
     private PredictionOptions Checked(PredictionOptions options) => options.Given.Except(accepted).FirstOrDefault() is { } option
         ? throw new ArgumentException($"{option} does not apply to a model of --task {goal}: remove the option")

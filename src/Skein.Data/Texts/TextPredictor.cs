@@ -10,7 +10,7 @@ namespace Skein.Data.Texts;
 /// <param name="predict">Maps texts to probabilities or numbers. It is called from several threads at once.</param>
 /// <param name="model">Disposed with this predictor, or null.</param>
 public sealed class TextPredictor(string column, Target target, Func<IReadOnlyList<string>, float[]> predict, IDisposable? model = null)
-    : Predictor
+    : Predictor(model)
 {
     // Chunks of 16 rows: the texts of a chunk are padded to the longest.
     private const int RowWidth = 4096;
@@ -22,13 +22,7 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
     internal TableReading? Reading { get; init; }
 
     /// <summary>Predicts one text.</summary>
-    public RowPrediction Predict(string text)
-    {
-        float[] row = predict([text]);
-        return target.IsClassification && target.Decide(row) is var label
-            ? new(target.Labels[label], row[label], row)
-            : new(null, row[0], []);
-    }
+    public RowPrediction Predict(string text) => RowPrediction.Of(target, predict([text]));
 
     /// <inheritdoc/>
     protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
@@ -37,13 +31,6 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
         Table table = Table.Open(data, options.Table with { Trained = Reading, KeepsEmptyRows = !withTarget });
         ColumnSpec[] copied = TablePredictor.CheckColumns(table, [column], withTarget ? target : null, options);
         return new(table.Files, copied, Chunks(table, copied, withTarget ? new(target) : null, options.Notify));
-    }
-
-    /// <inheritdoc/>
-    protected override void Dispose(bool disposing)
-    {
-        if (disposing) model?.Dispose();
-        base.Dispose(disposing);
     }
 
     private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<Notice>? notice)

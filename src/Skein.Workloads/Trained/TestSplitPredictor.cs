@@ -13,7 +13,6 @@ public sealed class TestSplitPredictor : Predictor
 
     private readonly Workload workload;
     private readonly Func<Tensor, Target, float[]> predict;
-    private readonly IDisposable model;
     private readonly Lock gathering = new();
     private TrainingData? splits;
 
@@ -24,6 +23,7 @@ public sealed class TestSplitPredictor : Predictor
     /// <param name="model">Disposed with this predictor.</param>
     /// <exception cref="InvalidDataException">The model is of another workload, or is not a classifier.</exception>
     public TestSplitPredictor(ModelDescription description, Workload workload, Func<Tensor, Target, float[]> predict, IDisposable model)
+        : base(model)
     {
         ArgumentNullException.ThrowIfNull(description);
         ArgumentNullException.ThrowIfNull(workload);
@@ -40,7 +40,7 @@ public sealed class TestSplitPredictor : Predictor
                 + (description.Task == ModelTasks.LanguageModel ? ": use skein generate" : ": run it with TrainedModel.Load"));
         }
 
-        (this.workload, this.predict, this.model) = (workload.AsIn(description), predict, model);
+        (this.workload, this.predict) = (workload.AsIn(description), predict);
         Target = description.ReadTarget();
     }
 
@@ -61,12 +61,7 @@ public sealed class TestSplitPredictor : Predictor
     /// <inheritdoc/>
     protected override void Dispose(bool disposing)
     {
-        if (disposing)
-        {
-            splits?.Dispose();
-            model.Dispose();
-        }
-
+        if (disposing) splits?.Dispose();
         base.Dispose(disposing);
     }
 
