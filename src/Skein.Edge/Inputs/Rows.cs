@@ -106,17 +106,9 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
         new($"{place} has no column '{name}', only {NameLookup.List(names)}: add it, and leave it empty or null if its value is missing");
 
     // As in a table, the first date that allows only one order decides.
-    private static bool? FindDateOrder(string path, string column)
-    {
-        foreach (Rows rows in ReadCsv(path, batchSize: 1024))
-        {
-            Cells cells = rows[column];
-            for (int row = 0; row < rows.Count; row++)
-            {
-                if (CellConverter.IsDayFirst(cells.Text(row)) is { } order) return order;
-            }
-        }
-
-        return null;
-    }
+    private static bool? FindDateOrder(string path, string column) => (
+        from rows in ReadCsv(path, batchSize: 1024)
+        let cells = rows[column]
+        from row in Enumerable.Range(0, rows.Count)
+        select CellConverter.IsDayFirst(cells.Text(row))).FirstOrDefault(static order => order is not null);
 }

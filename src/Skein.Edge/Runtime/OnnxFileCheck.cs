@@ -1,5 +1,4 @@
 using System.Globalization;
-using System.Numerics;
 using System.Runtime.InteropServices;
 using System.Text;
 
@@ -173,21 +172,12 @@ internal sealed class OnnxFileCheck
         if (!entries.TryAdd(key, value)) throw new FormatException();
     }
 
+    // Contains compares with Equals, for which all NaNs are equal.
     private static bool HasNaN(ReadOnlySpan<byte> values, ulong type) => type switch
     {
-        Float16 => HasNaN<Half>(values),
-        Float32 => HasNaN<float>(values),
-        Float64 => HasNaN<double>(values),
+        Float16 => MemoryMarshal.Cast<byte, Half>(values).Contains(Half.NaN),
+        Float32 => MemoryMarshal.Cast<byte, float>(values).Contains(float.NaN),
+        Float64 => MemoryMarshal.Cast<byte, double>(values).Contains(double.NaN),
         _ => false,
     };
-
-    private static bool HasNaN<T>(ReadOnlySpan<byte> values) where T : struct, INumberBase<T>
-    {
-        foreach (T value in MemoryMarshal.Cast<byte, T>(values))
-        {
-            if (T.IsNaN(value)) return true;
-        }
-
-        return false;
-    }
 }
