@@ -8,15 +8,10 @@ namespace Skein.Edge.Runtime;
 /// Refuses a model that ONNX Runtime would load with a wrong result or an obscure error: one that is truncated, reads files outside its
 /// folder, or has NaN weights. Field numbers are those of <c>onnx.proto</c>.
 /// </summary>
-internal sealed class OnnxFileCheck
+internal sealed class OnnxFileCheck(string name, string? folder)
 {
     private const int DeepestNesting = 64, PieceBytes = 1 << 20;
     private const ulong Float32 = 1, Float16 = 10, Float64 = 11;
-
-    private readonly string name;
-    private readonly string? folder;
-
-    private OnnxFileCheck(string name, string? folder) => (this.name, this.folder) = (name, folder);
 
     private enum Message { None, Model, Function, Graph, Node, Attribute, SparseTensor, Constant, Weight }
 

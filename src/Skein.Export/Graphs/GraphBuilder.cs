@@ -5,7 +5,8 @@ using AttributeType = Onnx.AttributeProto.Types.AttributeType;
 namespace Skein.Export.Graphs;
 
 /// <summary>Builds an ONNX model node by node. Names are unique, and nodes that no output needs are dropped.</summary>
-internal sealed class GraphBuilder
+/// <param name="reserved">The names of the inputs and outputs, which no other tensor may take.</param>
+internal sealed class GraphBuilder(params IEnumerable<string> reserved)
 {
     public const int Opset = 20;
 
@@ -16,13 +17,10 @@ internal sealed class GraphBuilder
     private const string MachineLearningDomain = "ai.onnx.ml";
 
     private readonly GraphProto graph = new() { Name = "model" };
-    private readonly HashSet<string> names = [];
+    private readonly HashSet<string> names = [.. reserved];
     private readonly Dictionary<string, NodeProto> producers = [];
     private readonly Dictionary<string, Value> smallConstants = [];
     private readonly Dictionary<string, string> properties = new() { [OldestRuntimeKey] = OldestRuntime };
-
-    /// <param name="reserved">The names of the inputs and outputs, which no other tensor may take.</param>
-    public GraphBuilder(params IEnumerable<string> reserved) => names.UnionWith(reserved);
 
     /// <summary>The module path that prefixes the names of new nodes, such as <c>layers.0</c>.</summary>
     public string Scope { get; set; } = "";

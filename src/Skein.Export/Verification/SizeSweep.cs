@@ -9,7 +9,7 @@ namespace Skein.Export.Verification;
 /// Finds the range of one axis's sizes in which an export equals its module. It tries every small size, and then one size for each power
 /// of two. The work is limited by a count of values rather than by time, so a module gets the same range on every machine.
 /// </summary>
-internal sealed class SizeSweep
+internal sealed class SizeSweep(Verifier verifier, ModuleRunner runner, InputSampler sampler, IReadOnlyList<AxisGroup> axes, AxisGroup axis)
 {
     private const long LastConsecutiveSize = 300, LargestSize = 4096, LastConsecutiveBatch = 33, LargestBatch = 16_384;
 
@@ -19,27 +19,14 @@ internal sealed class SizeSweep
     // A guessed formula with rounding can be wrong at isolated sizes, which only consecutive sizes reveal.
     private const double RoundingFactor = 4;
 
-    private readonly Verifier verifier;
-    private readonly ModuleRunner runner;
-    private readonly InputSampler sampler;
-    private readonly IReadOnlyList<AxisGroup> axes;
-    private readonly AxisGroup axis;
-    private readonly long example;
+    private readonly long example = sampler.SizeOf(axis);
 
     // Null unless the axis is the batch.
-    private readonly Tensor[]? rows;
+    private Tensor[]? rows;
     private (long Size, TraceCost Cost) measured;
     private long minimum = 1, lastEqual;
     private string? reason;
     private bool differsAbove;
-
-    private SizeSweep(
-        Verifier verifier, ModuleRunner runner, InputSampler sampler, IReadOnlyList<AxisGroup> axes, int index, bool mayBeBatch)
-    {
-        (this.verifier, this.runner, this.sampler, this.axes, axis) = (verifier, runner, sampler, axes, axes[index]);
-        example = sampler.SizeOf(axis);
-        rows = mayBeBatch && axis.Maximum is null ? IndependentRows() : null;
-    }
 
     /// <summary>Returns the range of each axis, after <see cref="Verifier.Verify"/>, with a notice if a difference ends one.</summary>
     /// <exception cref="ExportException">The export differs below a declared maximum, or at a limit that several axes share.</exception>
@@ -52,10 +39,9 @@ internal sealed class SizeSweep
         {
             using var scope = NewDisposeScope();
             smallest ??= TraceCost.Of(runner.Trace(sampler.Create(axes, verifier.Smallest)));
-            var sweep = new SizeSweep(verifier, runner, sampler, axes, index, ranges.TrueForAll(static one => one.Maximum is not null))
-            {
-                measured = (verifier.Smallest[index], smallest),
-            };
+            var sweep = new SizeSweep(verifier, runner, sampler, axes, axis) { measured = (verifier.Smallest[index], smallest) };
+            bool mayBeBatch = axis.Maximum is null && ranges.TrueForAll(static one => one.Maximum is not null);
+            if (mayBeBatch) sweep.rows = sweep.IndependentRows();
             long? maximum = sweep.FindMaximum(ConsecutiveBudget * (roundsSizes ? RoundingFactor : 1));
             if (sweep.differsAbove && axes.Count > 1)
             {
