@@ -15,19 +15,8 @@ internal static class DeepRange
     /// </summary>
     public static int? FindBrightest(IReadOnlyList<ImageEntry> images, int sampled)
     {
-        List<(int Most, int Usual)> found = [];
-        for (int i = 0; i < images.Count; i += Math.Max(1, images.Count / sampled))
-        {
-            try
-            {
-                if (images[i].ReadDeep() is { } samples) found.Add((samples.Max(), WithoutOutliers(samples)));
-            }
-            catch (InvalidDataException)
-            {
-                // Decoding refuses or counts it.
-            }
-        }
-
+        var found = ImageEntry.Sample<(int Most, int Usual)>(
+            images, sampled, static image => image.ReadDeep() is { } samples ? (samples.Max(), WithoutOutliers(samples)) : null);
         if (found.Count == 0) return null;
         int most = found.Max(static image => image.Most);
         int usual = found.Select(static image => image.Usual).Order().ElementAt(found.Count * 95 / 100);

@@ -53,6 +53,25 @@ public sealed class ImageEntry
     /// <summary>Returns the EXIF orientation of an image that has been measured, from 1 to 8.</summary>
     internal int ReadOrientation() => ImageDecoder.OrientationOf(ReadBytes());
 
+    /// <summary>Reads about <paramref name="count"/> evenly spaced images, and leaves out the bad ones.</summary>
+    internal static List<T> Sample<T>(IReadOnlyList<ImageEntry> images, int count, Func<ImageEntry, T?> read) where T : struct
+    {
+        List<T> found = [];
+        for (int i = 0; i < images.Count; i += Math.Max(1, images.Count / count))
+        {
+            try
+            {
+                if (read(images[i]) is { } value) found.Add(value);
+            }
+            catch (InvalidDataException)
+            {
+                // Decoding refuses or counts it.
+            }
+        }
+
+        return found;
+    }
+
     /// <summary>Returns a function that reads an image's bytes from a range of a file.</summary>
     internal static Func<byte[]> Reader(Func<Stream> open, long offset, long length) => () =>
     {

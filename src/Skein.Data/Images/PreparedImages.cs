@@ -152,19 +152,7 @@ public sealed class PreparedImages
     private ImageShape ChooseShape(ImageEntry[] images, ImageTask task)
     {
         (int? side, bool matchesImageNet) = (task.Size, task.MatchesImageNet);
-        var sizes = new List<(int Height, int Width)>();
-        for (int i = 0; i < images.Length; i += Math.Max(1, images.Length / MeasuredImages))
-        {
-            try
-            {
-                sizes.Add(images[i].Measure());
-            }
-            catch (InvalidDataException)
-            {
-                // The scan refuses or counts it.
-            }
-        }
-
+        var sizes = ImageEntry.Sample<(int Height, int Width)>(images, MeasuredImages, static image => image.Measure());
         (int height, int width) =
             sizes.Count == 0 ? (1, 1) : sizes.OrderBy(static size => (double)size.Width / size.Height).ToArray()[sizes.Count / 2];
         int median = sizes.Select(static size => Math.Max(size.Height, size.Width)).Order().ElementAtOrDefault(sizes.Count / 2);
