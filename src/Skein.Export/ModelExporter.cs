@@ -49,7 +49,8 @@ public static class ModelExporter
         if (options.Threshold is { } threshold) model = model.DecidingAt(threshold);
         if (options is not { Prune: 0, Quantization: Quantization.None } && model.Module is TreeModel or BlendModel)
         {
-            string reason = IsTrees(model.Module) ? "trees have no weights to prune or quantize" : "a blend cannot be pruned or quantized";
+            string reason =
+                model.Module is TreeModel ? "trees have no weights to prune or quantize" : "a blend cannot be pruned or quantized";
             throw new ArgumentException($"{reason}: export without --prune and --quantize");
         }
 
@@ -107,7 +108,7 @@ public static class ModelExporter
         var comparison = new ModelComparison(model.Module, runtime, graph, token);
         // The extreme values of synthetic rows say little about an approximation.
         comparison.Run(isExact || data.Real.Count == 0 ? data.Real.Append(data.Synthetic) : data.Real);
-        if (isExact || !double.IsFinite(comparison.MaxDifference)) comparison.RequireEqual();
+        if (isExact || !double.IsFinite(comparison.MaxDifference)) ModelComparison.RequireEqual(comparison.MaxDifference);
         if (isExact) verified = comparison.MaxDifference;
         OriginalAndExport<double> latency = comparison.Time(data.Timed);
         string[] slower = options.Quantization == Quantization.None ? [] : CompareSpeed(graph.Around(network.Model), runtime, data.Timed);
@@ -117,11 +118,11 @@ public static class ModelExporter
         Sidecar[] sidecars = [.. format.Sidecars(model.Folder)];
         foreach (Sidecar sidecar in sidecars) DurableFile.Write(sidecar.PathBeside(path), file => file.Write(sidecar.Content));
         DurableFile.Write(path, file => file.Write(content));
+        string weights = model.Module is TreeModel ? TreeModel.FileName : ModelFolder.WeightsFile;
         return new ModelExportResult
         {
             Bytes = content.Length,
-            OriginalBytes = new FileInfo(Path.Combine(model.Folder, IsTrees(model.Module) ? TreeModel.FileName : ModelFolder.WeightsFile))
-                .Length,
+            OriginalBytes = new FileInfo(Path.Combine(model.Folder, weights)).Length,
             MaxDifference = Math.Max(network.MaxDifference, comparison.MaxDifference),
             VerifiedDifference = Math.Max(network.MaxDifference, verified),
             Quantization = shrinking.Quantization,
@@ -141,8 +142,6 @@ public static class ModelExporter
         };
     }
 
-    private static bool IsTrees(nn.Module module) => module is TreeModel;
-
     private static Network Capture(nn.Module<Tensor, Tensor> module, InputFormat format, ExportData data)
     {
         if (module is TreeModel trees) return new(TreeGraph.Of(trees), [-1, trees.Target.Width], 0);
@@ -161,7 +160,7 @@ public static class ModelExporter
         using OnnxModel runtime = Verifier.Open(OnnxFormat.Serialize(graph.Around(network)));
         var comparison = new ModelComparison(model.Module, runtime, graph, token);
         comparison.Run(data.Real.Take(1).Append(data.Synthetic));
-        comparison.RequireEqual();
+        ModelComparison.RequireEqual(comparison.MaxDifference);
         return comparison.MaxDifference;
     }
 

@@ -60,9 +60,6 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
     }
 
     /// <exception cref="ExportException">A difference exceeds the tolerance.</exception>
-    public void RequireEqual() => RequireEqual(MaxDifference);
-
-    /// <inheritdoc cref="RequireEqual()"/>
     public static void RequireEqual(double difference)
     {
         if (difference <= OnnxExporter.Tolerance) return;

@@ -14,9 +14,6 @@ internal sealed class ModelGraph
 {
     public const string Prediction = "prediction", Probabilities = "probabilities", BatchAxis = "batch";
 
-    /// <summary>The metadata key that holds <c>model.json</c>.</summary>
-    public const string DescriptionKey = OnnxModel.DescriptionKey;
-
     // Another filter gives the network other pixels than it was trained on.
     public const string ImageResizeKey = "skein.image_resize", ImageResize =
         "stretch the whole image to the input's size with antialiased bilinear filtering: Pillow's BILINEAR, or PyTorch's antialias=True";
@@ -95,7 +92,7 @@ internal sealed class ModelGraph
             graph.Output(Prediction, (result.Cast(DataType.Float).Reshape(-1) * Target.Spread) + Target.Center, BatchAxis);
         }
 
-        var metadata = new Dictionary<string, string> { [DescriptionKey] = Encoding.UTF8.GetString(description.ToJson()) };
+        var metadata = new Dictionary<string, string> { [OnnxModel.DescriptionKey] = Encoding.UTF8.GetString(description.ToJson()) };
         if (Target is { IsClassification: true }) metadata["labels"] = JsonSerializer.Serialize(Target.Labels);
         if (description.PreprocessingKind == ImagePreprocessing.Kind) metadata[ImageResizeKey] = ImageResize;
         return graph.Build(metadata);

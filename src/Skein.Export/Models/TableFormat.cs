@@ -116,16 +116,13 @@ internal sealed class TableFormat : InputFormat
             new(column.Texts.ToArray().SelectMany(tokens.Tokenize).ToArray(), column.Length, tokens.Length),
         CategoryEncoder or SequenceEncoder => new(Array.ConvertAll(column.Texts.ToArray(), static text => text ?? ""), column.Length),
         DateTimeEncoder or NumberEncoder { Offset: not 0 } => new(column.Numbers.ToArray(), column.Length),
-        VectorEncoder =>
-            new(column.Vectors.ToArray().SelectMany(vector => Elements(encoder, vector)).ToArray(), column.Length, encoder.Width),
+        VectorEncoder vectors =>
+            new(column.Vectors.ToArray().SelectMany(vector => Elements(vectors, vector)).ToArray(), column.Length, encoder.Width),
         _ => new(Array.ConvertAll(column.Numbers.ToArray(), static value => (float)value), column.Length),
     };
 
-    private static IEnumerable<float> Elements(ColumnEncoder encoder, double[]? vector) =>
-        vector is null or [] ? Enumerable.Repeat(float.NaN, encoder.Width)
-        : vector.Length == encoder.Width ? vector.Select(static value => (float)value)
-        : throw new InvalidDataException(
-            $"column '{encoder.Name}' has a list of {vector.Length} numbers, but the model takes {encoder.Width}");
+    private static IEnumerable<float> Elements(VectorEncoder encoder, double[]? vector) =>
+        encoder.Checked(vector)?.Select(static value => (float)value) ?? Enumerable.Repeat(float.NaN, encoder.Width);
 
     private Batch ToBatch(Column[] columns, double[]? truth) =>
         new(Feed(columns), () => tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]), truth);

@@ -58,7 +58,7 @@ internal abstract class TaskFormat
         using var noGradients = no_grad();
         Threshold = options.Threshold;
         byte[] content = OnnxFormat.Serialize(
-            Build(model, new() { [ModelGraph.DescriptionKey] = Encoding.UTF8.GetString(model.Description.ToJson()) }));
+            Build(model, new() { [OnnxModel.DescriptionKey] = Encoding.UTF8.GetString(model.Description.ToJson()) }));
         content = FileChecksum.Append(content);
         using OnnxModel runtime = Verifier.Open(content);
         ExportCheck check = Verify(model, runtime, options);

@@ -38,7 +38,6 @@ internal static class Quantizer
                 throw new ArgumentOutOfRangeException(nameof(kind), kind, "unknown quantization");
         }
 
-        GraphBuilder.RemoveUnused(model.Graph);
         (long before, long left) = (FloatBytes(network), FloatBytes(model));
         if (left > before / 4) notices.Add($"{100 * left / before}% of the network's values stay float32, which limits the saving");
         return model;
