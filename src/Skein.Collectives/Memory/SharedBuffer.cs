@@ -7,24 +7,15 @@ namespace Skein.Collectives;
 /// the host or, with other transports, pooled page-aligned native memory. Zeroed on first use. Any slice may be passed to a collective. Not
 /// thread-safe.
 /// </summary>
-public sealed unsafe class SharedBuffer<T> : MemoryManager<T> where T : unmanaged
+/// <param name="pointer">The address of the first element in caller-supplied native memory, which does not move.</param>
+/// <param name="length">The number of elements.</param>
+/// <param name="release">Called with the address on disposal; null if the caller keeps ownership of the memory.</param>
+public sealed unsafe class SharedBuffer<T>(nint pointer, int length, Action<nint>? release) : MemoryManager<T> where T : unmanaged
 {
-    private readonly Action<nint>? release;
-    private T* pointer;
-
-    /// <summary>Wraps caller-supplied native memory for use in collectives.</summary>
-    /// <param name="pointer">The address of the first element, which does not move.</param>
-    /// <param name="length">The number of elements.</param>
-    /// <param name="release">Called with the address on disposal; null if the caller keeps ownership of the memory.</param>
-    public SharedBuffer(nint pointer, int length, Action<nint>? release)
-    {
-        this.pointer = (T*)pointer;
-        Length = length;
-        this.release = release;
-    }
+    private T* pointer = (T*)pointer;
 
     /// <summary>The number of elements.</summary>
-    public int Length { get; }
+    public int Length { get; } = length;
 
     /// <summary>The address of the first element; it does not move, and is valid until <see cref="Dispose()"/>.</summary>
     public nint Pointer => (nint)pointer;

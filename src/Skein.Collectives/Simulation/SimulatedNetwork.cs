@@ -89,14 +89,8 @@ internal sealed class SimulatedNetwork(SimulatedCluster cluster, VirtualTime tim
     private Message? First(int rank, int from) =>
         inboxes[rank].TryGetValue(from, out Queue<Message>? inbox) && inbox.TryPeek(out Message? message) ? message : null;
 
-    private sealed class Message(double arrival, byte[] header, int length)
+    private sealed record Message(double Arrival, byte[] Header, int Length)
     {
-        public double Arrival => arrival;
-
-        public byte[] Header => header;
-
-        public int Length => length;
-
         public int Taken { get; set; }
     }
 }

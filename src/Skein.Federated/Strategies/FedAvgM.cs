@@ -4,22 +4,15 @@ namespace Skein.Federated;
 /// Federated averaging with momentum on the server (Hsu et al. 2019, "Measuring the effects of non-identical data distribution for
 /// federated visual classification").
 /// </summary>
-public sealed class FedAvgM : FedAvg
+/// <param name="momentum">In [0, 1). The effective step size is 1 / (1 - momentum) times as large.</param>
+public sealed class FedAvgM(double momentum) : FedAvg
 {
-    private readonly float momentum;
+    private readonly float momentum = momentum is >= 0 and < 1
+        ? (float)momentum
+        : throw new ArgumentOutOfRangeException(
+            nameof(momentum), $"the server's momentum is {momentum}: it must be at least 0 and less than 1");
+
     private float[] velocity = [];
-
-    /// <summary>Creates the strategy with a momentum in [0, 1). The effective step size is 1 / (1 - momentum) times as large.</summary>
-    public FedAvgM(double momentum)
-    {
-        if (!(momentum is >= 0 and < 1))
-        {
-            throw new ArgumentOutOfRangeException(
-                nameof(momentum), $"the server's momentum is {momentum}: it must be at least 0 and less than 1");
-        }
-
-        this.momentum = (float)momentum;
-    }
 
     /// <inheritdoc/>
     public override IReadOnlyList<float> Settings => [momentum];

@@ -4,16 +4,12 @@ namespace Skein.Federated;
 /// Buffered asynchronous averaging: clients never wait for each other, and the server computes a new model whenever its buffer is full. An
 /// update with staleness τ is scaled by 1/√(1 + τ) (Nguyen et al. 2022, "Federated learning with buffered asynchronous aggregation").
 /// </summary>
-public sealed class FedBuff : FedAvg
+/// <param name="updates">The buffer size, 1 or more. Updates are weighted only by staleness.</param>
+public sealed class FedBuff(int updates) : FedAvg
 {
-    private readonly int updates;
-
-    /// <summary>Creates the strategy with a buffer of 1 or more updates, which are weighted only by staleness.</summary>
-    public FedBuff(int updates)
-    {
-        if (updates < 1) throw new ArgumentOutOfRangeException(nameof(updates), $"the buffer size is {updates}: give 1 or more");
-        this.updates = updates;
-    }
+    private readonly int updates = updates >= 1
+        ? updates
+        : throw new ArgumentOutOfRangeException(nameof(updates), $"the buffer size is {updates}: give 1 or more");
 
     /// <inheritdoc/>
     public override IReadOnlyList<float> Settings => [updates];

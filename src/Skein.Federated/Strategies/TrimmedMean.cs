@@ -4,21 +4,13 @@ namespace Skein.Federated;
 /// Robust aggregation by the coordinate-wise mean after dropping the largest and smallest values (Yin et al. 2018, "Byzantine-robust
 /// distributed learning: towards optimal statistical rates").
 /// </summary>
-public sealed class TrimmedMean : RobustStrategy
+/// <param name="share">The fraction of values to trim at each end, in [0, 0.5), rounded down to whole clients.</param>
+public sealed class TrimmedMean(double share) : RobustStrategy
 {
-    private readonly double share;
-
-    /// <summary>Creates the strategy with the fraction of values to trim at each end, in [0, 0.5), rounded down to whole clients.</summary>
-    public TrimmedMean(double share)
-    {
-        if (!(share is >= 0 and < 0.5))
-        {
-            throw new ArgumentOutOfRangeException(
-                nameof(share), $"the fraction to trim at each end is {share}: it must be at least 0 and less than 0.5");
-        }
-
-        this.share = share;
-    }
+    private readonly double share = share is >= 0 and < 0.5
+        ? share
+        : throw new ArgumentOutOfRangeException(
+            nameof(share), $"the fraction to trim at each end is {share}: it must be at least 0 and less than 0.5");
 
     /// <inheritdoc/>
     public override IReadOnlyList<float> Settings => [(float)share];

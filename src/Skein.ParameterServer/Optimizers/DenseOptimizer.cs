@@ -4,21 +4,14 @@ namespace Skein.ParameterServer;
 /// An optimizer with its state for one slice of a dense parameter. It counts its own updates, so that Adam's bias is
 /// corrected by what this slice has seen, whatever the order in which workers push. Not thread-safe.
 /// </summary>
-internal sealed class DenseOptimizer
+internal sealed class DenseOptimizer(UpdateRule rule, int length)
 {
-    private readonly float[] state;
-    private UpdateRule rule;
+    private readonly float[] state = new float[checked(rule.StateVectors * length)];
+    private UpdateRule rule = rule;
     private double rateFactor = 1;
 
-    private DenseOptimizer(UpdateRule rule, int length)
-    {
-        this.rule = rule;
-        Length = length;
-        state = new float[checked(rule.StateVectors * length)];
-    }
-
     /// <summary>The number of parameters.</summary>
-    public int Length { get; }
+    public int Length { get; } = length;
 
     /// <summary>The number of updates applied so far.</summary>
     public long Updates { get; set; }

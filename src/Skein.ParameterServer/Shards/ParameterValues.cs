@@ -4,22 +4,10 @@ using Skein.ParameterServer.Wire;
 namespace Skein.ParameterServer.Shards;
 
 /// <summary>The answer of a shard: the values of some slices, to be sent from where they live, and copies of rows of tables.</summary>
-internal sealed unsafe class ParameterValues
+internal sealed unsafe class ParameterValues(ShardModel model, byte[] present, MessageFlags extent, float[][] rows)
 {
-    private readonly ShardModel model;
-    private readonly byte[] present;
-    private readonly float[][] rows;
-
-    private ParameterValues(ShardModel model, byte[] present, MessageFlags extent, float[][] rows)
-    {
-        this.model = model;
-        this.present = present;
-        this.rows = rows;
-        Extent = extent;
-    }
-
     /// <summary>The flag that says whether these are all, some or none of the slices.</summary>
-    public MessageFlags Extent { get; }
+    public MessageFlags Extent => extent;
 
     /// <summary>The number of bytes that <see cref="WriteTo"/> writes.</summary>
     public long Bytes =>

@@ -16,23 +16,16 @@ internal struct RowHeader
 /// Rows in the order of their arrival, in pages: to grow moves no row. A row's values, parameters and then optimizer
 /// state, lie together. Not thread-safe.
 /// </summary>
-internal sealed class RowStore
+internal sealed class RowStore(int rowLength)
 {
     private const int LongestPage = 4096;
     private const int PageValues = 256 << 10;
 
     private readonly List<(RowHeader[] Headers, float[] Values)> pages = [];
     private readonly Dictionary<long, int> places = [];
-    private readonly int rowLength;
-    private readonly int shift;
 
-    /// <summary>An empty store of rows with <paramref name="rowLength"/> values.</summary>
-    public RowStore(int rowLength)
-    {
-        this.rowLength = rowLength;
-        // A page of long rows has fewer of them, so that a small table stays small.
-        shift = BitOperations.Log2((uint)Math.Clamp(PageValues / rowLength, 1, LongestPage));
-    }
+    // A page of long rows has fewer of them, so that a small table stays small.
+    private readonly int shift = BitOperations.Log2((uint)Math.Clamp(PageValues / rowLength, 1, LongestPage));
 
     public int Count => places.Count;
 

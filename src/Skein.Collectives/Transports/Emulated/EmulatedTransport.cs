@@ -179,14 +179,8 @@ internal sealed class EmulatedTransport : Transport
     }
 
     /// <summary>Bytes on their way to one peer.</summary>
-    private sealed class Chunk(byte[] bytes, int length, long due)
+    private sealed record Chunk(byte[] Bytes, int Length, long Due)
     {
-        public byte[] Bytes { get; } = bytes;
-
-        public int Length { get; } = length;
-
-        public long Due { get; } = due;
-
         public int Delivered { get; set; }
     }
 }
