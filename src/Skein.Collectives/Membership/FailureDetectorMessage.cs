@@ -1,7 +1,7 @@
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>A message between a rank and the hub of the <see cref="FailureDetector"/>.</summary>
-internal abstract record FailureDetectorMessage
+internal abstract record FailureDetectorMessage(FailureDetectorMessage.Tag Kind)
 {
     /// <summary>The longest text, in bytes of UTF-8; longer ones are cut.</summary>
     public const int MaximumTextLength = 8 * 1024;
@@ -9,7 +9,7 @@ internal abstract record FailureDetectorMessage
     /// <summary>The longest message, in bytes: one text, one signature and the fixed part.</summary>
     public const int MaximumLength = MaximumTextLength + WaitReport.MaximumSignatureLength + 64;
 
-    private enum Tag : byte
+    internal enum Tag : byte
     {
         Welcome = 1,
         Rejected = 2,
@@ -23,76 +23,60 @@ internal abstract record FailureDetectorMessage
     }
 
     /// <summary>Hub to rank: you are connected.</summary>
-    internal sealed record Welcome : FailureDetectorMessage;
+    internal sealed record Welcome() : FailureDetectorMessage(Tag.Welcome);
 
     /// <summary>Hub to rank: you cannot be part of this job.</summary>
-    internal sealed record Rejected(string Reason) : FailureDetectorMessage;
+    internal sealed record Rejected(string Reason) : FailureDetectorMessage(Tag.Rejected);
 
     /// <summary>Rank to hub, and hub to all ranks.</summary>
-    internal sealed record Failed(JobFailure Failure) : FailureDetectorMessage;
+    internal sealed record Failed(JobFailure Failure) : FailureDetectorMessage(Tag.Failed);
 
     /// <summary>Rank to hub.</summary>
-    internal sealed record Waiting(WaitReport Report) : FailureDetectorMessage;
+    internal sealed record Waiting(WaitReport Report) : FailureDetectorMessage(Tag.Waiting);
 
     /// <summary>Rank to hub: what follows is not a loss. Answered by the rank's own change of state.</summary>
-    internal sealed record Goodbye : FailureDetectorMessage;
+    internal sealed record Goodbye() : FailureDetectorMessage(Tag.Goodbye);
 
     /// <summary>Rank to hub, and hub to all ranks: the error that this rank may leave by; empty when it goes on after all.</summary>
-    internal sealed record Leaving(int Rank, string Reason) : FailureDetectorMessage;
+    internal sealed record Leaving(int Rank, string Reason) : FailureDetectorMessage(Tag.Leaving);
 
     /// <summary>Hub to all ranks.</summary>
-    internal sealed record StateChanged(int Rank, PeerState State) : FailureDetectorMessage;
+    internal sealed record StateChanged(int Rank, PeerState State) : FailureDetectorMessage(Tag.StateChanged);
 
     /// <summary>Hub to rank: do you run? A frozen process does not answer.</summary>
-    internal sealed record Ping : FailureDetectorMessage;
+    internal sealed record Ping() : FailureDetectorMessage(Tag.Ping);
 
     /// <summary>Rank to hub.</summary>
-    internal sealed record Pong : FailureDetectorMessage;
+    internal sealed record Pong() : FailureDetectorMessage(Tag.Pong);
 
     public byte[] Encode()
     {
         var writer = new FrameWriter();
+        writer.WriteByte((byte)Kind);
         switch (this)
         {
-            case Welcome:
-                writer.WriteByte((byte)Tag.Welcome);
-                break;
             case Rejected rejected:
-                writer.WriteByte((byte)Tag.Rejected);
                 writer.WriteText(Cut(rejected.Reason));
                 break;
             case Failed { Failure: var failure }:
-                writer.WriteByte((byte)Tag.Failed);
                 writer.WriteByte((byte)failure.Kind);
                 writer.WriteInt32(failure.Rank);
                 writer.WriteText(Cut(failure.Message));
                 break;
             case Waiting { Report: var report }:
-                writer.WriteByte((byte)Tag.Waiting);
                 writer.WriteInt32(report.Rank);
                 writer.WriteInt32(report.Group);
                 writer.WriteInt64(report.Sequence);
                 writer.WriteBytes(report.Signature.Span);
                 writer.WriteText(Cut(report.Description));
                 break;
-            case Goodbye:
-                writer.WriteByte((byte)Tag.Goodbye);
-                break;
             case Leaving leaving:
-                writer.WriteByte((byte)Tag.Leaving);
                 writer.WriteInt32(leaving.Rank);
                 writer.WriteText(Cut(leaving.Reason));
                 break;
             case StateChanged change:
-                writer.WriteByte((byte)Tag.StateChanged);
                 writer.WriteInt32(change.Rank);
                 writer.WriteByte((byte)change.State);
-                break;
-            case Ping:
-                writer.WriteByte((byte)Tag.Ping);
-                break;
-            case Pong:
-                writer.WriteByte((byte)Tag.Pong);
                 break;
         }
 

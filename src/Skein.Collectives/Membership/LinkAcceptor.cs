@@ -1,4 +1,3 @@
-using System.Buffers.Binary;
 using System.Text;
 using Skein.Collectives.Rendezvous;
 
@@ -14,13 +13,7 @@ internal sealed class LinkAcceptor : IDisposable
     private readonly Dictionary<string, Action<int, PeerStream>> served = [];
     private readonly List<(string Group, int From, PeerStream Stream)> early = [];
 
-    public static byte[] Hello(string group, int from)
-    {
-        byte[] hello = new byte[4 + Encoding.UTF8.GetByteCount(group)];
-        BinaryPrimitives.WriteInt32LittleEndian(hello, from);
-        Encoding.UTF8.GetBytes(group, hello.AsSpan(4));
-        return hello;
-    }
+    public static byte[] Hello(string group, int from) => [.. BitConverter.GetBytes(from), .. Encoding.UTF8.GetBytes(group)];
 
     public Task AcceptAsync(PeerStream stream, ReadOnlyMemory<byte> hello)
     {
@@ -30,7 +23,7 @@ internal sealed class LinkAcceptor : IDisposable
             return Task.CompletedTask;
         }
 
-        int from = BinaryPrimitives.ReadInt32LittleEndian(hello.Span);
+        int from = BitConverter.ToInt32(hello.Span);
         string group = Encoding.UTF8.GetString(hello.Span[4..]);
         lock (gate)
         {

@@ -56,25 +56,16 @@ internal sealed record StoreRequest(
         int id = reader.ReadInt32();
         string key = reader.ReadText(Store.MaximumKeyLength);
         var request = new StoreRequest(operation, id, key);
-        switch (operation)
+        bool hasExpected = operation == StoreOperation.CompareAndSet && reader.ReadByte() != 0;
+        if (hasExpected) request = request with { Expected = reader.ReadBytes(Store.MaximumValueLength).ToArray() };
+        request = operation switch
         {
-            case StoreOperation.Set or StoreOperation.Read:
-                request = request with { Value = reader.ReadBytes(Store.MaximumValueLength).ToArray() };
-                break;
-            case StoreOperation.Get or StoreOperation.Add:
-                request = request with { Number = reader.ReadInt64() };
-                break;
-            case StoreOperation.CompareAndSet:
-                bool hasExpected = reader.ReadByte() != 0;
-                if (hasExpected) request = request with { Expected = reader.ReadBytes(Store.MaximumValueLength).ToArray() };
-                request = request with { Value = reader.ReadBytes(Store.MaximumValueLength).ToArray() };
-                break;
-            case StoreOperation.Delete:
-                break;
-            default:
-                throw new InvalidDataException($"unknown store operation {(byte)operation}");
-        }
-
+            StoreOperation.Set or StoreOperation.Read or StoreOperation.CompareAndSet =>
+                request with { Value = reader.ReadBytes(Store.MaximumValueLength).ToArray() },
+            StoreOperation.Get or StoreOperation.Add => request with { Number = reader.ReadInt64() },
+            StoreOperation.Delete => request,
+            _ => throw new InvalidDataException($"unknown store operation {(byte)operation}"),
+        };
         reader.End();
         return request;
     }

@@ -297,11 +297,8 @@ internal sealed class CoordinatorConnection : IDisposable
     }
 
     /// <summary>Says that the device has the last model, and how good that is for it.</summary>
-    public Task LeaveAsync(Evaluation? evaluation, CancellationToken cancellationToken)
-    {
-        var farewell = new Farewell { Evaluation = evaluation };
-        return AskAsync(calls.LeaveAsync, farewell, cancellationToken);
-    }
+    public Task LeaveAsync(Evaluation? evaluation, CancellationToken cancellationToken) =>
+        AskAsync(calls.LeaveAsync, new Farewell { Evaluation = evaluation }, cancellationToken);
 
     public void Dispose() => channel.Dispose();
 

@@ -67,12 +67,8 @@ internal sealed class SumMember
         await ExchangeAsync([.. revealed.Shares.Select(static one => Part(one.Key, one.Value))], cancellationToken).ConfigureAwait(false);
     }
 
-    private Task<IReadOnlyList<SumPart>?> ExchangeAsync(IEnumerable<SumPart> parts, CancellationToken cancellationToken)
-    {
-        var message = new SumMessage { Round = round, Step = step++ };
-        message.Parts.Add(parts);
-        return coordinator.ExchangeAsync(message, cancellationToken);
-    }
+    private Task<IReadOnlyList<SumPart>?> ExchangeAsync(IEnumerable<SumPart> parts, CancellationToken cancellationToken) =>
+        coordinator.ExchangeAsync(new SumMessage { Round = round, Step = step++, Parts = { parts } }, cancellationToken);
 
     // A coordinator that gave the others a dead model, a learning rate of 0 or less noise would read this device's update off the sum.
     private static byte[] DigestOf(TrainingTask task) => SHA256.HashData(new TrainingTask

@@ -257,12 +257,8 @@ internal sealed class SumExchange
         return clients.ToDictionary(static client => client, _ => reply);
     }
 
-    private static byte[] Reply(IEnumerable<SumPart> parts)
-    {
-        var reply = new SumReply { Outcome = SumReply.Types.Outcome.Done };
-        reply.Parts.Add(parts);
-        return reply.ToByteArray();
-    }
+    private static byte[] Reply(IEnumerable<SumPart> parts) =>
+        new SumReply { Outcome = SumReply.Types.Outcome.Done, Parts = { parts } }.ToByteArray();
 
     private static SumPart Part(int client, byte[] content) =>
         new() { Client = client, Content = UnsafeByteOperations.UnsafeWrap(content) };

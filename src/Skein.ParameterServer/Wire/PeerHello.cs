@@ -1,5 +1,3 @@
-using System.Buffers.Binary;
-
 namespace Skein.ParameterServer.Wire;
 
 /// <summary>The peer that connects to a shard, as it says in the handshake: a worker, or the primary whose backup the shard is.</summary>
@@ -11,18 +9,10 @@ internal readonly record struct PeerHello(int Worker, long Generation, Guid Toke
     public const int Primary = -1;
     private const int Length = 28;
 
-    public byte[] ToBytes()
-    {
-        var bytes = new byte[Length];
-        BinaryPrimitives.WriteInt32LittleEndian(bytes, Worker);
-        BinaryPrimitives.WriteInt64LittleEndian(bytes.AsSpan(4), Generation);
-        Token.TryWriteBytes(bytes.AsSpan(12));
-        return bytes;
-    }
+    public byte[] ToBytes() => [.. BitConverter.GetBytes(Worker), .. BitConverter.GetBytes(Generation), .. Token.ToByteArray()];
 
     /// <exception cref="InvalidDataException">It is not a hello.</exception>
     public static PeerHello Parse(ReadOnlySpan<byte> bytes) => bytes.Length == Length
-        ? new PeerHello(
-            BinaryPrimitives.ReadInt32LittleEndian(bytes), BinaryPrimitives.ReadInt64LittleEndian(bytes[4..]), new Guid(bytes[12..]))
+        ? new PeerHello(BitConverter.ToInt32(bytes), BitConverter.ToInt64(bytes[4..]), new Guid(bytes[12..]))
         : throw new InvalidDataException($"the handshake message has {bytes.Length} bytes, expected {Length}");
 }
