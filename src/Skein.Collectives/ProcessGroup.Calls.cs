@@ -44,21 +44,23 @@ public sealed unsafe partial class ProcessGroup
         return handle;
     }
 
-    private CollectiveCall NewCall(CollectiveCode code, ElementType type)
+    private CollectiveCall NewCall(
+        CollectiveCode code, ElementType type, void* input = null, void* output = null, long count = 0, ReduceOperation operation = default)
     {
         ObjectDisposedException.ThrowIf(disposed, this);
         // Blocking calls reuse one object, so that they allocate nothing.
         CollectiveCall call = Interlocked.Exchange(ref spare, null) ?? new CollectiveCall();
         call.Reset(code, type);
+        call.Input = (byte*)input;
+        call.Output = (byte*)output;
+        call.Count = count;
+        call.Operation = operation;
         return call;
     }
 
     private CollectiveCall AllReduceCall<T>(void* buffer, int length, ReduceOperation operation) where T : unmanaged
     {
-        CollectiveCall call = NewCall(CollectiveCode.AllReduce, ElementTypes.Of<T>());
-        call.Output = (byte*)buffer;
-        call.Count = length;
-        call.Operation = operation;
+        CollectiveCall call = NewCall(CollectiveCode.AllReduce, ElementTypes.Of<T>(), null, buffer, length, operation);
         call.Algorithm = AlgorithmFor(call.Count * call.ElementSize);
         return call;
     }
@@ -69,21 +71,13 @@ public sealed unsafe partial class ProcessGroup
         CheckLength(
             outputLength, EvenParts.Length(inputLength, WorldSize, Rank), "the output of a reduce-scatter",
             "this rank's part of the input");
-        CollectiveCall call = NewCall(CollectiveCode.ReduceScatter, ElementTypes.Of<T>());
-        call.Input = (byte*)input;
-        call.Output = (byte*)output;
-        call.Count = inputLength;
-        call.Operation = operation;
-        return call;
+        return NewCall(CollectiveCode.ReduceScatter, ElementTypes.Of<T>(), input, output, inputLength, operation);
     }
 
     private CollectiveCall AllGatherCall<T>(void* input, int inputLength, void* output, int outputLength, ReadOnlySpan<int> counts)
         where T : unmanaged
     {
-        CollectiveCall call = NewCall(CollectiveCode.AllGather, ElementTypes.Of<T>());
-        call.Input = (byte*)input;
-        call.Output = (byte*)output;
-        call.Count = outputLength;
+        CollectiveCall call = NewCall(CollectiveCode.AllGather, ElementTypes.Of<T>(), input, output, outputLength);
         call.SendCounts = FillCounts(call.SendCounts, counts, outputLength, "an all-gather's output");
         if (!counts.IsEmpty) call.Layout = HashOf(counts);
         CheckLength(inputLength, call.SendCounts[Rank], "the input of an all-gather", "this rank's part of the output");
@@ -98,12 +92,8 @@ public sealed unsafe partial class ProcessGroup
             throw new ArgumentOutOfRangeException(nameof(root), root, $"the root must be a rank of the group, from 0 to {WorldSize - 1}");
         }
 
-        CollectiveCall call = NewCall(code, ElementTypes.Of<T>());
-        call.Input = (byte*)input;
-        call.Output = (byte*)output;
-        call.Count = length;
+        CollectiveCall call = NewCall(code, ElementTypes.Of<T>(), input, output, length, operation);
         call.Root = root;
-        call.Operation = operation;
         return call;
     }
 
@@ -131,9 +121,7 @@ public sealed unsafe partial class ProcessGroup
         void* input, int inputLength, void* output, int outputLength, ReadOnlySpan<int> sendCounts, ReadOnlySpan<int> receiveCounts)
         where T : unmanaged
     {
-        CollectiveCall call = NewCall(CollectiveCode.AllToAll, ElementTypes.Of<T>());
-        call.Input = (byte*)input;
-        call.Output = (byte*)output;
+        CollectiveCall call = NewCall(CollectiveCode.AllToAll, ElementTypes.Of<T>(), input, output);
         call.SendCounts = FillCounts(call.SendCounts, sendCounts, inputLength, "an all-to-all's input");
         if (sendCounts.IsEmpty)
         {
