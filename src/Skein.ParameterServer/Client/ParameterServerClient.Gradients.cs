@@ -83,13 +83,7 @@ public sealed partial class ParameterServerClient
         channel.Stream.Write(present);
         if (encode is null) WriteDense(channel, push.Gradients, following);
         foreach (byte[] values in encoded) channel.Stream.Write(values);
-        foreach (RowGradients gradients in rows)
-        {
-            ReadOnlySpan<int> shape = [gradients.Table, gradients.Ids.Length];
-            channel.Stream.Write(MemoryMarshal.AsBytes(shape));
-            channel.Stream.Write(MemoryMarshal.AsBytes(gradients.Ids.AsSpan()));
-            channel.Stream.Write(MemoryMarshal.AsBytes(gradients.Gradients.AsSpan()));
-        }
+        foreach (RowGradients gradients in rows) channel.Stream.WriteRows(gradients.Table, gradients.Ids, gradients.Gradients);
     }
 
     private MessageFlags Coding => encode is null ? MessageFlags.None : MessageFlags.Encoded;

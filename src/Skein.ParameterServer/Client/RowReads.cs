@@ -35,12 +35,7 @@ internal sealed class RowReads
         header.Tables = (ushort)ids.Length;
         header.PayloadBytes = ids.Sum(static mine => (2L * sizeof(int)) + ((long)mine.Length * sizeof(long)));
         channel.Request(header);
-        foreach (((RowPull pull, _, _), long[] mine) in parts.Zip(ids))
-        {
-            ReadOnlySpan<int> shape = [pull.Table, mine.Length];
-            channel.Stream.Write(MemoryMarshal.AsBytes(shape));
-            channel.Stream.Write(MemoryMarshal.AsBytes(mine.AsSpan()));
-        }
+        foreach (((RowPull pull, _, _), long[] mine) in parts.Zip(ids)) channel.Stream.WriteRows(pull.Table, mine);
     }
 
     /// <summary>Puts what comes behind the answer's header into its places.</summary>

@@ -12,19 +12,16 @@ namespace Skein.ParameterServer.Shards;
 internal sealed class ReplicaLink : IDisposable
 {
     private readonly DataConnection stream;
-    private readonly ShardLayoutReader layout;
+    private readonly Func<ShardLayout> layout;
     private readonly Action<long> acknowledged;
     private readonly Action<string> lost;
     private readonly BlockingCollection<(MessageHeader Header, byte[]? Payload, StagedPush? Push)> queue = [];
 
-    /// <summary>Returns the shape that pushes are read by, which is known before the first of them.</summary>
-    public delegate ShardLayout ShardLayoutReader();
-
     /// <param name="stream">Connected to the backup; owned from now on.</param>
-    /// <param name="layout">The shape of pushes.</param>
+    /// <param name="layout">Returns the shape of pushes, which is known before the first of them.</param>
     /// <param name="acknowledged">Called on a thread of the link with the number of the newest message that the backup has.</param>
     /// <param name="lost">Called, perhaps twice, when the backup cannot be reached any more.</param>
-    public ReplicaLink(DataConnection stream, ShardLayoutReader layout, Action<long> acknowledged, Action<string> lost)
+    public ReplicaLink(DataConnection stream, Func<ShardLayout> layout, Action<long> acknowledged, Action<string> lost)
     {
         this.stream = stream;
         this.layout = layout;
@@ -84,13 +81,7 @@ internal sealed class ReplicaLink : IDisposable
         stream.Write(push.Present);
         foreach ((long start, int length) in layout().Places(push.Present)) stream.Write(MemoryMarshal.AsBytes(push.Dense(start, length)));
 
-        foreach (SparseGradient sparse in push.Sparse)
-        {
-            ReadOnlySpan<int> shape = [sparse.Table, sparse.Ids.Length];
-            stream.Write(MemoryMarshal.AsBytes(shape));
-            stream.Write(MemoryMarshal.AsBytes(sparse.Ids.AsSpan()));
-            stream.Write(MemoryMarshal.AsBytes(sparse.Rows.AsSpan()));
-        }
+        foreach (SparseGradient sparse in push.Sparse) stream.WriteRows(sparse.Table, sparse.Ids, sparse.Rows);
     }
 
     private void Read()

@@ -151,9 +151,7 @@ internal sealed unsafe class ShardConnection : IDisposable
         {
             case MessageKind.Open:
                 Require(header.PayloadBytes is > 0 and <= MaximumLayoutBytes, header, $"1 to {MaximumLayoutBytes} bytes of layout");
-                var json = new byte[header.PayloadBytes];
-                stream.Read(json);
-                return new ShardRequest(header, this) { Layout = ShardLayout.Parse(json) };
+                return new ShardRequest(header, this) { Layout = ShardLayout.Parse(stream.ReadPayload(header, MaximumLayoutBytes)) };
             case MessageKind.Initialize or MessageKind.Push:
                 StagedPush push = ReadPush(header);
                 return new ShardRequest(push.Header, this) { Push = push };
@@ -164,15 +162,11 @@ internal sealed unsafe class ShardConnection : IDisposable
                 Require(
                     header.Chunk >= 0 || header.Tables < Opened(header).Layout.Tables.Count, header,
                     $"one of {Opened(header).Layout.Tables.Count} tables");
-                var state = new byte[header.PayloadBytes];
-                stream.Read(state);
-                return new ShardRequest(header, this) { State = state };
+                return new ShardRequest(header, this) { State = stream.ReadPayload(header, MaximumStateBytes) };
             case MessageKind.SetRules:
                 int bytes = Opened(header).Layout.Slices.Count * Unsafe.SizeOf<ParameterRule>();
                 Require(header.PayloadBytes == bytes, header, $"{bytes} bytes");
-                var rules = new byte[bytes];
-                stream.Read(rules);
-                return new ShardRequest(header, this) { State = rules };
+                return new ShardRequest(header, this) { State = stream.ReadPayload(header, bytes) };
             case MessageKind.Leave or MessageKind.Return:
                 Require(header.PayloadBytes == 0, header, "no payload");
                 return new ShardRequest(header, this);

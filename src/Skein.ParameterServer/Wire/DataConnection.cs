@@ -56,6 +56,14 @@ internal sealed class DataConnection : IDisposable
         pending += bytes.Length;
     }
 
+    /// <summary>Writes a table's number, the count and ids of some of its rows, and their gradients if there are any.</summary>
+    public void WriteRows(int table, ReadOnlySpan<long> ids, ReadOnlySpan<float> gradients = default)
+    {
+        Write(MemoryMarshal.AsBytes<int>([table, ids.Length]));
+        Write(MemoryMarshal.AsBytes(ids));
+        Write(MemoryMarshal.AsBytes(gradients));
+    }
+
     /// <exception cref="IOException">The connection is lost.</exception>
     public void Flush()
     {
