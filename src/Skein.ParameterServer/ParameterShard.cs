@@ -355,25 +355,13 @@ public sealed class ParameterShard : IAsyncDisposable
 
     private bool IsMine(ShardView candidate) => candidate.Primary.Id == coordinator!.Id || candidate.Backup?.Id == coordinator.Id;
 
-    private ShardStatistics Statistics() => Ask(() => protocol!.Statistics(
-        shard!.Generation,
-        closedReceived + connections.Sum(static connection => connection.BytesReceived),
-        closedSent + connections.Sum(static connection => connection.BytesSent))).Block();
-
-    private Task<T> Ask<T>(Func<T> question)
+    private ShardStatistics Statistics()
     {
-        var answer = new TaskCompletionSource<T>(TaskCreationOptions.RunContinuationsAsynchronously);
-        bool asked = Post(() =>
-        {
-            try
-            {
-                answer.SetResult(question());
-            }
-            catch (Exception error)
-            {
-                answer.SetException(error);
-            }
-        });
-        return asked ? answer.Task : Task.FromException<T>(new InvalidOperationException("the shard has stopped"));
+        // Only the shard's thread may read its state.
+        var answer = new Task<ShardStatistics>(() => protocol!.Statistics(
+            shard!.Generation,
+            closedReceived + connections.Sum(static connection => connection.BytesReceived),
+            closedSent + connections.Sum(static connection => connection.BytesSent)));
+        return Post(answer.RunSynchronously) ? answer.Block() : throw new InvalidOperationException("the shard has stopped");
     }
 }

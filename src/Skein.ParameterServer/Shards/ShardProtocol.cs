@@ -14,6 +14,7 @@ internal sealed class ShardProtocol : IDisposable
     private readonly Consistency consistency;
     private readonly StalenessWeighting weighting;
     private readonly ClockTable clocks = new();
+    private readonly HashSet<int> leavers = [];
     private readonly AppliedChunks appliedChunks = new();
     private readonly ShardAnswers answers = new();
     private readonly ShardPulls pulls;
@@ -136,7 +137,7 @@ internal sealed class ShardProtocol : IDisposable
             return;
         }
 
-        if (!clocks.Contains(request.Worker) && settings.Elastic && request.Worker >= settings.Workers && !Counts.HasLeft(request.Worker))
+        if (!clocks.Contains(request.Worker) && settings.Elastic && request.Worker >= settings.Workers && !leavers.Contains(request.Worker))
         {
             clocks.Set(request.Worker, clocks.Minimum == long.MaxValue ? 0 : clocks.Minimum);
         }
@@ -243,7 +244,7 @@ internal sealed class ShardProtocol : IDisposable
     {
         int worker = push.Header.Worker;
         long staleness = pulls.Staleness(worker, model!);
-        Counts.AddPush(staleness);
+        Counts.UpdateStaleness.Add(staleness);
         if (pulls.Parameters(worker) is { } pulled) model!.Compensate(push, pulled, settings.DelayCompensation);
         return weighting.Weight(staleness);
     }
@@ -277,7 +278,7 @@ internal sealed class ShardProtocol : IDisposable
     private void Leave(ShardRequest request)
     {
         Replica?.Forward(request.Header);
-        Counts.Left(request.Worker);
+        leavers.Add(request.Worker);
         clocks.Remove(request.Worker);
         ApplyWhenComplete();
         answers.Answer(request, new MessageHeader { Kind = MessageKind.Acknowledged });
@@ -286,7 +287,7 @@ internal sealed class ShardProtocol : IDisposable
     private void Return(ShardRequest request)
     {
         Replica?.Forward(request.Header);
-        Counts.Returned(request.Worker);
+        leavers.Remove(request.Worker);
         clocks.Set(request.Worker, request.Header.Clock);
 
         // The worker that ended the training before did not mean this one.

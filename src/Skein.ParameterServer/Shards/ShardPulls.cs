@@ -78,7 +78,7 @@ internal sealed unsafe class ShardPulls(
     private void Serve(ShardRequest pull, ShardModel model, StepSum last, long minimum)
     {
         counts.Pulls++;
-        if (pull.Header.Clock >= 0 && clocks.Contains(pull.Worker)) counts.AddPull(Math.Max(0, pull.Header.Clock - minimum));
+        if (pull.Header.Clock >= 0 && clocks.Contains(pull.Worker)) counts.ClockStaleness.Add(Math.Max(0, pull.Header.Clock - minimum));
         versions[pull.Worker] = model.Version;
         if (settings.DelayCompensation > 0 && !consistency.Synchronous) Keep(pull.Worker, model);
         var values = ParameterValues.ChangedSince(model, pull.Header.Version, pull.Rows);

@@ -40,7 +40,7 @@ internal sealed class SynchronousStep(ClockTable clocks, ShardCounts counts)
 
         foreach (StagedPush push in pushes)
         {
-            counts.AddPush(0);
+            counts.UpdateStaleness.Add(0);
             if (clocks.Contains(push.Header.Worker)) clocks.Set(push.Header.Worker, push.Header.Clock + 1);
             push.Release();
         }
