@@ -130,12 +130,13 @@ public sealed partial class ParameterServerClient
         byte[] content = [];
         request.PayloadBytes = payload.Length;
         ForAll(
-            channel => channel != asked, channel => channel.Request(request, payload),
+            channel => channel.Request(request, payload),
             channel =>
             {
                 MessageHeader answer = channel.Receive(MessageKind.State, MessageKind.Acknowledged);
                 content = channel.Stream.ReadPayload(answer, ShardConnection.MaximumStateBytes);
-            });
+            },
+            skip: channel => channel != asked);
         return content;
     }
 }

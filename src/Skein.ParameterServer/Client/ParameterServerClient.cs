@@ -117,7 +117,7 @@ public sealed partial class ParameterServerClient : IDisposable
         RowReads none = Reads([]);
         var answer = default(PullAnswer);
         ForAll(
-            static _ => false, channel => RequestPull(channel, clock, none),
+            channel => RequestPull(channel, clock, none),
             channel => answer = ReceivePull(channel, destination, none, channel.Receive(MessageKind.Parameters), answer));
         return answer;
     }
@@ -129,7 +129,7 @@ public sealed partial class ParameterServerClient : IDisposable
         RowGradients[][] rows = SplitRows(push.Rows);
         Encode(push);
         ForAll(
-            static _ => false, channel => RequestPush(channel, push, rows[channel.Index]),
+            channel => RequestPush(channel, push, rows[channel.Index]),
             static channel => channel.Receive(MessageKind.Acknowledged));
         foreach (ShardChannel channel in channels) channel.Encoded.Clear();
     }
@@ -149,7 +149,6 @@ public sealed partial class ParameterServerClient : IDisposable
         Encode(push);
         var answer = default(PullAnswer);
         ForAll(
-            static _ => false,
             channel =>
             {
                 RequestPush(channel, push, rows[channel.Index]);
@@ -177,13 +176,13 @@ public sealed partial class ParameterServerClient : IDisposable
         var pull = new RowPull(table, ids.ToArray(), new float[rows.Length]);
         var reads = Reads([pull]);
         ForAll(
-            channel => !reads.HasAny(channel.Index),
             channel => reads.Request(channel, new MessageHeader { Kind = MessageKind.PullRows }),
             channel =>
             {
                 channel.Receive(MessageKind.Rows);
                 reads.Receive(channel);
-            });
+            },
+            skip: channel => !reads.HasAny(channel.Index));
         pull.Rows.CopyTo(rows);
     }
 
@@ -193,14 +192,13 @@ public sealed partial class ParameterServerClient : IDisposable
     /// </summary>
     public void Leave() =>
         ForAll(
-            static _ => false, static channel => channel.Request(new MessageHeader { Kind = MessageKind.Leave }),
+            static channel => channel.Request(new MessageHeader { Kind = MessageKind.Leave }),
             static channel => channel.Receive(MessageKind.Acknowledged));
 
     /// <summary>
     /// Rejoins training after <see cref="Leave"/>, at the given clock (step count). It must complete before any worker's next push.
     /// </summary>
     public void Return(long clock) => ForAll(
-        static _ => false,
         channel => channel.Request(new MessageHeader { Kind = MessageKind.Return, Clock = clock }),
         static channel => channel.Receive(MessageKind.Acknowledged));
 
@@ -214,11 +212,11 @@ public sealed partial class ParameterServerClient : IDisposable
     /// Sends to every shard, then hears every answer. A shard that is lost in between is asked again, all of it, once it
     /// has a new primary: shards recognise what they have applied.
     /// </summary>
-    private void ForAll(Func<ShardChannel, bool> skip, Action<ShardChannel> send, Action<ShardChannel> receive)
+    private void ForAll(Action<ShardChannel> send, Action<ShardChannel> receive, Func<ShardChannel, bool>? skip = null)
     {
         try
         {
-            ShardChannel[] asked = [.. channels.Where(channel => !skip(channel))];
+            ShardChannel[] asked = [.. channels.Where(channel => skip?.Invoke(channel) != true)];
             var broken = new HashSet<ShardChannel>();
             foreach (ShardChannel channel in asked)
             {
@@ -267,13 +265,13 @@ public sealed partial class ParameterServerClient : IDisposable
     }
 
     private void Set(IReadOnlyList<ParameterMemory> values, MessageFlags flags, Func<ShardChannel, bool> skip) => ForAll(
-        skip,
         channel =>
         {
             channel.Request(new MessageHeader { Kind = MessageKind.Initialize, Flags = flags, PayloadBytes = channel.Layout.DenseBytes });
             WriteDense(channel, values, []);
         },
-        static channel => channel.Receive(MessageKind.Acknowledged));
+        static channel => channel.Receive(MessageKind.Acknowledged),
+        skip);
 
     private RowReads Reads(IReadOnlyList<RowPull> pulls) => new(pulls, tables, channels.Length);
 

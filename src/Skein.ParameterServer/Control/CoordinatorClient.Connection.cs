@@ -65,12 +65,13 @@ public sealed partial class CoordinatorClient
         }
     }
 
-    private async Task<T> CallAsync<T>(Func<CancellationToken, AsyncUnaryCall<T>> call, CancellationToken cancellationToken)
+    private async Task<TReply> CallAsync<TRequest, TReply>(
+        Func<TRequest, CallOptions, AsyncUnaryCall<TReply>> call, TRequest request, CancellationToken cancellationToken)
     {
         using var either = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken, JobEnded, lifetime.Token);
         try
         {
-            using AsyncUnaryCall<T> running = call(either.Token);
+            using AsyncUnaryCall<TReply> running = call(request, new CallOptions(headers, cancellationToken: either.Token));
             return await running.ResponseAsync.ConfigureAwait(false);
         }
         catch (RpcException error)

@@ -188,8 +188,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     {
         var request = new Protocol.SumRequest { Name = name, Worker = Id };
         foreach (double value in values.Span) request.Values.Add(value);
-        Protocol.SumReply reply = await CallAsync(
-            token => calls.SumAsync(request, headers, cancellationToken: token), cancellationToken).ConfigureAwait(false);
+        Protocol.SumReply reply = await CallAsync(calls.SumAsync, request, cancellationToken).ConfigureAwait(false);
         return new SumResult([.. reply.Sums], [.. reply.Workers]);
     }
 
@@ -208,8 +207,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     public async Task<int?> TakeWorkAsync(int epoch, int chunks, int? completed, CancellationToken cancellationToken = default)
     {
         var request = new Protocol.TakeWorkRequest { Worker = Id, Epoch = epoch, Chunks = chunks, Completed = completed ?? -1 };
-        Protocol.TakeWorkReply reply = await CallAsync(
-            token => calls.TakeWorkAsync(request, headers, cancellationToken: token), cancellationToken).ConfigureAwait(false);
+        Protocol.TakeWorkReply reply = await CallAsync(calls.TakeWorkAsync, request, cancellationToken).ConfigureAwait(false);
         return reply.HasChunk ? reply.Chunk : null;
     }
 
@@ -218,7 +216,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     public Task CompleteWorkAsync(int epoch, int chunks, int completed, CancellationToken cancellationToken = default)
     {
         var request = new Protocol.TakeWorkRequest { Worker = Id, Epoch = epoch, Chunks = chunks, Completed = completed, Last = true };
-        return CallAsync(token => calls.TakeWorkAsync(request, headers, cancellationToken: token), cancellationToken);
+        return CallAsync(calls.TakeWorkAsync, request, cancellationToken);
     }
 
     /// <summary>
@@ -229,8 +227,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     public async Task<int> WorkLeftAsync(int epoch, int chunks, CancellationToken cancellationToken = default)
     {
         var request = new Protocol.TakeWorkRequest { Worker = Id, Epoch = epoch, Chunks = chunks, Completed = -1, Last = true };
-        Protocol.TakeWorkReply reply = await CallAsync(
-            token => calls.TakeWorkAsync(request, headers, cancellationToken: token), cancellationToken).ConfigureAwait(false);
+        Protocol.TakeWorkReply reply = await CallAsync(calls.TakeWorkAsync, request, cancellationToken).ConfigureAwait(false);
         return reply.Left;
     }
 
@@ -242,7 +239,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     public Task KeepAsync(string name, ReadOnlyMemory<byte> value, CancellationToken cancellationToken = default)
     {
         var request = new Protocol.KeepRequest { Worker = Id, Name = name, Value = ByteString.CopyFrom(value.Span) };
-        return CallAsync(token => calls.KeepAsync(request, headers, cancellationToken: token), cancellationToken);
+        return CallAsync(calls.KeepAsync, request, cancellationToken);
     }
 
     /// <summary>Waits for and returns the shared value that worker 0 stores under <paramref name="name"/>.</summary>
@@ -250,8 +247,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     public async Task<ReadOnlyMemory<byte>> FetchAsync(string name, CancellationToken cancellationToken = default)
     {
         var request = new Protocol.FetchRequest { Worker = Id, Name = name };
-        Protocol.FetchReply reply = await CallAsync(
-            token => calls.FetchAsync(request, headers, cancellationToken: token), cancellationToken).ConfigureAwait(false);
+        Protocol.FetchReply reply = await CallAsync(calls.FetchAsync, request, cancellationToken).ConfigureAwait(false);
         return reply.Value.Memory;
     }
 
@@ -272,11 +268,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
             return;
         }
 
-        var told = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
-        await using (JobEnded.Register(told.SetResult).ConfigureAwait(false))
-        {
-            await Task.WhenAny(told.Task, Task.Delay(GoodbyeTimeout)).ConfigureAwait(false);
-        }
+        await Task.Delay(GoodbyeTimeout, JobEnded).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
     }
 
     /// <summary>
