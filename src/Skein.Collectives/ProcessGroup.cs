@@ -33,7 +33,6 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     private long sequence;
     private long busyNanoseconds;
     private int splits;
-    private int disposing;
     private CollectiveCall? spare;
     private volatile bool disposed;
 
@@ -217,8 +216,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// </summary>
     public async ValueTask DisposeAsync()
     {
-        if (Interlocked.Exchange(ref disposing, 1) != 0) return;
-        disposed = true;
+        if (Interlocked.Exchange(ref disposed, true)) return;
         queue.Close();
         messages?.Dispose();
         if (ownsJob) await job.DisposeAsync().ConfigureAwait(false);

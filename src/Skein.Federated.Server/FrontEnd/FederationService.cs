@@ -92,7 +92,7 @@ internal sealed class FederationService(
 
     public override async Task<TaskReply> NextTask(NextTaskRequest request, ServerCallContext context)
     {
-        int client = await IdentifyAsync(context).ConfigureAwait(false);
+        int client = await sessions.IdentifyAsync(context).ConfigureAwait(false);
         var visit = Guid.NewGuid();
         bool isWaiting = false;
         var clock = Stopwatch.StartNew();
@@ -151,7 +151,7 @@ internal sealed class FederationService(
 
     public override async Task Download(DownloadRequest request, IServerStreamWriter<Part> responseStream, ServerCallContext context)
     {
-        int client = await IdentifyAsync(context).ConfigureAwait(false);
+        int client = await sessions.IdentifyAsync(context).ConfigureAwait(false);
         if (!UpdateReceiver.IsHash(request.Hash)) throw UpdateReceiver.Refusal("a vector's hash must have 64 hexadecimal digits");
         byte[] content = await store.ReadAsync(CoordinatorStore.VectorName(request.Hash)).ConfigureAwait(false)
             ?? throw new RpcException(new Status(StatusCode.NotFound, "the requested vector belongs to a round that has ended"));
@@ -175,7 +175,7 @@ internal sealed class FederationService(
 
     public override async Task<Nothing> Leave(Farewell request, ServerCallContext context)
     {
-        int client = await IdentifyAsync(context).ConfigureAwait(false);
+        int client = await sessions.IdentifyAsync(context).ConfigureAwait(false);
         if (UpdateReceiver.ToReport(request.Evaluation) is { } evaluation) await Training.JudgeAsync(client, evaluation)
             .ConfigureAwait(false);
         await sessions.EndAsync(client).ConfigureAwait(false);
@@ -190,7 +190,7 @@ internal sealed class FederationService(
 
     private async Task<UpdateReply> ReceiveAsync(ServerCallContext context, Func<int, Task<UpdateReply>> receive)
     {
-        int client = await IdentifyAsync(context).ConfigureAwait(false);
+        int client = await sessions.IdentifyAsync(context).ConfigureAwait(false);
         try
         {
             return await receive(client).ConfigureAwait(false);
@@ -254,9 +254,7 @@ internal sealed class FederationService(
     private async Task<(int Client, IRoundsGrain Rounds)> IdentifyInPhaseAsync(ServerCallContext context)
     {
         IRoundsGrain rounds = model.CurrentGrain(grains);
-        Task<int> client = rounds is ITrainingGrain ? IdentifyAsync(context) : sessions.AuthenticateAsync(context);
+        Task<int> client = rounds is ITrainingGrain ? sessions.IdentifyAsync(context) : sessions.AuthenticateAsync(context);
         return (await client.ConfigureAwait(false), rounds);
     }
-
-    private Task<int> IdentifyAsync(ServerCallContext context) => sessions.IdentifyAsync(context);
 }

@@ -129,7 +129,12 @@ internal sealed class UpdateReceiver(
     private async Task<UpdateReply> AcceptAsync(int client, Update update, Stream file)
     {
         IDeviceGrain device = grains.GetGrain<IDeviceGrain>(client);
-        DeviceUpdate kept = ToDeviceUpdate(update) with { MaxWeight = options.MaxClientWeight };
+        var kept = new DeviceUpdate(
+            update.Round, update.Hash, update.Samples, update.Steps, update.LearningRate, update.Loss, ToReport(update.Evaluation))
+        {
+            Bytes = update.Bytes,
+            MaxWeight = options.MaxClientWeight,
+        };
         ReadOnlyMemory<byte> content = await Uploads.ContentOfAsync(file).ConfigureAwait(false);
         uploads.Delete(client);
         string hash = CoordinatorStore.HashOf(content.Span);
@@ -238,11 +243,4 @@ internal sealed class UpdateReceiver(
                 + "set a lower --max-client-weight on the coordinator");
         }
     }
-
-    private static DeviceUpdate ToDeviceUpdate(Update update) =>
-        new(
-            update.Round, update.Hash, update.Samples, update.Steps, update.LearningRate, update.Loss, ToReport(update.Evaluation))
-        {
-            Bytes = update.Bytes,
-        };
 }

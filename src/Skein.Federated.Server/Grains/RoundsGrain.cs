@@ -34,6 +34,14 @@ internal abstract class RoundsGrain(TimeSpan roundTime, ILogger logger, Cancella
         return Task.CompletedTask;
     }
 
+    public virtual Task RemoveAsync(int client, bool isRevoked)
+    {
+        attendance.Remove(client, isRevoked);
+        deadline.Remove(client, isRevoked);
+        arrival.Set();
+        return Task.CompletedTask;
+    }
+
     public Task MissAsync(int client, Guid visit)
     {
         deadline.Miss(client, visit);

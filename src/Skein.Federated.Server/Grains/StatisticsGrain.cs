@@ -83,14 +83,11 @@ internal sealed class StatisticsGrain(
     public Task<CoordinatorStatus> DescribeAsync() =>
         Task.FromResult(new CoordinatorStatus(0, options.Rounds, null, 0, 0, attendance.Waiting));
 
-    public Task RemoveAsync(int client, bool isRevoked)
+    public override Task RemoveAsync(int client, bool isRevoked)
     {
-        attendance.Remove(client, isRevoked);
-        deadline.Remove(client, isRevoked);
         // Unlike a round of training, a query can be repeated at no cost, with the devices that are there then.
         deadline.Abandon(client);
-        arrival.Set();
-        return Task.CompletedTask;
+        return base.RemoveAsync(client, isRevoked);
     }
 
     public Task AttendAsync(int client, Guid visit)

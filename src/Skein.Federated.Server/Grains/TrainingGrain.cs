@@ -96,14 +96,6 @@ internal sealed class TrainingGrain(
         return Task.CompletedTask;
     }
 
-    public Task RemoveAsync(int client, bool isRevoked)
-    {
-        attendance.Remove(client, isRevoked);
-        deadline.Remove(client, isRevoked);
-        arrival.Set();
-        return Task.CompletedTask;
-    }
-
     public Task AttendAsync(int client, Guid visit)
     {
         attendance.Rejoin(client);

@@ -31,7 +31,7 @@ internal static class ClientSampler
         return DropOut(ref random, drawn, dropout);
     }
 
-    private static List<(int Client, bool DropsOut)> DropOut(ref SplitMix64 random, IReadOnlyCollection<int> drawn, double dropout)
+    public static List<(int Client, bool DropsOut)> DropOut(ref SplitMix64 random, IReadOnlyCollection<int> drawn, double dropout)
     {
         var selected = new List<(int, bool)>(drawn.Count);
         foreach (int client in drawn) selected.Add((client, random.NextDouble() < dropout));

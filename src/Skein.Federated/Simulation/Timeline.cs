@@ -90,13 +90,7 @@ internal sealed class Timeline(
             else drawn.EnqueueDequeue(client, key);
         }
 
-        var selected = new List<(int, bool)>(drawn.Count);
-        foreach (int client in drawn.UnorderedItems.Select(static item => item.Element).Order())
-        {
-            selected.Add((client, random.NextDouble() < dropout));
-        }
-
-        return selected;
+        return ClientSampler.DropOut(ref random, [.. drawn.UnorderedItems.Select(static item => item.Element).Order()], dropout);
     }
 
     private readonly record struct Begun(bool DropsOut, float[] Model, int Round);

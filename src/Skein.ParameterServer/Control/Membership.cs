@@ -30,13 +30,10 @@ internal sealed class Membership(CoordinatorOptions options)
     {
         if (View.Failure is { } failure) throw new ParameterServerException(failure);
         if (View.Finished) throw new ParameterServerException("cannot join the job: it has already finished");
-        Member member = registration switch
-        {
-            ServerRegistration server => shards.Add(server, NumberOf(server), now),
-            WorkerRegistration worker => AddWorker(worker, NumberOf(worker), now),
-            _ => throw new ArgumentException(
-                $"{registration.GetType().Name} is neither a worker nor a server registration", nameof(registration)),
-        };
+        int number = NumberOf(registration);
+        Member member = registration is ServerRegistration server
+            ? shards.Add(server, number, now)
+            : AddWorker((WorkerRegistration)registration, number, now);
         Change(View);
         return member;
     }

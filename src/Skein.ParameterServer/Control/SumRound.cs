@@ -1,3 +1,5 @@
+using System.Numerics.Tensors;
+
 namespace Skein.ParameterServer.Control;
 
 /// <summary>One sum under one name, from the first contribution to the last. Not thread-safe.</summary>
@@ -42,12 +44,7 @@ internal sealed class SumRound(string name, int length)
         if (Failure is not null) return true;
         var sums = new double[length];
         int[] workers = [.. contributions.Keys.Where(awaited.Contains)];
-        foreach (int worker in workers)
-        {
-            double[] values = contributions[worker];
-            for (int i = 0; i < length; i++) sums[i] += values[i];
-        }
-
+        foreach (int worker in workers) TensorPrimitives.Add<double>(sums, contributions[worker], sums);
         Result = new SumResult(sums, workers);
         return true;
     }
