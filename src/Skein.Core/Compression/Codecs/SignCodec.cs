@@ -38,6 +38,8 @@ internal sealed class SignCodec(bool scaled) : Codec
             if (scaled)
             {
                 float mean = TensorPrimitives.SumOfMagnitudes(those) / those.Length;
+                // Rounding can lift the mean above every value, and so above the largest scale that a receiver accepts.
+                if (mean > LargestValue) mean = MathF.Abs(TensorPrimitives.MaxMagnitude(those));
                 BinaryPrimitives.WriteSingleLittleEndian(payload[(block * sizeof(float))..], mean);
             }
 
