@@ -48,7 +48,7 @@ internal static class TestParts
     {
         Cli or "Skein.Data.Tests" or "Skein.Export.Tests" or "Skein.Workloads.Tests" => Tasks,
         Collectives or Timing or "Skein.ParameterServer.Tests" => Faults,
-        "Skein.Federated.Tests" or "Skein.Hosting.Tests" => Clusters,
+        "Skein.Federated.Tests" => Clusters,
         _ => Training,
     };
 

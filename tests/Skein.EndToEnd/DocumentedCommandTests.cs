@@ -41,6 +41,8 @@ public sealed class DocumentedCommandTests : IDisposable
                     string command = line.Split(" #")[0].Trim();
                     // The largest model takes minutes for a step and the evaluation after it.
                     if (command.Contains("gpt-small", StringComparison.Ordinal)) continue;
+                    // The evaluation on the built-in text would take most of a minute.
+                    command = command.Replace("train language-model ", "train language-model --text README.md ", StringComparison.Ordinal);
                     if (command.StartsWith("./skein train ", StringComparison.Ordinal)
                         || command.StartsWith("./skein launch -n 4 --emulate", StringComparison.Ordinal))
                     {

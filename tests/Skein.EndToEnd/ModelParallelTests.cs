@@ -11,20 +11,19 @@ public sealed class ModelParallelTests(TrainingRuns runs)
     private const string PipelineOfParts = "--workers 4 --strategy mesh --mesh pp=2,tp=2 --sequence-parallel --micro-batches 2";
 
     [Theory]
-    [InlineData(Sharded)]
+    [InlineData(Sharded, Traits = ["Tier", "Quick"])]
     [InlineData($"{Sharded} --zero 1")]
     [InlineData($"{Sharded} --zero 2 --offload-optimizer")]
     [InlineData($"{Sharded} --zero 3 --gradient-accumulation 2")]
-    [InlineData(Pipeline)]
+    [InlineData(Pipeline, Traits = ["Tier", "Quick"])]
     [InlineData($"{Pipeline} --schedule gpipe --activation-checkpointing")]
     [InlineData($"{Pipeline} --schedule interleaved:2")]
     [InlineData($"{Pipeline} --schedule zero-bubble")]
-    [InlineData(Tensor)]
+    [InlineData(Tensor, Traits = ["Tier", "Quick"])]
     [InlineData($"{Tensor} --sequence-parallel")]
-    [InlineData(PipelineOfParts)]
+    [InlineData(PipelineOfParts, Traits = ["Tier", "Quick"])]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,pp=2 --zero 3 --schedule zero-bubble")]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 3")]
-    [Trait("Tier", "Quick")]
     public async Task Workers_that_divide_a_transformer_see_the_losses_of_one(string options) =>
         AssertSame(await runs.LanguageAsync(), await runs.LanguageAsync(options));
 

@@ -78,6 +78,8 @@ internal sealed class SkeinProcess : IAsyncDisposable
         start.Environment["DOTNET_TC_CallCountingDelayMs"] = "0x200";
         // Threads of one process that share their cores with other tests' would wait for each other most of the time.
         start.Environment["OMP_NUM_THREADS"] = "1";
+        // Otherwise every timed wait under faketime returns at once, and the runtime's idle threads spin.
+        start.Environment["FAKETIME_FORCE_MONOTONIC_FIX"] = "0";
     }
 
     /// <summary>Runs to the end.</summary>

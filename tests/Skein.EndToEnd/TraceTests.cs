@@ -72,15 +72,11 @@ public sealed class TraceTests : IDisposable
         Assert.InRange(summary.Ranks[1].ClockMost!.Value - summary.Ranks[1].ClockLeast!.Value, 0, 0.1);
         Assert.NotEmpty(summary.Modules);
 
-        // The picture's steps, in microseconds, are a second source for the summary's sums of phases.
-        double[] stepSeconds =
-        [
-            .. events.Where(static part => part.TryGetProperty("cat", out JsonElement cat) && cat.GetString() == "step")
-                .GroupBy(static step => step.GetProperty("pid").GetInt32()).OrderBy(static rank => rank.Key)
-                .Select(static rank => rank.Average(static step => step.GetProperty("dur").GetDouble()) / 1e6),
-        ];
-        Assert.All(summary.Ranks, rank => Assert.Equal(stepSeconds[rank.Rank], rank.Step, 1e-6));
-        Assert.Equal(stepSeconds.Max(), summary.StepSeconds, 1e-6);
+        // The picture is in microseconds of rank 0's clock. Its steps are a second source for the summary's sum of phases.
+        double microseconds = events.Where(static part => part.GetProperty("pid").GetInt32() == 0)
+            .Where(static part => part.TryGetProperty("cat", out JsonElement cat) && cat.GetString() == "step")
+            .Average(static step => step.GetProperty("dur").GetDouble());
+        Assert.Equal(microseconds / 1e6, summary.Ranks[0].Step, 1e-6);
     }
 
     [Fact]

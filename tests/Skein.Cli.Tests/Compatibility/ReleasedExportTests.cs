@@ -6,6 +6,7 @@ using SkiaSharp;
 namespace Skein.Cli.Tests.Compatibility;
 
 /// <summary>Today's Skein.Edge runs the exports of a release, with the results of that release's <c>skein predict</c>.</summary>
+[Trait("Kind", "Numeric")]
 public sealed class ReleasedExportTests
 {
     [Theory]

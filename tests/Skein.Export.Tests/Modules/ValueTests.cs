@@ -4,6 +4,7 @@ using static TorchSharp.torch;
 namespace Skein.Export.Tests.Modules;
 
 /// <summary>A file never keeps a value of its example in place of its input's.</summary>
+[Trait("Kind", "Numeric")]
 public sealed class ValueTests : ExportTest
 {
     [Theory]
