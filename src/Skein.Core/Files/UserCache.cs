@@ -1,5 +1,4 @@
 using System.ComponentModel;
-using Skein.Core;
 using Skein.Core.Platform;
 
 namespace Skein.Collectives.Files;

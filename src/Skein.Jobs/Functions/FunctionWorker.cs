@@ -1,9 +1,7 @@
 using System.Diagnostics;
-using Skein.Collectives;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.LibTorch;
-using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 

@@ -3,7 +3,6 @@ using System.Text;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training;
-using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

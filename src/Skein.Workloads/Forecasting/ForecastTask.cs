@@ -1,7 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Series;
-using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;

@@ -4,7 +4,6 @@ using System.Security.Cryptography;
 using System.Text;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
-using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

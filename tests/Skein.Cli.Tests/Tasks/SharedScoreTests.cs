@@ -2,7 +2,6 @@ using System.Text.Json;
 using Skein.Collectives;
 using Skein.Data;
 using Skein.Data.Prediction;
-using Skein.Jobs;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;

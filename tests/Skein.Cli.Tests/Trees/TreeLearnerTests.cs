@@ -1,6 +1,5 @@
 using Skein.Collectives;
 using Skein.TestKit;
-using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 

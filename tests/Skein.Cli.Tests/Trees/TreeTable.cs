@@ -1,7 +1,6 @@
 using Skein.Collectives;
 using Skein.Data;
 using Skein.TestKit;
-using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 
