@@ -69,7 +69,7 @@ public sealed class EdgePredictor<[DynamicallyAccessedMembers(RecordMember.Kinds
     public IReadOnlyList<Prediction> PredictMany(IEnumerable<TRow> rows)
     {
         ArgumentNullException.ThrowIfNull(rows);
-        return Series is null ? Table.PredictMany(rows, write) : [.. rows.Select(Predict)];
+        return Series?.PredictMany([.. rows.Select(ValuesOf)]) ?? Table.PredictMany(rows, write);
     }
 
     /// <inheritdoc cref="EdgePredictor.CountUnusual"/>
@@ -85,8 +85,9 @@ public sealed class EdgePredictor<[DynamicallyAccessedMembers(RecordMember.Kinds
         foreach ((_, Action<EdgePredictor<TRow>> bindIn) in other.resultTypes.Values) bindIn(this);
     }
 
-    private Dictionary<string, object?> ValuesOf(TRow row) =>
-        seriesColumns.ToDictionary(static one => one.Column, one => one.Member.Value(row));
+    private Dictionary<string, object?> ValuesOf(TRow row) => row is null
+        ? throw new ArgumentNullException(nameof(row))
+        : seriesColumns.ToDictionary(static one => one.Column, one => one.Member.Value(row));
 
     private ResultType<TResult> Bind<[DynamicallyAccessedMembers(RecordMember.ResultKinds)] TResult>()
     {

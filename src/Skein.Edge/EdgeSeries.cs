@@ -35,15 +35,34 @@ public sealed class EdgeSeries
     /// <summary>Adds a row to its series, and predicts for it. A row that is refused is not added.</summary>
     /// <param name="row">The columns of the training data by name, with any group and time column.</param>
     /// <exception cref="InvalidDataException">A column is absent or invalid, or the row is not later than its series' last.</exception>
-    public Prediction Predict(IReadOnlyDictionary<string, object?> row)
+    public Prediction Predict(IReadOnlyDictionary<string, object?> row) =>
+        PredictMany([row ?? throw new ArgumentNullException(nameof(row))])[0];
+
+    /// <summary>Frees the rows of a series that has ended. Its next row starts a new window.</summary>
+    /// <param name="series">A value of the group column; empty if the model has none.</param>
+    public void Forget(string series)
     {
-        ArgumentNullException.ThrowIfNull(row);
-        var record = new SeriesRecord(row, "the row", reading, missing);
-        string name = record.Series(window.GroupColumn);
-        double? instant = window.TimeColumn is { } time ? record.Time(time).Instant : null;
+        lock (latest) latest.Remove(series);
+    }
+
+    /// <summary>Adds all rows, or none if one is refused, so that a corrected batch can be sent again.</summary>
+    internal IReadOnlyList<Prediction> PredictMany(IReadOnlyDictionary<string, object?>[] rows)
+    {
+        Dictionary<string, (double? Instant, double[][] Columns)> pending = [];
         lock (latest)
         {
-            (double? before, double[][]? earlier) = latest.GetValueOrDefault(name);
+            IReadOnlyList<Prediction> predictions =
+                rows is [var only] ? [predictor.Predict(InputsOf(only, 0))] : predictor.PredictMany([.. rows.Select(InputsOf)]);
+            foreach ((string name, var newest) in pending) latest[name] = newest;
+            return predictions;
+        }
+
+        Dictionary<string, object?> InputsOf(IReadOnlyDictionary<string, object?> row, int index)
+        {
+            var record = new SeriesRecord(row, rows.Length == 1 ? "the row" : $"row {index + 1}", reading, missing);
+            string name = record.Series(window.GroupColumn);
+            double? instant = window.TimeColumn is { } time ? record.Time(time).Instant : null;
+            (double? before, double[][]? earlier) = (pending.ContainsKey(name) ? pending : latest).GetValueOrDefault(name);
             if (instant <= before) throw record.Invalid(window.TimeColumn!.Name, "is not later than the last row of its series");
             double[][] columns = [.. window.Columns.Select((column, at) =>
                 (earlier?[at] ?? []).Append(record.Number(column)).TakeLast(window.Rows).ToArray())];
@@ -54,16 +73,8 @@ public sealed class EdgeSeries
                 for (int i = 0; i < statistics.Length; i++) inputs[added[(at * statistics.Length) + i]] = statistics[i];
             }
 
-            Prediction prediction = predictor.Predict(inputs);
-            latest[name] = (instant, columns);
-            return prediction;
+            pending[name] = (instant, columns);
+            return inputs;
         }
-    }
-
-    /// <summary>Frees the rows of a series that has ended. Its next row starts a new window.</summary>
-    /// <param name="series">A value of the group column; empty if the model has none.</param>
-    public void Forget(string series)
-    {
-        lock (latest) latest.Remove(series);
     }
 }

@@ -110,6 +110,13 @@ public sealed class PreparedTable
         : TestData is null ? []
         : Preprocessor.Read(TestData);
 
+    /// <summary>Counts the rows of test data that were skipped, given the number that were kept.</summary>
+    internal static Notice[] NoteSkipped(Table test, long kept) => test.Options.SkipBadRows
+        && test.Read(new ColumnSpec(test.ColumnNames[0], ColumnKind.Text))
+            .Sum(static batch => (long)batch.RowCount + batch.SkippedRows) - kept is > 0 and var skipped
+            ? [new(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {test.Name}")]
+            : [];
+
     internal static TableProfile Infer(Table table, TableTask task, string target)
     {
         if (task.Ignore.Any(column => table.GetColumn(column) == target))
@@ -247,6 +254,7 @@ public sealed class PreparedTable
             if (Preprocessor.Target.IsClassification) unknown += batch.Targets.AsSpan().Count(-1);
         }
 
+        notices.AddRange(NoteSkipped(test, rows));
         if (unknown == rows) throw new InvalidDataException($"{test.Name} has no row with a label or value that the model could predict");
         if (unknown > 0)
         {

@@ -139,11 +139,12 @@ public sealed class PreparedTexts
     private List<LabeledText> ReadTest(Table test)
     {
         List<LabeledText> rows = [.. Read(test, Target)];
+        notices.AddRange(PreparedTable.NoteSkipped(test, rows.Count));
         int unknown = rows.RemoveAll(row => Target.IsClassification && row.Target < 0);
         if (unknown > 0)
         {
             notices.Add(
-                NoticeCode.UnusedRows, $"the test metrics leave out {unknown} row(s) of {test.Name} with labels unseen in training");
+                NoticeCode.UnknownLabels, $"the test metrics leave out {unknown} row(s) of {test.Name} with labels unseen in training");
         }
 
         return rows.Count > 0 ? rows : throw new InvalidDataException($"{test.Name} has no row with a label that the model could predict");

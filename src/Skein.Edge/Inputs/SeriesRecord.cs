@@ -34,7 +34,8 @@ internal sealed class SeriesRecord(IReadOnlyDictionary<string, object?> values, 
     public InvalidDataException Invalid(string column, string problem) =>
         new($"{place}, column '{column}': {CellText.Quote(Text(column))} {problem}");
 
-    private object? ValueOf(string column) => values.TryGetValue(column, out object? value) ? value
+    private object? ValueOf(string column) => values is null ? throw new InvalidDataException($"{place} is null")
+        : values.TryGetValue(column, out object? value) ? value
         : new NameLookup(values.Keys).IndexOf(column) is >= 0 and var at ? values[values.Keys.ElementAt(at)]
         : throw Rows.Lacks(place, column, [.. values.Keys]);
 }

@@ -41,9 +41,9 @@ internal static class Sessions
         catch (TypeInitializationException error)
         {
             string system = RuntimeInformation.RuntimeIdentifier;
-            string remedy = OperatingSystem.IsWindows() ? ", and install the Visual C++ Redistributable" : "";
             throw new DllNotFoundException(
-                $"ONNX Runtime cannot be loaded: check that the program includes the onnxruntime library for {system}{remedy}", error);
+                $"ONNX Runtime cannot be loaded: check that the program includes the onnxruntime library for {system}; on Windows, "
+                + "install the Visual C++ Redistributable", error);
         }
 
         using var options = new SessionOptions

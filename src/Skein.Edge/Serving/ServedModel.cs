@@ -58,9 +58,8 @@ public sealed class ServedModel : IDisposable
 
     /// <inheritdoc cref="EdgePredictor.PredictMany"/>
     /// <remarks>One version of the model predicts for all the rows.</remarks>
-    public IReadOnlyList<Prediction> PredictMany(IEnumerable<IReadOnlyDictionary<string, object?>> rows) => Use(
-        rows, static (version, rows) =>
-            version.Series is { } series ? [.. rows.Select(series.Predict)] : version.As<EdgePredictor>().PredictMany(rows));
+    public IReadOnlyList<Prediction> PredictMany(IEnumerable<IReadOnlyDictionary<string, object?>> rows) =>
+        Use(rows, static (version, rows) => version.Series?.PredictMany([.. rows]) ?? version.As<EdgePredictor>().PredictMany(rows));
 
     /// <inheritdoc cref="EdgeSeries.Forget"/>
     public void Forget(string series) => Current.Series?.Forget(series);

@@ -40,8 +40,9 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job) : WorkerFit(
         using TrainingCheckpoints held = checkpoints =
             TrainingCheckpoints.Begin(saving, Strategy, isSuccessor: elastic?.Log.IsFirst == false, isNew: kept is null);
         held.Order = new(Options.Seed, Shuffle: false, Data.Rows, Data.Identity.Checksum) { Preprocessing = Data.Identity.Preprocessing };
-        using ILearner learner =
-            Start(new(Data, Worker.Model, group, kept?.State ?? (saving.Resumes ? Restore() : null), cancellationToken));
+        byte[]? state = kept?.State ?? (saving.Resumes ? Restore() : null);
+        // A learner that reads its own share of the data finds some faults only now.
+        using ILearner learner = Usage.OfData(() => Options.Task.Fit(new(Data, Worker.Model, group, state, cancellationToken)));
         long step = kept?.Step ?? held.ResumedFrom ?? 0, first = step;
         double? pause = (spec.PauseAt * Math.Min(learner.PlannedSteps ?? double.NaN, Worker.MaxSteps ?? long.MaxValue)) - 1e-6;
         elastic?.Log.Begin(PositionAt(step));
@@ -123,22 +124,6 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job) : WorkerFit(
     protected override void Conclude()
     {
         if (areCheckpointsSpent) checkpoints!.DeleteAll();
-    }
-
-    // A learner that reads its own share of the data finds some faults only now.
-    private ILearner Start(LearnerContext context)
-    {
-        try
-        {
-            // The ranks' shares would otherwise not add up to any of their tables.
-            string checksum = Data.Identity.Checksum?.ToString("x8", null) ?? $"'{Data.Identity.Preprocessing}'";
-            SharedReading.Of(context.Group).CheckSame(Data.Options.Data, $"{Data.Rows:N0} training rows with the checksum {checksum}");
-            return Options.Task.Fit(context);
-        }
-        catch (InvalidDataException error)
-        {
-            throw new UsageException(error.Message);
-        }
     }
 
     private void Save(ILearner learner, long step)

@@ -31,19 +31,26 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         context.Model.eval();
         context = context with { Description = task.Calibrate(context) };
         TaskScore test = task.Score(context);
-        if (test.Loss is double.NaN) throw new InvalidOperationException($"{DivergenceGuard.Diverged}: the loss on the test data is NaN");
-        if (folder is not null) ModelFolder.Write(folder, context.Description, context.Model);
-        using TrainedModel? before = data.Options.Initial is { } initial ? TrainedModel.Load(initial.Folder) : null;
-        return new(folder, context.Description)
+        if (!double.IsFinite(test.Loss ?? 0)) throw new InvalidOperationException($"{DivergenceGuard.Diverged}: test loss {test.Loss}");
+        try
         {
-            Test = test,
-            Validation = data.Options is { ValidationMetrics: false, Folds: null } ? null
-                : data.TestsOnValidation ? test : task.Score(context with { Purpose = ScorePurpose.Validation }),
-            Initial = before is null
-                ? null
-                : task.Score(context with { Description = before.Description, Model = before.Module, Purpose = ScorePurpose.Initial }),
-            Overlap = before is null ? [] : data.CheckOverlap(context.Peers),
-        };
+            using TrainedModel? before = data.Options.Initial is { } initial ? TrainedModel.Load(initial.Folder) : null;
+            return new(folder, context.Description)
+            {
+                Test = test,
+                Validation = data.Options is { ValidationMetrics: false, Folds: null } ? null
+                    : data.TestsOnValidation ? test : task.Score(context with { Purpose = ScorePurpose.Validation }),
+                Initial = before is null
+                    ? null
+                    : task.Score(context with { Description = before.Description, Model = before.Module, Purpose = ScorePurpose.Initial }),
+                Overlap = before is null ? [] : data.CheckOverlap(context.Peers),
+            };
+        }
+        finally
+        {
+            // Last, so that no rank waits for a slow disk, and even if the initial model is gone.
+            if (folder is not null) ModelFolder.Write(folder, context.Description, context.Model);
+        }
     }
 
     /// <summary>Returns the summary with this model's fields.</summary>

@@ -19,6 +19,7 @@ internal abstract class WorkerFit : IAsyncDisposable
     protected WorkerFit(Worker worker, JoinedStrategy job)
     {
         (Worker, Job) = (worker, job);
+        if (Scorers is { } peers) Usage.Refusing(Usage.IsBadData, () => Data.CheckSame(peers));
         bool hasRun = Options.Strategy.HasRunDirectory, isMain = worker.RankIn(job) == 0, ownsRun = hasRun && isMain;
         if (isMain && !worker.IsSuccessor && job.Notice is { } notice) Messages.Inform(notice);
         string? run = hasRun ? Options.RunDirectory ?? RunFiles.LauncherDirectory : null;
@@ -48,6 +49,10 @@ internal abstract class WorkerFit : IAsyncDisposable
 
     protected TaskData Data => Options.Data!;
 
+    // Each of them needs a further copy of a network. The datasets of a user's own workload may already be each rank's share.
+    private SharedReading? Scorers => Worker.Group is { WorldSize: > 1 } group && Options.Strategy.ScoresTogether
+        && Data is { IsScored: true, Options.Data.Length: > 0, Task.Traits.HasLargeModels: false } ? new(group) : null;
+
     /// <summary>Trains to the end.</summary>
     /// <exception cref="TrainingCanceledException">Any rank was cancelled.</exception>
     public abstract Task<TrainingReport> FitAsync(CancellationToken cancellationToken);
@@ -74,13 +79,12 @@ internal abstract class WorkerFit : IAsyncDisposable
         if (Worker.Group is { WorldSize: > 1 } group) NoticeLog.Record(group.GatherObjects(NoticeLog.All).SelectMany(static own => own));
         await ThrowIfCanceledAsync(cancellationToken);
 
-        // The datasets of a user's own workload may already be each rank's share.
-        bool isShared = Options.Strategy.ScoresTogether && Data is { IsScored: true, Options.Data.Length: > 0 };
-        ReadingGroup? peers = isShared || directory is not null ? SharedReading.Of(isShared ? Worker.Group : null) : null;
+        ReadingGroup? peers = Scorers ?? (directory is null ? null : ReadingGroup.Alone);
+        TrainedSamples? samples = peers is null ? null : Data.Record(peers);
         SavedModel saved = await SaveAsync(directory is null ? null : Path.Combine(directory, ModelFolder.Name), peers);
-        if (peers is not null) Data.Record(directory, peers);
         if (directory is null) return null;
 
+        samples?.Write(directory);
         var summary = TrainSummary.Of(Options, Worker.Group, report, usage, checksum, directory);
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = saved.AddTo(addFigures(await Job.ReportAsync(summary, usage, cancellationToken)), Data);

@@ -1,3 +1,5 @@
+using System.Numerics;
+using System.Runtime.InteropServices;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
@@ -38,10 +40,24 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
     /// <summary>Whether the test metrics come from the folds, because all rows are trained on.</summary>
     public bool IsCrossValidated => Options.Folds is not null && Splits!.Test == Splits.Train;
 
-    public override void Record(string? directory, ReadingGroup peers)
+    public override void CheckSame(ReadingGroup peers)
     {
-        if (Options.Data.Length > 0) TrainedSamples.Write(directory, this, peers);
+        base.CheckSame(peers);
+        uint sum = 0;
+        // Only the rows of a table are cheap to read again.
+        var heldOut = Splits!.Split is null ? [] : new[] { Splits.Test, Splits.Validation?.Data ?? Splits.Test }.Except([Splits.Train]);
+        foreach (var (rows, batch) in from rows in heldOut from batch in BatchScorer.Share(rows, ReadingGroup.Alone) select (rows, batch))
+        {
+            using var scope = NewDisposeScope();
+            (Tensor features, Tensor labels) = rows.Gather(batch, CPU);
+            Tensor values = cat([features.flatten().to(float32), labels.flatten().to(float32)]);
+            foreach (uint bits in MemoryMarshal.Cast<byte, uint>(values.bytes)) sum = BitOperations.Crc32C(sum, bits);
+        }
+
+        peers.CheckSame(Options.TestData ?? Options.Data, $"{Splits.Test.Count:N0} held-out rows with checksum {sum:x8}");
     }
+
+    public override TrainedSamples? Record(ReadingGroup peers) => Options.Data.Length > 0 ? TrainedSamples.Of(this, peers) : null;
 
     public override Notice[] CheckOverlap(ReadingGroup peers) => TrainedSamples.CheckOverlap(this, peers);
 

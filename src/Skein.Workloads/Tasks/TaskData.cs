@@ -44,8 +44,12 @@ internal abstract class TaskData(LearningTask task, TaskOptions options) : IDisp
     /// <summary>Builds the model that the fit starts from.</summary>
     public abstract nn.Module<Tensor, Tensor> CreateModel(string model, Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? embedding = null);
 
-    /// <summary>Records the training rows for <see cref="CheckOverlap"/>. One of the peers has a run directory.</summary>
-    public virtual void Record(string? directory, ReadingGroup peers) { }
+    /// <summary>Throws unless the ranks have the same rows, without which their shares add up to none of their tables.</summary>
+    public virtual void CheckSame(ReadingGroup peers) =>
+        peers.CheckSame(Options.Data, $"{Rows:N0} training rows{(Identity.Checksum is { } sum ? $" with checksum {sum:x8}" : "")}");
+
+    /// <summary>Returns the record of the training rows that a later <see cref="CheckOverlap"/> reads; null if there is none.</summary>
+    public virtual TrainedSamples? Record(ReadingGroup peers) => null;
 
     /// <summary>Returns notices if the model of <c>--init-from</c> was trained on rows that are held out now.</summary>
     public virtual Notice[] CheckOverlap(ReadingGroup peers) => [];

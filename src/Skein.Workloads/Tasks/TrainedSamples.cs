@@ -26,19 +26,16 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
     /// <summary>The smallest hashes of the groups that this run and its initial models trained on, sorted; null if unknown.</summary>
     public int[]? Groups { get; init; }
 
-    /// <summary>Records the samples of a run.</summary>
-    public static void Write(string? directory, SampleData data, ReadingGroup peers)
+    public static TrainedSamples Of(SampleData data, ReadingGroup peers)
     {
         var samples = new TrainedSamples(data.Rows, HashesOf(data.Splits!.Train, MostKept, static features => features, peers));
-        if (directory is null) return;
-        if (data.Options.GroupColumn is not null && data.Splits.Split is { } split)
-        {
-            int[] inherited = (data.Options.Initial is { } initial ? Find(initial.Folder)?.Groups : null) ?? [];
-            samples = samples with { Groups = [.. split.TrainingKeys().Groups.Union(inherited).Order().Take(MostKept)] };
-        }
-
-        DurableFile.Write(Path.Combine(directory, FileName), file => JsonSerializer.Serialize(file, samples, RunWriter.Json));
+        if (data.Options.GroupColumn is null || data.Splits.Split is not { } split) return samples;
+        int[] inherited = (data.Options.Initial is { } initial ? Find(initial.Folder)?.Groups : null) ?? [];
+        return samples with { Groups = [.. split.TrainingKeys().Groups.Union(inherited).Order().Take(MostKept)] };
     }
+
+    public void Write(string directory) =>
+        DurableFile.Write(Path.Combine(directory, FileName), file => JsonSerializer.Serialize(file, this, RunWriter.Json));
 
     /// <inheritdoc cref="TaskData.CheckOverlap"/>
     public static Notice[] CheckOverlap(SampleData data, ReadingGroup peers)

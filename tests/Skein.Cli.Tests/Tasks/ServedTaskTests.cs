@@ -66,6 +66,8 @@ public sealed class ServedTaskTests : IDisposable
         float? continued = rows.Select(new EdgeSeries(predictor).Predict).ToArray()[5].Value;
         float? alone = new EdgeSeries(predictor).Predict(rows[5]).Value;
 
+        // A refused batch adds none of its rows.
+        Assert.StartsWith("row 3", Assert.Throws<InvalidDataException>(() => untyped.PredictMany([rows[0], rows[1], null!])).Message);
         Assert.Equal(untyped.PredictMany(rows[..5]).Select(static one => one.Value), typed.PredictMany(days[..5]).Select(one => one.Value));
         File.Copy(second, Served, overwrite: true);
         Assert.True(untyped.Reload() && typed.Reload());

@@ -55,6 +55,27 @@ public sealed class SharedScoreTests : IDisposable
     }
 
     [Fact]
+    public async Task Ranks_whose_test_rows_differ_in_one_label_are_refused_and_skipped_rows_are_counted()
+    {
+        using TaskData first = await LoadAsync("a"), second = await LoadAsync("b");
+
+        Assert.Contains(first.Report, static line => line.StartsWith("note: skipped 2 bad row(s)", StringComparison.Ordinal));
+        Ranks.Run(2, TransportKind.InProcess, group =>
+        {
+            first.CheckSame(SharedReading.Of(group));
+            var error = Assert.Throws<InvalidDataException>(() => (group.Rank == 0 ? first : second).CheckSame(SharedReading.Of(group)));
+            MessageAssert.Names("2 held-out rows…rank 0…rank 1", error.Message);
+        });
+
+        async Task<TaskData> LoadAsync(string label)
+        {
+            string test = TaskSamples.Lines(folder, $"{label}.csv", ["x,y,label", "1,2,a", "3,4,", "x,6,a", $"7,8,{label}"]);
+            var job = new JobSpec { Workload = TaskSamples.Table(folder), Target = "label", TestData = test, SkipBadRows = true };
+            return (await WorkerData.LoadAsync(JobResolver.PrepareData(JobResolver.Validate(job)), CancellationToken.None)).Data!;
+        }
+    }
+
+    [Fact]
     public void A_task_gets_every_option_alike_from_the_job_and_from_its_record()
     {
         var properties = typeof(TaskOptions).GetProperties().Where(static one => one.CanWrite && one.Name != nameof(TaskOptions.Workers))
