@@ -8,8 +8,9 @@ namespace Skein.Edge.Serving;
 /// <param name="Labels">The classes. A later version may have more.</param>
 /// <param name="Inputs">The columns or tensors that callers supply. A later version may need fewer.</param>
 /// <param name="Rows">Describes how rows form series.</param>
+/// <param name="Horizon">The steps of a forecast.</param>
 internal sealed record ModelContract(
-    string? Task, string? Target, IReadOnlyList<string> Labels, string[] Inputs, string Rows = "single rows")
+    string? Task, string? Target, IReadOnlyList<string> Labels, string[] Inputs, string Rows = "single rows", int Horizon = 0)
 {
     /// <summary>Describes how a later version breaks this contract; null if it does not.</summary>
     public string? FindBreach(ModelContract next)
@@ -20,6 +21,7 @@ internal sealed record ModelContract(
             : NameLookup.Simplify(next.Target ?? "") != NameLookup.Simplify(Target ?? "")
                 ? $"predicts '{next.Target}' instead of '{Target}'"
             : next.Rows != Rows ? $"reads {next.Rows} instead of {Rows}"
+            : next.Horizon < Horizon ? $"forecasts only {next.Horizon} of {Horizon} steps"
             : lost.Length > 0 ? $"lacks the classes {NameLookup.List(lost)}"
             : added.Length > 0 ? $"needs the new inputs {NameLookup.List(added)}"
             : null;

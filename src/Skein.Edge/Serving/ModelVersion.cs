@@ -58,8 +58,8 @@ internal sealed class ModelVersion
                 var forecaster = new EdgeForecaster(model);
                 RequireNumbers(model, EdgeForecaster.Running(model)(new float[forecaster.Forecaster.Width], 1));
                 ForecastPlan plan = forecaster.Forecaster.Plan;
-                string series = $"{(plan.Group is null ? "one series" : "several series")} for a horizon of {plan.Horizon}";
-                return new(model, forecaster, new(task, plan.Target, [], plan.ReadColumns(), series), previous);
+                string series = plan.Group is null ? "one series" : "several series";
+                return new(model, forecaster, new(task, plan.Target, [], plan.ReadColumns(), series, plan.Horizon), previous);
             case "detection":
                 var detector = new EdgeDetector(model);
                 RequireNumbers(model, detector.Detect([0], 1, 1).Select(static box => box.Score));

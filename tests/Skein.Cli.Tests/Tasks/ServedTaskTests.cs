@@ -35,6 +35,13 @@ public sealed class ServedTaskTests : IDisposable
         static own => own.Predict(History), static served => served.Forecast(History));
 
     [Fact]
+    public void A_shorter_horizon_is_refused()
+    {
+        var first = new Skein.Edge.Serving.ModelContract("forecast", "sales", [], [], Horizon: 6);
+        MessageAssert.Names("3 of 6", first.FindBreach(first with { Horizon = 3 })!);
+    }
+
+    [Fact]
     public Task An_object_detector_is_served() => CheckAsync(
         "DetectionTask", "--task detection --image-size 32 --epochs 1 --seed", EdgeDetector.Open,
         static own => own.Detect(Pixels(20, 30), 20, 30), static served => served.Detect(Pixels(20, 30), 20, 30),
