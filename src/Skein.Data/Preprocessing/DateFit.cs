@@ -31,13 +31,6 @@ internal sealed class DateFit(ColumnProfile profile, bool hasFirstRules) : Encod
         }
     }
 
-    public override void Merge(EncoderFit other)
-    {
-        var dates = (DateFit)other;
-        (start, end, hasTimes) = (Math.Min(start, dates.start), Math.Max(end, dates.end), hasTimes || dates.hasTimes);
-        sketch.Merge(dates.sketch);
-    }
-
     public override void Follow(EncoderFit first)
     {
         if (!first.NeedsSecondPass) return;

@@ -25,9 +25,6 @@ internal abstract class EncoderFit
     /// <summary>Adds the given rows of a column.</summary>
     public abstract void Add(Column column, ReadOnlySpan<int> rows);
 
-    /// <summary>Adds the statistics of other rows of the same column.</summary>
-    public virtual void Merge(EncoderFit other) => Counts?.Merge(other.Counts!);
-
     /// <summary>Makes these empty statistics the second pass over a column.</summary>
     public virtual void Follow(EncoderFit first) => Counts = first.Counts?.Recount();
 
@@ -60,8 +57,6 @@ internal abstract class EncoderFit
             ReadOnlySpan<double> values = column.Numbers;
             foreach (int row in rows) seen |= double.IsNaN(values[row]) ? 4u : values[row] == 0 ? 1u : 2u;
         }
-
-        public override void Merge(EncoderFit other) => seen |= ((Booleans)other).seen;
 
         protected override ColumnSummary? Summarize(long rows, List<Notice> notices) =>
             uint.PopCount(seen) > 1 ? new(name, ColumnType.Boolean) : null;
@@ -102,11 +97,6 @@ internal abstract class EncoderFit
 
                 for (int i = 0; i < vector.Length; i++) sketches[i].Add((float)vector[i]);
             }
-        }
-
-        public override void Merge(EncoderFit other)
-        {
-            for (int i = 0; i < sketches.Length; i++) sketches[i].Merge(((Vectors)other).sketches[i]);
         }
 
         protected override ColumnSummary? Summarize(long rows, List<Notice> notices) =>
@@ -156,12 +146,6 @@ internal abstract class EncoderFit
                 for (; tokens.MoveNext(); length++) Counts!.Add(keepsCase ? tokens.Written : tokens.Current);
                 lengths.Add(length);
             }
-        }
-
-        public override void Merge(EncoderFit other)
-        {
-            base.Merge(other);
-            lengths.Merge(((Tokens)other).lengths);
         }
 
         protected override ColumnSummary? Summarize(long rows, List<Notice> notices)

@@ -36,12 +36,6 @@ internal sealed class NumberFit(string name, bool hasFirstRules) : EncoderFit
         sketch.Add(singles);
     }
 
-    public override void Merge(EncoderFit other)
-    {
-        sketch.Merge(((NumberFit)other).sketch);
-        losesDigits |= ((NumberFit)other).losesDigits;
-    }
-
     public override void Follow(EncoderFit first)
     {
         if (!first.NeedsSecondPass) return;

@@ -2,7 +2,7 @@ namespace Skein.Data.Preprocessing;
 
 /// <summary>
 /// Collects the statistics from which encoders are fitted, in bounded memory. The result depends only on the set of rows: not on their
-/// order, their batches, or how statistics were merged. Not thread-safe.
+/// order or their batches. Not thread-safe.
 /// </summary>
 internal sealed class TableStatistics(IReadOnlyList<ColumnProfile> columns, bool hasFirstRules = false, bool keepsConstants = false)
 {
@@ -17,12 +17,6 @@ internal sealed class TableStatistics(IReadOnlyList<ColumnProfile> columns, bool
     {
         rows += selected.Length;
         for (int i = 0; i < fits.Length; i++) fits[i].Add(batch[i], selected);
-    }
-
-    public void Merge(TableStatistics other)
-    {
-        rows += other.rows;
-        for (int i = 0; i < fits.Length; i++) fits[i].Merge(other.fits[i]);
     }
 
     /// <summary>Returns empty statistics that refine those of this pass.</summary>

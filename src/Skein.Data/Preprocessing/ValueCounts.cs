@@ -25,14 +25,6 @@ internal sealed class ValueCounts(int capacity = 1 << 16)
         if (counts.Count > 2 * capacity) Prune();
     }
 
-    public void Merge(ValueCounts other)
-    {
-        total += other.total;
-        NeedsRecount |= other.NeedsRecount;
-        foreach ((string value, long count) in other.counts) CollectionsMarshal.GetValueRefOrAddDefault(counts, value, out _) += count;
-        if (counts.Count > 2 * capacity) Prune();
-    }
-
     /// <summary>Returns an empty counter that counts only the strings that this one still holds.</summary>
     public ValueCounts Recount()
     {
