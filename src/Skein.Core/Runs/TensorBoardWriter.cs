@@ -115,25 +115,19 @@ public sealed class TensorBoardWriter : IDisposable
             histogram.Bucket.Add(count);
         }
 
-        Write(step, new Summary { Value = { new Summary.Types.Value { Tag = tag, Histogram = histogram } } });
+        Write(step, new Summary.Types.Value { Tag = tag, Histogram = histogram });
     }
 
     /// <summary>Logs text, which TensorBoard renders as Markdown.</summary>
-    public void AddText(long step, string tag, string text) => Write(step, new Summary
+    public void AddText(long step, string tag, string text) => Write(step, new Summary.Types.Value
     {
-        Value =
+        Tag = tag,
+        Metadata = Plugin("text", ByteString.Empty),
+        Tensor = new Tensor
         {
-            new Summary.Types.Value
-            {
-                Tag = tag,
-                Metadata = Plugin("text", ByteString.Empty),
-                Tensor = new Tensor
-                {
-                    Dtype = StringType,
-                    TensorShape = new Tensor.Types.Shape { Dim = { new Tensor.Types.Dimension { Size = 1 } } },
-                    StringVal = { ByteString.CopyFromUtf8(text) },
-                },
-            },
+            Dtype = StringType,
+            TensorShape = new Tensor.Types.Shape { Dim = { new Tensor.Types.Dimension { Size = 1 } } },
+            StringVal = { ByteString.CopyFromUtf8(text) },
         },
     });
 
@@ -143,21 +137,15 @@ public sealed class TensorBoardWriter : IDisposable
     /// <param name="png">The bytes of the PNG file.</param>
     /// <param name="width">The width in pixels.</param>
     /// <param name="height">The height in pixels.</param>
-    public void AddImage(long step, string tag, ReadOnlySpan<byte> png, int width, int height) => Write(step, new Summary
+    public void AddImage(long step, string tag, ReadOnlySpan<byte> png, int width, int height) => Write(step, new Summary.Types.Value
     {
-        Value =
+        Tag = tag,
+        Image = new Summary.Types.Image
         {
-            new Summary.Types.Value
-            {
-                Tag = tag,
-                Image = new Summary.Types.Image
-                {
-                    Width = width,
-                    Height = height,
-                    Colorspace = 3,
-                    EncodedImageString = ByteString.CopyFrom(png),
-                },
-            },
+            Width = width,
+            Height = height,
+            Colorspace = 3,
+            EncodedImageString = ByteString.CopyFrom(png),
         },
     });
 
@@ -179,10 +167,7 @@ public sealed class TensorBoardWriter : IDisposable
         }
 
         ByteString content = new Hyperparameters { SessionStartInfo = session }.ToByteString();
-        Write(0, new Summary
-        {
-            Value = { new Summary.Types.Value { Tag = "_hparams_/session_start_info", Metadata = Plugin("hparams", content) } },
-        });
+        Write(0, new Summary.Types.Value { Tag = "_hparams_/session_start_info", Metadata = Plugin("hparams", content) });
     }
 
     /// <summary>Writes the buffered events to the file.</summary>
@@ -236,12 +221,12 @@ public sealed class TensorBoardWriter : IDisposable
     private static double UpperEdgeOf(int bucket) =>
         bucket >= 0 ? FirstBucket * Math.Pow(BucketGrowth, bucket) : -FirstBucket * Math.Pow(BucketGrowth, -bucket - 1);
 
-    private void Write(long step, Summary summary)
+    private void Write(long step, Summary.Types.Value value)
     {
         lock (gate)
         {
             WriteScalars();
-            Write(new Event { WallTime = Seconds, Step = step, Summary = summary });
+            Write(new Event { WallTime = Seconds, Step = step, Summary = new Summary { Value = { value } } });
         }
     }
 
