@@ -82,20 +82,13 @@ internal static class PredictCommands
 
     private static (object Json, string Text) Evaluate(Predictor predictor, string data, PredictionOptions options)
     {
-        if (predictor is TaskPredictor) return Report(predictor.Score(data, options));
-        Evaluation result = predictor.Evaluate(data, options);
-        IReadOnlyDictionary<string, double> metrics = result.Metrics(), baseline = result.BaselineMetrics();
-        return (
-            new { result.Rows, Metrics = metrics, BaselineMetrics = baseline, result.RowsWithUnknownLabel },
-            MetricTable.Format($"{result.Rows:N0} rows", metrics, baseline));
-    }
-
-    private static (object Json, string Text) Report(TaskScore score)
-    {
-        return (
-            new { score.Rows, score.Metrics, score.Intervals, score.Baseline, score.BaselineMetrics, score.Warnings },
-            MetricTable.Format($"{score.Rows:N0} {score.Unit}", score.Metrics, score.BaselineMetrics, score.Intervals, null, score.Baseline)
-            + (score.Note is null ? "" : $"\n{new Notice(NoticeCode.ScoreCaveat, score.Note)}"));
+        TaskScore score = predictor.Score(data, options);
+        object json = predictor is TaskPredictor
+            ? new { score.Rows, score.Metrics, score.Intervals, score.Baseline, score.BaselineMetrics, score.Warnings }
+            : new { score.Rows, score.Metrics, score.BaselineMetrics, score.Evaluation!.RowsWithUnknownLabel };
+        string table = MetricTable.Format(
+            $"{score.Rows:N0} {score.Unit}", score.Metrics, score.BaselineMetrics, score.Intervals, null, score.Baseline);
+        return (json, score.Note is null ? table : $"{table}\n{new Notice(NoticeCode.ScoreCaveat, score.Note)}");
     }
 
     private static (object Json, string Text) EvaluateLanguage(

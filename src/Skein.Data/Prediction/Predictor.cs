@@ -132,12 +132,7 @@ public abstract class Predictor : IDisposable
     }
 
     /// <summary>Returns the result of <see cref="Score"/>.</summary>
-    private protected virtual TaskScore CreateScore(string data, PredictionOptions options)
-    {
-        Evaluation result = Evaluate(data, options);
-        IReadOnlyDictionary<string, double> metrics = result.Metrics();
-        return new(result.Rows, metrics) { Baseline = MetricTable.BaselineOf(metrics), BaselineMetrics = result.BaselineMetrics() };
-    }
+    private protected virtual TaskScore CreateScore(string data, PredictionOptions options) => new(Evaluate(data, options));
 
     /// <summary>Runs the chunks of an input on the requested number of threads, and returns their results in order.</summary>
     private protected IEnumerable<T> Run<T>(PredictionInput input, PredictionOptions options, Func<PredictedRows, T> finish)
