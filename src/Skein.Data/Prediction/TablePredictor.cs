@@ -40,7 +40,7 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
     {
         options ??= new();
         var table = Table.Open(data, options.Table with { Trained = preprocessor.Reading });
-        PredictionInput input = Open(table, options, withTarget: TableImportance.HasTarget(table, Target));
+        PredictionInput input = Open(table, options, withTarget: table.HasValues(Target.Name));
         return TableImportance.Of(preprocessor, predict, table, Run(input, options, static rows => rows), options);
     }
 

@@ -61,13 +61,7 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
         {
             if (split.Length == 0) return null;
             var table = Table.FromFiles(NameOf(split), split, quiet);
-            if (!task.HasTarget) return table;
-            if (table.FindColumn(task.Target) is { } target
-                && table.Read(new ColumnSpec(target, ColumnKind.Text)).Any(static batch => batch[0].Texts.ContainsAnyExcept((string?)null)))
-            {
-                return table;
-            }
-
+            if (!task.HasTarget || table.HasValues(task.Target)) return table;
             notices.Add(NoticeCode.UnusedFile, $"left out {table.Name}: it has no values of '{task.Target}'");
             return null;
         }

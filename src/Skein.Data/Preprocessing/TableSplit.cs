@@ -111,9 +111,7 @@ internal sealed class TableSplit
         if (task.TimeColumn is null) return null;
         string name = table.GetColumn(task.TimeColumn);
         if (Array.Find(inputs, spec => table.FindColumn(spec.Name) == name) is { } input) return input;
-        Dictionary<string, ColumnType> types = [];
-        foreach ((string column, ColumnType type) in task.ColumnTypes) types[table.GetColumn(column)] = type;
-        return TableProfile.Infer(table, types, table.ColumnNames.Except([name])).Columns[0].ToSpec();
+        return TableProfile.Infer(table, task.ColumnTypes, table.ColumnNames.Except([name])).Columns[0].ToSpec();
     }
 
     /// <summary>Reads the keys, and marks the rows that are in the test data or have no time.</summary>

@@ -195,6 +195,10 @@ public sealed class Table
     /// <summary>Whether a column is stored as lists or structs, where an absent field cannot be told from a null.</summary>
     internal bool IsNested(string column) => schema.Readers[0].NestedColumns.Contains(column);
 
+    /// <summary>Returns whether a column exists and has any value. Files to be predicted often have an empty target column.</summary>
+    internal bool HasValues(string column) => FindColumn(column) is not null
+        && Read(new ColumnSpec(column, ColumnKind.Text)).Any(static batch => batch[0].Texts.ContainsAnyExcept((string?)null));
+
     /// <summary>Returns this table as a model reads it: with the choices of its training data wherever the files leave one open.</summary>
     internal Table As(TableReading? trained, bool keepsEmptyRows = false) =>
         ReferenceEquals(trained, Options.Trained) && keepsEmptyRows == Options.KeepsEmptyRows

@@ -11,10 +11,6 @@ internal static class TableImportance
     // The number of features that the model is given in all.
     private const long Budget = 1L << 29;
 
-    /// <summary>Returns whether a table has a target column with any value. Files to be predicted often have an empty one.</summary>
-    public static bool HasTarget(Table table, Target target) => table.FindColumn(target.Name) is not null
-        && table.Read(new ColumnSpec(target.Name, ColumnKind.Text)).Any(static batch => batch[0].Texts.ContainsAnyExcept((string?)null));
-
     /// <exception cref="InvalidDataException">There are fewer than two usable rows.</exception>
     public static ImportanceReport Of(
         TablePreprocessor preprocessor, Func<IReadOnlyList<Column>, float[]> predict, Table table, IEnumerable<PredictedRows> chunks,
