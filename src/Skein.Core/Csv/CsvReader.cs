@@ -143,7 +143,8 @@ public sealed class CsvReader : IDisposable
         (text, cells) = ([], []);
     }
 
-    private static void Grow<T>(ref T[] array, int size, int keep)
+    /// <summary>Replaces a pooled array that is too short, and keeps its first elements.</summary>
+    internal static void Grow<T>(ref T[] array, int size, int keep)
     {
         if (array.Length >= size) return;
         T[] larger = ArrayPool<T>.Shared.Rent(size);

@@ -127,14 +127,7 @@ public sealed partial class TextBlocks : IDisposable
 
     private void Fill(int size)
     {
-        if (buffer.Length < size)
-        {
-            byte[] larger = ArrayPool<byte>.Shared.Rent(size);
-            buffer.AsSpan(0, filled).CopyTo(larger);
-            ArrayPool<byte>.Shared.Return(buffer);
-            buffer = larger;
-        }
-
+        CsvReader.Grow(ref buffer, size, filled);
         int before = filled;
         filled += stream.ReadAtLeast(buffer.AsSpan(filled..size), size - filled, throwOnEndOfStream: false);
         if (buffer.AsSpan(before..filled).IndexOf((byte)0) is not (>= 0 and var zero)) return;

@@ -14,7 +14,7 @@ internal sealed class RandomKCodec(double ratio, long seed) : Codec
     /// <summary>The number of bytes before the values, which say from where in the sequence of random numbers the places come.</summary>
     public const int Head = 2 * sizeof(long);
 
-    public override int MaxEncodedLength(int count) => checked(Head + (Kept(count) * sizeof(float)));
+    public override int MaxEncodedLength(int count) => checked(Head + (TopKCodec.Kept(count, ratio) * sizeof(float)));
 
     public override string ToString() => $"randomk:{ratio}";
 
@@ -41,8 +41,6 @@ internal sealed class RandomKCodec(double ratio, long seed) : Codec
         for (int i = 0; i < kept.Length; i++) kept[i] = values[Place(i, kept.Length, values.Length, ref random)];
         return payload.Length;
     }
-
-    private int Kept(int count) => count == 0 ? 0 : Math.Clamp((int)Math.Round(count * ratio), 1, count);
 
     private static int Place(int stretch, int stretches, int count, ref SplitMix64 random)
     {

@@ -88,7 +88,7 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
         return Head + halves.Length + gaps.Length;
     }
 
-    private static int Kept(int count, double ratio) => count == 0 ? 0 : Math.Clamp((int)Math.Round(count * ratio), 1, count);
+    public static int Kept(int count, double ratio) => count == 0 ? 0 : Math.Clamp((int)Math.Round(count * ratio), 1, count);
 
     /// <summary>Returns Rice's parameter for gaps that are geometrically distributed.</summary>
     private static int LowBits(int count, int kept) =>
