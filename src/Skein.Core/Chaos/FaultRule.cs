@@ -37,7 +37,6 @@ internal sealed class FaultRule
     private readonly Form form;
     private readonly Dictionary<string, string> values = [];
     private readonly TimeSpan? every;
-    private readonly TimeSpan? length;
     private readonly Fault fault;
 
     /// <exception cref="FormatException">It is none; says what is wrong with it, and what to write.</exception>
@@ -53,7 +52,7 @@ internal sealed class FaultRule
         if (form.Needed is { } needed && !values.ContainsKey(needed)) throw Lacks(needed);
 
         every = Time("every");
-        length = Time("for");
+        TimeSpan? length = Time("for");
         fault = new Fault(form.Kind)
         {
             Rank = Number("rank", 0, ranks - 1) is { } rank ? (int)rank : null,
@@ -63,7 +62,7 @@ internal sealed class FaultRule
             Factor = Factor() ?? 1,
         };
         if (every is null) return;
-        if (length is null && fault.Stays) throw Lacks("for");
+        if (fault.Stays) throw Lacks("for");
         if (length >= every) throw Wrong("for", $"a duration shorter than every={values["every"]}");
     }
 
@@ -84,7 +83,7 @@ internal sealed class FaultRule
             yield return fault with
             {
                 Rank = fault.Rank ?? (fault.Kind == FaultKind.DiskFull ? null : rank),
-                At = every is { } period ? (period * (i + 0.5)) + (moment * (period - (length ?? TimeSpan.Zero))) : fault.At,
+                At = every is { } period ? (period * (i + 0.5)) + (moment * (period - (fault.Length ?? TimeSpan.Zero))) : fault.At,
                 Draw = draw,
             };
             if (every is null) yield break;

@@ -41,8 +41,6 @@ public static class CellText
     /// <summary>Removes the apostrophe that keeps a spreadsheet from running a cell as a formula.</summary>
     internal static ReadOnlySpan<char> Unescape(ReadOnlySpan<char> cell) => cell is ['\'', ..] && LooksLikeFormula(cell) ? cell[1..] : cell;
 
-    internal static bool IsValue(ReadOnlySpan<char> cell) => NumberParser.IsNumber(cell);
-
     /// <summary>Converts a full-width character or the typographic minus sign to ASCII.</summary>
     public static char Narrow(char c) => c is >= '\uFF01' and <= '\uFF5E' ? (char)(c - 0xFEE0) : c == '\u2212' ? '-' : c;
 }

@@ -169,7 +169,8 @@ public sealed class CsvReader : IDisposable
                 .OrderBy(static pair => (pair.Value, pair.Key)).LastOrDefault();
             // Spaces separate only what R and NumPy write: quoted names or numbers.
             bool isPlausible = separator != ' ' || (score >= count - 1 && width > 1 && reader.records[0].Fields > 1
-                && reader.FieldsOf(count - 1).Index().All(cell => reader.IsQuoted(count - 1, cell.Index) || CellText.IsValue(cell.Item)));
+                && reader.FieldsOf(count - 1).Index()
+                    .All(cell => reader.IsQuoted(count - 1, cell.Index) || NumberParser.IsNumber(cell.Item)));
             if (width > 1 && score > best.Score && isPlausible) best = (separator, score);
         }
 

@@ -115,7 +115,7 @@ public sealed class TableHeader
     private static int Filled(string[] row) => row.Count(static cell => cell != "");
 
     private static bool IsNumeric(string[][] rows, int field) =>
-        rows.Count(row => CellText.IsValue(At(row, field))) is > 0 and var values
+        rows.Count(row => NumberParser.IsNumber(At(row, field))) is > 0 and var values
         && values * 2 > rows.Count(row => !CellText.IsMissingNumber(At(row, field)));
 
     // Title rows are narrower than the table. The first full row is the header, unless it is data below a header that lacks some names.
@@ -125,11 +125,11 @@ public sealed class TableHeader
         int full = sample.Where(row => row.Length == width).Max(Filled);
         int wide = Array.FindIndex(sample, row => Filled(row) >= full && !(full == 1 && IsComment(row)));
         // pandas writes a single column with its index under a header of one name.
-        if (wide == 1 && sample[0] is ["", not ""] && sample[1].Any(static cell => CellText.IsValue(cell))) return 0;
+        if (wide == 1 && sample[0] is ["", not ""] && sample[1].Any(static cell => NumberParser.IsNumber(cell))) return 0;
         int first = Array.FindIndex(sample, static row => Filled(row) > 1 && !IsComment(row));
         if (wide is <= 0 or > 50 || first < 0 || first >= wide) return wide is <= 0 or > 50 || (first < 0 && full > 1) ? 0 : wide;
         string[][] below = sample[(wide + 1)..];
-        bool isNames = !sample[wide].Any(static cell => CellText.IsValue(cell) || cell == "NA");
+        bool isNames = !sample[wide].Any(static cell => NumberParser.IsNumber(cell) || cell == "NA");
         return isNames && (sample[first].Length < width - 1 || Enumerable.Range(0, width).Any(at => IsNumeric(below, at))) ? wide : first;
 
         static bool IsComment(string[] row) => row is [['#', ' ', ..], ..];
@@ -138,9 +138,9 @@ public sealed class TableHeader
     // A first row is data if it has numbers above every numeric column, unless those count up like pandas' default names or years.
     private static bool IsData(string[] head, string[][] rows)
     {
-        string[] above = [.. head.Where((_, field) => rows.Length == 0 ? CellText.IsValue(head[field]) : IsNumeric(rows, field))];
-        string[] values = [.. above.Where(static cell => CellText.IsValue(cell))];
-        if (values.Length == 0 || above.Any(static cell => !CellText.IsValue(cell) && cell is not ("" or "NA" or "?"))) return false;
+        string[] above = [.. head.Where((_, field) => rows.Length == 0 ? NumberParser.IsNumber(head[field]) : IsNumeric(rows, field))];
+        string[] values = [.. above.Where(static cell => NumberParser.IsNumber(cell))];
+        if (values.Length == 0 || above.Any(static cell => !NumberParser.IsNumber(cell) && cell is not ("" or "NA" or "?"))) return false;
         if (HasIndex(head, rows) || NamesMeasurements(head, rows, values)) return false;
         int[] counted = [.. values.Select(static cell => int.TryParse(cell, CultureInfo.InvariantCulture, out int value) ? value : -1)];
         return !(counted is [0, _, _, ..] or [> 1900 and < 2100, _, ..] && counted.Index().All(at => at.Item == counted[0] + at.Index));
@@ -154,7 +154,7 @@ public sealed class TableHeader
     private static bool NamesMeasurements(string[] head, string[][] rows, string[] values)
     {
         double[] numbers = [.. values.Select(static cell => new NumberParser().TryParse(cell, out double value) ? value : double.NaN)];
-        int[] words = [.. Enumerable.Range(0, head.Length).Where(field => head[field] != "" && !CellText.IsValue(head[field]))];
+        int[] words = [.. Enumerable.Range(0, head.Length).Where(field => head[field] != "" && !NumberParser.IsNumber(head[field]))];
         return numbers.Length >= 3 && numbers.Zip(numbers.Skip(1)).All(static pair => pair.First < pair.Second)
             && words.All(field => rows.All(row => At(row, field) != head[field]))
             && words.Any(field => rows.DistinctBy(row => At(row, field)).Count() * 5 <= rows.Length);
@@ -163,7 +163,7 @@ public sealed class TableHeader
     // Units are words above the numbers, with no number beside them. Other text makes it a sample, unless there are several units.
     private static bool StartsWithUnits(string[][] rows)
     {
-        if (rows is not [[_, _, ..] first, _, _, ..] || first.Any(static cell => CellText.IsValue(cell))) return false;
+        if (rows is not [[_, _, ..] first, _, _, ..] || first.Any(static cell => NumberParser.IsNumber(cell))) return false;
         string[][] below = rows[1..];
         ILookup<bool, string> words = first.Index().Where(static cell => !CellText.IsMissingNumber(cell.Item))
             .ToLookup(cell => IsNumeric(below, cell.Index), static cell => cell.Item);

@@ -19,7 +19,7 @@ public readonly struct FrameWriter
     private readonly ArrayBufferWriter<byte> buffer = new();
 
     /// <summary>Begins an empty frame.</summary>
-    public FrameWriter() => buffer.Advance(Reserve(PrefixLength).Length);
+    public FrameWriter() => Next(PrefixLength);
 
     /// <summary>Adds a byte.</summary>
     public void WriteByte(byte value) => Next(1)[0] = value;
@@ -55,13 +55,11 @@ public readonly struct FrameWriter
 
     private Span<byte> Next(int length)
     {
-        Span<byte> span = Reserve(length);
+        // Asking an ArrayBufferWriter for 0 bytes means "at least 1".
+        Span<byte> span = buffer.GetSpan(Math.Max(length, 1))[..length];
         buffer.Advance(length);
         return span;
     }
-
-    // Asking an ArrayBufferWriter for 0 bytes means "at least 1".
-    private Span<byte> Reserve(int length) => buffer.GetSpan(Math.Max(length, 1))[..length];
 }
 
 /// <summary>Reads the fields of a frame. Every read is checked against the remaining bytes and the field's size limit.</summary>
