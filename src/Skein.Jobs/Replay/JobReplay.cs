@@ -107,7 +107,7 @@ public sealed class JobReplay
         if (original is null || original == replayed) return result;
         string advice = segments.Any(static segment => segment.Transport == "shm+tcp")
             ? "several hosts sum gradients in another order than one host, unless the run uses --transport tcp --algorithm ring"
-            : "compare their metrics.jsonl";
+            : "another kind of processor rounds differently; otherwise compare their metrics.jsonl";
         string failure = $"the replay's parameter checksum is {replayed}, but the run's is {original}: {advice}";
         Messages.Report(failure);
         return result with { ExitCode = ExitCodes.Failed, Failure = failure };

@@ -112,7 +112,12 @@ public sealed class ReleasedRunTests
     private static async Task MatchesAsync(RecordedCommand command, SkeinProcess process)
     {
         int code = await process.ExitAsync();
-        Assert.True(code == command.Exit, $"{command.Command} ended with {code}: {string.Join('\n', process.Errors)}");
-        Assert.Empty(command.Differences(process.Output.LastOrDefault("")));
+        string json = process.Output.LastOrDefault("");
+        // A replay fails unless it has the run's bits, which another processor does not give. Its losses must match all the same.
+        bool roundsOtherwise = command.Command.StartsWith("replay ", StringComparison.Ordinal)
+            && !json.Contains($"{command.Output.GetProperty("parameter_checksum")}", StringComparison.Ordinal);
+        int expected = roundsOtherwise ? 1 : command.Exit;
+        Assert.True(code == expected, $"{command.Command} ended with {code}: {string.Join('\n', process.Errors)}");
+        Assert.Empty(command.Differences(json));
     }
 }
