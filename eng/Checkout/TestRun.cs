@@ -5,18 +5,18 @@ using System.Xml.Linq;
 namespace Skein.Checkout;
 
 /// <summary>Builds and runs the tests, and ends with "N passed, N failed, N skipped".</summary>
-/// <param name="part">An argument for <see cref="TestParts.SuitesOf"/>.</param>
+/// <param name="parts">Arguments for <see cref="TestParts.SuitesOf"/>.</param>
 /// <param name="checksSkips">Whether a skipped test fails unless <see cref="AllowedSkips"/> lists it.</param>
 /// <param name="options">Further arguments for xUnit.</param>
-internal sealed class TestRun(string part, bool checksSkips, List<string> options)
+internal sealed class TestRun(List<string> parts, bool checksSkips, List<string> options)
 {
-    private const string AllowedSkips = "tests/allowed-skips.txt";
+    private const string AllowedSkips = "tests/allowed-skips.txt", Results = "artifacts/test-results";
 
     private static readonly string Usage = $"""
-        Usage: ./test [PART | all | gpu] [--no-build] [--check-skips] [XUNIT OPTIONS]
+        Usage: ./test [PART... | all | gpu] [--no-build] [--check-skips] [XUNIT OPTIONS]
 
           ./test        The quick part, which needs only the .NET SDK
-          ./test PART   One part: {string.Join(", ", TestParts.Names)}
+          ./test PART   One or more parts: {string.Join(", ", TestParts.Names)}
           ./test all    Every test on the CPU; those that need a service are skipped where it is not installed
           ./test gpu    The accelerator tests: on simulated GPUs, or on real ones if SKEIN_LIBTORCH names a CUDA build
 
@@ -33,12 +33,11 @@ internal sealed class TestRun(string part, bool checksSkips, List<string> option
         "DOTNET_ThreadPool_UnfairSemaphoreSpinLimit=0", "DOTNET_TC_CallCountThreshold=1000",
     ];
 
-    private readonly string results = $"artifacts/test-results/{part}";
     private readonly ConcurrentDictionary<string, TestCounts> counts = [];
 
     public static int Run(string[] arguments)
     {
-        (string part, bool builds, bool checksSkips, List<string> options) = (TestParts.Quick, true, false, []);
+        (List<string> parts, bool builds, bool checksSkips, List<string> options) = ([], true, false, []);
         foreach (string argument in arguments)
         {
             switch (argument)
@@ -48,9 +47,9 @@ internal sealed class TestRun(string part, bool checksSkips, List<string> option
                     return 0;
                 case TestParts.All or TestParts.Gpu:
                 case var _ when TestParts.Names.Contains(argument):
-                    part = argument;
+                    parts = [.. parts.Union([argument])];
                     break;
-                case "published": (part, options) = (TestParts.All, [.. options, "--filter-trait", "Tries=Published"]); break;
+                case "published": (parts, options) = ([TestParts.All], [.. options, "--filter-trait", "Tries=Published"]); break;
                 case "--no-build": builds = false; break;
                 case "--check-skips": checksSkips = true; break;
                 case "--no-ansi": break;
@@ -64,8 +63,9 @@ internal sealed class TestRun(string part, bool checksSkips, List<string> option
         Environment.SetEnvironmentVariable("TESTINGPLATFORM_TELEMETRY_OPTOUT", "1");
         Environment.SetEnvironmentVariable("AWS_EC2_METADATA_DISABLED", "true");
         Environment.SetEnvironmentVariable("ORT_DISABLE_TELEMETRY", "1");
-        int code = !builds ? 0 : part == TestParts.Quick ? TestBuild.Quick() : TestBuild.Precompiled(analyzes: false);
-        return code != 0 ? code : new TestRun(part, checksSkips, options).RunSuites();
+        if (parts is []) parts = [TestParts.Quick];
+        int code = !builds ? 0 : parts is [TestParts.Quick] ? TestBuild.Quick() : TestBuild.Precompiled(analyzes: false);
+        return code != 0 ? code : new TestRun(parts, checksSkips, options).RunSuites();
     }
 
     /// <summary>Reads the full names of test methods from a list that gives a reason after each.</summary>
@@ -79,13 +79,17 @@ internal sealed class TestRun(string part, bool checksSkips, List<string> option
 
     private int RunSuites()
     {
-        if (part != TestParts.Gpu && !OperatingSystem.IsLinux())
+        if (parts is not [TestParts.Gpu] && !OperatingSystem.IsLinux())
         {
             Console.WriteLine("Running the tests marked Platform=Any; the others need Linux.");
         }
 
-        if (Directory.Exists(results)) Directory.Delete(results, recursive: true);
-        Directory.CreateDirectory(results);
+        foreach (string results in parts.Select(static part => $"{Results}/{part}"))
+        {
+            if (Directory.Exists(results)) Directory.Delete(results, recursive: true);
+            Directory.CreateDirectory(results);
+        }
+
         foreach (string method in ReadMethods("tests/quarantine.txt")) options.AddRange("--filter-not-method", method);
 
         // The user's cached data and list of submitted jobs must neither affect the tests nor be changed by them.
@@ -93,16 +97,18 @@ internal sealed class TestRun(string part, bool checksSkips, List<string> option
         Environment.SetEnvironmentVariable("XDG_CACHE_HOME", home.CreateSubdirectory("cache").FullName);
         Environment.SetEnvironmentVariable("XDG_STATE_HOME", home.CreateSubdirectory("state").FullName);
 
-        TestSuite[] suites = TestParts.SuitesOf(part);
-        // Three at a time, since each waits often.
+        TestSuite[] suites = [.. from part in parts from suite in TestParts.SuitesOf(part) select suite with { Part = part }];
+        // Three at a time, since each waits often. The end-to-end suites run many processes and pack the build, so they take turns.
+        var lanes = suites.Where(static suite => !suite.RunsAlone)
+            .GroupBy(static suite => suite.Project == TestParts.EndToEnd ? null : suite);
         Parallel.ForEach(
-            Partitioner.Create(suites.Where(static suite => !suite.RunsAlone), EnumerablePartitionerOptions.NoBuffering),
-            new ParallelOptions { MaxDegreeOfParallelism = 3 }, RunAndReport);
+            Partitioner.Create(lanes, EnumerablePartitionerOptions.NoBuffering), new ParallelOptions { MaxDegreeOfParallelism = 3 },
+            lane => Array.ForEach([.. lane], RunAndReport));
         foreach (TestSuite suite in suites.Where(static suite => suite.RunsAlone)) RunAndReport(suite);
         home.Delete(recursive: true);
 
         string[] failed = [.. counts.Keys.Where(name => counts[name].Failed > 0).Order()];
-        if (failed.Length > 0) Console.WriteLine($"Failed: {string.Join(' ', failed)}. The logs are in {results}.");
+        if (failed.Length > 0) Console.WriteLine($"Failed: {string.Join(' ', failed)}. The logs are in {Results}.");
         TestCounts total = counts.Values.Aggregate(static (a, b) => a + b);
         Console.WriteLine(total);
         return total is { Failed: 0, Passed: > 0 } ? 0 : 1;
@@ -110,25 +116,27 @@ internal sealed class TestRun(string part, bool checksSkips, List<string> option
 
     private void RunAndReport(TestSuite suite)
     {
+        string name = $"{suite.Part}/{suite.Name}";
         var clock = Stopwatch.StartNew();
         List<string> report = [];
         try
         {
-            counts[suite.Name] = RunSuite(suite, report);
+            counts[name] = RunSuite(suite, report);
         }
         catch (ScriptException error)
         {
-            counts[suite.Name] = new(0, 1, 0);
-            report.Add($"failed {suite.Name}: {error.Message}");
+            counts[name] = new(0, 1, 0);
+            report.Add($"failed {name}: {error.Message}");
         }
 
-        report.Add($"{suite.Name}: {counts[suite.Name]} in {clock.Elapsed.TotalSeconds:0} s");
+        report.Add($"{name}: {counts[name]} in {clock.Elapsed.TotalSeconds:0} s");
         Console.WriteLine(string.Join(Environment.NewLine, report));
     }
 
     /// <summary>Runs a suite, and adds its failures to <paramref name="report"/>.</summary>
     private TestCounts RunSuite(TestSuite suite, List<string> report)
     {
+        string results = $"{Results}/{suite.Part}";
         // Exit code 8 means that the filters left this project no test.
         string[] arguments =
         [
@@ -139,7 +147,7 @@ internal sealed class TestRun(string part, bool checksSkips, List<string> option
         var command = new Command("dotnet", arguments)
         {
             Variables = [.. suite.Project == TestParts.Timing ? [] : Economies, .. suite.Variables.Value],
-            Limit = TimeSpan.FromMinutes(part == TestParts.All ? 70 : 30),
+            Limit = TimeSpan.FromMinutes(parts is [not TestParts.All] ? 30 : 70),
         };
         (int code, string[] output) = command.Capture(Path.Combine(results, $"{suite.Name}.log"));
         TestCounts found = TestCounts.Read(output);

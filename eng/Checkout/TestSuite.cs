@@ -8,6 +8,9 @@ internal sealed record TestSuite(string Project, params string[] Options)
     /// <summary>The name of its summary and its logs.</summary>
     public string Name { get; init; } = Project;
 
+    /// <summary>The part that it runs for.</summary>
+    public string Part { get; init; } = "";
+
     /// <summary>Whether no other suite may run at the same time.</summary>
     public bool RunsAlone { get; init; }
 
