@@ -65,8 +65,6 @@ internal static class TestParts
             if (owner == part) break;
         }
 
-        // These tests often wait for a timeout or a scheduler.
-        if (part is Faults or Clusters) options.AddRange("--max-threads", "2x");
         return new(EndToEnd, [.. options]);
     }
 

@@ -6,7 +6,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>The programs in the documents are programs.</summary>
-[Trait("Tier", "Quick")]
+[Trait("Part", "tasks")]
 public sealed class DocumentedCodeTests
 {
     // What ImplicitUsings gives a console program.

@@ -124,6 +124,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         await WaitForAsync(coordinator, static status => status.Present == 1);
         lost.Signal(Stop);
         await using SkeinProcess other = StartClient(1, address);
+        await WaitForRoundAsync(coordinator, stopped: lost, starting: other);
         await WaitForAsync(coordinator, static status => status.Arrived == 1);
         lost.Signal(SkeinProcess.Kill);
         // Otherwise the run would finish right after the revocation.
@@ -178,6 +179,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         await WaitForAsync(coordinator, static status => status.Present == 1);
         slow.Signal(Stop);
         await using SkeinProcess quick = StartClient(0, lost, "first");
+        await WaitForRoundAsync(coordinator, stopped: slow, starting: quick);
         await WaitForAsync(coordinator, status => status.Arrived == 1 && !File.Exists(Path.Combine(directory, "client-0", "update")));
         Assert.StartsWith(
             "0 of 3 rounds are over; round 1 has 1 of 2 updates",
@@ -200,6 +202,22 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
                 "federated", "server", "--listen", "127.0.0.1:0", .. place, "--strategy", "fedavgm:0.5", "--rounds", "3", "--min-clients",
                 $"{Clients}", .. Training, "--json", "--run-dir", Path.Combine(directory, name),
             ]);
+    }
+
+    // A stopped device counts as present for at most 30 seconds, and on a busy machine another may take longer to start.
+    private static async Task WaitForRoundAsync(FederatedOperator coordinator, SkeinProcess stopped, SkeinProcess starting)
+    {
+        for (int renewals = 0; renewals < 5; renewals++)
+        {
+            bool isOpen = false;
+            await WaitForAsync(coordinator, status => (isOpen = status.Open is not null) || status.Present == 0);
+            if (isOpen) return;
+            starting.Signal(Stop);
+            stopped.Signal(Continue);
+            await WaitForAsync(coordinator, static status => status.Present > 0);
+            stopped.Signal(Stop);
+            starting.Signal(Continue);
+        }
     }
 
     private static async Task WaitForAsync(FederatedOperator coordinator, Func<CoordinatorStatus, bool> condition)

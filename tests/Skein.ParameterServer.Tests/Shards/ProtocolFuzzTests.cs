@@ -9,6 +9,7 @@ using Skein.TestKit;
 namespace Skein.ParameterServer.Tests.Shards;
 
 /// <summary>Seeded fuzzing of the parsers of the protocol between workers and shards.</summary>
+[Trait("Tier", "Full")]
 public sealed class ProtocolFuzzTests : IDisposable
 {
     private static readonly ShardLayout Layout = new([new("w", 0, 3, 0), new("b", 0, 1, 0)], [new TableSpec("items", 10, 2, 0, 0)]);

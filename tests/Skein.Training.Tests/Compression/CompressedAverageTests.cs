@@ -4,6 +4,7 @@ using Skein.Training.Compression;
 
 namespace Skein.Training.Tests.Compression;
 
+[Trait("Tier", "Full")]
 public class CompressedAverageTests
 {
     private static readonly ParameterPlace[] Places =
@@ -76,7 +77,6 @@ public class CompressedAverageTests
     [InlineData("topk:0.05", 3)]
     [InlineData("randomk:0.05", 2)]
     [InlineData("powersgd:2", 3)]
-    [Trait("Tier", "Full")]
     public async Task Over_time_everything_gets_through(string method, int ranks)
     {
         // What error feedback promises (invariant 5): the sum of the averages and of what is still kept is the sum of the
