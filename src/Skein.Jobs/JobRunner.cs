@@ -127,13 +127,13 @@ public sealed record JobRunner
         if (cancellationToken.IsCancellationRequested && !LauncherEnvironment.HasRank()) return new(ExitCodes.Interrupted, null);
         if (StrategyTable.IsFederated(spec.Strategy)) return await FederatedTraining.RunAsync(spec, this, cancellationToken);
         TrainOptions options = JobResolver.Validate(spec) with { Runner = this };
-        if (DataRules.ResumesFirst(options))
+        if (DataRules.OfResumed(options) is { } rules)
         {
-            options = JobResolver.Validate(spec with { DataRules = DataRules.First }) with { Runner = this };
+            options = JobResolver.Validate(spec with { DataRules = rules }) with { Runner = this };
         }
 
         StrategyTable.ReportUnused(spec, options.StrategyKind);
-        if (!SharedReading.AppliesTo(options)) options = WorkerData.Prepare(options);
+        if (!WorkerData.IsReadTogether(options)) options = WorkerData.Prepare(options);
         if (options is { Strategy: ServerTraining, Defaults.MaxGradientNorm: { } norm } && LaunchSettings.SpeaksForJob)
         {
             NoticeLog.Raise(NoticeCode.UnusedOption,

@@ -48,6 +48,9 @@ public sealed record PredictionOptions
     /// <summary>Stops the pass. No output is written.</summary>
     public CancellationToken CancellationToken { get; init; }
 
+    /// <summary>The ranks that divide the data. Each predicts a consecutive share, and all get the score of the whole.</summary>
+    internal ReadingGroup Group { get; init; } = ReadingGroup.Alone;
+
     /// <summary>The flags of the options that are set, of those that apply to some models only.</summary>
     internal IEnumerable<string> Given => new[]
     {

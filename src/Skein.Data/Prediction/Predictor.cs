@@ -25,6 +25,9 @@ public abstract class Predictor : IDisposable
     /// <summary>The preprocessing of a model that predicts once for each row of a table; null for any other.</summary>
     internal virtual Preprocessing.TablePreprocessor? RowPreprocessor => null;
 
+    /// <summary>Whether it takes only its share of the data from <see cref="PredictionOptions.Group"/>.</summary>
+    internal virtual bool DividesRows => false;
+
     /// <summary>
     /// Writes one row for each input row, in input order: <c>prediction</c> and, for classes, <c>probability_LABEL</c>. Other tasks,
     /// such as recommendations, write the rows that their guides describe. The file appears only when it is complete.

@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using System.Numerics;
 using System.Runtime.InteropServices;
 
 namespace Skein.Data;
@@ -18,46 +19,83 @@ public abstract class ReadingGroup(int rank, int size)
     /// <summary>The number of processes.</summary>
     public int Size => size;
 
+    internal int Rank => rank;
+
+    /// <summary>This process's place among those of its host, if each host has its own files. A host's ranks are consecutive.</summary>
+    internal (int Rank, int Count)? Host { get; init; }
+
+    /// <summary>Whether the data is the union of the hosts' own files.</summary>
+    internal bool HasLocalData => Host is not null;
+
+    /// <summary>This process's place among those that see the same files.</summary>
+    internal (int Rank, int Count) Peers => Host ?? (rank, size);
+
     /// <summary>Returns every process's value in rank order. Values are serializable as JSON.</summary>
     public abstract T[] AllGather<T>(T value);
 
-    /// <summary>Returns the values of all processes in rank order. Statistics merge through this.</summary>
+    /// <summary>Returns the values of all processes in rank order, at most 2 GiB in all. Statistics merge through this.</summary>
     internal T[] Concat<T>(params T[] own)
         where T : unmanaged =>
         size == 1 ? own : [.. MemoryMarshal.Cast<byte, T>(ConcatBytes(MemoryMarshal.AsBytes(own.AsSpan())))];
 
+    /// <summary>Returns the values of each process.</summary>
+    internal T[][] Gather<T>(T[] own)
+        where T : unmanaged => size == 1 ? [own] : Cut<T>(Concat(own), Concat(own.Length));
+
     /// <summary>Replaces each value by its sum over all processes.</summary>
-    internal void Sum(double[] values)
+    internal void Sum(double[] values) => SumInOrder(values);
+
+    /// <inheritdoc cref="Sum(double[])"/>
+    internal virtual void Sum(long[] values) => SumInOrder(values);
+
+    /// <summary>Returns the position of each process's first item among all, followed by the total.</summary>
+    internal long[] Starts(long count)
     {
-        double[] all = [.. Concat(values)];
-        Array.Clear(values);
-        for (int at = 0; at < all.Length; at++) values[at % values.Length] += all[at];
+        long[] starts = [0, .. Concat(count)];
+        for (int at = 1; at < starts.Length; at++) starts[at] += starts[at - 1];
+        return starts;
     }
+
+    /// <summary>Sends one array to each process, and returns the one from each.</summary>
+    internal virtual T[][] Exchange<T>(T[][] toRank)
+        where T : unmanaged => Array.ConvertAll(toRank, Gather)[rank];
+
+    /// <summary>Returns the rank that handles a well-mixed hash. Higher ranks own higher hashes.</summary>
+    internal int OwnerOf(ulong hash) => (int)Math.BigMul(hash, (ulong)size, out _);
 
     internal virtual byte[] ConcatBytes(ReadOnlySpan<byte> own) => [.. AllGather(own.ToArray()).SelectMany(static bytes => bytes)];
 
     /// <summary>Returns this process's share of the items: consecutive, in rank order, and possibly empty.</summary>
     internal T[] ShareOf<T>(T[] items) => items[(int)((long)items.Length * rank / size)..(int)((long)items.Length * (rank + 1) / size)];
 
-    /// <summary>Runs this process's work, and returns the results of all. If any finds bad data, all throw its error.</summary>
-    internal T[] Run<T>(Func<T> work)
-    {
-        if (size == 1) return [work()];
-        Outcome<T> own;
-        try
-        {
-            own = new(work(), null);
-        }
-        catch (InvalidDataException error)
-        {
-            own = new(default, error.Message);
-        }
+    /// <summary>Like <see cref="Together{T}"/>, but returns the results of all processes.</summary>
+    internal T[] Run<T>(Func<T> work) => size == 1 ? [work()] : AllGather(Together(work));
 
-        Outcome<T>[] all = AllGather(own);
-        return all.Select(static outcome => outcome.Error).OfType<string>().FirstOrDefault() is { } message
-            ? throw new InvalidDataException(message)
-            : Array.ConvertAll(all, static outcome => outcome.Result!);
+    /// <summary>Runs work that makes no collective call. If any process finds bad data, all throw the first one's error.</summary>
+    internal T Together<T>(Func<T> work)
+    {
+        if (size == 1) return work();
+        (T? result, string? failure) = (default, null);
+        WaitForAll(() =>
+        {
+            try
+            {
+                result = work();
+            }
+            catch (Exception error) when (error is InvalidDataException or FileNotFoundException or UnauthorizedAccessException)
+            {
+                failure = error.Message;
+            }
+        });
+        return AllGather(failure).OfType<string>().FirstOrDefault() is { } message ? throw new InvalidDataException(message) : result!;
     }
+
+    /// <inheritdoc cref="Together{T}"/>
+    internal void Together(Action work) => Together(() =>
+    {
+        work();
+        return true;
+    });
 
     /// <summary>Throws unless all processes describe their data alike.</summary>
     internal void CheckSame(string name, string description)
@@ -66,11 +104,27 @@ public abstract class ReadingGroup(int rank, int size)
         if (Array.FindIndex(all, other => other != all[0]) is >= 0 and var other)
         {
             throw new InvalidDataException(
-                $"{name} has {all[0]} on rank 0, but {all[other]} on rank {other}: give every host the same data");
+                $"the hosts' data differ: {name} has {all[0]} on rank 0, but {all[other]} on rank {other}: give every host the same data");
         }
     }
 
-    private sealed record Outcome<T>(T? Result, string? Error);
+    /// <summary>Runs work that may take much longer in one process than in the others.</summary>
+    private protected virtual void WaitForAll(Action work) => work();
+
+    private static T[][] Cut<T>(ReadOnlySpan<T> all, int[] lengths)
+    {
+        var parts = new T[lengths.Length][];
+        for (int part = 0; part < parts.Length; all = all[lengths[part++]..]) parts[part] = all[..lengths[part]].ToArray();
+        return parts;
+    }
+
+    private void SumInOrder<T>(T[] values)
+        where T : unmanaged, INumber<T>
+    {
+        T[] all = [.. Concat(values)];
+        Array.Clear(values);
+        for (int at = 0; at < all.Length; at++) values[at % values.Length] += all[at];
+    }
 
     private sealed class OneProcess() : ReadingGroup(0, 1)
     {

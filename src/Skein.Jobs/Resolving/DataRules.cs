@@ -7,27 +7,28 @@ namespace Skein.Jobs;
 internal static class DataRules
 {
     /// <summary>The version of runs and checkpoints that record none, and that of new runs.</summary>
-    public const int First = 1, Current = 2;
+    public const int First = 1, Current = 3;
 
     /// <summary>Returns the version that a job records; null for a named workload.</summary>
     public static int? Of(JobSpec spec) => DataChoice.NamesData(spec) ? spec.DataRules ?? Current : null;
 
-    /// <summary>Returns whether a job leaves the version open, and resumes a checkpoint of the first one.</summary>
-    public static bool ResumesFirst(TrainOptions options)
+    /// <summary>Returns the version of the checkpoint that a job resumes, if it is an earlier one and the job names none.</summary>
+    public static int? OfResumed(TrainOptions options)
     {
-        if (options.Spec.DataRules is not null || !DataChoice.NamesData(options.Spec)) return false;
+        if (options.Spec.DataRules is not null || !DataChoice.NamesData(options.Spec)) return null;
         CheckpointSettings settings = options.Checkpoints;
         try
         {
             CheckpointIndex? latest = settings.Resume
                 ? new CheckpointFolder(settings.StorageOf(options.RunDirectory ?? RunFiles.LauncherDirectory ?? "")).Latest(static _ => { })
                 : null;
-            return (latest ?? settings.ResumeFrom?.Open().Index) is { DataRules: null or First };
+            latest ??= settings.ResumeFrom?.Open().Index;
+            return latest is { DataRules: null or < Current } ? latest.DataRules ?? First : null;
         }
         catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
         {
             // Resuming reports what is wrong with the checkpoint.
-            return false;
+            return null;
         }
     }
 }

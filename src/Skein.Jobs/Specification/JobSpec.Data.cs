@@ -80,9 +80,16 @@ public sealed partial record JobSpec
     /// <summary>Version of the rules that split and preprocess the data. A resumed run keeps the one that it started with.</summary>
     [JobOption(
         HelpGroup.Data, "--data-rules", "N",
-        "Version of the split and preprocessing; 1 repeats older runs, and splits duplicates [default: 2, or the resumed run's]",
-        AtLeast = 1, AtMost = 2, For = Strategies.Workers)]
+        "Version of the split and preprocessing; 1 and 2 repeat older runs [default: 3, or the resumed run's]",
+        AtLeast = 1, AtMost = 3, For = Strategies.Workers)]
     public int? DataRules { get; init; }
+
+    /// <summary>
+    /// Whether each host has its own files under the data's path. The job trains on their union, in the order of the hosts' node ranks.
+    /// Otherwise hosts whose data differ are refused. An elastic job refuses it, because a lost host would take its rows with it.
+    /// </summary>
+    [JobOption(HelpGroup.Data, "--local-data", "Each host has its own files: train on their union", For = Strategies.Workers)]
+    public bool LocalData { get; init; }
 
     /// <summary>Longer side, in pixels, that images are resized to.</summary>
     [JobOption(

@@ -51,7 +51,7 @@ internal static class TrainWorker
         ProcessGroup? group = null;
         try
         {
-            if (SharedReading.AppliesTo(options))
+            if (WorkerData.IsReadTogether(options))
             {
                 group = await ProcessGroup.InitializeAsync(place, interruption.Token);
                 options.Runner.Ranks?.CheckRows(group);

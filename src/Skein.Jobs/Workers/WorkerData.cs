@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
 using Skein.Workloads;
 
 namespace Skein.Jobs;
@@ -6,6 +7,11 @@ namespace Skein.Jobs;
 /// <summary>Reads a job's data in the processes that train on it.</summary>
 internal static class WorkerData
 {
+    /// <summary>Returns whether this process is a rank that checks the data with the others, after the rendezvous.</summary>
+    public static bool IsReadTogether(TrainOptions options) =>
+        LauncherEnvironment.HasRank() && LauncherEnvironment.Read() is { WorldSize: > 1, Elastic: null } && options.Strategy.HasGroup
+        && options.HasOwnData && DataChoice.NamesData(options.Spec);
+
     /// <summary>Prepares the data, fills in the defaults that suit it, and describes it to the user.</summary>
     public static TrainOptions Prepare(TrainOptions job, ProcessGroup? group = null)
     {

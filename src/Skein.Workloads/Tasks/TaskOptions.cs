@@ -111,6 +111,9 @@ internal sealed record TaskOptions
     /// <summary>Whether the data is to be split and preprocessed as the first release did, for a run that it started.</summary>
     public bool HasFirstRules => DataRules == 1;
 
+    /// <summary>Whether a large table is to be treated as it was before ranks divided the rows: by rules 1 or 2.</summary>
+    public bool HasEarlierRules => DataRules < 3;
+
     [JsonIgnore]
     public TableOptions Reading =>
         TableOptions.Parse(Separator, Decimal, DateOrder, Header, Encoding, Sheet, Missing) with { SkipBadRows = SkipBadRows };

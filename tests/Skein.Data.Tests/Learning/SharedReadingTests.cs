@@ -1,4 +1,3 @@
-using System.Text.Json;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 using Skein.Data.Tests.Images;
@@ -95,26 +94,6 @@ public sealed class SharedReadingTests : TableTest
         });
     }
 
-    private static async Task<T[]> RunAsync<T>(int ranks, Func<int, ReadingGroup, T> body)
-    {
-        using var barrier = new Barrier(ranks);
-        var messages = new string[ranks];
-        return await Task.WhenAll(Enumerable.Range(0, ranks).Select(rank => Task.Factory.StartNew(
-            () => body(rank, new Threads(rank, messages, barrier)), CancellationToken.None, TaskCreationOptions.LongRunning,
-            TaskScheduler.Default)));
-    }
-
-    private sealed class Threads(int rank, string[] messages, Barrier barrier) : ReadingGroup(rank, messages.Length)
-    {
-        private readonly int own = rank;
-
-        public override T[] AllGather<T>(T value)
-        {
-            messages[own] = JsonSerializer.Serialize(value);
-            Assert.True(barrier.SignalAndWait(TimeSpan.FromMinutes(2)));
-            T[] all = [.. messages.Select(static message => JsonSerializer.Deserialize<T>(message)!)];
-            Assert.True(barrier.SignalAndWait(TimeSpan.FromMinutes(2)));
-            return all;
-        }
-    }
+    private static Task<T[]> RunAsync<T>(int ranks, Func<int, ReadingGroup, T> body) =>
+        Task.Run(() => ThreadGroup.Run(ranks, group => body(group.Rank, group)));
 }
