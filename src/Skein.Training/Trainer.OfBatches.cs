@@ -337,12 +337,12 @@ public class Trainer<TBatch>
     internal Task<TrainingReport?> FitUntilResizeAsync(Dataset<TBatch> data, int epochs, CancellationToken cancellationToken) => calls.Fit(
         token => new FitRunner<TBatch>(this, new IndexedSource<TBatch>(this, data), epochs).Run(mayResize: true, token), cancellationToken);
 
-    /// <inheritdoc cref="Predictor.Predict"/>
+    /// <inheritdoc cref="DatasetPredictor.Predict"/>
     private protected Task<Tensor> Predict<TInput>(
         Dataset<TInput> data, Action begin, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
     {
-        Predictor.Check(data);
-        var predictor = new Predictor(Core, BatchSize, StepsAhead);
+        DatasetPredictor.Check(data);
+        var predictor = new DatasetPredictor(Core, BatchSize, StepsAhead);
         return calls.Run("predict", token => predictor.Predict(data, begin, predict, token), cancellationToken);
     }
 

@@ -74,6 +74,7 @@ internal static class JobResolver
         return Usage.Refusing(Usage.IsBadDataOrArgument, () =>
         {
             TaskOptions options = job.Spec.ToTaskOptions(SharedReading.Of(group));
+            options = options with { NeedsAllRows = !job.Strategy.DividesRows };
             if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
             return FillDefaults(job with { Data = job.Task.Prepare(options) });
         });

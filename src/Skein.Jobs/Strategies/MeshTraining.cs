@@ -70,6 +70,8 @@ internal sealed class MeshTraining : TrainStrategy
 
     public override bool LeavesOutNonFinite { get; }
 
+    public override bool DividesRows => schedule is null && !DividesLayers && spec.Compression is null;
+
     public override bool IsElastic => true;
 
     public override string? WhyNotRepeatable => null;

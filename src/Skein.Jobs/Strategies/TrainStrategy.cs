@@ -38,6 +38,9 @@ internal abstract class TrainStrategy(string name)
     /// <summary>True when every worker ends with the whole model and is still there, so that they can divide the scoring.</summary>
     public virtual bool ScoresTogether => false;
 
+    /// <summary>True when a step's result does not depend on which worker has which sample, so each can hold a range of rows.</summary>
+    public virtual bool DividesRows => false;
+
     /// <summary>True when a step with a non-finite loss is skipped.</summary>
     public virtual bool LeavesOutNonFinite => false;
 

@@ -50,8 +50,10 @@ internal abstract class WorkerFit : IAsyncDisposable
     protected TaskData Data => Options.Data!;
 
     // Each of them needs a further copy of a network. The datasets of a user's own workload may already be each rank's share.
-    private SharedReading? Scorers => Worker.Group is { WorldSize: > 1 } group && Options.Strategy.ScoresTogether
+    private SharedReading? Scorers => Worker.Group is { WorldSize: > 1 } group && (Options.Strategy.ScoresTogether || IsDivided)
         && Data is { IsScored: true, Options.Data.Length: > 0, Task.Traits.HasLargeModels: false } ? new(group) : null;
+
+    private bool IsDivided => (Data.Splits?.Train.Division ?? Data.Splits?.Test.Division) is not null;
 
     /// <summary>Trains to the end.</summary>
     /// <exception cref="TrainingCanceledException">Any rank was cancelled.</exception>

@@ -74,6 +74,12 @@ public abstract class Dataset<TBatch>
     /// <summary>True if the other ranks have different samples.</summary>
     internal virtual bool IsOfThisRank => false;
 
+    /// <summary>The samples that each rank holds; null if this one holds all.</summary>
+    internal virtual Division? Division => null;
+
+    /// <summary>The indices that this rank can gather; possibly none.</summary>
+    internal (int First, int Count) Owned => Division is { } division ? division.RangeOf(division.Rank) : (0, Count);
+
     /// <summary>True if a batch is only copied, so that nothing is gained by reading ahead.</summary>
     internal virtual bool IsInMemory => false;
 
@@ -99,6 +105,8 @@ public abstract class Dataset<TBatch>
         }
 
         protected internal override Dataset<TBatch> ForEpoch(long seed, int epoch) => new Part(source.ForEpoch(seed, epoch), indices);
+
+        internal override Division? Division => source.Division?.Among(indices);
 
         internal override bool IsOfThisRank => source.IsOfThisRank;
 
@@ -131,6 +139,8 @@ public abstract class Dataset<TBatch>
         protected internal override EpochOrder? Shuffle(long seed, int epoch) => source.Shuffle(seed, epoch);
 
         protected internal override Dataset<TOther> ForEpoch(long seed, int epoch) => source.ForEpoch(seed, epoch).Select(transform);
+
+        internal override Division? Division => source.Division;
 
         internal override bool IsOfThisRank => source.IsOfThisRank;
 

@@ -13,6 +13,9 @@ internal abstract class StepSamples<TBatch> : IDisposable
     /// <summary>The samples of all ranks.</summary>
     public abstract int GlobalCount { get; }
 
+    /// <summary>Whether the ranks' samples should be alike. Ranges of sorted data are not, so their losses may differ.</summary>
+    public virtual bool IsComparable => true;
+
     /// <summary>The number of micro-batches on this rank.</summary>
     public abstract int MicroBatches { get; }
 
@@ -42,24 +45,26 @@ internal abstract class StepSamples<TBatch> : IDisposable
 /// <param name="data">The data.</param>
 /// <param name="device">The model's.</param>
 /// <param name="order">The epoch's order.</param>
-/// <param name="share">This rank's part of the step.</param>
+/// <param name="share">This rank's part of the step. Of a divided dataset, it takes only the samples that it owns.</param>
 /// <param name="accumulation">Into how many micro-batches it is cut.</param>
 internal sealed class SharedSamples<TBatch>(
     Dataset<TBatch> data, Device device, EpochOrder order, SampleRange share, int accumulation)
     : StepSamples<TBatch>
 {
-    private readonly long[] indices = IndicesAt(order, share.Start, share.Count);
+    private readonly long[] indices = OwnedOf(data, IndicesAt(order, share.Start, share.Count));
     private TBatch[] read = [];
     private IReadOnlyList<IDisposable> made = [];
 
-    public override int Count => share.Count;
+    public override int Count => indices.Length;
+
+    public override bool IsComparable => data.Division is null;
 
     public override int GlobalCount => share.GlobalBatchSize;
 
-    public override int MicroBatches => Math.Min(accumulation, share.Count);
+    public override int MicroBatches => Math.Min(accumulation, Count);
 
     public override int MostMicroBatches(int ranks) =>
-        Math.Min(accumulation, DistributedSampler.Split(share.GlobalBatchSize, ranks, 0).Count);
+        Math.Min(accumulation, DistributedSampler.Split(share.GlobalBatchSize, data.Division is null ? ranks : 1, 0).Count);
 
     public override int SizeOf(int index) => index < MicroBatches ? Slice(index).Count : 1;
 
@@ -67,7 +72,7 @@ internal sealed class SharedSamples<TBatch>(
 
     public override ReadOnlySpan<long> PlacesOf(int index)
     {
-        if (index >= MicroBatches) return IndicesAt(order, 0, 1);
+        if (index >= MicroBatches) return data.Division is null ? IndicesAt(order, 0, 1) : [data.Owned.First];
         (int first, int count) = Slice(index);
         return indices.AsSpan(first, count);
     }
@@ -93,7 +98,20 @@ internal sealed class SharedSamples<TBatch>(
         read = batches;
     }
 
-    private (int First, int Count) Slice(int index) => DistributedSampler.Split(share.Count, MicroBatches, index);
+    private (int First, int Count) Slice(int index) => DistributedSampler.Split(Count, MicroBatches, index);
+
+    private static long[] OwnedOf(Dataset<TBatch> data, long[] samples)
+    {
+        if (data.Division is null) return samples;
+        ((int first, int count), int kept) = (data.Owned, 0);
+        foreach (long sample in samples)
+        {
+            samples[kept] = sample;
+            kept += (ulong)(sample - first) < (ulong)count ? 1 : 0;
+        }
+
+        return samples[..kept];
+    }
 
     private static long[] IndicesAt(EpochOrder order, int start, int count)
     {

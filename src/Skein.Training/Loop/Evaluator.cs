@@ -32,9 +32,6 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         objective.Begin(Strategy);
         Device device = state.Device;
         int[] counts = TrainingAgreement.CountsOfRanks(Strategy, data);
-        DistributedSampler sampler = data.IsOfThisRank
-            ? new DistributedSampler(data.Count, OwnBatchSize, 0, 1, shuffle: false)
-            : new DistributedSampler(data.Count, batchSize, Strategy.Rank, Strategy.WorldSize, shuffle: false);
         var totals = new EvaluationTotals();
         foreach (SharedSamples<TBatch> step in ReadAhead.Of(Steps(), data.IsInMemory ? 0 : prefetch))
         {
@@ -59,11 +56,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         TrainingInstruments.Record(report);
         return report;
 
-        // Ranks that have fewer samples of their own go on with passes that count nothing, where others need them.
-        IEnumerable<SharedSamples<TBatch>> Steps() => Enumerable.Range(0, sampler.BatchesPerEpoch)
-            .Select(sampler.Share)
-            .Concat(Enumerable.Repeat(
-                default(SampleRange), data.IsOfThisRank ? ((counts.Max() - 1) / OwnBatchSize) + 1 - sampler.BatchesPerEpoch : 0))
+        IEnumerable<SharedSamples<TBatch>> Steps() => Shares(data, counts.Max())
             .Where(share => share.Count > 0 || Strategy.Layout.ForwardIsCollective)
             .Select(share => new SharedSamples<TBatch>(data, device, EpochOrders.Sequential, share, 1));
 
@@ -79,5 +72,18 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
             foreach (SharedSamples<TBatch> step in Steps().Take(1)) Measure(step, first);
             return first.IsFinite;
         }
+    }
+
+    // Every rank gets as many ranges as the one with the most samples, because a forward pass may need all ranks.
+    private IEnumerable<SampleRange> Shares(Dataset<TBatch> data, int most)
+    {
+        if (data is { IsOfThisRank: false, Division: null })
+        {
+            var sampler = new DistributedSampler(data.Count, batchSize, Strategy.Rank, Strategy.WorldSize, shuffle: false);
+            return Enumerable.Range(0, sampler.BatchesPerEpoch).Select(sampler.Share);
+        }
+
+        ((int first, int count), int size) = (data.Owned, OwnBatchSize);
+        return Enumerable.Sequence(0, most - 1, size).Select(at => new SampleRange(first + at, Math.Clamp(count - at, 0, size), size));
     }
 }

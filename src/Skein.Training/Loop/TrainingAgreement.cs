@@ -28,6 +28,15 @@ internal static class TrainingAgreement
     /// <summary>Returns each rank's number of samples, or a single number if all ranks have the same dataset. Collective.</summary>
     public static int[] CountsOfRanks<TBatch>(Strategy strategy, Dataset<TBatch> data)
     {
+        if (data.Division is { } division)
+        {
+            return (division.Rank, division.Ranks) == (strategy.Rank, strategy.WorldSize)
+                ? [.. Enumerable.Range(0, division.Ranks).Select(rank => division.RangeOf(rank).Count)]
+                : throw new InvalidOperationException(
+                    $"the data was loaded for rank {division.Rank} of {division.Ranks}, but this is rank {strategy.Rank} of "
+                    + $"{strategy.WorldSize}: load it again");
+        }
+
         if (!data.IsOfThisRank) return [data.Count];
         CheckSynchronous(strategy, "per-rank datasets");
         var counts = new double[strategy.WorldSize + 1];

@@ -56,6 +56,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         source.Advance(samples);
         fit.Tally.Add(outcome, samples.GlobalCount);
         StepInfo info = Describe(outcome, Stopwatch.GetElapsedTime(start), state.Strategy.CommunicationTime - waitedBefore);
+        if (!samples.IsComparable) info = info with { OwnLoss = null };
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepEnd(fit, info with { Metrics = fit.Metrics });
         state.Metrics.Clear();
         state.Schedules.EndStep(state.Position, outcome.Loss);

@@ -47,7 +47,8 @@ internal sealed class DetectionDataset(
         return scope.MoveToOuter(epochSeed is null ? features : Apply(changes, features), targets.to(device));
     }
 
-    protected override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) => augmentation == ImageAugmentation.None
+    protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>
+        augmentation == ImageAugmentation.None
         ? this
         : new DetectionDataset(images, input, loss, augmentation, new SplitMix64(seed, ~epoch).Next(int.MaxValue));
 

@@ -74,5 +74,6 @@ internal sealed class SequenceDataset : Dataset<(Tensor Features, Tensor Labels)
         return (tensor(inputs, isPacked ? [samples.Length, planes, length] : shape, device: device), tensor(labels, shape, device: device));
     }
 
-    protected override EpochOrder Shuffle(long seed, int epoch) => LengthGroups.Shuffle(Count, at => lengths[at], seed, epoch);
+    protected internal override EpochOrder Shuffle(long seed, int epoch) =>
+        LengthGroups.Shuffle(Count, at => lengths[at], seed, epoch);
 }

@@ -45,7 +45,8 @@ internal sealed class ImageDataset(
         return (Standardize(pixels.to(device), preprocessing), tensor(labels, device: device));
     }
 
-    protected override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) => augmentation == ImageAugmentation.None
+    protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>
+        augmentation == ImageAugmentation.None
         ? this
         : new ImageDataset(images, preprocessing, augmentation, new SplitMix64(seed, ~epoch).Next(int.MaxValue));
 

@@ -17,13 +17,15 @@ internal sealed class BatchScorer(nn.Module<Tensor, Tensor> model, ReadingGroup 
     /// <summary>The mean loss of the last rows, over all ranks.</summary>
     public double? Loss { get; private set; }
 
-    /// <summary>Returns this rank's batches. They are the same on any number of ranks, so rounding is too.</summary>
+    /// <summary>Returns this rank's batches. Those of undivided rows are the same on any number of ranks, so rounding is too.</summary>
     public static IEnumerable<long[]> Share(Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, int size = NetworkBatch)
     {
         int[]? order =
             rows is InMemoryDataset { Lengths: { } lengths } ? [.. Enumerable.Range(0, rows.Count).OrderBy(i => lengths[i])] : null;
-        return peers.ShareOf([.. Enumerable.Range(0, (int)((rows.Count + size - 1L) / size))]).Select(batch =>
-            Enumerable.Range(batch * size, Math.Min(size, rows.Count - (batch * size))).Select(i => (long)(order?[i] ?? i)).ToArray());
+        (int first, int count) = rows.Owned;
+        int[] starts = [.. Enumerable.Range(0, (int)((count + size - 1L) / size)).Select(batch => batch * size)];
+        return (rows.Division is null ? peers.ShareOf(starts) : starts).Select(start =>
+            Enumerable.Range(first + start, Math.Min(size, count - start)).Select(i => (long)(order?[i] ?? i)).ToArray());
     }
 
     /// <summary>Passes the indices, predictions and true targets of each batch to <paramref name="add"/>.</summary>

@@ -19,11 +19,12 @@ internal sealed class NetworkData : SampleData
 
     public override Workload Network => workload;
 
-    /// <summary>Copies the first samples of a dataset into memory, for code that needs only an example.</summary>
+    /// <summary>Copies this rank's first samples of a dataset into memory, for code that needs only an example.</summary>
     public static InMemoryDataset SampleOf(Dataset<(Tensor Features, Tensor Labels)> data, int count)
     {
         using var scope = NewDisposeScope();
-        (Tensor features, Tensor labels) = data.Gather([.. Enumerable.Sequence(0L, Math.Min(count, data.Count) - 1, 1)], CPU);
+        (int first, int owned) = data.Owned;
+        (Tensor features, Tensor labels) = data.Gather([.. Enumerable.Range(first, Math.Clamp(owned, 1, count))], CPU);
         return new InMemoryDataset(features, labels);
     }
 

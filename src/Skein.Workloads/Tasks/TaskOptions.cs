@@ -98,6 +98,9 @@ internal sealed record TaskOptions
     /// <summary>Whether the strategy needs all batches to have the same shape.</summary>
     public bool NeedsFixedShapes { get; init; }
 
+    /// <summary>Whether every rank must be able to read every row, so that datasets cannot be divided.</summary>
+    public bool NeedsAllRows { get; init; }
+
     /// <summary>Whether each rank loads only its own part of a pretrained model's weights.</summary>
     public bool DefersWeights { get; init; }
 

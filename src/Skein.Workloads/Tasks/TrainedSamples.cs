@@ -108,10 +108,12 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
     private static long[] HashesOf(Dataset<(Tensor Features, Tensor Labels)> data, int most, Func<Tensor, Tensor> input, ReadingGroup peers)
     {
         int count = Math.Min(most, data.Count);
-        return peers.Concat(Array.ConvertAll(peers.ShareOf([.. Enumerable.Range(0, count)]), i =>
+        (int first, int share) = data.ShareOf(peers);
+        IEnumerable<long> rows = Enumerable.Range(0, count).Select(i => (long)i * data.Count / count);
+        return peers.Concat(Array.ConvertAll([.. rows.Where(row => row >= first && row < first + share)], row =>
         {
             using var scope = NewDisposeScope();
-            Tensor features = input(data.Gather([(long)i * data.Count / count], CPU).Features).contiguous();
+            Tensor features = input(data.Gather([row], CPU).Features).contiguous();
             // 48 bits, which every JSON reader holds exactly.
             return BinaryPrimitives.ReadInt64LittleEndian(SHA256.HashData(features.bytes)) >>> 16;
         }));

@@ -125,5 +125,6 @@ internal sealed class TextDataset : Dataset<(Tensor Features, Tensor Labels)>
         return (tensor(values, [rows.Length, 3, length], device: device), labels);
     }
 
-    protected override EpochOrder Shuffle(long seed, int epoch) => LengthGroups.Shuffle(Count, at => texts.Tokens[at].Length, seed, epoch);
+    protected internal override EpochOrder Shuffle(long seed, int epoch) =>
+        LengthGroups.Shuffle(Count, at => texts.Tokens[at].Length, seed, epoch);
 }

@@ -50,7 +50,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     public override FitProgress Start(int epochs)
     {
         State.Checkpoints.RecordOrder(() => SampleOrder.Of(data, count, trainer.Seed, trainer.Shuffle));
-        sampler = CreateSampler(count, strategy.Rank, strategy.WorldSize);
+        sampler = data.Division is null ? CreateSampler(count, strategy.Rank, strategy.WorldSize) : CreateSampler(count, 0, 1);
         ownShare = data.IsOfThisRank ? OwnShare.Of(data.Count, strategy.Rank, trainer.Seed)
             : trainer.Partition is { } partition ? OwnShare.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed)
             : null;

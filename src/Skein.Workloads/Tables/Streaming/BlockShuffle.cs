@@ -5,7 +5,7 @@ namespace Skein.Workloads.Tables;
 
 /// <summary>
 /// One epoch's order for rows on disk. The rows are cut into small blocks, and the blocks into up to 512 consecutive strata. Each window of
-/// the epoch takes one random block from every stratum, so it is a fair sample even of sorted data, and shuffles their rows uniformly. Any
+/// the epoch takes one random block from every stratum, so it is a fair sample even of sorted data, and shuffles their rows. Any
 /// position is reached without computing the earlier windows. Not thread-safe.
 /// </summary>
 internal sealed class BlockShuffle
@@ -16,11 +16,15 @@ internal sealed class BlockShuffle
     private readonly long seed;
     private readonly int[] windows, rotations, starts, rows;
     private readonly Action<(int First, int Count)[]>? prefetch;
+    private readonly bool isEven;
     private int current = -1;
 
-    private BlockShuffle(int count, int blockRows, int windowCount, SplitMix64 random, Action<(int, int)[]>? prefetch)
+    private BlockShuffle(int count, int rowBytes, SplitMix64 random, Action<(int, int)[]>? prefetch, bool isEven)
     {
-        (this.count, this.blockRows, this.prefetch, seed) = (count, blockRows, prefetch, (long)random.State);
+        (this.count, this.isEven, blockRows, seed) = (count, isEven, BlockRows(rowBytes), (long)random.State);
+        // A block of one row is read whole when it is needed, and a window of them may exceed the memory.
+        this.prefetch = blockRows > 1 ? prefetch : null;
+        int windowCount = Ceiling(Ceiling(count, blockRows), MostStrata);
         windows = [.. Enumerable.Range(0, windowCount)];
         random.Shuffle<int>(windows);
         rotations = new int[Ceiling(Ceiling(count, blockRows), windowCount)];
@@ -38,11 +42,27 @@ internal sealed class BlockShuffle
     /// <param name="seed">The trainer's seed.</param>
     /// <param name="epoch">The epoch.</param>
     /// <param name="prefetch">Receives the blocks of each window once, up to a window before its rows are needed.</param>
-    public static EpochOrder? For(int count, int rowBytes, long seed, int epoch, Action<(int First, int Count)[]>? prefetch = null)
+    public static EpochOrder? For(int count, int rowBytes, long seed, int epoch, Action<(int First, int Count)[]>? prefetch = null) =>
+        count <= BlockRows(rowBytes) * MostStrata ? null : new BlockShuffle(count, rowBytes, new(seed, epoch), prefetch, false).Read;
+
+    /// <summary>
+    /// Like <see cref="For"/>, but the strata take turns. Every range of the rows then has nearly its exact share of every batch, so ranks
+    /// that own such ranges do not wait for each other.
+    /// </summary>
+    public static EpochOrder Even(int count, int rowBytes, long seed, int epoch, Action<(int First, int Count)[]>? prefetch = null) =>
+        new BlockShuffle(count, rowBytes, new(seed, epoch), prefetch, true).Read;
+
+    private static int BlockRows(int rowBytes) => Math.Clamp(BlockBytes / rowBytes, 1, MostBlockRows);
+
+    // Alternates between the halves at every scale, like a scrambled van der Corput sequence (Owen 1995).
+    private static T[] Alternate<T>(T[] items, ref SplitMix64 random)
     {
-        int blockRows = Math.Clamp(BlockBytes / rowBytes, 1, MostBlockRows), windows = Ceiling(Ceiling(count, blockRows), MostStrata);
-        // A block of one row is read whole when it is needed, and a window of them may exceed the memory.
-        return windows == 1 ? null : new BlockShuffle(count, blockRows, windows, new(seed, epoch), blockRows > 1 ? prefetch : null).Read;
+        if (items.Length < 2) return items;
+        if (random.Next(2) == 0) Array.Reverse(items);
+        int half = Ceiling(items.Length, 2);
+        T[] even = Alternate(items[..half], ref random), odd = Alternate(items[half..], ref random);
+        for (int i = 0; i < items.Length; i++) items[i] = (i % 2 == 0 ? even : odd)[i / 2];
+        return items;
     }
 
     private static int Ceiling(int dividend, int divisor) => ((dividend - 1) / divisor) + 1;
@@ -59,17 +79,42 @@ internal sealed class BlockShuffle
 
     private void Enter(int position)
     {
-        int found = Array.BinarySearch(starts, position), window = found >= 0 ? found : ~found - 1, length = 0;
+        int found = Array.BinarySearch(starts, position), window = found >= 0 ? found : ~found - 1;
         (int First, int Count)[] blocks = BlocksOf(window);
         if (current < 0 || window != current + 1) prefetch?.Invoke(blocks);
         if (window + 1 < windows.Length) prefetch?.Invoke(BlocksOf(window + 1));
+        if (isEven) TakeTurns(blocks, new(seed, window));
+        else Shuffle(blocks, new(seed, window));
+        current = window;
+    }
+
+    private void Shuffle((int First, int Count)[] blocks, SplitMix64 random)
+    {
+        int length = 0;
         foreach ((int first, int size) in blocks)
         {
             for (int row = 0; row < size; row++) rows[length++] = first + row;
         }
 
-        new SplitMix64(seed, window).Shuffle(rows.AsSpan(0, length));
-        current = window;
+        random.Shuffle(rows.AsSpan(0, length));
+    }
+
+    // The blocks share one permutation, and each rotates it by a random offset.
+    private void TakeTurns((int First, int Count)[] blocks, SplitMix64 random)
+    {
+        blocks = Alternate([.. blocks], ref random);
+        int[] permutation = [.. Enumerable.Range(0, blockRows)], offsets = new int[blocks.Length];
+        random.Shuffle<int>(permutation);
+        foreach (ref int offset in offsets.AsSpan()) offset = random.Next(blockRows);
+        int length = 0;
+        foreach (int place in permutation)
+        {
+            for (int block = 0; block < blocks.Length; block++)
+            {
+                int row = (place + offsets[block]) % blockRows;
+                if (row < blocks[block].Count) rows[length++] = blocks[block].First + row;
+            }
+        }
     }
 
     private (int First, int Count)[] BlocksOf(int window) =>

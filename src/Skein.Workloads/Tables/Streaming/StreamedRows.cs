@@ -63,7 +63,8 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
         }
     }
 
-    protected override EpochOrder? Shuffle(long seed, int epoch) => BlockShuffle.For(count, rowBytes, seed, epoch, Prefetch);
+    protected internal override EpochOrder? Shuffle(long seed, int epoch) =>
+        BlockShuffle.For(count, rowBytes, seed, epoch, Prefetch);
 
     /// <summary>Brings blocks into the page cache in the background. A failure is reported when their rows are gathered.</summary>
     private void Prefetch((int First, int Count)[] blocks) => Task.Factory.StartNew(

@@ -6,7 +6,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Runs a trainer's model over a dataset, shared among the ranks, and gathers the outputs in dataset order.</summary>
-internal sealed class Predictor(TrainerState state, int batchSize, int prefetch)
+internal sealed class DatasetPredictor(TrainerState state, int batchSize, int prefetch)
 {
     private const int MostDimensions = 8;
     private const int PieceElements = 1 << 20;

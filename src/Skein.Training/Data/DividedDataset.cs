@@ -1,0 +1,61 @@
+using static TorchSharp.torch;
+
+namespace Skein.Training.Data;
+
+/// <summary>Assigns a dataset's samples to the ranks, in consecutive ranges.</summary>
+/// <param name="Starts">The index of each rank's first sample, followed by the number of all.</param>
+/// <param name="Rank">This rank.</param>
+internal sealed record Division(long[] Starts, int Rank)
+{
+    public int Ranks => Starts.Length - 1;
+
+    public static Division Even(int count, int rank, int ranks) =>
+        new([.. Enumerable.Range(0, ranks + 1).Select(one => (long)count * one / ranks)], rank);
+
+    public (int First, int Count) RangeOf(int rank) => ((int)Starts[rank], (int)(Starts[rank + 1] - Starts[rank]));
+
+    /// <summary>Returns the division of a subset, whose indices ascend.</summary>
+    public Division Among(long[] indices) =>
+        new(Array.ConvertAll(Starts, start => Array.BinarySearch(indices, start) is var at && at < 0 ? ~(long)at : at), Rank);
+}
+
+/// <summary>
+/// A dataset of which each rank holds one range. Its count and indices are global, so global batch t holds the same samples on any number
+/// of ranks, and each rank computes those that it owns. That suits only strategies that sum exact gradients in every step.
+/// </summary>
+/// <param name="own">
+/// This rank's samples, which this object owns. If the range is empty: null, or any one sample for the dummy passes of a sharded model.
+/// </param>
+/// <param name="division">The ranges.</param>
+internal sealed class DividedDataset<TBatch>(Dataset<TBatch>? own, Division division) : Dataset<TBatch>, IDisposable
+{
+    public override int Count { get; } = checked((int)division.Starts[^1]);
+
+    /// <inheritdoc cref="InMemoryDataset.Order"/>
+    public Func<long, int, EpochOrder?>? Order { get; init; }
+
+    internal override Division Division => division;
+
+    internal override bool IsInMemory => own?.IsInMemory != false;
+
+    public override TBatch Gather(ReadOnlySpan<long> samples, Device device)
+    {
+        (int first, int count) = Owned;
+        if (own is null || samples.ContainsAnyExceptInRange(first, first + own.Count - 1L))
+        {
+            throw new InvalidOperationException(
+                $"rank {division.Rank} was asked for a sample of another rank; it holds {count} of {Count} samples, from index {first}");
+        }
+
+        var local = new long[samples.Length];
+        for (int i = 0; i < local.Length; i++) local[i] = samples[i] - first;
+        return own.Gather(local, device);
+    }
+
+    public void Dispose() => (own as IDisposable)?.Dispose();
+
+    protected internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
+
+    protected internal override Dataset<TBatch> ForEpoch(long seed, int epoch) =>
+        new DividedDataset<TBatch>(own?.ForEpoch(seed, epoch), division);
+}
