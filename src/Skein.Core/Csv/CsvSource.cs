@@ -61,15 +61,17 @@ internal sealed class CsvSource
     /// <param name="reader">From <see cref="Open"/>.</param>
     /// <param name="rows">Receives the records.</param>
     /// <param name="reject">Takes the error message for a record that does not fit the header.</param>
-    public void FindRows(CsvReader reader, List<int> rows, Action<string> reject)
+    /// <param name="first">The first line on which a row may start.</param>
+    /// <param name="end">The line from which rows are left out.</param>
+    public void FindRows(CsvReader reader, List<int> rows, Action<string> reject, long first = 0, long end = long.MaxValue)
     {
         rows.Clear();
         int last = reader.Count - 1;
         while (last > 0 && reader.WidthOf(last).Filled == 0) last--;
-        long end = last < 0 ? 0 : settings.KeepsFooter ? long.MaxValue : footer.StartFor(reader.FieldsOf(last));
+        if (last >= 0 && !settings.KeepsFooter) end = Math.Min(end, footer.StartFor(reader.FieldsOf(last)));
         for (int record = 0; record < reader.Count && reader.LineOf(record) < end; record++)
         {
-            if (!Table.IsData(reader, record)) continue;
+            if (reader.LineOf(record) < first || !Table.IsData(reader, record)) continue;
             if (Table.FindProblem(reader, record) is { } problem) reject(problem);
             else rows.Add(record);
         }

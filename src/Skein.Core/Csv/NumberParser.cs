@@ -23,6 +23,9 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
     /// <summary>The decimal mark, or 0 while it is unknown.</summary>
     internal char Mark => mark;
 
+    /// <summary>Takes the mark that the first number with one suggests, or 0, and returns the mark of the whole column.</summary>
+    private Func<char, char>? Settle { get; init; }
+
     /// <summary>Creates each column's parser from sample cells. In CSV, a column without evidence follows the others.</summary>
 #if NET9_0_OR_GREATER
     public static NumberParser[] Detect(int columns, int rows, Func<int, int, ReadOnlySpan<char>> cell, char? separator, char? decimalMark)
@@ -56,10 +59,14 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
         if (mark != 0) return TryParse(cell, mark, out value);
         if (!cell.ContainsAny('.', ',')) return TryParse(cell, '.', out value);
         bool point = TryParse(cell, '.', out _), comma = TryParse(cell, ',', out _);
-        mark = point && comma && cell.Contains(',') ? fallback : point ? '.' : comma ? ',' : '\0';
+        char own = point && comma && cell.Contains(',') ? fallback : point ? '.' : comma ? ',' : '\0';
+        if (point || comma) mark = Settle?.Invoke(own) ?? own;
         value = 0;
         return mark != 0 && TryParse(cell, mark, out value);
     }
+
+    /// <summary>Returns a parser in the same state, which leaves an unknown mark to <see cref="Settle"/> if that is given.</summary>
+    internal NumberParser Copy(Func<char, char>? settle = null) => new(mark, fallback) { Settle = settle };
 
     /// <summary>Returns the currency or percent sign of a number, or 0 if it has none.</summary>
     internal static char SignOf(ReadOnlySpan<char> cell) => cell.IndexOfAny(AnySign) is >= 0 and var at ? CellText.Narrow(cell[at]) : '\0';

@@ -6,6 +6,9 @@ using System.Text.RegularExpressions;
 namespace Skein.Data.Csv;
 
 /// <summary>Reads a text file in blocks of whole records. A block depends only on its offset, so it can be read again alone.</summary>
+/// <remarks>
+/// Blocks end with the last record before a multiple of 256 KiB, so readers that start at different records soon have the same blocks.
+/// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed partial class TextBlocks : IDisposable
 {
@@ -15,7 +18,7 @@ public sealed partial class TextBlocks : IDisposable
     // The masks that hide quotes from Sep: one that is part of a value, and one that opens a field that never closes.
     internal const char LiteralQuote = '\0', UnclosedQuote = '\u0001';
 
-    private const int BlockBytes = 256 << 10;
+    private const int BlockBytes = 256 << 10, LeadBytes = 32 << 10;
     private readonly Stream stream;
     private readonly string name;
     private readonly List<(int At, char Mask)> masks = [];
@@ -37,6 +40,9 @@ public sealed partial class TextBlocks : IDisposable
 
     /// <summary>The current block, without a byte order mark.</summary>
     public ReadOnlyMemory<byte> Bytes => buffer.AsMemory(Start..length);
+
+    /// <summary>The number of the first line after the current block.</summary>
+    internal long NextLine { get; private set; } = 1;
 
     internal bool HasUnclosedQuote => masks.Exists(static mask => mask.Mask == UnclosedQuote);
 
@@ -63,24 +69,27 @@ public sealed partial class TextBlocks : IDisposable
     }
 
     /// <summary>Continues at a block whose <see cref="Offset"/> and <see cref="Line"/> were recorded earlier.</summary>
-    public void Seek(long offset, long line) => (stream.Position, Offset, Line, filled, length) = (offset, offset, line, 0, 0);
+    public void Seek(long offset, long line) =>
+        (stream.Position, Offset, Line, NextLine, filled, length) = (offset, offset, line, line, 0, 0);
 
     /// <summary>Reads the next block. With a CSV <paramref name="separator"/>, line breaks inside quotes do not end a record.</summary>
     /// <exception cref="InvalidDataException">A row is above the limit, or the file is damaged or not text.</exception>
     public bool MoveNext(char? separator = null)
     {
-        Line += CountLines(buffer.AsSpan(0, length));
+        Line = NextLine;
         Offset += length;
         buffer.AsSpan(length..filled).CopyTo(buffer);
         filled -= length;
-        for (int size = BlockBytes; size <= MaxRowBytes; size *= 2)
+        for (int end = BlockBytes - (int)(Offset % BlockBytes); end < MaxRowBytes + BlockBytes; end += BlockBytes)
         {
+            int size = Math.Min(end, MaxRowBytes);
             if (size < filled) continue;
             Fill(size);
             length = Cut(separator, IsLast = filled < size);
             if (length == 0 && filled == size) continue;
             masks.RemoveAll(mask => mask.At >= length);
             foreach ((int at, char mask) in masks) buffer[at] = (byte)mask;
+            NextLine += CountLines(buffer.AsSpan(0, length));
             return length > 0;
         }
 
@@ -117,6 +126,16 @@ public sealed partial class TextBlocks : IDisposable
         Fill(BlockBytes);
         return buffer.AsSpan(Start..filled);
     }
+
+    /// <summary>
+    /// Continues a little before the block that holds a byte. That may be inside quotes, so the blocks that follow are a guess until
+    /// their offset is known to end another block.
+    /// </summary>
+    internal void SeekBefore(long position) => Seek(Math.Max(0, position - (position % BlockBytes) - LeadBytes), 1);
+
+    /// <summary>Returns the line of a byte of the file, or null if it comes after the current block.</summary>
+    internal long? LineAt(long position) =>
+        position < Offset + length ? Line + CountLines(buffer.AsSpan(0, (int)Math.Max(0, position - Offset))) : null;
 
     private static int CountLines(ReadOnlySpan<byte> text) =>
         text.Count((byte)'\n') + (text.Contains((byte)'\r') ? text.Count((byte)'\r') - text.Count("\r\n"u8) : 0);

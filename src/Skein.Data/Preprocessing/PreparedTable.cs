@@ -127,9 +127,7 @@ public sealed class PreparedTable
         Dictionary<string, ColumnType> types = [];
         foreach ((string column, ColumnType type) in task.ColumnTypes) types[table.GetColumn(column)] = type;
         if (task is { HasTarget: true, IsClassification: { } classes }) types[target] = classes ? ColumnType.Category : ColumnType.Number;
-        return GroupOf(table, task) is { Size: > 1 } group
-            ? TableProfile.InferTogether(group, table, types, task.Ignore)
-            : TableProfile.Infer(table, types, task.Ignore);
+        return TableProfile.Infer(table, types, task.Ignore);
     }
 
     // Whether a row is bad depends on all its columns.

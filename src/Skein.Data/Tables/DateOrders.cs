@@ -12,9 +12,12 @@ internal sealed class DateOrders(Table table)
 
     public bool? IsDayFirst(int column) => table.Options.DayFirst ?? found.GetOrAdd(column, Search);
 
+    /// <summary>Records what a pass over the whole table has found, which saves the search.</summary>
+    public void Settle(int column, bool? isDayFirst) => found[column] = isDayFirst;
+
     private bool? Search(int column)
     {
-        foreach (RawBatch batch in table.ReadRaw([column]))
+        foreach (RawBatch batch in table.ReadFromStart(column))
         {
             for (int row = 0; row < batch.Count; row++)
             {

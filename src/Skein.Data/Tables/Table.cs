@@ -22,31 +22,24 @@ public sealed class Table
     internal const string NoTarget = ColumnMonitor.NoTarget;
 
     private const int MaxReadingNotices = 10;
-    private readonly TableSchema schema;
-    private readonly DateOrders dateOrders;
-    private readonly Notice[] openingNotices;
+    private readonly Source source;
+    private readonly Lazy<(TableSchema Schema, FileSlice[] Slices)> content;
+    private readonly MissingValues? missing;
     private readonly ConcurrentDictionary<Notice, bool> conversionNotices = [];
-    private readonly Func<TableOptions, Table> reopen;
-    private readonly WindowColumns? windows;
+    private WindowColumns? windows;
+    private long firstRow;
 
-    private Table(string name, Func<TableOptions, IReadOnlyList<FileReader>> open, TableOptions options, IReadOnlyList<Notice> notices)
+    private Table(Source source, TableOptions options, ReadingGroup? group = null, FileSlice[]? share = null)
     {
-        (Name, Options, reopen) = (name, options, other => new(name, open, other, notices));
-        IReadOnlyList<FileReader> readers = open(options);
-        schema = new TableSchema(readers, MissingValues.Of(options.AllMissing));
-        if (Window is { } window)
-        {
-            schema.Append(window.AddedColumns(), name);
-            windows = new(this, window, notice => conversionNotices.TryAdd(notice, true));
-        }
-
-        dateOrders = new DateOrders(this);
-        Files = [.. readers.Select(static reader => reader.Name)];
-        openingNotices = [.. notices, .. readers[0].Notices, .. schema.Notices];
+        (this.source, Options, Group, Whole, DateOrders) = (source, options, group ?? ReadingGroup.Alone, this, new(this));
+        (Files, missing) = ([.. source.Files.Select(static file => file.Name)], MissingValues.Of(options.AllMissing));
+        content = new(() => Match(share ?? [.. source.OpenEach(options)]));
+        if (share is not null || !options.DefersOpening) _ = content.Value;
+        if (Window is { } window) windows = new(this, window, notice => conversionNotices.TryAdd(notice, true));
     }
 
     /// <summary>The path or pattern that was opened.</summary>
-    public string Name { get; }
+    public string Name => source.Name;
 
     /// <summary>The options that the table was opened with.</summary>
     public TableOptions Options { get; }
@@ -55,7 +48,7 @@ public sealed class Table
     public IReadOnlyList<string> Files { get; }
 
     /// <summary>The columns as the first file spells and orders them, followed by the keys of <c>key=value</c> folders.</summary>
-    public IReadOnlyList<string> ColumnNames => schema.Names;
+    public IReadOnlyList<string> ColumnNames => Schema.Names;
 
     /// <summary>
     /// Decisions that the user should be shown, such as skipped title rows or a dropped index column. Reading may append to them, for
@@ -63,23 +56,33 @@ public sealed class Table
     /// </summary>
     public IReadOnlyList<string> Notices => Findings.Texts(NoticeLevel.Note);
 
-    internal IReadOnlyList<Notice> Findings =>
-    [
-        .. openingNotices, .. schema.Readers.SelectMany(static reader => reader.ReadingNotices).Take(MaxReadingNotices),
-        .. conversionNotices.Keys.OrderBy(static notice => notice.Text, StringComparer.Ordinal),
-    ];
+    internal IReadOnlyList<Notice> Findings => FindingsOf(ReadingGroup.Alone);
+
+    /// <summary>The ranks among which the table is divided, if this is a share.</summary>
+    internal ReadingGroup Group { get; }
+
+    /// <summary>The table that this is a share of, or itself. If each host has its own files, it holds those of this host.</summary>
+    internal Table Whole { get; private init; }
+
+    internal DateOrders DateOrders { get; }
 
     /// <summary>The window whose statistics are the last columns, or null. Such columns cannot be read by part.</summary>
     internal SeriesWindow? Window => Options.Window ?? Options.Trained?.Window;
 
     /// <summary>The column that holds pandas' index or R's row names, or null.</summary>
-    internal string? IndexColumn => schema.Readers[0].IndexColumn;
+    internal string? IndexColumn => Schema.First.IndexColumn;
 
     /// <summary>The values of <see cref="TableOptions.Missing"/> that no cell has matched so far.</summary>
-    internal IEnumerable<string> UnseenMissing => schema.Missing?.Unseen.Intersect(Options.Missing) ?? [];
+    internal IEnumerable<string> UnseenMissing => missing?.Unseen.Intersect(Options.Missing) ?? [];
 
     /// <summary>The column types that need no inference, in the order of <see cref="ColumnNames"/>; empty for most tables.</summary>
     internal ColumnType[] KnownTypes { get; private init; } = [];
+
+    private TableSchema Schema => content.Value.Schema;
+
+    private FileSlice[] Slices => content.Value.Slices;
+
+    private bool KeepsColumns { get; init; }
 
     /// <summary>Opens CSV, TSV, Parquet, Arrow IPC, JSON Lines or xlsx data, and checks that all files have the same columns.</summary>
     /// <param name="path">
@@ -105,16 +108,16 @@ public sealed class Table
     /// <summary>Creates a table from columns of equal length, without copying them.</summary>
     /// <exception cref="ArgumentException">There are no columns, or their lengths differ.</exception>
     public static Table FromColumns(params IReadOnlyList<Column> columns) =>
-        new("the table", options => [new MemoryReader(columns, options)], new(), []);
+        new(Source.InMemory("the table", options => new MemoryReader(columns, options)), new());
 
     /// <summary>Creates a table that streams the visible columns of an ML.NET data view.</summary>
-    public static Table FromDataView(IDataView view) => new("the data view", _ => [new DataViewReader(view)], new(), []);
+    public static Table FromDataView(IDataView view) => new(Source.InMemory("the data view", _ => new DataViewReader(view)), new());
 
     /// <summary>
     /// Returns the table's spelling of a column name, or null if there is no such column. An exact match wins; otherwise letter case,
     /// spaces, hyphens and underscores are ignored.
     /// </summary>
-    public string? FindColumn(string name) => schema.Lookup.IndexOf(name) is >= 0 and var index ? ColumnNames[index] : null;
+    public string? FindColumn(string name) => Schema.Lookup.IndexOf(name) is >= 0 and var index ? ColumnNames[index] : null;
 
     /// <summary>Like <see cref="FindColumn"/>, but for a column that must exist.</summary>
     /// <exception cref="InvalidDataException">There is no such column; the message lists those that exist.</exception>
@@ -140,7 +143,7 @@ public sealed class Table
     public IEnumerable<TableBatch> ReadPart(TablePart part, IReadOnlyList<ColumnSpec> columns)
     {
         BatchConverter converter = ConverterFor(columns);
-        return Convert(schema.Read(part.File, converter.Indices, part), converter);
+        return Convert(Whole.Slices[part.File].Read(NamesOf(converter.Indices), missing, RowRange.Of(part)), converter);
     }
 
     /// <summary>Lists the parts of one file, in row order. This reads the file once, unless its metadata has the row counts.</summary>
@@ -151,14 +154,14 @@ public sealed class Table
     /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
     public IReadOnlyList<TablePart> GetParts(int file, IReadOnlyList<ColumnSpec> columns)
     {
-        if (!Options.SkipBadRows && schema.Readers[file].KnownParts is { } known)
+        if (!Options.SkipBadRows && Whole.Slices[file].Reader.KnownParts is { } known)
         {
             return [.. known.Select(part => part with { File = file })];
         }
 
         BatchConverter converter = ConverterFor(Options.SkipBadRows ? columns : []);
         var parts = new List<TablePart>();
-        foreach (RawBatch batch in schema.Read(file, converter.Indices, null))
+        foreach (RawBatch batch in Whole.Slices[file].Read(NamesOf(converter.Indices), missing, RowRange.All))
         {
             int rows = converter.Convert(batch).RowCount;
             if (parts.Count > 0 && parts[^1].Position == batch.Part.Position) parts[^1] = parts[^1] with { Rows = parts[^1].Rows + rows };
@@ -169,13 +172,56 @@ public sealed class Table
     }
 
     internal static Table FromTypedColumns(string name, params (Column Cells, ColumnType Type)[] columns) =>
-        new(name, options => [new MemoryReader([.. columns.Select(static column => column.Cells)], options)], new(), [])
+        new(Source.InMemory(name, options => new MemoryReader([.. columns.Select(static column => column.Cells)], options)), new())
         {
             KnownTypes = [.. columns.Select(static column => column.Type)],
         };
 
+    /// <summary>
+    /// Returns this rank's consecutive rows, which may be none, as a table. Collective, and so is changing a share's options; reading it
+    /// is not.
+    /// </summary>
+    /// <param name="group">The ranks.</param>
+    /// <param name="keepsColumns">Whether columns stay parsed for further passes, until <see cref="Release"/>.</param>
+    /// <exception cref="InvalidDataException">The hosts' data differ, a file is not a table, or the files' columns differ.</exception>
+    internal Table ShareOf(ReadingGroup group, bool keepsColumns = true)
+    {
+        if (Whole != this) return Group == group ? this : Whole.ShareOf(group, keepsColumns);
+        (int Rank, int Count) peers = source.IsStored ? DataCopies.Check(group, Name, source.Files) : group.Peers;
+        List<Notice> notices = [.. source.Notices];
+        if (peers != group.Peers) notices.Add(NoticeCode.OptionEffect, $"all hosts have the same data in {Name}, so its rows count once");
+        FileSlice[] slices = FileDivision.Divide(group, peers, source.Files, bytes => bytes.IsWhole && content.IsValueCreated
+            ? Slices[bytes.File].Reader
+            : source.Open(source.Files[bytes.File], Options with { IsDivided = !bytes.IsWhole }));
+        var share = new Table(source with { Notices = notices }, Options, group, slices)
+        {
+            Whole = this,
+            KnownTypes = KnownTypes,
+            KeepsColumns = keepsColumns,
+        };
+        if (Window is { } window && group.Size > 1)
+        {
+            long[] starts = group.Starts(group.Together(() => share.ReadRaw([]).Sum(static batch => (long)batch.Count)));
+            share.firstRow = starts[group.Rank] - starts[group.Rank - peers.Rank];
+            share.windows = new(this, window, notice => share.conversionNotices.TryAdd(notice, true));
+        }
+
+        return share;
+    }
+
+    /// <summary>Frees the parsed columns of a share. Later passes read its files again.</summary>
+    internal void Release() => _ = KeepsColumns;
+
+    /// <summary>Returns the <see cref="Findings"/> of all shares. Collective.</summary>
+    internal IReadOnlyList<Notice> GatherFindings() => FindingsOf(Group);
+
+    /// <summary>Returns the <see cref="UnseenMissing"/> of the whole table. Collective.</summary>
+    internal string[] GatherUnseenMissing() => Options.Missing.Count == 0
+        ? []
+        : Group.AllGather(UnseenMissing.ToArray()).Aggregate(static (unseen, next) => [.. unseen.Intersect(next)]);
+
     /// <summary>Whether a format with typed columns stores this one as strings.</summary>
-    internal bool IsStoredAsText(int column) => schema.StoresText(column);
+    internal bool IsStoredAsText(int column) => Schema.StoresText(column);
 
     /// <summary>Returns how this table is read, for a model to record. A table that was opened for a model keeps its record.</summary>
     internal TableReading RecordReading(IReadOnlyList<ColumnReading> columns)
@@ -185,7 +231,7 @@ public sealed class Table
             Encoding = Options.Encoding,
             Separator = Options.Separator,
             Sheet = Options.Sheet,
-            UnnamedFields = schema.Readers[0].UnnamedFields,
+            UnnamedFields = Schema.First.UnnamedFields,
             Columns = columns,
             Window = Window,
         };
@@ -193,7 +239,7 @@ public sealed class Table
     }
 
     /// <summary>Whether a column is stored as lists or structs, where an absent field cannot be told from a null.</summary>
-    internal bool IsNested(string column) => schema.Readers[0].NestedColumns.Contains(column);
+    internal bool IsNested(string column) => Schema.First.NestedColumns.Contains(column);
 
     /// <summary>Returns whether a column exists and has any value. Files to be predicted often have an empty target column.</summary>
     internal bool HasValues(string column) => FindColumn(column) is not null
@@ -203,35 +249,40 @@ public sealed class Table
     internal Table As(TableReading? trained, bool keepsEmptyRows = false) =>
         ReferenceEquals(trained, Options.Trained) && keepsEmptyRows == Options.KeepsEmptyRows
             ? this
-            : reopen(Options with { Trained = trained, KeepsEmptyRows = keepsEmptyRows });
+            : Reopen(Options with { Trained = trained, KeepsEmptyRows = keepsEmptyRows });
 
     /// <summary>Returns this table with the columns of a window.</summary>
-    internal Table With(SeriesWindow window) => reopen(Options with { Window = window });
+    internal Table With(SeriesWindow window) => Reopen(Options with { Window = window });
 
     /// <summary>Returns this table as an initial model reads it, also in the passes that know nothing of the model.</summary>
     internal Table ForRetraining(TableReading? trained, IReadOnlyList<ColumnSpec> inputs) =>
-        reopen(Options with { Trained = trained, InitialInputs = inputs });
+        Reopen(Options with { Trained = trained, InitialInputs = inputs });
 
-    internal int IndexOf(string name) => schema.Lookup.IndexOf(name) is >= 0 and var index
+    internal int IndexOf(string name) => Schema.Lookup.IndexOf(name) is >= 0 and var index
         ? index
         : throw new InvalidDataException($"{Name} has no column '{name}'; its columns are {NameLookup.List(ColumnNames)}");
 
     internal IEnumerable<RawBatch> ReadRaw(int[] columns)
     {
         long rows = 0;
-        foreach (RawBatch batch in Enumerable.Range(0, Files.Count).SelectMany(file => schema.Read(file, columns, null)))
+        foreach (RawBatch batch in ReadSlices(Slices, columns))
         {
-            yield return windows?.Fill(batch, columns, rows) ?? batch;
+            yield return windows?.Fill(batch, columns, firstRow + rows) ?? batch;
             rows += batch.Count;
             Options.Progress?.Invoke(rows);
         }
     }
 
+    /// <summary>Reads a column from the table's first row, even in a share, and opens each file only when it is reached.</summary>
+    internal IEnumerable<RawBatch> ReadFromStart(int column) => Group.Size == 1
+        ? ReadRaw([column])
+        : ReadSlices(Whole.content.IsValueCreated ? Whole.Slices : source.OpenEach(Options), [column]);
+
     internal BatchConverter ConverterFor(IReadOnlyList<ColumnSpec> columns)
     {
         ArgumentNullException.ThrowIfNull(columns);
         return new(
-            [.. columns.Select(WithDateOrder)], [.. columns.Select(column => IndexOf(column.Name))], Options, dateOrders,
+            [.. columns.Select(WithDateOrder)], [.. columns.Select(column => IndexOf(column.Name))], Options, DateOrders,
             notice => conversionNotices.TryAdd(notice, true));
 
         ColumnSpec WithDateOrder(ColumnSpec column) => column is { Kind: ColumnKind.DateTime, DayFirst: null }
@@ -253,6 +304,55 @@ public sealed class Table
         if (options.DecimalMark is not (null or '.' or ',')) throw new ArgumentException("the decimal mark must be '.' or ','");
         DataFile[] filled = [.. files.Where(static file => !FileFormats.IsEmpty(file))];
         if (filled.Length == 0) throw new InvalidDataException($"{name} is empty");
-        return new(name, chosen => Array.ConvertAll(filled, file => FileFormats.Open(file, chosen)), options, notices);
+        return new(new(name, filled, FileFormats.Open, notices), options);
+    }
+
+    private (TableSchema, FileSlice[]) Match(FileSlice[] slices)
+    {
+        FileLayout[] own = FileLayout.Distinct(slices.Select(slice => slice.Describe(Group.HasLocalData ? $" of rank {Group.Rank}" : "")));
+        var schema = new TableSchema(FileLayout.Distinct(Group.AllGather(own).SelectMany(static files => files)));
+        if (Window is { } window) schema.Append(window.AddedColumns(), Name);
+        return (schema, slices);
+    }
+
+    private Table Reopen(TableOptions options) => Whole == this
+        ? new(source, options)
+        : Whole.Reopen(options with { DefersOpening = true }).ShareOf(Group, KeepsColumns);
+
+    private string[] NamesOf(int[] columns) => Array.ConvertAll(columns, column => ColumnNames[column]);
+
+    private IEnumerable<RawBatch> ReadSlices(IEnumerable<FileSlice> slices, int[] columns) =>
+        slices.SelectMany(slice => slice.Read(NamesOf(columns), missing, slice.Rows));
+
+    private Notice[] FindingsOf(ReadingGroup group)
+    {
+        Noticed[] all = group.AllGather(new Noticed(
+            source.Notices,
+            [.. Slices.SelectMany(static slice => slice.Reader.ReadingNotices, static (slice, notice) =>
+                KeyValuePair.Create(slice.Reader.Name, notice)).Take(MaxReadingNotices)],
+            [.. conversionNotices.Keys]));
+        return
+        [
+            .. all.SelectMany(static rank => rank.Listing).Distinct(), .. Schema.Notices,
+            .. all.SelectMany(static rank => rank.ByFile).GroupBy(static pair => pair.Key, static pair => pair.Value).SelectMany(InOrder)
+                .Take(MaxReadingNotices),
+            .. InOrder(all.SelectMany(static rank => rank.Conversion)),
+        ];
+
+        static IEnumerable<Notice> InOrder(IEnumerable<Notice> notices) =>
+            notices.Distinct().OrderBy(static notice => notice.Text, StringComparer.Ordinal);
+    }
+
+    private sealed record Noticed(List<Notice> Listing, KeyValuePair<string, Notice>[] ByFile, Notice[] Conversion);
+
+    private sealed record Source(
+        string Name, DataFile[] Files, Func<DataFile, TableOptions, FileReader> Open, List<Notice> Notices, bool IsStored = true)
+    {
+        // Any length that has a byte for each rank divides the rows evenly.
+        public static Source InMemory(string name, Func<TableOptions, FileReader> open) =>
+            new(name, [new(name, int.MaxValue, static () => Stream.Null)], (_, options) => open(options), [], IsStored: false);
+
+        public IEnumerable<FileSlice> OpenEach(TableOptions options) =>
+            Files.Select(file => new FileSlice(Open(file, options), RowRange.All));
     }
 }

@@ -62,6 +62,12 @@ public sealed record TableOptions
     /// <summary>Whether a second thread may decode the next batch of a Parquet file.</summary>
     internal bool Prefetches { get; init; }
 
+    /// <summary>Whether files are opened on first use, so that <see cref="Table.ShareOf"/> opens only those of its share.</summary>
+    internal bool DefersOpening { get; init; }
+
+    /// <summary>Whether the file that is being opened is divided among ranks.</summary>
+    internal bool IsDivided { get; init; }
+
     /// <summary><see cref="Missing"/>, and the values that were missing in the training data.</summary>
     internal IEnumerable<string> AllMissing => Missing.Union(Trained?.Missing ?? []);
 

@@ -35,21 +35,6 @@ public sealed class SharedReadingTests : TableTest
     }
 
     [Fact]
-    public async Task A_rank_converts_only_its_own_columns()
-    {
-        var alone = new PreparedTable(Table.Open(Copy(-1)), new TableTask("y"));
-
-        PreparedTable[] tables = await RunAsync(2, (rank, group) => new PreparedTable(Table.Open(Copy(rank)), new("y") { Group = group }));
-
-        Assert.All(tables, table => Assert.Equal(alone.Preprocessor.ToJson().ToJsonString(), table.Preprocessor.ToJson().ToJsonString()));
-
-        string Copy(int rank) => Write(
-            string.Join('\n', Enumerable.Range(0, 50)
-                .Select(row => $"{(rank == 1 ? "spoiled" : row % 7)},{(rank == 0 ? "spoiled" : row % 11)},{row % 2}").Prepend("a,b,y")),
-            $"{rank}.csv");
-    }
-
-    [Fact]
     public async Task A_bad_cell_in_one_share_is_the_error_of_all_ranks()
     {
         string path = Write(string.Join(

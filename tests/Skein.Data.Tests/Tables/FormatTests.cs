@@ -152,6 +152,14 @@ public sealed class FormatTests : TableTest
     }
 
     [Fact]
+    public void A_column_without_values_in_one_file_may_have_any_type()
+    {
+        WriteParquet("part-0.parquet", Column.FromNumbers("a", [double.NaN]));
+        WriteParquet("part-1.parquet", Column.FromTexts("a", ["x"]));
+        Assert.Equal("a:category /  / x", Dump(Folder));
+    }
+
+    [Fact]
     public void A_timestamp_beyond_the_calendar_is_missing_with_a_notice()
     {
         ArrayData data = new Int64Array.Builder().Append(0).Append(long.MaxValue).Build().Data;

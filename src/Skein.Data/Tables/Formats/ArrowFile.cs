@@ -39,38 +39,55 @@ internal sealed class ArrowFile : FileReader
         Zones = [.. fields.Select(at => ArrowColumns.ZoneOf(all[at].DataType))];
     }
 
-    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    public override IEnumerable<RawBatch> Read(int[] columns, RowRange range)
     {
         using ArrowStreamReader reader = Open();
-        bool isOneBatch = !isStream && part is not null;
-        long row = isOneBatch ? part!.Value.Line : 1;
-        for (long index = isOneBatch ? part!.Value.Position : 0; ; index++)
+        long row = isStream ? 1 : range.Line;
+        for (long index = range.Position; row < range.End && ReadBatch(reader, index, row) is { } batch; index++)
         {
-            string place = $", from row {row},";
-            // Arrow has no synchronous call for a batch by index.
-            RecordBatch? batch = Guard(
-                Format, () => isOneBatch
-                    ? ((ArrowFileReader)reader).ReadRecordBatchAsync((int)index).AsTask().Result
-                    : reader.ReadNextRecordBatch(), place);
-            if (batch is null) break;
             // A slice of a list or dictionary converts all of its elements, so those are converted once. The others expand batch by batch.
             IArrowArray[] arrays = System.Array.ConvertAll(columns, at => batch.Column(fields[at]));
             Column?[] whole =
                 [.. arrays.Select((array, at) => array.Data.DataType is NestedType or DictionaryType ? Convert(at, array) : null)];
-            for (int start = 0, most = RowsFor(columns.Length); start < batch.Length; start += most)
+            int most = RowsFor(Names.Count);
+            for ((int start, int end) = range.Within(row, batch.Length); start < end; start += most)
             {
-                int count = Math.Min(most, batch.Length - start);
+                int count = Math.Min(most, end - start);
                 Cells[] cells = [.. columns.Select((column, at) =>
                     CellsOf(column, whole[at]?.Slice(start, count) ?? Convert(at, ArrowArrayFactory.Slice(arrays[at], start, count))))];
                 yield return new(cells, count, new(Name, "row", row + start), isStream ? default : new(0, index, row, 0));
             }
 
             row += batch.Length;
-            if (isOneBatch) break;
+            if (range.IsPart && !isStream) break;
 
-            Column Convert(int at, IArrowArray array) => Guard(Format, () => ArrowColumns.ToColumn(Names[columns[at]], array), place);
+            Column Convert(int at, IArrowArray array) =>
+                Guard(Format, () => ArrowColumns.ToColumn(Names[columns[at]], array), $", from row {row},");
         }
     }
+
+    public override FileSurvey Survey(ByteRange bytes, RowRange? start)
+    {
+        if (isStream || bytes.IsLast) return base.Survey(bytes, start);
+        using ArrowStreamReader reader = Open();
+        int batches = CountBatches(reader);
+        (long index, long last) = bytes.Scale(batches);
+        long rows = 0;
+        for (; index < last; index++) rows += RowsOfBatch();
+        long rest = (long)((Int128)batches * bytes.To % bytes.Length);
+        return new(rows + (rest == 0 ? 0 : (bytes with { To = rest }).Scale(RowsOfBatch()).To), last, rows);
+
+        int RowsOfBatch() => ReadBatch(reader, index, (start?.Line ?? 1) + rows)!.Length;
+    }
+
+    // Arrow has no synchronous calls for a file's footer.
+    private int CountBatches(ArrowStreamReader reader) =>
+        Guard(Format, () => ((ArrowFileReader)reader).RecordBatchCountAsync().AsTask().Result);
+
+    private RecordBatch? ReadBatch(ArrowStreamReader reader, long index, long row) => Guard(
+        Format, () => isStream ? reader.ReadNextRecordBatch()
+            : index < CountBatches(reader) ? ((ArrowFileReader)reader).ReadRecordBatchAsync((int)index).AsTask().Result
+            : null, $", from row {row},");
 
     private ArrowStreamReader Open()
     {

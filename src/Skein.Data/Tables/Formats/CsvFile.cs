@@ -26,31 +26,46 @@ internal sealed class CsvFile : FileReader
         (Names, Notices, IndexColumn, UnnamedFields) = (header.Names, source.Table.Findings, header.IndexColumn, header.UnnamedFields);
     }
 
-    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    public override IEnumerable<RawBatch> Read(int[] columns, RowRange range)
     {
         using CsvReader reader = source.Open();
         CsvTable table = source.Table;
         bool canSeek = reader.Blocks.CanSeek;
-        if (canSeek && part is { } start) reader.Blocks.Seek(start.Position, start.Line);
+        if (canSeek) reader.Blocks.Seek(range.Position, range.Line);
         var rows = new List<int>();
-        Cells[] cells = [.. columns.Select(column => ColumnAt(table.Header.Fields[column], table.Numbers[column]))];
-        while (reader.ReadBlock())
+        Cells[] cells = [.. columns.Select(column => ColumnAt(column, table.Header.Fields[column]))];
+        while (reader.Blocks.NextLine < range.End && reader.ReadBlock())
         {
             int skipped = 0;
-            source.FindRows(reader, rows, problem => Skip(problem, ref skipped));
+            source.FindRows(reader, rows, problem => Skip(problem, ref skipped), range.First, range.End);
             TablePart place = canSeek ? new(0, reader.Blocks.Offset, reader.Blocks.Line, 0) : default;
             if (rows.Count + skipped > 0)
             {
                 yield return new(cells, rows.Count, new(Name, "line", 0, [.. rows.Select(reader.LineOf)]), place, skipped);
             }
 
-            if (canSeek && part is not null) break;
+            if (canSeek && range.IsPart) break;
         }
 
-        Cells ColumnAt(int field, NumberParser numbers) => new(null, row => table.TextOf(reader, rows[row], field), numbers)
+        Cells ColumnAt(int column, int field)
         {
-            TryParseAll = values => reader.TryParseNumbers(CollectionsMarshal.AsSpan(rows), field, numbers, values),
-            Written = row => reader[rows[row], field],
-        };
+            Cells texts = CellsOf(column, 0, row => table.TextOf(reader, rows[row], field));
+            return texts with
+            {
+                TryParseAll = values => reader.TryParseNumbers(CollectionsMarshal.AsSpan(rows), field, texts.Numbers, values),
+                Written = row => reader[rows[row], field],
+            };
+        }
     }
+
+    public override FileSurvey Survey(ByteRange bytes, RowRange? start)
+    {
+        using CsvReader reader = source.Open();
+        return reader.Blocks.CanSeek && !bytes.IsLast
+            ? FileSurvey.OfText(reader.Blocks, reader.Separator, bytes, start)
+            : base.Survey(bytes, start);
+    }
+
+    protected override NumberParser Detect(int column, int? rows, Func<int, ReadOnlySpan<char>> text) =>
+        source.Table.Numbers[column].Copy();
 }

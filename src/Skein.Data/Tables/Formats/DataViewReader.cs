@@ -17,7 +17,7 @@ internal sealed class DataViewReader : FileReader
         Names = [.. visible.Select(static column => column.Name)];
     }
 
-    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    public override IEnumerable<RawBatch> Read(int[] columns, RowRange range)
     {
         using DataViewRowCursor cursor = view.GetRowCursor(columns.Select(column => visible[column]));
         Collector[] collectors = [.. columns.Select(column => CollectorFor(cursor, visible[column]))];

@@ -76,7 +76,7 @@ internal sealed class ExcelFile : FileReader
             + "save the workbook in a spreadsheet program to store their results")];
     }
 
-    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    public override IEnumerable<RawBatch> Read(int[] columns, RowRange range)
     {
         foreach ((long Number, object?[] Cells)[] chunk in DataRows(Options.KeepsEmptyRows).Chunk(RowsFor(extent.Columns)))
         {

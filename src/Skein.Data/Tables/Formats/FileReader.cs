@@ -8,20 +8,21 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 {
     protected const int BatchRows = 8192;
     private readonly ConcurrentDictionary<int, NumberParser> parsers = [];
+    private readonly Dictionary<int, char> searchedMarks = [];
     private readonly ConcurrentDictionary<Notice, bool> readingNotices = [];
 
     public string Name => name;
 
     public string Folder => folder;
 
-    public IReadOnlyList<string> Names { get; protected init; } = [];
+    public IReadOnlyList<string> Names { get; protected set; } = [];
 
     public IReadOnlyList<Notice> Notices { get; protected init; } = [];
 
     /// <summary>The decisions that reading has taken so far.</summary>
     public IEnumerable<Notice> ReadingNotices => readingNotices.Keys.OrderBy(static notice => notice.Text, StringComparer.Ordinal);
 
-    /// <summary>Each column's stored kind, or null where the format has none. Empty if rows may leave columns out.</summary>
+    /// <summary>Each column's stored kind, or null if it has none or no values. Empty if rows may leave columns out.</summary>
     public IReadOnlyList<ColumnKind?>? Kinds { get; protected init; }
 
     /// <summary>The columns that are stored as lists or structs, and read as JSON text or vectors.</summary>
@@ -40,11 +41,21 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 
     protected TableOptions Options => options;
 
-    /// <summary>Reads the distinct <paramref name="columns"/> of one part, or of the whole file. A batch is valid until the next.</summary>
-    public abstract IEnumerable<RawBatch> Read(int[] columns, TablePart? part);
+    /// <summary>Reads the distinct <paramref name="columns"/> of some rows. A batch is valid until the next.</summary>
+    public abstract IEnumerable<RawBatch> Read(int[] columns, RowRange range);
 
-    /// <summary>Whether a format with typed values stores a column as strings.</summary>
-    public virtual bool StoresText(int column) => Kinds?.ElementAtOrDefault(column) == ColumnKind.Text;
+    /// <summary>Finds the cut at the end of a rank's bytes. By default, the rank that has the file's middle takes all rows.</summary>
+    /// <param name="bytes">The rank's bytes.</param>
+    /// <param name="start">Where the previous rank ended; null to guess.</param>
+    public virtual FileSurvey Survey(ByteRange bytes, RowRange? start) => new(bytes.Scale(2).To > 0 ? null : 0);
+
+    /// <summary>Completes the opening of a divided file with the surveys of all its ranks, in order.</summary>
+    public virtual void Adopt(FileSurvey[] surveys)
+    {
+    }
+
+    /// <summary>Whether a format with typed values stores a column's values, if it has any, as strings.</summary>
+    public virtual bool StoresText(int column) => Kinds is [_, ..] && Kinds[column] is ColumnKind.Text or null;
 
     /// <summary>Keeps a batch of a wide table at about a million cells.</summary>
     protected static int RowsFor(int columns) => Math.Clamp((1 << 20) / Math.Max(1, columns), 16, BatchRows);
@@ -59,11 +70,17 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     {
         if (column.Kind == ColumnKind.DateTime) column = WithinCalendar(column);
         if (column.Kind != ColumnKind.Text) return new(column, null, null!) { Zone = Zones is null ? TimeZoneInfo.Utc : Zones[index] };
-        NumberParser parser = parsers.GetOrAdd(index, _ => DecimalMarkOf(index) is null && TrainedMarkOf(index) is { } trained
-            ? NumberParser.Following(trained, column.Length, row => column.Texts[row], '\0', name)
-            : NumberParser.Detect(1, column.Length, (row, _) => column.Texts[row], null, DecimalMarkOf(index))[0]);
-        return new(null, row => column.Texts[row], parser);
+        return CellsOf(index, column.Length, row => column.Texts[row]);
     }
+
+    protected Cells CellsOf(int column, int rows, Func<int, ReadOnlySpan<char>> text) => new(null, text, parsers.GetOrAdd(column, _ =>
+        Detect(column, options.IsDivided ? null : rows, text).Copy(own => own != 0 && !options.IsDivided ? own : SearchMark(column))));
+
+    /// <summary>Returns a column's parser from the file's first batch, or without any cells if <paramref name="rows"/> is null.</summary>
+    protected virtual NumberParser Detect(int column, int? rows, Func<int, ReadOnlySpan<char>> text) =>
+        rows is { } count && DecimalMarkOf(column) is null && TrainedMarkOf(column) is { } trained
+            ? NumberParser.Following(trained, count, row => text(row), '\0', name)
+            : NumberParser.Detect(1, rows ?? 0, (row, _) => text(row), null, DecimalMarkOf(column))[0];
 
     /// <summary>Runs a call into a format's library, whose many kinds of error all mean that the file is damaged.</summary>
     protected T Guard<T>(string format, Func<T> call, string place = "")
@@ -88,6 +105,37 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 
     /// <summary>Counts a bad row, or throws unless such rows are to be skipped.</summary>
     protected void Skip(string problem, ref int skipped) => skipped += options.SkipBadRows ? 1 : throw BatchConverter.BadRow(problem);
+
+    // The first number that decides a column's mark may be in another share. The other open columns mostly have theirs in the same batch.
+    private char SearchMark(int column)
+    {
+        lock (searchedMarks)
+        {
+            if (searchedMarks.TryGetValue(column, out char known)) return known;
+            int[] open = [.. parsers.Where(static pair => pair.Value.Mark == 0).Select(static pair => pair.Key).Union([column])
+                .Except(searchedMarks.Keys).Order()];
+            var probes = new NumberParser?[open.Length];
+            var missing = MissingValues.Of(options.AllMissing);
+            foreach (RawBatch batch in Read(open, RowRange.All))
+            {
+                foreach ((int at, Cells cells) in batch.Columns.Index().Where(static one => one.Item.Text is not null))
+                {
+                    NumberParser probe = probes[at] ??= Detect(open[at], batch.Count, cells.Text!);
+                    for (int row = 0; row < batch.Count && probe.Mark == 0; row++)
+                    {
+                        if (missing?.Contains(cells.TextOf(row)) != true) _ = probe.TryParse(cells.TextOf(row), out _);
+                    }
+
+                    if (probe.Mark != 0) searchedMarks[open[at]] = probe.Mark;
+                }
+
+                if (searchedMarks.TryGetValue(column, out known)) return known;
+            }
+
+            foreach (int other in open) searchedMarks.TryAdd(other, '\0');
+            return '\0';
+        }
+    }
 
     // Databases store "infinity" and "never" as timestamps that no calendar has.
     private Column WithinCalendar(Column times)

@@ -16,8 +16,12 @@ internal sealed class JsonKeys
     // The nodes from this index on are new in the current row, and no known key has followed them yet.
     private int firstUnplaced;
     private bool isFrozen;
+    private List<string> row = [];
 
     public int Count => indices.Count;
+
+    /// <summary>The keys of each row that had a new one. These rows alone give the same columns in the same order.</summary>
+    public List<List<string>> Rows { get; } = [];
 
     /// <summary>Returns a key's column. Before <see cref="Freeze"/>, new keys are added and the numbers are provisional.</summary>
     /// <exception cref="JsonException">The key is new, and the keys are frozen.</exception>
@@ -25,9 +29,11 @@ internal sealed class JsonKeys
     {
         bool isKnown = indices.TryGetValue(key, out int index);
         if (isFrozen) return isKnown ? index : throw new JsonException($"the key {CellText.Quote(key)} appeared after the file was opened");
-        if (startsRow) firstUnplaced = nodes.Count;
+        if (startsRow) (firstUnplaced, row) = (nodes.Count, new(row.Count));
+        row.Add(key);
         if (!isKnown)
         {
+            if (Rows.LastOrDefault() != row) Rows.Add(row);
             nodes.Add(order.AddLast(key));
             return indices[key] = nodes.Count - 1;
         }
@@ -45,6 +51,7 @@ internal sealed class JsonKeys
     public string[] Freeze()
     {
         isFrozen = true;
+        Rows.Clear();
         foreach ((int index, string key) in order.Index()) indices[key] = index;
         return [.. order];
     }

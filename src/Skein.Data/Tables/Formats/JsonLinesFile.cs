@@ -5,34 +5,58 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>
-/// One JSON object per line, or one array of objects. Rows may leave keys out, so opening reads the file once to find them all. Each block
-/// of an uncompressed file of lines is a part.
+/// One JSON object per line, or one array of objects. Rows may leave keys out, so opening reads the file once to find them all; in a
+/// divided file, each rank's survey does. Each block of an uncompressed file of lines is a part.
 /// </summary>
 internal sealed class JsonLinesFile : FileReader
 {
     private static readonly JsonReaderOptions Syntax =
         new() { MaxDepth = 32, AllowTrailingCommas = true, CommentHandling = JsonCommentHandling.Skip };
     private readonly DataFile file;
-    private readonly JsonKeys keys = new();
     private readonly bool isArray;
+    private JsonKeys keys = new();
 
     // The keys with a value that is not a string. Filled by the opening pass, which runs before there are names.
-    private readonly HashSet<string> unquoted = [];
+    private HashSet<string> unquoted = [];
 
     public JsonLinesFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
         (this.file, Kinds, isArray) = (file, [], JsonArrayRows.Holds(file, options.Encoding));
-        foreach (RawBatch batch in Read([], null))
-        {
-            if (keys.Count > TableHeader.MaxColumns) break;
-        }
-
+        if (options.IsDivided) return;
+        FindKeys(Read([], RowRange.All));
         Names = keys.Freeze();
     }
 
     private string Unit => isArray ? "row" : "line";
 
-    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part) => isArray ? ReadArray(columns) : ReadLines(columns, part);
+    public override IEnumerable<RawBatch> Read(int[] columns, RowRange range) => isArray ? ReadArray(columns) : ReadLines(columns, range);
+
+    public override FileSurvey Survey(ByteRange bytes, RowRange? start)
+    {
+        (keys, unquoted) = (new(), []);
+        using var blocks = new TextBlocks(file.Open(), Name, Options.Encoding);
+        FileSurvey survey = base.Survey(bytes, start);
+        if (blocks.CanSeek && !isArray) survey = FileSurvey.OfText(blocks, null, bytes, start, () => FindKeys(ReadBlock(blocks, [], null)));
+        else if (bytes.Scale(2) is (0, > 0)) FindKeys(Read([], RowRange.All));
+        return survey with { Keys = keys.Rows, Unquoted = [.. unquoted] };
+    }
+
+    public override void Adopt(FileSurvey[] surveys)
+    {
+        (keys, unquoted) = (new(), [.. surveys.SelectMany(static survey => survey.Unquoted)]);
+        foreach (List<string> row in surveys.SelectMany(static survey => survey.Keys))
+        {
+            foreach ((int at, string key) in row.Index()) keys.IndexOf(key, startsRow: at == 0);
+        }
+
+        Names = keys.Freeze();
+    }
+
+    private void FindKeys(IEnumerable<RawBatch> batches)
+    {
+        using IEnumerator<RawBatch> rest = batches.GetEnumerator();
+        while (keys.Count <= TableHeader.MaxColumns && rest.MoveNext()) continue;
+    }
 
     private IEnumerable<RawBatch> ReadArray(int[] columns)
     {
@@ -41,33 +65,37 @@ internal sealed class JsonLinesFile : FileReader
         {
             for (ReadOnlyMemory<byte> text = block; !text.IsEmpty;)
             {
-                RawBatch batch = ReadBatch(ref text, ref row, columns, default);
+                RawBatch batch = ReadBatch(ref text, ref row, columns, default, null);
                 if (batch.Count + batch.Skipped > 0) yield return batch;
             }
         }
     }
 
-    private IEnumerable<RawBatch> ReadLines(int[] columns, TablePart? part)
+    private IEnumerable<RawBatch> ReadLines(int[] columns, RowRange range)
     {
         using var blocks = new TextBlocks(file.Open(), Name, Options.Encoding);
-        if (blocks.CanSeek && part is { } start) blocks.Seek(start.Position, start.Line);
-        while (blocks.MoveNext())
+        if (blocks.CanSeek) blocks.Seek(range.Position, range.Line);
+        while (blocks.NextLine < range.End && blocks.MoveNext())
         {
-            ReadOnlyMemory<byte> text = blocks.Bytes;
-            if (!System.Text.Unicode.Utf8.IsValid(text.Span))
-            {
-                var decoded = new char[text.Length];
-                text = Encoding.UTF8.GetBytes(decoded, 0, blocks.Decode(decoded));
-            }
+            foreach (RawBatch batch in ReadBlock(blocks, columns, range)) yield return batch;
+            if (blocks.CanSeek && range.IsPart) break;
+        }
+    }
 
-            TablePart place = blocks.CanSeek ? new(0, blocks.Offset, blocks.Line, 0) : default;
-            for (long line = blocks.Line; !text.IsEmpty;)
-            {
-                RawBatch batch = ReadBatch(ref text, ref line, columns, place);
-                if (batch.Count + batch.Skipped > 0) yield return batch;
-            }
+    private IEnumerable<RawBatch> ReadBlock(TextBlocks blocks, int[] columns, RowRange? range)
+    {
+        ReadOnlyMemory<byte> text = blocks.Bytes;
+        if (!System.Text.Unicode.Utf8.IsValid(text.Span))
+        {
+            var decoded = new char[text.Length];
+            text = Encoding.UTF8.GetBytes(decoded, 0, blocks.Decode(decoded));
+        }
 
-            if (blocks.CanSeek && part is not null) break;
+        TablePart place = blocks.CanSeek ? new(0, blocks.Offset, blocks.Line, 0) : default;
+        for (long line = blocks.Line; !text.IsEmpty;)
+        {
+            RawBatch batch = ReadBatch(ref text, ref line, columns, place, range);
+            if (batch.Count + batch.Skipped > 0) yield return batch;
         }
     }
 
@@ -76,18 +104,18 @@ internal sealed class JsonLinesFile : FileReader
     protected override char? TrainedMarkOf(int column) => StoresText(column) ? base.TrainedMarkOf(column) : null;
 
     // A block of short rows with many different keys has far more cells than bytes, so it may need several batches.
-    private RawBatch ReadBatch(ref ReadOnlyMemory<byte> text, ref long line, int[] columns, TablePart place)
+    private RawBatch ReadBatch(ref ReadOnlyMemory<byte> text, ref long line, int[] columns, TablePart place, RowRange? range)
     {
         var rows = new List<string?[]>();
         var lines = new List<long>();
         var seen = new HashSet<int>();
         int skipped = 0;
         byte lineEnd = text.Span.Contains((byte)'\n') ? (byte)'\n' : (byte)'\r';
-        for (; !text.IsEmpty && rows.Count < RowsFor(columns.Length); line++)
+        for (; !text.IsEmpty && rows.Count < RowsFor(Names.Count); line++)
         {
             ReadOnlySpan<byte> row = text.Span[..(text.Span.IndexOf(lineEnd) is >= 0 and var end ? end + 1 : text.Length)];
             text = text[row.Length..];
-            if ((row = row.Trim(" \t\r\n"u8)).IsEmpty) continue;
+            if (line < range?.First || line >= range?.End || (row = row.Trim(" \t\r\n"u8)).IsEmpty) continue;
             try
             {
                 rows.Add(ReadRow(row, columns, seen));

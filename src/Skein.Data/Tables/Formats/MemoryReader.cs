@@ -16,11 +16,13 @@ internal sealed class MemoryReader : FileReader
         Names = [.. all.Select(static column => column.Name)];
     }
 
-    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    public override FileSurvey Survey(ByteRange bytes, RowRange? start) => new(bytes.Scale(all[0].Length).To);
+
+    public override IEnumerable<RawBatch> Read(int[] columns, RowRange range)
     {
-        for (int start = 0; start < all[0].Length; start += BatchRows)
+        for ((int start, int end) = range.Within(1, all[0].Length); start < end; start += BatchRows)
         {
-            int count = Math.Min(BatchRows, all[0].Length - start);
+            int count = Math.Min(BatchRows, end - start);
             yield return new([.. columns.Select(at => CellsOf(at, all[at].Slice(start, count)))], count, new(Name, "row", start + 1));
         }
     }

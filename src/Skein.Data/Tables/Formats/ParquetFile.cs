@@ -31,7 +31,6 @@ internal sealed class ParquetFile : FileReader
         int[] kept;
         (kept, Names, IndexColumn, Notices) = ArrowColumns.ColumnsOf(all, Name);
         leaves = [.. kept.Select(at => leavesOfAll[at])];
-        Kinds = [.. kept.Select(at => ArrowColumns.KindOf(all[at].DataType))];
         NestedColumns = [.. Names.Where((_, at) => all[kept[at]].DataType is NestedType)];
         Zones = [.. kept.Select(at => ArrowColumns.ZoneOf(all[at].DataType))];
         long first = 1;
@@ -53,29 +52,43 @@ internal sealed class ParquetFile : FileReader
             parts.Add(new(0, group, first, count));
             first += count;
         }
+
+        // Writers choose an arbitrary type for a column without values, so it need not match that of other files.
+        Kinds = [.. kept.Select((field, column) => all[field].DataType is not NestedType
+            && parts.TrueForAll(group => IsAllNull(parquet, group, column)) ? null : ArrowColumns.KindOf(all[field].DataType))];
     }
 
     public override IReadOnlyList<TablePart> KnownParts => parts;
 
-    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part) =>
-        Options.Prefetches ? Decode(columns, part).Prefetch() : Decode(columns, part);
+    public override IEnumerable<RawBatch> Read(int[] columns, RowRange range) =>
+        Options.Prefetches ? Decode(columns, range).Prefetch() : Decode(columns, range);
 
-    private IEnumerable<RawBatch> Decode(int[] columns, TablePart? part)
+    // A rank whose rows start inside a row group decodes the group from its start.
+    public override FileSurvey Survey(ByteRange bytes, RowRange? start)
+    {
+        (long from, long to) = bytes.Scale(parts.Sum(static part => part.Rows));
+        return new(FileDivision.Snap(to, to - from, parts.Select(static part => part.Line - 1 + part.Rows).Prepend(0)));
+    }
+
+    private IEnumerable<RawBatch> Decode(int[] columns, RowRange range)
     {
         using Stream stream = file.Open();
         using ParquetSharp.Arrow.FileReader reader = Guard(Format, () => Open(stream, batchRows));
-        foreach (TablePart group in parts.Where(group => part is null || group.Position == part.Value.Position))
+        foreach (TablePart group in parts.Where(group => range.IsPart
+            ? group.Position == range.Position
+            : group.Line < range.End && group.Line + group.Rows > range.First))
         {
             int rows = BatchRowsOf(reader, group, columns);
             using ParquetSharp.Arrow.FileReader? smaller = rows < batchRows ? Guard(Format, () => Open(stream, rows)) : null;
             using IArrowArrayStream batches = Guard(Format, () => Select(smaller ?? reader, group, columns));
             long characters = 0;
-            for (long row = group.Line; row < group.Line + group.Rows;)
+            for (long row = group.Line; row < Math.Min(range.End, group.Line + group.Rows);)
             {
                 RawBatch batch;
+                int decoded;
                 try
                 {
-                    batch = Guard(Format, () => Next(batches, columns, group, row));
+                    (batch, decoded) = Guard(Format, () => Next(batches, columns, group, row, range));
                 }
                 catch (InvalidDataException error)
                 {
@@ -92,8 +105,8 @@ internal sealed class ParquetFile : FileReader
                         + "them, or leave their column out (--ignore)");
                 }
 
-                row += batch.Count;
-                yield return batch;
+                row += decoded;
+                if (batch.Count > 0) yield return batch;
             }
         }
     }
@@ -125,15 +138,32 @@ internal sealed class ParquetFile : FileReader
         return (int)Math.Clamp(DictionaryBatchBytes / rowBytes, 1, batchRows);
     }
 
+    private bool IsAllNull(ParquetFileReader parquet, TablePart group, int column) => Guard(Format, () =>
+    {
+        using RowGroupReader rows = parquet.RowGroup((int)group.Position);
+        using ColumnChunkMetaData chunk = rows.MetaData.GetColumnChunkMetaData(leaves[column][0]);
+        if (chunk.IsStatsSet)
+        {
+            using Statistics? statistics = chunk.Statistics;
+            return statistics?.NullCount == group.Rows;
+        }
+
+        // Without statistics, only a chunk of little more than page headers needs a look.
+        return chunk.TotalUncompressedSize < 100 + (group.Rows / 100) && Decode([column], RowRange.Of(group))
+            .All(static batch => Enumerable.Range(0, batch.Count).All(row => batch.Columns[0].TextOf(row).IsEmpty));
+    });
+
     private IArrowArrayStream Select(ParquetSharp.Arrow.FileReader reader, TablePart group, int[] columns) =>
         reader.GetRecordBatchReader([(int)group.Position], [.. columns.DefaultIfEmpty().SelectMany(column => leaves[column])]);
 
-    private RawBatch Next(IArrowArrayStream batches, int[] columns, TablePart group, long row)
+    private (RawBatch Batch, int Decoded) Next(IArrowArrayStream batches, int[] columns, TablePart group, long row, RowRange range)
     {
         // The native reader is synchronous.
         using RecordBatch batch = batches.ReadNextRecordBatchAsync().AsTask().Result ?? throw new EndOfStreamException("rows are missing");
-        Cells[] cells = [.. columns.Select((column, at) => CellsOf(column, ArrowColumns.ToColumn(Names[column], batch.Column(at))))];
-        return new(cells, batch.Length, new(Name, "row", row), group);
+        (int start, int end) = range.Within(row, batch.Length);
+        Cells[] cells = start == end ? [] : [.. columns.Select((column, at) =>
+            CellsOf(column, ArrowColumns.ToColumn(Names[column], batch.Column(at)).Slice(start, end - start)))];
+        return (new(cells, end - start, new(Name, "row", row + start), group), batch.Length);
     }
 
     private bool IsDamaged(ParquetSharp.Arrow.FileReader reader, TablePart group, int column)
@@ -141,7 +171,7 @@ internal sealed class ParquetFile : FileReader
         try
         {
             using IArrowArrayStream batches = Guard(Format, () => Select(reader, group, [column]));
-            for (long row = 0; row < group.Rows;) row += Guard(Format, () => Next(batches, [column], group, row)).Count;
+            for (long row = 0; row < group.Rows;) row += Guard(Format, () => Next(batches, [column], group, row, RowRange.All)).Decoded;
             return false;
         }
         catch (InvalidDataException)

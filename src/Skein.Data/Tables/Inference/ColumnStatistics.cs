@@ -1,11 +1,12 @@
 using System.Buffers;
 using System.Runtime.CompilerServices;
+using System.Runtime.InteropServices;
 using System.Text.RegularExpressions;
 using Skein.Data.Csv;
 
 namespace Skein.Data;
 
-/// <summary>Counts what a column's cells could be read as, in constant memory.</summary>
+/// <summary>Counts what a column's cells could be read as, in constant memory. The statistics of shares merge exactly.</summary>
 internal sealed partial class ColumnStatistics(string name, int capacity, bool? dayFirst)
 {
     private const string Currency =
@@ -13,56 +14,58 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
 
     private static readonly SearchValues<char> Bases = SearchValues.Create("ACGTUNacgtun"), Bonds = SearchValues.Create("(=#[123456789");
 
-    // A sample of the distinct values by hash, which does not depend on their order: those whose top `level` bits are zero.
-    private readonly HashSet<ulong> hashes = [];
-    private readonly int capacity = capacity;
-    private int level, minLength = int.MaxValue, maxLength, minVector = int.MaxValue, maxVector;
-    private long placeholders, leadingZeros, longIntegers, fractions, dayOnly, monthOnly, ambiguous, shortDates, bases, characters;
-    private long paddedFractions, phoneNumbers, molecules, branchedMolecules, amounts;
+    private readonly DistinctSample distinct = new(capacity);
+    private readonly ExactSum sum = new();
+    private Counts seen;
+    private int minLength = int.MaxValue, maxLength, minVector = int.MaxValue, maxVector, minDecimals = int.MaxValue, maxDecimals;
     private string? firstAmount;
-    private int minDecimals = int.MaxValue, maxDecimals;
-    private double compensation;
-    private ulong lastRepeat = ulong.MaxValue;
 
     public string Name => name;
-    public long Missing { get; private set; }
-    public long Values { get; private set; }
-    public long Numbers { get; private set; }
-    public long Infinite { get; private set; }
-    public long Booleans { get; private set; }
-    public long Dates { get; private set; }
-    public long Vectors { get; private set; }
-    public long Words { get; private set; }
-    public long OtherNotation { get; private set; }
+    public long Missing => seen.Missing;
+    public long Values => seen.Values;
+    public long Numbers => seen.Numbers;
+    public long Infinite => seen.Infinite;
+    public long Booleans => seen.Booleans;
+    public long Dates => seen.Dates;
+    public long Vectors => seen.Vectors;
+    public long Words => seen.Words;
+    public long OtherNotation => seen.OtherNotation;
     public double Min { get; private set; } = double.PositiveInfinity;
     public double Max { get; private set; } = double.NegativeInfinity;
-    public double Sum { get; private set; }
     public Spellings Spellings { get; } = new(capacity / 16);
     public NotationStatistics Notation { get; } = new();
 
     /// <summary>The place and text of the first cell that is not a number, date, boolean or vector, and the numbers before it.</summary>
     public (string Description, long NumbersBefore)? FirstOther { get; private set; }
 
+    /// <summary>Whether the first date that allows only one order starts with the day; null if there is none.</summary>
+    public bool? FirstDateOrder { get; private set; }
+
     /// <summary>The values that are not placeholders such as "?" or "None".</summary>
-    public long Known => Values - placeholders;
-    public long Distinct => Math.Min(Values, (long)hashes.Count << level);
-    public bool IsUnique => lastRepeat == ulong.MaxValue || !IsSampled(lastRepeat);
+    public long Known => Values - seen.Placeholders;
+    public long Distinct => Math.Min(Values, distinct.Count);
+    public bool IsUnique => distinct.IsUnique;
 
     /// <summary>
     /// Whether numbers would lose part of the values: leading zeros, the plus of phone numbers, or digits of integers beyond int64. Padded
     /// amounts such as 008.40 all have the same number of decimals, unlike codes.
     /// </summary>
-    public bool HasCodes => leadingZeros > 0 || (paddedFractions > 0 && minDecimals < maxDecimals)
-        || (phoneNumbers > 0 && phoneNumbers == Numbers) || (longIntegers > 0 && fractions == 0);
-    public bool IsInteger => Numbers > 0 && Numbers == Known && fractions == 0 && Math.Max(-Min, Max) <= long.MaxValue;
-    public bool HasUnclearShortDates => dayFirst is null && shortDates == Dates && ambiguous > 0 && dayOnly + monthOnly == 0;
-    public bool IsSequence => minLength >= 8 && bases >= 0.98 * characters;
+    public bool HasCodes => seen.LeadingZeros > 0 || (seen.PaddedFractions > 0 && minDecimals < maxDecimals)
+        || (seen.PhoneNumbers > 0 && seen.PhoneNumbers == Numbers) || (seen.LongIntegers > 0 && seen.Fractions == 0);
+    public bool IsInteger => Numbers > 0 && Numbers == Known && seen.Fractions == 0 && Math.Max(-Min, Max) <= long.MaxValue;
+    public bool HasUnclearShortDates => dayFirst is null && seen.ShortDates == Dates && seen.Ambiguous > 0 && FirstDateOrder is null;
+    public bool IsSequence => minLength >= 8 && seen.Bases >= 0.98 * seen.Characters;
 
     /// <summary>Whether the values are SMILES strings. Codes such as CN-12 fit the syntax too, but have no branch, ring or bond.</summary>
-    public bool HasMolecules => molecules >= 0.95 * Known && branchedMolecules >= 0.2 * Known && (Distinct > 20 || Distinct * 2 > Values);
+    public bool HasMolecules =>
+        seen.Molecules >= 0.95 * Known && seen.BranchedMolecules >= 0.2 * Known && (Distinct > 20 || Distinct * 2 > Values);
 
     /// <summary>A quoted example, if the values are amounts whose currency keeps them from being numbers; otherwise null.</summary>
-    public string? AmountInCurrency => amounts + Numbers >= 0.95 * Known ? firstAmount : null;
+    public string? AmountInCurrency => seen.Amounts + Numbers >= 0.95 * Known ? firstAmount : null;
+
+    private bool NeedsDateOrder => seen.DayOnly + seen.MonthOnly + seen.Ambiguous > 0;
+
+    private Span<long> Counters => MemoryMarshal.Cast<Counts, long>(new Span<Counts>(ref seen));
 
     /// <summary>Returns whether a text is SMILES with a ring, branch or bond, which no sequence of bases or amino acids has.</summary>
     public static bool IsMolecule(ReadOnlySpan<char> text) => text.ContainsAny(Bonds) && Smiles().IsMatch(text);
@@ -71,25 +74,57 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
     {
         if (isSkipped is null && cells.Typed is { Kind: ColumnKind.Number } stored)
         {
-            AddNumbers(stored.Numbers);
+            seen.Missing += batch.Count - AddNumbers(stored.Numbers);
             return;
         }
 
         for (int row = 0; row < batch.Count; row++)
         {
             if (isSkipped?[row] == true) continue;
-            if (cells.Typed is not { } typed) AddText(cells.TextOf(row), cells.Numbers, batch.Places, row);
-            else if (typed.IsMissing(row)) Missing++;
+            if (cells.Typed is not { } typed) AddText(cells.TextOf(row), 1, cells.Numbers, batch.Places, row);
+            else if (typed.IsMissing(row)) seen.Missing++;
             else
             {
-                Values++;
-                if (typed.Kind == ColumnKind.Vector) AddVector(typed.Vectors[row]!);
+                seen.Values++;
+                if (typed.Kind == ColumnKind.Vector) AddVector(typed.Vectors[row]!, 1);
                 else if (typed.Kind == ColumnKind.WholeNumber) AddNumber(typed.Integers[row]!.Value);
                 else if (typed.Kind == ColumnKind.Number) AddNumber(typed.Numbers[row]);
-                else if (typed.Kind == ColumnKind.Boolean) Booleans += Count(typed.Numbers[row]);
-                else AddDate(typed.Numbers[row], cells.OffsetOf(row));
+                else if (typed.Kind == ColumnKind.Boolean) seen.Booleans += Count(typed.Numbers[row], 1);
+                else AddDate(typed.Numbers[row], cells.OffsetOf(row), 1);
             }
         }
+    }
+
+    public void Write(BinaryWriter writer)
+    {
+        Array.ForEach([firstAmount ?? "", FirstOther?.Description ?? ""], writer.Write);
+        Array.ForEach([FirstOther?.NumbersBefore ?? 0, .. Counters, .. sum.Limbs], writer.Write);
+        Array.ForEach([minLength, maxLength, minVector, maxVector, minDecimals, maxDecimals], writer.Write);
+        Array.ForEach([Min, Max], writer.Write);
+        writer.Write(FirstDateOrder == true);
+        distinct.Write(writer);
+        Spellings.Write(writer);
+        Notation.Write(writer);
+    }
+
+    /// <summary>Adds the statistics that <see cref="Write"/> wrote. Only the examples depend on their being those of later rows.</summary>
+    public void Merge(BinaryReader reader)
+    {
+        (string amount, string other, long before) = (reader.ReadString(), reader.ReadString(), reader.ReadInt64());
+        if (amount != "") firstAmount ??= amount;
+        if (other != "") FirstOther ??= (other, Numbers + before);
+        foreach (ref long counter in Counters) counter += reader.ReadInt64();
+        foreach (ref long limb in sum.Limbs.AsSpan()) limb += reader.ReadInt64();
+        Widen(ref minLength, ref maxLength);
+        Widen(ref minVector, ref maxVector);
+        Widen(ref minDecimals, ref maxDecimals);
+        (Min, Max) = (Math.Min(Min, reader.ReadDouble()), Math.Max(Max, reader.ReadDouble()));
+        if (reader.ReadBoolean() is var order && seen.DayOnly + seen.MonthOnly > 0) FirstDateOrder ??= order;
+        distinct.Merge(reader);
+        Spellings.Merge(reader);
+        Notation.Merge(reader);
+
+        void Widen(ref int min, ref int max) => (min, max) = (Math.Min(min, reader.ReadInt32()), Math.Max(max, reader.ReadInt32()));
     }
 
     /// <summary>Whether every cell is known to be readable as the type.</summary>
@@ -99,7 +134,7 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
         ColumnType.Boolean => Booleans == Known,
         ColumnType.Vector => Vectors == Known,
         ColumnType.DateTime =>
-            Dates == Known && (dayOnly + monthOnly + ambiguous == 0 || (dayFirst is null && (dayOnly > 0) != (monthOnly > 0))),
+            Dates == Known && (!NeedsDateOrder || (dayFirst is null && (seen.DayOnly > 0) != (seen.MonthOnly > 0))),
         _ => true,
     };
 
@@ -109,138 +144,126 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
         bool isNumeric = Numbers > Infinite && (type == ColumnType.Number || (isText && Numbers == Values && !HasCodes));
         return new(name, type)
         {
-            Missing = Missing + (isText ? 0 : placeholders),
+            Missing = Missing + (isText ? 0 : seen.Placeholders),
             Distinct = Distinct,
             Min = isNumeric ? Min : null,
             Max = isNumeric ? Max : null,
-            Mean = isNumeric && double.IsFinite(Sum) ? Math.Clamp(Sum / (Numbers - Infinite), Min, Max) : null,
+            Mean = isNumeric && sum.Value is var total && double.IsFinite(total)
+                ? Math.Clamp(total / (Numbers - Infinite), Min, Max)
+                : null,
             IsInteger = isNumeric && IsInteger,
             MinLength = type == ColumnType.Vector ? Math.Min(minVector, maxVector) : isText ? Math.Min(minLength, maxLength) : 0,
             MaxLength = type == ColumnType.Vector ? maxVector : isText ? maxLength : 0,
-            DayFirst = dayOnly + monthOnly + ambiguous == 0 ? null : dayFirst ?? (dayOnly + monthOnly > 0 ? dayOnly > monthOnly : null),
+            DayFirst = !NeedsDateOrder ? null : dayFirst ?? (FirstDateOrder is not null ? seen.DayOnly > seen.MonthOnly : null),
         };
     }
 
-    private void AddText(ReadOnlySpan<char> text, NumberParser parser, RowPlaces places, int row)
+    // Adds a text that occurs some times, first in a row.
+    private void AddText(ReadOnlySpan<char> text, int times, NumberParser parser, RowPlaces places, int row)
     {
-        if (text.IsEmpty)
-        {
-            Missing++;
-            return;
-        }
-
-        Values++;
+        (text.IsEmpty ? ref seen.Missing : ref seen.Values) += times;
+        if (text.IsEmpty) return;
         if (parser.TryParse(text, out double number))
         {
             int mark = text.LastIndexOfAny('.', ','), decimals = mark < 0 ? 0 : text.Length - mark - 1;
             (minDecimals, maxDecimals) = (Math.Min(minDecimals, decimals), Math.Max(maxDecimals, decimals));
-            if (text is ['0', >= '0' and <= '9', ..]) (mark < 0 ? ref leadingZeros : ref paddedFractions)++;
-            if (text is ['+', ..] && mark < 0 && number >= 1e7) phoneNumbers++;
+            if (text is ['0', >= '0' and <= '9', ..]) (mark < 0 ? ref seen.LeadingZeros : ref seen.PaddedFractions) += times;
+            if (text is ['+', ..] && mark < 0 && number >= 1e7) seen.PhoneNumbers += times;
             Notation.AddNumber(number, text, parser.Mark);
-            if (number >= long.MaxValue && !text.ContainsAnyExceptInRange('0', '9') && !long.TryParse(text, out _)) longIntegers++;
-            AddNumber(number);
+            if (number >= long.MaxValue && !text.ContainsAnyExceptInRange('0', '9') && !long.TryParse(text, out _)) seen.LongIntegers++;
+            for (; times > 0; times--) AddNumber(number);
             return;
         }
 
         (minLength, maxLength) = (Math.Min(minLength, text.Length), Math.Max(maxLength, text.Length));
-        if (CellText.ParseBoolean(text) is { } flag) Booleans += Count(flag ? 1 : 0);
-        else if (CellValues.ParseVector(text) is { } vector) AddVector(vector);
+        if (CellText.ParseBoolean(text) is { } flag) seen.Booleans += Count(flag ? 1 : 0, times);
+        else if (CellValues.ParseVector(text) is { } vector) AddVector(vector, times);
         else if (DateText.Parse(text) is var (day, month) && !(double.IsNaN(day) && double.IsNaN(month)))
         {
-            AddDate(double.IsNaN(day) ? month : day, DateText.OffsetOf(text));
-            if (text is [.., '/', _, _]) shortDates++;
-            if (double.IsNaN(month)) dayOnly++;
-            else if (double.IsNaN(day)) monthOnly++;
-            else if (day != month) ambiguous++;
+            AddDate(double.IsNaN(day) ? month : day, DateText.OffsetOf(text), times);
+            if (text is [.., '/', _, _]) seen.ShortDates += times;
+            if (double.IsNaN(day + month)) FirstDateOrder ??= double.IsNaN(month);
+            if (double.IsNaN(month)) seen.DayOnly += times;
+            else if (double.IsNaN(day)) seen.MonthOnly += times;
+            else if (day != month) seen.Ambiguous += times;
         }
-        else
-        {
-            ulong hash = 14695981039346656037;
-            foreach (char next in text) hash = (hash ^ next) * 1099511628211;
-            int distinct = hashes.Count;
-            Count(hash);
-            if (CellText.IsMissingNumber(text)) placeholders++;
-            else
-            {
-                FirstOther ??= ($"{places.Describe(row)} has {CellText.Quote(text)}", Numbers);
-                if (hashes.Count > distinct) Spellings.Add(text);
-            }
-
-            if (NumberParser.IsNumber(text)) OtherNotation++;
-            // Scripts without spaces have about one word per two characters.
-            Words += text.Count(' ') + 1 + (text[0] >= '\u3040' ? text.Length / 2 : 0);
-            characters += text.Length;
-            bases += text.CountAny(Bases);
-            if (Amount().IsMatch(text) && amounts++ == 0) firstAmount = CellText.Quote(text);
-            if (!Smiles().IsMatch(text)) return;
-            molecules++;
-            if (text.ContainsAny('(', '=', '[') || Ring().IsMatch(text)) branchedMolecules++;
-        }
+        else AddWords(text, times, places, row);
     }
 
-    private void AddDate(double seconds, int? offset)
+    private void AddWords(ReadOnlySpan<char> text, long times, RowPlaces places, int row)
     {
-        Dates += Count(seconds);
+        ulong hash = 14695981039346656037;
+        foreach (char next in text) hash = (hash ^ next) * 1099511628211;
+        distinct.Add(hash, times > 1);
+        if (CellText.IsMissingNumber(text)) seen.Placeholders += times;
+        else
+        {
+            FirstOther ??= ($"{places.Describe(row)} has {CellText.Quote(text)}", Numbers);
+            Spellings.Add(text);
+        }
+
+        if (NumberParser.IsNumber(text)) seen.OtherNotation += times;
+        // Scripts without spaces have about one word per two characters.
+        seen.Words += times * (text.Count(' ') + 1 + (text[0] >= '\u3040' ? text.Length / 2 : 0));
+        seen.Characters += times * text.Length;
+        seen.Bases += times * text.CountAny(Bases);
+        if (Amount().IsMatch(text)) (seen.Amounts, firstAmount) = (seen.Amounts + times, firstAmount ?? CellText.Quote(text));
+        if (!Smiles().IsMatch(text)) return;
+        seen.Molecules += times;
+        if (text.ContainsAny('(', '=', '[') || Ring().IsMatch(text)) seen.BranchedMolecules += times;
+    }
+
+    private void AddDate(double seconds, int? offset, int times)
+    {
+        seen.Dates += Count(seconds, times);
         Notation.AddDate(seconds, offset);
     }
 
-    // A file is often read before tiered compilation would reach this loop.
+    // Returns the count of values that are not NaN. A file is often read before tiered compilation would reach this loop.
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private void AddNumbers(ReadOnlySpan<double> values)
+    private long AddNumbers(ReadOnlySpan<double> values)
     {
-        int missing = 0;
+        long before = Numbers;
         foreach (double value in values)
         {
-            if (double.IsNaN(value)) missing++;
-            else AddNumber(value);
+            if (!double.IsNaN(value)) AddNumber(value);
         }
 
-        (Missing, Values) = (Missing + missing, Values + values.Length - missing);
+        seen.Values += Numbers - before;
+        return Numbers - before;
     }
 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private void AddNumber(double value)
     {
-        Numbers += Count(value);
-        if (!double.IsInteger(value)) fractions++;
-        if (double.IsInfinity(value))
+        seen.Numbers += Count(value, 1);
+        if (seen.Fractions == 0 && !double.IsInteger(value)) seen.Fractions++;
+        if (!(value > Min && value < Max))
         {
-            Infinite++;
-            return;
+            if (double.IsInfinity(value))
+            {
+                seen.Infinite++;
+                return;
+            }
+
+            (Min, Max) = (Math.Min(Min, value), Math.Max(Max, value));
         }
 
-        // Kahan summation.
-        double term = value - compensation, sum = Sum + term;
-        (compensation, Sum, Min, Max) = (sum - Sum - term, sum, Math.Min(Min, value), Math.Max(Max, value));
+        sum.Add(value);
     }
 
-    private void AddVector(double[] vector)
+    private void AddVector(double[] vector, int times)
     {
-        Vectors += Count(vector.Sum());
+        seen.Vectors += Count(vector.Sum(), times);
         (minVector, maxVector) = (Math.Min(minVector, vector.Length), Math.Max(maxVector, vector.Length));
     }
 
-    private int Count(double value) => Count(BitConverter.DoubleToUInt64Bits(value + 0.0));
-
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
-    private int Count(ulong hash)
+    private int Count(double value, int times)
     {
-        hash = Training.SplitMix64.Hash(hash);
-        if (IsSampled(hash)) Sample(hash);
-        return 1;
+        distinct.Add(BitConverter.DoubleToUInt64Bits(value + 0.0), times > 1);
+        return times;
     }
-
-    private void Sample(ulong hash)
-    {
-        if (!hashes.Add(hash)) lastRepeat = Math.Min(lastRepeat, hash);
-        while (hashes.Count > capacity)
-        {
-            level++;
-            hashes.RemoveWhere(kept => !IsSampled(kept));
-        }
-    }
-
-    private bool IsSampled(ulong hash) => hash <= ulong.MaxValue >> level;
 
     // Atoms of the organic subset or in brackets, with bonds, branches and ring numbers between them.
     [GeneratedRegex(@"^(?>(?>Cl|Br|[BCNOPSFIbcnops*]|\[\d*[A-Za-z][a-z]?[@H\d+:-]*\])[-=#$:/\\().%\d]*)+$")]
@@ -251,4 +274,12 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
 
     [GeneratedRegex($@"^[-+]?(?:{Currency}\s?-?\d[\d.,'\s]*|\d[\d.,'\s]*{Currency})$")]
     private static partial Regex Amount();
+
+    // These merge by addition. Of Fractions and LongIntegers, it only matters whether they are zero.
+    private struct Counts
+    {
+        public long Missing, Values, Numbers, Infinite, Booleans, Dates, Vectors, Words, OtherNotation, Placeholders, Amounts;
+        public long LeadingZeros, PaddedFractions, PhoneNumbers, LongIntegers, Fractions, DayOnly, MonthOnly, Ambiguous, ShortDates;
+        public long Characters, Bases, Molecules, BranchedMolecules;
+    }
 }

@@ -30,6 +30,23 @@ internal sealed class NotationStatistics
         else lacksOffsets = true;
     }
 
+    public void Write(BinaryWriter writer)
+    {
+        writer.Write(signs);
+        Array.ForEach([minOffset, maxOffset], writer.Write);
+        Array.ForEach([hasPlainNumbers, hasCommaMark, hasPointMark, hasCommas, hasTimes, lacksOffsets], writer.Write);
+    }
+
+    public void Merge(BinaryReader reader)
+    {
+        signs = string.Concat(signs.Union(reader.ReadString()).Order());
+        (minOffset, maxOffset) = (Math.Min(minOffset, reader.ReadInt32()), Math.Max(maxOffset, reader.ReadInt32()));
+        (hasPlainNumbers, hasCommaMark, hasPointMark) = (Or(hasPlainNumbers), Or(hasCommaMark), Or(hasPointMark));
+        (hasCommas, hasTimes, lacksOffsets) = (Or(hasCommas), Or(hasTimes), Or(lacksOffsets));
+
+        bool Or(bool own) => reader.ReadBoolean() || own;
+    }
+
     /// <summary>Returns the rest of a notice that starts with the column's name, or null.</summary>
     public string? FindProblem(ColumnType type) => type switch
     {

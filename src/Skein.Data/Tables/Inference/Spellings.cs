@@ -8,11 +8,23 @@ internal sealed partial class Spellings(int capacity)
 {
     private const int MaxLength = 60, MinQuantities = 10;
     private readonly List<string> values = [];
+    private readonly HashSet<string>.AlternateLookup<ReadOnlySpan<char>> known =
+        new HashSet<string>().GetAlternateLookup<ReadOnlySpan<char>>();
 
-    /// <summary>Adds a value that has not been seen before.</summary>
     public void Add(ReadOnlySpan<char> text)
     {
-        if (values.Count < capacity && text.Length <= MaxLength) values.Add(text.ToString());
+        if (values.Count < capacity && text.Length <= MaxLength && known.Add(text)) values.Add(text.ToString());
+    }
+
+    public void Write(BinaryWriter writer)
+    {
+        writer.Write(values.Count);
+        values.ForEach(writer.Write);
+    }
+
+    public void Merge(BinaryReader reader)
+    {
+        for (int count = reader.ReadInt32(); count > 0; count--) Add(reader.ReadString());
     }
 
     /// <summary>Returns the rest of a notice that starts with the column's name, or null.</summary>

@@ -42,50 +42,14 @@ public sealed class TableProfile
         Table table, IReadOnlyDictionary<string, ColumnType>? overrides = null, IEnumerable<string>? ignore = null)
     {
         ArgumentNullException.ThrowIfNull(table);
-        return Join(table, [InferShare(table, overrides, ignore)]);
-    }
-
-    /// <summary>Infers the types like <see cref="Infer"/>, with each process of a group scanning a share of the columns.</summary>
-    /// <remarks>The table must not skip bad rows, which depend on all columns.</remarks>
-    internal static TableProfile InferTogether(
-        ReadingGroup group, Table table, IReadOnlyDictionary<string, ColumnType> overrides, IEnumerable<string> ignore)
-    {
-        group.CheckSame(table.Name, $"{table.ColumnNames.Count} columns");
-        string[] own = group.ShareOf([.. table.ColumnNames.Except(ignore.Select(table.GetColumn))]);
-        Share[] shares =
-            [.. group.Run(() => own.Length > 0 ? InferShare(table, overrides, table.ColumnNames.Except(own)) : null).OfType<Share>()];
-        return shares.Any(share => share.Rows != shares[0].Rows)
-            ? throw new InvalidDataException(
-                $"{table.Name} has {string.Join(" or ", shares.Select(static share => share.Rows).Distinct())} rows, depending on the "
-                + "rank: give every host the same data")
-            : Join(table, shares);
-    }
-
-    private static TableProfile Join(Table table, Share[] shares)
-    {
-        IEnumerable<string> unseen = table.Options.Missing.Where(value => shares.All(share => share.UnseenMissing.Contains(value)));
-        return new(
-            shares[0].Rows, shares[0].Skipped, [.. shares.SelectMany(static share => share.Columns)],
-            [
-                .. shares.SelectMany(static share => share.Notices).Distinct(),
-                .. unseen.Select(value => new Notice(
-                    NoticeCode.OptionEffect, $"no cell of {table.Name} is {CellText.Quote(value)}, which --missing names")),
-            ])
-        {
-            IsOverridden = [.. shares.SelectMany(static share => share.IsOverridden)],
-            Reading = table.RecordReading([.. shares.SelectMany(static share => share.Readings)]),
-        };
-    }
-
-    private static Share InferShare(Table table, IReadOnlyDictionary<string, ColumnType>? overrides, IEnumerable<string>? ignore)
-    {
         var types = new ColumnType?[table.ColumnNames.Count];
         foreach ((int at, ColumnType type) in table.KnownTypes.Index()) types[at] = type;
         foreach ((string name, ColumnType type) in overrides ?? new Dictionary<string, ColumnType>()) types[table.IndexOf(name)] = type;
         int[] indices = [.. Enumerable.Range(0, types.Length).Except((ignore ?? []).Select(table.IndexOf))];
         (ColumnStatistics[] statistics, long rows, long skipped) = Scan(table, indices, null);
+        foreach ((int at, ColumnStatistics column) in indices.Zip(statistics)) table.DateOrders.Settle(at, column.FirstDateOrder);
 
-        var notices = new List<Notice>(table.Findings);
+        var notices = new List<Notice>(table.GatherFindings());
         ColumnType[] chosen = [.. statistics.Select((column, at) => types[indices[at]]
             ?? (column.Name == table.IndexColumn ? TypeRules.ChooseForIndex(column, notices) : TypeRules.Choose(column, notices)))];
         ColumnProfile[] columns = Summarize();
@@ -105,33 +69,68 @@ public sealed class TableProfile
         }
 
         if (skipped > 0) notices.Add(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {table.Name}");
-        return new(
-            rows, skipped, columns, notices, [.. indices.Select(at => types[at] is not null)],
-            [.. statistics.Select((column, at) => column.Notation.ToReading(columns[at], table.Options.DecimalMark))],
-            [.. table.UnseenMissing]);
+        foreach (string value in table.GatherUnseenMissing())
+        {
+            notices.Add(NoticeCode.OptionEffect, $"no cell of {table.Name} is {CellText.Quote(value)}, which --missing names");
+        }
+
+        return new(rows, skipped, columns, [.. notices.Distinct()])
+        {
+            IsOverridden = [.. indices.Select(at => types[at] is not null)],
+            Reading = table.RecordReading(
+                [.. statistics.Select((column, at) => column.Notation.ToReading(columns[at], table.Options.DecimalMark))]),
+        };
 
         ColumnProfile[] Summarize() => [.. statistics.Select((column, at) => column.Summarize(chosen[at]))];
     }
 
+    // For a share this is collective, and describes the whole table.
     private static (ColumnStatistics[] Columns, long Rows, long Skipped) Scan(Table table, int[] indices, BatchConverter? converter)
     {
         int capacity = Math.Clamp((4 << 20) / table.ColumnNames.Count, 64, 4096);
-        ColumnStatistics[] columns =
-            [.. indices.Select(at => new ColumnStatistics(table.ColumnNames[at], capacity, table.Options.DayFirst))];
-        long rows = 0, skipped = 0;
-        foreach (RawBatch batch in table.ReadRaw(indices))
+        ReadingGroup group = table.Group;
+        ColumnStatistics[] columns = Array.ConvertAll(indices, Empty);
+        long[] rows = [0, 0];
+        group.Together(() =>
         {
-            bool[]? isBad = converter?.FindBadRows(batch);
-            int bad = isBad.AsSpan().Count(true);
-            for (int column = 0; column < columns.Length; column++) columns[column].Add(batch.Columns[column], batch, isBad);
-            rows += batch.Count - bad;
-            skipped += batch.Skipped + bad;
-        }
+            foreach (RawBatch batch in table.ReadRaw(indices))
+            {
+                bool[]? isBad = converter?.FindBadRows(batch);
+                int bad = isBad.AsSpan().Count(true);
+                for (int column = 0; column < columns.Length; column++) columns[column].Add(batch.Columns[column], batch, isBad);
+                (rows[0], rows[1]) = (rows[0] + batch.Count - bad, rows[1] + batch.Skipped + bad);
+            }
+        });
+        if (group.Size == 1) return (columns, rows[0], rows[1]);
 
-        return (columns, rows, skipped);
+        // Each rank merges some columns, so that none receives the samples of all columns from all ranks.
+        group.Sum(rows);
+        byte[][] shares = group.Exchange<byte>([.. Enumerable.Range(0, group.Size).Select(rank => Write(columns[ColumnsOf(rank)]))]);
+        return (Merge(indices, [group.Concat(Write(Merge(indices[ColumnsOf(group.Rank)], shares)))]), rows[0], rows[1]);
+
+        ColumnStatistics Empty(int column) => new(table.ColumnNames[column], capacity, table.Options.DayFirst);
+
+        Range ColumnsOf(int rank) => (indices.Length * rank / group.Size)..(indices.Length * (rank + 1) / group.Size);
+
+        ColumnStatistics[] Merge(int[] some, byte[][] messages)
+        {
+            ColumnStatistics[] merged = Array.ConvertAll(some, Empty);
+            foreach (byte[] message in messages)
+            {
+                using var reader = new BinaryReader(new MemoryStream(message));
+                foreach (ColumnStatistics column in merged) column.Merge(reader);
+            }
+
+            return merged;
+        }
     }
 
-    private sealed record Share(
-        long Rows, long Skipped, ColumnProfile[] Columns, List<Notice> Notices, bool[] IsOverridden, ColumnReading[] Readings,
-        string[] UnseenMissing);
+    private static byte[] Write(ColumnStatistics[] columns)
+    {
+        using var memory = new MemoryStream();
+        // Unlike the default encoding, this one accepts an example that was shortened inside a surrogate pair.
+        using var writer = new BinaryWriter(memory, System.Text.Encoding.UTF8);
+        foreach (ColumnStatistics column in columns) column.Write(writer);
+        return memory.ToArray();
+    }
 }

@@ -1,0 +1,64 @@
+using System.Runtime.CompilerServices;
+
+namespace Skein.Data;
+
+/// <summary>
+/// Counts distinct values exactly up to a capacity, and beyond it from those whose hashes start with zeros. The result does not depend on
+/// the order of the values.
+/// </summary>
+internal sealed class DistinctSample(int capacity)
+{
+    private readonly HashSet<ulong> hashes = [];
+
+    // Hashes that are known to repeat, by their low bits. They spare a column of few values the set.
+    private readonly ulong[] repeats = new ulong[1 << int.Log2(capacity)];
+    private int level;
+    private ulong leastRepeat = ulong.MaxValue;
+
+    public long Count => (long)hashes.Count << level;
+
+    public bool IsUnique => leastRepeat == ulong.MaxValue || !IsSampled(leastRepeat);
+
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    public void Add(ulong value, bool isRepeated)
+    {
+        ulong hash = Training.SplitMix64.Hash(value);
+        if (IsSampled(hash) && repeats[(int)hash & (repeats.Length - 1)] != ~hash) Sample(hash, isRepeated);
+    }
+
+    public void Write(BinaryWriter writer)
+    {
+        writer.Write(level);
+        writer.Write(leastRepeat);
+        writer.Write(hashes.Count);
+        foreach (ulong hash in hashes) writer.Write(hash);
+    }
+
+    public void Merge(BinaryReader reader)
+    {
+        Thin(Math.Max(level, reader.ReadInt32()));
+        leastRepeat = Math.Min(leastRepeat, reader.ReadUInt64());
+        for (int count = reader.ReadInt32(); count > 0; count--)
+        {
+            if (reader.ReadUInt64() is var hash && IsSampled(hash)) Sample(hash, isRepeated: false);
+        }
+    }
+
+    private void Sample(ulong hash, bool isRepeated)
+    {
+        if (!hashes.Add(hash) || isRepeated)
+        {
+            (leastRepeat, repeats[(int)hash & (repeats.Length - 1)]) = (Math.Min(leastRepeat, hash), ~hash);
+        }
+
+        while (hashes.Count > capacity) Thin(level + 1);
+    }
+
+    private void Thin(int zeros)
+    {
+        level = zeros;
+        hashes.RemoveWhere(kept => !IsSampled(kept));
+    }
+
+    private bool IsSampled(ulong hash) => hash <= ulong.MaxValue >> level;
+}
