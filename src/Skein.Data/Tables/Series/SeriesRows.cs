@@ -20,7 +20,8 @@ internal sealed class SeriesRows
         this.time = time;
         ColumnSpec? timeSpec = time is null ? null : new(time.Name, KindOf(time)) { DayFirst = time.DayFirst };
         ColumnSpec[] specs = [.. columns, .. new[] { group is null ? null : new(group, ColumnKind.Text), timeSpec }.OfType<ColumnSpec>()];
-        List<Column>[] parts = [.. columns.Select(static _ => new List<Column>())];
+        List<Column>[] parts = [.. columns.Select(static List<Column> (spec) =>
+            [spec.Kind == ColumnKind.Text ? Column.FromTexts(spec.Name, []) : Column.FromNumbers(spec.Name, [])])];
         Dictionary<string, string> names = [];
         foreach (Table table in tables)
         {
@@ -55,7 +56,7 @@ internal sealed class SeriesRows
                 (Count, Skipped) = (checked(Count + raw.Count), Skipped + raw.Skipped + raw.Count - rows.Length);
             }
 
-            if (Times.Count == FirstOfLastTable) throw new InvalidDataException($"{table.Name} has no usable rows");
+            if (Times.Count == FirstOfLastTable && table.Group.Size == 1) throw new InvalidDataException($"{table.Name} has no usable rows");
         }
 
         Columns = Array.ConvertAll(parts, Column.Concat);
@@ -78,7 +79,7 @@ internal sealed class SeriesRows
 
     public int FirstOfLastTable { get; }
 
-    /// <summary>Infers how a column of times is written.</summary>
+    /// <summary>Infers how a column of times is written. Collective on a share.</summary>
     /// <exception cref="InvalidDataException">The column is absent, or holds no times.</exception>
     public static TimeColumn InferTime(Table table, string name, IReadOnlyDictionary<string, ColumnType> types)
     {
@@ -96,10 +97,13 @@ internal sealed class SeriesRows
                 ( > 1800_00, < 2200_00) => new(name, TimeNotation.Month, Separator: ""),
                 _ => null,
             };
-            return compact is not null && cells.All(cell => compact.Parse(cell) is not null) ? compact : new(name);
+            return compact is null || table.Group.Run(() => cells.Any(cell => compact.Parse(cell) is null)).Contains(true)
+                ? new(name)
+                : compact;
         }
 
-        string first = cells.FirstOrDefault() ?? throw new InvalidDataException($"--time-column '{name}' of {table.Name} is empty");
+        string first = table.Group.Run(() => cells.FirstOrDefault()).OfType<string>().FirstOrDefault()
+            ?? throw new InvalidDataException($"--time-column '{name}' of {table.Name} is empty");
         if (first.All(char.IsAsciiDigit)) return new(name);
         return TimeColumn.OfPeriod(name, first) ?? throw new InvalidDataException(
             $"--time-column '{name}' of {table.Name} starts with {CellText.Quote(first)}, but it must hold dates, numbers, or periods such "
