@@ -1,0 +1,38 @@
+"""pyarrow with lightgbm, from a folder of CSV or Parquet files to a saved and scored model.
+
+trees_pyarrow.py FOLDER MODEL THREADS  trains with the parameters and rounds of Skein's MODEL (trees.txt), and validates on a fifth
+"""
+
+import re
+import sys
+from pathlib import Path
+
+import lightgbm as lgb
+import numpy as np
+import pyarrow as pa
+import pyarrow.csv
+import pyarrow.parquet
+
+folder, model, threads = Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[3])
+text = model.read_text(encoding="utf-8")
+parameters: dict[str, object] = dict(re.findall(r"^\[(\w+): (.*)\]$", text, re.MULTILINE))
+parameters.pop("categorical_feature", None)
+parameters.update(num_threads=threads, verbosity=-1, objective="binary", metric="binary_logloss")
+pa.set_cpu_count(threads)
+table = pa.concat_tables(
+    (pyarrow.csv.read_csv if file.suffix == ".csv" else pyarrow.parquet.read_table)(file) for file in sorted(folder.iterdir()))
+
+names = [name for name in table.column_names if name not in ("id", "y")]
+x, y, categories = np.empty((table.num_rows, len(names)), dtype=np.float32), table["y"].to_numpy(), []
+for index, name in enumerate(names):
+    column = table[name].combine_chunks()
+    if pa.types.is_string(column.type):
+        categories.append(index)
+        column = column.dictionary_encode().indices
+    x[:, index] = (column.cast(pa.int32()) if pa.types.is_date(column.type) else column).to_numpy()
+
+held = np.random.default_rng(0).random(len(y)) < 0.2
+training = lgb.Dataset(x[~held], y[~held], categorical_feature=categories)
+booster = lgb.train(parameters, training, text.count("\nTree="), [training.create_valid(x[held], y[held])])
+booster.save_model(model.with_name("peer.txt"))
+print(((np.asarray(booster.predict(x[held], num_threads=threads)) > 0.5) == y[held]).mean())
