@@ -27,7 +27,8 @@ public static class TableTraining
     /// <param name="runner">Receives the progress and the messages.</param>
     /// <param name="rows">
     /// Enumerated once, into a file in the user's cache that only the user can read; disposing the model deletes it. To resume, pass the
-    /// same rows in the same order. If a launcher has started this program, every rank must pass them all.
+    /// same rows in the same order. If a launcher has started this program, every rank must pass them all, or with
+    /// <see cref="JobSpec.LocalData"/> only its own.
     /// </param>
     /// <param name="spec">The job, without a <see cref="JobSpec.Workload"/>. Several workers are processes of this program.</param>
     /// <param name="cancellationToken">Stops the reading or the training.</param>
@@ -75,7 +76,7 @@ public static class TableTraining
         ArgumentNullException.ThrowIfNull(path);
         ArgumentNullException.ThrowIfNull(spec);
         return spec.Workload is null
-            ? RunAsync(runner with { Ranks = new("") }, spec with { Workload = path }, null, static text => text, cancellationToken)
+            ? RunAsync(runner with { Ranks = new(null) }, spec with { Workload = path }, null, static text => text, cancellationToken)
             : Task.FromException<TableModel>(new UsageException($"the data is {path}, but Workload is {spec.Workload}: remove Workload"));
     }
 

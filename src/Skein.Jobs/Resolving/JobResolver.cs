@@ -62,7 +62,7 @@ internal static class JobResolver
             RunDirectory = spec.RunDirectory,
         };
         PrecisionSettings.Check(asked, IsInLockstep(spec, strategy));
-        return CheckpointSettings.Checked(PlannedPause.Checked(WithDefaults(asked, network)));
+        return CheckpointSettings.Checked(PlannedPause.Checked(HostData.Checked(WithDefaults(asked, network))));
     });
 
     /// <summary>Stages 2 and 3: reads and checks the user's data, if the job has any, and fills in the defaults that suit them.</summary>
@@ -73,7 +73,7 @@ internal static class JobResolver
     {
         return Usage.Refusing(Usage.IsBadDataOrArgument, () =>
         {
-            TaskOptions options = job.Spec.ToTaskOptions(SharedReading.Of(group));
+            TaskOptions options = job.Spec.ToTaskOptions(HostData.GroupOf(group, job.Spec.LocalData, job.Runner.Ranks?.Rows));
             options = options with { NeedsAllRows = !job.Strategy.DividesRows };
             if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
             return FillDefaults(job with { Data = job.Task.Prepare(options) });

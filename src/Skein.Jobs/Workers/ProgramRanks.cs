@@ -7,20 +7,13 @@ namespace Skein.Jobs;
 /// The ranks of a program that a launcher has started on one or more machines. Each reads the rows itself, and then uses the
 /// model.
 /// </summary>
-/// <param name="rows">Describes this rank's rows, with a hash of their content.</param>
-internal sealed class ProgramRanks(string rows)
+/// <param name="rows">Describes this rank's rows, with a hash of their content; null for files.</param>
+internal sealed class ProgramRanks(string? rows)
 {
     /// <summary>Rank 0's summary, if this rank can read its run directory; null until the job has finished.</summary>
     public TrainSummary? Summary { get; private set; }
 
-    /// <summary>Refuses rows that differ between the ranks. Collective.</summary>
-    public void CheckRows(ProcessGroup group)
-    {
-        string[] all = group.GatherObjects(rows);
-        if (Array.FindIndex(all, other => other != all[0]) is not (>= 0 and var rank)) return;
-        throw new UsageException(
-            $"rank 0 has {all[0]}, but rank {rank} has {all[rank]}: give every rank all rows in the same order, such as with ORDER BY");
-    }
+    public string? Rows => rows;
 
     /// <summary>Waits until rank 0 has written the model. Collective.</summary>
     public void ShareResult(ProcessGroup group, TrainSummary? own)

@@ -38,11 +38,18 @@ internal static class TrainWorker
         Device device = DeviceChoice.Find(options.Device, place.LocalRank);
 
         if (place.Elastic is null && !options.UsesThreads) return await TrainAsync(options, place, device, interruption);
-        using TaskData data = options.Data!;
-        var worker = new Worker(options = await LoadAsync(options, interruption.Token), place, null, device);
-        return options.UsesThreads
-            ? await ThreadWorkers.RunAsync(options.WorldSize, place, rank => TrainAsync(options, rank, device, interruption))
-            : await (options.Network is null ? LearnElasticAsync(worker, interruption) : TrainElasticAsync(worker, interruption));
+        if (options.Data is not null) options = await LoadAsync(options, interruption.Token);
+        if (options.UsesThreads)
+        {
+            using TaskData shared = options.Data!;
+            return await ThreadWorkers.RunAsync(options.WorldSize, place, rank => TrainAsync(options, rank, device, interruption));
+        }
+
+        using var data = new ElasticData(options);
+        var worker = new Worker(options, place, null, device);
+        return await (options.Network is null
+            ? LearnElasticAsync(worker, data, interruption)
+            : TrainElasticAsync(worker, data, interruption));
     }
 
     private static async Task<TrainSummary?> TrainAsync(
@@ -54,7 +61,6 @@ internal static class TrainWorker
             if (WorkerData.IsReadTogether(options))
             {
                 group = await ProcessGroup.InitializeAsync(place, interruption.Token);
-                options.Runner.Ranks?.CheckRows(group);
                 options = WorkerData.Prepare(options, group);
             }
 
@@ -82,7 +88,7 @@ internal static class TrainWorker
         }
     }
 
-    private static async Task<TrainSummary?> TrainElasticAsync(Worker worker, Interruption interruption)
+    private static async Task<TrainSummary?> TrainElasticAsync(Worker worker, ElasticData data, Interruption interruption)
     {
         (TrainOptions options, ProcessGroupOptions place, NetworkFit? training) = (worker.Options, worker.Place, null);
         ElasticTrainer<(Tensor Features, Tensor Labels)>? job = null;
@@ -92,7 +98,8 @@ internal static class TrainWorker
             {
                 // The first group may have failed before its first step.
                 bool isSuccessor = job!.Report.Generations.Count > 0;
-                training = await NetworkFit.JoinAsync(InGeneration(worker, group, isSuccessor), interruption.Token);
+                await data.EnterAsync(group, interruption.Token);
+                training = await NetworkFit.JoinAsync(InGeneration(worker, data.Options, group, isSuccessor), interruption.Token);
                 return training.Trainer;
             },
             place with { Elastic = place.Elastic! with { Multiple = together } })
@@ -103,12 +110,12 @@ internal static class TrainWorker
         using IDisposable? save = SaveOnSignal(trainer.RequestCheckpoint, interruption);
         TrainSummary? summary = null;
         await trainer.FitAsync(
-            worker.Data, options.Epochs, async report => summary = await training!.ReportAsync(report, trainer.Report, interruption.Token),
-            interruption.Token);
+            () => (data.Options.Data!.Splits!.Train, data.Options.Epochs),
+            async report => summary = await training!.ReportAsync(report, trainer.Report, interruption.Token), interruption.Token);
         return summary;
     }
 
-    private static async Task<TrainSummary?> LearnElasticAsync(Worker worker, Interruption interruption)
+    private static async Task<TrainSummary?> LearnElasticAsync(Worker worker, ElasticData data, Interruption interruption)
     {
         (LearnerFit? training, TrainSummary? summary) = (null, null);
         await using var elastic = new ElasticLearner(worker.Place);
@@ -118,16 +125,16 @@ internal static class TrainWorker
 
         async Task<bool> RunAsync(ProcessGroup group)
         {
-            training = await LearnerFit.JoinAsync(InGeneration(worker, group, isSuccessor: !elastic.Log.IsFirst), interruption.Token);
+            await data.EnterAsync(group, interruption.Token);
+            training = await LearnerFit.JoinAsync(InGeneration(worker, data.Options, group, !elastic.Log.IsFirst), interruption.Token);
             if (training.Fit(group, elastic, interruption.Token) is not { } report) return false;
             summary = await training.ReportAsync(report, elastic.Log.Report, interruption.Token);
             return true;
         }
     }
 
-    private static Worker InGeneration(Worker worker, ProcessGroup group, bool isSuccessor)
+    private static Worker InGeneration(Worker worker, TrainOptions sized, ProcessGroup group, bool isSuccessor)
     {
-        TrainOptions sized = JobResolver.Resize(worker.Options, group.WorldSize);
         // Every worker that had trained may have failed at once, leaving only checkpoints.
         bool resumes = !isSuccessor && group.Generation > 0 && group.GatherObjects(HasTrained(sized))[0];
         if (resumes) sized = sized with { Checkpoints = sized.Checkpoints with { Resume = true } };

@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Jobs.Functions;
 using Skein.Workloads;
 
 namespace Skein.Jobs;
@@ -7,16 +8,17 @@ namespace Skein.Jobs;
 /// <summary>Reads a job's data in the processes that train on it.</summary>
 internal static class WorkerData
 {
-    /// <summary>Returns whether this process is a rank that checks the data with the others, after the rendezvous.</summary>
-    public static bool IsReadTogether(TrainOptions options) =>
-        LauncherEnvironment.HasRank() && LauncherEnvironment.Read() is { WorldSize: > 1, Elastic: null } && options.Strategy.HasGroup
-        && options.HasOwnData && DataChoice.NamesData(options.Spec);
+    /// <summary>Returns whether the ranks prepare the data after their rendezvous, and in an elastic job after each one.</summary>
+    public static bool IsReadTogether(TrainOptions job) => IsLeftToRanks(job)
+        || (LauncherEnvironment.HasRank() && job is { WorldSize: > 1, Elastic: null, Strategy.HasGroup: true, HasOwnData: true }
+            && DataChoice.NamesData(job.Spec));
 
     /// <summary>Prepares the data, fills in the defaults that suit it, and describes it to the user.</summary>
     public static TrainOptions Prepare(TrainOptions job, ProcessGroup? group = null)
     {
+        bool speaks = IsLeftToRanks(job) ? group is { Rank: 0 } && job.Data is null : LaunchSettings.SpeaksForJob;
         job = JobResolver.PrepareData(job, group);
-        foreach (string line in LaunchSettings.SpeaksForJob ? job.Data!.Report : []) Messages.Inform(line);
+        foreach (string line in speaks ? job.Data!.Report : []) Messages.Inform(line);
         if (group is not { Rank: > 0 }) NoticeLog.Record(DataReport.NoticesIn(job.Data!.Report));
         WorkerMemory.Check(job);
         return job;
@@ -32,4 +34,9 @@ internal static class WorkerData
             return JobResolver.FillDefaults(job);
         });
     }
+
+    // The launcher of parameter servers needs the defaults that suit the data, for the servers' optimizer.
+    private static bool IsLeftToRanks(TrainOptions job) => job.Task.Traits.DividesData
+        && job.Strategy is { HasGroup: true } and not (ServerTraining or FunctionTraining)
+        && (job.WorldSize > 1 || job.Elastic is not null);
 }

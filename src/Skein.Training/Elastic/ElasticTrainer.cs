@@ -100,11 +100,16 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     {
         ArgumentNullException.ThrowIfNull(trainingData);
         ArgumentOutOfRangeException.ThrowIfLessThan(epochs, 1);
-        return await (LauncherCheckpoints.AreRequested
-            ? LauncherCheckpoints.RunAsync(
-                token => TrainAsync(trainingData, epochs, ended, token), RequestCheckpoint, () => group?.Rank == 0, cancellationToken)
-            : TrainAsync(trainingData, epochs, ended, cancellationToken)).ConfigureAwait(false);
+        return await FitAsync(() => (trainingData, epochs), ended, cancellationToken).ConfigureAwait(false);
     }
+
+    /// <summary>Trains on data that the trainer's factory loads for each generation.</summary>
+    internal Task<TrainingReport> FitAsync(
+        Func<(Dataset<TBatch> Data, int Epochs)> loaded, Func<TrainingReport, Task>? ended, CancellationToken cancellationToken) =>
+        LauncherCheckpoints.AreRequested
+            ? LauncherCheckpoints.RunAsync(
+                token => TrainAsync(loaded, ended, token), RequestCheckpoint, () => group?.Rank == 0, cancellationToken)
+            : TrainAsync(loaded, ended, cancellationToken);
 
     /// <summary>
     /// Requests a checkpoint, like <see cref="Trainer{TBatch}.RequestCheckpoint"/>. It can be called from any thread, even while the ranks
@@ -127,7 +132,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     }
 
     private async Task<TrainingReport> TrainAsync(
-        Dataset<TBatch> data, int epochs, Func<TrainingReport, Task>? ended, CancellationToken cancellationToken)
+        Func<(Dataset<TBatch> Data, int Epochs)> loaded, Func<TrainingReport, Task>? ended, CancellationToken cancellationToken)
     {
         SkeinException? interruption = null;
         TrainingReport? report = null;
@@ -136,6 +141,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
             try
             {
                 await RegroupAsync(interruption, cancellationToken).ConfigureAwait(false);
+                (Dataset<TBatch> data, int epochs) = loaded();
                 if (await Trainer!.FitUntilResizeAsync(data, epochs, cancellationToken).ConfigureAwait(false) is not { } completed)
                 {
                     interruption = null;

@@ -23,6 +23,9 @@ internal sealed record TaskTraits(string Name, string Summary)
     /// <summary>The partition key: what the ranks divide among themselves, in the plural.</summary>
     public string Partition { get; init; } = "rows";
 
+    /// <summary>Whether each rank reads only its share of the data. Only such a task can train on each host's own files.</summary>
+    public bool DividesData => Options.Contains("--local-data");
+
     /// <summary>The <c>--model</c> that its <see cref="ILearner"/> fits, and what its steps are called; null for a network.</summary>
     public (string Model, string Steps)? Learner { get; private init; }
 
