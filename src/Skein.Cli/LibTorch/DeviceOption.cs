@@ -1,4 +1,5 @@
 using System.CommandLine;
+using Skein.Collectives.Rendezvous;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.LibTorch;
@@ -21,7 +22,7 @@ internal static class DeviceOption
     {
         string name = NameIn(parsed);
         await LibTorchFetch.EnsureLoadedAsync();
-        return DeviceChoice.Find(name);
+        return DeviceChoice.Find(name, LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalRank : 0);
     }
 
     private static string NameIn(ParseResult parsed) => Usage.OneOf("device", parsed.GetValue(Option) ?? Cpu, [Cpu, "cuda"]);

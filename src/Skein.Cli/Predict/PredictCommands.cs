@@ -3,6 +3,7 @@ using System.Diagnostics;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.Data;
 using Skein.Cli.LibTorch;
+using Skein.Collectives;
 using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Prediction;
@@ -26,10 +27,11 @@ internal static class PredictCommands
         new("MODEL") { Description = "Run directory, model folder or exported .onnx file; may be on s3://" };
     private static readonly Argument<string> Data = new("DATA") { Description = "Data file, folder, glob, s3:// URL or workload name" };
     private static readonly Option<string> Output = NewOption.Required<string>(
-        "--output", "FILE", "File for the predictions: .csv, .parquet or .jsonl");
+        "--output", "FILE", "File for the predictions: .csv, .parquet or .jsonl; under a launcher, a folder of parts");
 
     private static readonly Option<int?> Workers = NewOption.Number<int?>(
         "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
+    private static readonly Option<bool> LocalData = NewOption.Flag("--local-data", "Each host has its own files: use their union");
     private static readonly Option<string?> Copy = NewOption.Text(
         "--copy", "A,B", "Input columns to copy to the output, such as an identifier");
     private static readonly Option<bool> Explain = NewOption.Flag(
@@ -46,22 +48,25 @@ internal static class PredictCommands
 
     public static Command CreatePredict() => NewCommand.Of(
         "predict", "Write a trained model's predictions for new data",
-        [Model, Data, Output, Workers, Copy, Explain, Top, Threshold, DeviceOption.Option, .. TableFlags.Layout, CheckpointPlace.Endpoint],
+        [
+            Model, Data, Output, Workers, LocalData, Copy, Explain, Top, Threshold, DeviceOption.Option, .. TableFlags.Layout,
+            CheckpointPlace.Endpoint,
+        ],
         static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
         {
             string output = parsed.GetRequiredValue(Output);
             string[] copied =
                 parsed.GetValue(Copy)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) ?? [];
-            long rows = predictor.Predict(
-                data, output, options with { CopyColumns = copied, Explain = parsed.GetValue(Explain), Top = parsed.GetValue(Top) });
+            options = options with { CopyColumns = copied, Explain = parsed.GetValue(Explain), Top = parsed.GetValue(Top) };
+            long rows = PredictionRanks.IsRank ? predictor.PredictParts(data, output, options) : predictor.Predict(data, output, options);
             return (new { Rows = rows, Output = Path.GetFullPath(output) }, $"wrote {rows:N0} predictions to {output}");
         }));
 
     public static Command CreateEvaluate() => NewCommand.Of(
         "evaluate", "Measure a trained model on labeled data",
         [
-            Model, Data, Labels, History, Workers, Threshold, DeviceOption.Option, .. TableFlags.All, .. ExampleInspection.Flags,
-            CheckpointPlace.Endpoint,
+            Model, Data, Labels, History, Workers, LocalData, Threshold, DeviceOption.Option, .. TableFlags.All,
+            .. ExampleInspection.Flags, CheckpointPlace.Endpoint,
         ],
         static (parsed, _) => IsPretrainedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
             ? RunAsync(parsed, OpenLanguageAsync, (opened, data, options) => EvaluateLanguage(parsed, opened, data, options))
@@ -157,20 +162,26 @@ internal static class PredictCommands
         ParseResult parsed, Func<ParseResult, string, Workload?, Task<TModel>> open,
         Func<TModel, string, PredictionOptions, (object Json, string Text)> run)
     {
-        int workers = (int)Usage.AtLeast(
-            Workers.Name, parsed.GetValue(Workers) ?? Math.Min(Environment.ProcessorCount, MostDefaultWorkers), 1);
+        Usage.AtLeast(Workers.Name, parsed.GetValue(Workers) ?? 1, 1);
         TableOptions table = TableFlags.Read(parsed);
         bool isJson = parsed.GetValue(CommonOptions.Json);
         NoticeLog.Begin();
         S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
         Workload? workload = Workload.Find(parsed.GetRequiredValue(Data));
-        TModel model = await open(parsed, RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)), workload);
+        string path = RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model));
+        TModel model = await open(parsed, path, workload);
         using var owned = model as IDisposable;
         using var interruption = new Interruption(InterruptGrace);
         if (workload is not null) await Skein.Jobs.ExternalFiles.FetchAsync(workload, interruption.Token);
-        (object json, string text) = run(model, parsed.GetRequiredValue(Data), new PredictionOptions
+        await using ProcessGroup? group = PredictionRanks.IsRank && parsed.CommandResult.Command.Options.Contains(LocalData)
+            ? await ProcessGroup.InitializeAsync(null, interruption.Token)
+            : null;
+        bool speaks = group is not { Rank: > 0 };
+        var options = new PredictionOptions
         {
-            Workers = workers,
+            Workers = parsed.GetValue(Workers)
+                ?? Math.Clamp(Environment.ProcessorCount / (group?.LocalWorldSize ?? 1), 1, MostDefaultWorkers),
+            LocalData = parsed.GetValue(LocalData),
             Threshold = parsed.GetValue(Threshold),
             TargetColumn = parsed.GetValue(Labels),
             History = parsed.GetValue(History),
@@ -179,11 +190,22 @@ internal static class PredictCommands
             NoticeRaised = notice =>
             {
                 // The table of metrics ends with its caveat.
-                if (isJson || notice.Kind != NoticeCode.ScoreCaveat) NoticeLog.Raise(notice);
+                if (speaks && (isJson || notice.Kind != NoticeCode.ScoreCaveat)) NoticeLog.Raise(notice);
             },
             CancellationToken = interruption.Token,
-        });
-        return parsed.PrintWithNotices(json, text);
+        };
+        try
+        {
+            options = PredictionRanks.Divided(options, group);
+            PredictionRanks.CheckModel(options.Group, path);
+            (object json, string text) = run(model, parsed.GetRequiredValue(Data), options);
+            return speaks ? parsed.PrintWithNotices(json, text) : ExitCodes.Done;
+        }
+        catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
+        {
+            group?.ExplainLeaving(error);
+            throw;
+        }
     }
 
     private static Action<long> ProgressLines()

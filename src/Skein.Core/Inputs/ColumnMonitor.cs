@@ -157,6 +157,20 @@ internal sealed class ColumnMonitor
         return kinds[(int)kind];
     }
 
+    /// <summary>Returns the findings so far, for another process's monitor of the same column.</summary>
+    public Tally ToTally() => new(rows, empty, counts, examples);
+
+    /// <summary>Adds the findings in other rows. Not thread-safe.</summary>
+    public void Add(Tally other)
+    {
+        (rows, empty) = (rows + other.Rows, empty + other.Empty);
+        for (int kind = 0; kind < counts.Length; kind++)
+        {
+            counts[kind] += other.Counts[kind];
+            examples[kind] ??= other.Examples[kind];
+        }
+    }
+
     /// <summary>Returns a note for each kind of unusual value that was checked.</summary>
     public IEnumerable<Notice> Describe()
     {
@@ -223,4 +237,6 @@ internal sealed class ColumnMonitor
 
         return (tokens, unknown);
     }
+
+    internal sealed record Tally(long Rows, long Empty, long[] Counts, string?[] Examples);
 }

@@ -33,6 +33,9 @@ public sealed record PredictionOptions
     /// <summary>The column with the labels by which to evaluate a model that was trained without any. Default null: none.</summary>
     public string? TargetColumn { get; init; }
 
+    /// <summary>Whether each host has its own files, when ranks divide the data. Their union is then used. Default false.</summary>
+    public bool LocalData { get; init; }
+
     /// <summary>Settings for reading tables. Only an evaluation can skip bad rows.</summary>
     public TableOptions Table { get; init; } = new();
 
@@ -58,6 +61,11 @@ public sealed record PredictionOptions
         Threshold is null ? null : "--threshold", TargetColumn is null ? null : "--target", History is null ? null : "--history",
     }.OfType<string>();
 
+    /// <summary>Opens this rank's share of a table, for one pass. Collective.</summary>
+    internal Table OpenShare(string data, TableOptions reading) => Group.Size == 1
+        ? Data.Table.Open(data, reading)
+        : Data.Table.Open(data, reading with { DefersOpening = true }).ShareOf(Group, keepsColumns: false);
+
     internal void Notify(NoticeCode code, string text) => Notify(new(code, text));
 
     internal void Notify(Notice notice)
@@ -72,7 +80,11 @@ public sealed record PredictionOptions
 /// <param name="Columns">The columns that precede the predictions in the output, such as an image's path.</param>
 /// <param name="Chunks">The work in input order. It is enumerated on one thread, and each function is called once, on any thread.</param>
 public sealed record PredictionInput(
-    IReadOnlyList<string> Files, IReadOnlyList<ColumnSpec> Columns, IEnumerable<Func<PredictedRows>> Chunks);
+    IReadOnlyList<string> Files, IReadOnlyList<ColumnSpec> Columns, IEnumerable<Func<PredictedRows>> Chunks)
+{
+    /// <summary>Raises the notices that count the rows of all ranks, after the last row. Collective; null in a single process.</summary>
+    internal Action? Conclude { get; init; }
+}
 
 /// <summary>The predictions for consecutive rows.</summary>
 /// <param name="Predictions">For each row, the probability of every class or the predicted number; see <see cref="Target.Decode"/>.</param>

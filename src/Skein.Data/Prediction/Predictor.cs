@@ -1,5 +1,4 @@
 using System.Globalization;
-using Skein.Collectives.Files;
 
 namespace Skein.Data.Prediction;
 
@@ -42,17 +41,7 @@ public abstract class Predictor : IDisposable
     {
         options ??= new();
         TableWriter.CheckPath(output);
-        PredictionTable table = PredictTable(data, options);
-        if (table.Files.Any(file => LocalPath.IsSame(file, output)))
-        {
-            throw new ArgumentException($"the output {output} is part of the input: choose another file");
-        }
-
-        if (table.Columns.CountBy(static column => column.Name).FirstOrDefault(static name => name.Value > 1).Key is { } twice)
-        {
-            throw new ArgumentException($"the column '{twice}' cannot be copied, because the output has one of that name");
-        }
-
+        PredictionTable table = PredictTable(data, options).CheckedFor(output);
         return TableWriter.Write(output, table.Columns, table.Batches);
     }
 
@@ -62,7 +51,7 @@ public abstract class Predictor : IDisposable
     /// <exception cref="ArgumentException">An option does not apply to the model.</exception>
     public TaskScore Score(string data, PredictionOptions? options = null)
     {
-        TaskScore score = CreateScore(data, options ?? new());
+        TaskScore score = CreateScore(data, options is null ? new() : ForRanks(options));
         foreach (Notice notice in score.Notices) options?.NoticeRaised?.Invoke(notice);
         return score;
     }
@@ -76,11 +65,13 @@ public abstract class Predictor : IDisposable
     {
         options ??= new();
         var evaluation = new Evaluation(TargetFor(options));
-        foreach (PredictedRows rows in Run(Open(data, options, withTarget: true), options, static rows => rows))
+        PredictionInput input = Open(data, options, withTarget: true);
+        options.Group.Together(() =>
         {
-            evaluation.Add(rows.Predictions, rows.Truth);
-        }
-
+            foreach (PredictedRows rows in Run(input, options, static rows => rows)) evaluation.Add(rows.Predictions, rows.Truth);
+        });
+        input.Conclude?.Invoke();
+        if (options.Group.Size > 1) evaluation.Merge(options.Group);
         long unknown = evaluation.RowsWithUnknownLabel;
         if (unknown > 0)
         {
@@ -95,6 +86,17 @@ public abstract class Predictor : IDisposable
     {
         Dispose(true);
         GC.SuppressFinalize(this);
+    }
+
+    /// <summary>Like <see cref="Predict"/>, but each rank writes the predictions for its share into a folder. Collective.</summary>
+    internal long PredictParts(string data, string folder, PredictionOptions options)
+    {
+        PartFolder.Check(folder);
+        PredictionTable table = PredictTable(data, ForRanks(options)).CheckedFor(folder);
+        IEnumerable<IReadOnlyList<Column>> own = DividesRows || options.Group.Rank == 0 ? table.Batches : [];
+        long rows = PartFolder.Write(folder, options.Group, part => TableWriter.Write(part, table.Columns, own), options.Notify);
+        table.Conclude?.Invoke();
+        return rows;
     }
 
     /// <summary>Returns the rows that <see cref="Predict"/> would write.</summary>
@@ -131,7 +133,8 @@ public abstract class Predictor : IDisposable
             .. explainer?.Specs ?? [],
         ];
         return new(input.Files, [.. input.Columns, .. own], Run<IReadOnlyList<Column>>(
-            input, options, rows => [.. ColumnsOf(rows, target, own), .. explainer?.ColumnsOf(rows) ?? []]));
+            input, options, rows => [.. ColumnsOf(rows, target, own), .. explainer?.ColumnsOf(rows) ?? []]))
+        { Conclude = input.Conclude };
     }
 
     /// <summary>Returns the result of <see cref="Score"/>.</summary>
@@ -190,6 +193,14 @@ public abstract class Predictor : IDisposable
         Span<char> digits = stackalloc char[32];
         value.TryFormat(digits, out int length, provider: CultureInfo.InvariantCulture);
         return double.Parse(digits[..length], CultureInfo.InvariantCulture);
+    }
+
+    private PredictionOptions ForRanks(PredictionOptions options)
+    {
+        if (DividesRows || options.Group.Size == 1) return options;
+        if (options.Group.HasLocalData) throw new ArgumentException("--local-data does not apply to this model: remove the option");
+        options.Notify(NoticeCode.UnusedOption, "this model's data is not divided among the ranks, so one process is as fast");
+        return options with { Group = ReadingGroup.Alone };
     }
 
     private Target TargetFor(PredictionOptions options) => options switch

@@ -16,6 +16,8 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
 
     internal override TablePreprocessor RowPreprocessor => preprocessor;
 
+    internal override bool DividesRows => true;
+
     /// <summary>Predicts the rows of a table, such as one from <see cref="Table.FromColumns"/>, as they are enumerated.</summary>
     /// <exception cref="InvalidDataException">The table lacks a column of the model, or has a bad row.</exception>
     public IEnumerable<RowPrediction> Predict(Table table, PredictionOptions? options = null)
@@ -55,7 +57,7 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
     {
         ArgumentNullException.ThrowIfNull(options);
         TableOptions reading = options.Table with { Trained = preprocessor.Reading, KeepsEmptyRows = !withTarget };
-        return Open(Table.Open(data, reading), options, withTarget);
+        return Open(options.OpenShare(data, reading), options, withTarget);
     }
 
     /// <summary>Checks that a table has a model's inputs and any target, shows its notices, and returns the columns to copy.</summary>
@@ -80,46 +82,7 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
             + (names.Count > 12 ? $" and {names.Count - 12} more" : "");
     }
 
-    private PredictionInput Open(Table table, PredictionOptions options, bool withTarget)
-    {
-        ColumnSpec[] copied = CheckColumns(table, preprocessor.Inputs.Select(static c => c.Name), withTarget ? Target : null, options);
-        return new(table.Files, copied, Chunks(table, copied, withTarget ? new TargetReader(Target) : null, options.Notify));
-    }
-
-    private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<Notice>? notice)
-    {
-        int inputs = preprocessor.Inputs.Count;
-        ColumnMonitor[] monitors = ColumnMonitor.Of(preprocessor.ToJson(), preprocessor.Reading);
-        long skipped = 0;
-        IReadOnlyList<Notice> announced = table.Findings;
-        ColumnSpec[] target = targets is null ? [] : [targets.Spec];
-        foreach (TableBatch batch in table.Read([.. preprocessor.Inputs, .. copied, .. target]))
-        {
-            for (int i = 0; i < inputs; i++) Check(batch[i], monitors[i]);
-            LabeledRows all =
-                targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
-            skipped += batch.SkippedRows + batch.RowCount - all.Targets.Length;
-            foreach (LabeledRows rows in all.Chunks(preprocessor.Width))
-            {
-                yield return () => new PredictedRows(
-                    predict([.. rows.Columns.Take(inputs)]), targets is null ? [] : rows.Targets,
-                    [.. rows.Columns.Skip(inputs).Take(copied.Length)])
-                { Inputs = [.. rows.Columns.Take(inputs)] };
-            }
-        }
-
-        foreach (Notice found in table.Findings.Except(announced)) notice?.Invoke(found);
-        if (skipped > 0) notice?.Invoke(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {table.Name}");
-        foreach (Notice found in monitors.SelectMany(static monitor => monitor.Describe())) notice?.Invoke(found);
-    }
-
-    private static void Check(Column column, ColumnMonitor monitor)
-    {
-        for (int row = 0; row < column.Length; row++)
-        {
-            if (column.Kind == ColumnKind.Text) monitor.Check(column.Texts[row]);
-            else if (column.Kind == ColumnKind.Vector) monitor.Check(column.Vectors[row].AsSpan());
-            else monitor.Check(column.Numbers[row]);
-        }
-    }
+    private PredictionInput Open(Table table, PredictionOptions options, bool withTarget) =>
+        new TableInput(table, preprocessor.Inputs, ColumnMonitor.Of(preprocessor.ToJson(), preprocessor.Reading), options)
+            .Open(withTarget ? Target : null, preprocessor.Width, predict);
 }

@@ -1,3 +1,5 @@
+using Skein.Collectives.Files;
+
 namespace Skein.Data.Prediction;
 
 /// <summary>A <see cref="Predictor"/> whose model neither classifies nor regresses, and so has its own output and metrics.</summary>
@@ -34,4 +36,21 @@ internal abstract class TaskPredictor(string goal, IDisposable? model, params st
 /// <param name="Columns">The output's columns.</param>
 /// <param name="Batches">Their values, enumerated once.</param>
 internal sealed record PredictionTable(
-    IReadOnlyList<string> Files, IReadOnlyList<ColumnSpec> Columns, IEnumerable<IReadOnlyList<Column>> Batches);
+    IReadOnlyList<string> Files, IReadOnlyList<ColumnSpec> Columns, IEnumerable<IReadOnlyList<Column>> Batches)
+{
+    /// <inheritdoc cref="PredictionInput.Conclude"/>
+    public Action? Conclude { get; init; }
+
+    /// <summary>Returns this table, unless writing it to a file or folder would replace its input or repeat a column.</summary>
+    public PredictionTable CheckedFor(string output)
+    {
+        if (Files.Any(file => LocalPath.IsSame(file, output) || LocalPath.IsSame(Path.Join(output, Path.GetFileName(file)), file)))
+        {
+            throw new ArgumentException($"the output {output} is part of the input: choose another file");
+        }
+
+        return Columns.CountBy(static column => column.Name).FirstOrDefault(static name => name.Value > 1).Key is { } twice
+            ? throw new ArgumentException($"the column '{twice}' cannot be copied, because the output has one of that name")
+            : this;
+    }
+}

@@ -1,6 +1,5 @@
 using Skein.Data.Csv;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Texts;
 
@@ -18,6 +17,8 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
     /// <inheritdoc/>
     public override Target Target => target;
 
+    internal override bool DividesRows => true;
+
     /// <summary>How the training data was read; null if that is unknown.</summary>
     internal TableReading? Reading { get; init; }
 
@@ -28,28 +29,9 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
     protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
     {
         ArgumentNullException.ThrowIfNull(options);
-        Table table = Table.Open(data, options.Table with { Trained = Reading, KeepsEmptyRows = !withTarget });
-        ColumnSpec[] copied = TablePredictor.CheckColumns(table, [column], withTarget ? target : null, options);
-        return new(table.Files, copied, Chunks(table, copied, withTarget ? new(target) : null, options.Notify));
-    }
-
-    private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<Notice>? notice)
-    {
-        long skipped = 0;
-        ColumnSpec[] truth = targets is null ? [] : [targets.Spec];
-        foreach (TableBatch batch in table.Read([new(column, ColumnKind.Text), .. copied, .. truth]))
-        {
-            LabeledRows all =
-                targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
-            skipped += batch.SkippedRows + batch.RowCount - all.Targets.Length;
-            foreach (LabeledRows rows in all.Chunks(RowWidth))
-            {
-                yield return () => new PredictedRows(
-                    predict(Array.ConvertAll(rows.Columns[0].Texts.ToArray(), static text => text ?? "")),
-                    targets is null ? [] : rows.Targets, [.. rows.Columns.Skip(1).Take(copied.Length)]);
-            }
-        }
-
-        if (skipped > 0) notice?.Invoke(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {table.Name}");
+        Table table = options.OpenShare(data, options.Table with { Trained = Reading, KeepsEmptyRows = !withTarget });
+        return new TableInput(table, [new(column, ColumnKind.Text)], [], options).Open(
+            withTarget ? target : null, RowWidth,
+            columns => predict(Array.ConvertAll(columns[0].Texts.ToArray(), static text => text ?? "")));
     }
 }

@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Workloads.Pretrained;
@@ -67,19 +68,24 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
     private static LanguageEvaluation Of(nn.Module<Tensor, Tensor> module, PreparedSequences prepared, PredictionOptions options)
     {
         var dataset = new SequenceDataset(prepared.Test, fixedLength: null);
-        (double sum, double tokens) = (0, 0);
+        ReadingGroup group = options.Group;
+        if (!group.HasLocalData) group.CheckSame("the data", $"{dataset.Count:N0} sequences with checksum {dataset.Checksum:x8}");
+        (int sequences, double sum, double tokens) = (0, 0, 0);
         Device device = ModelScoring.DeviceOf(module);
         using var noGradient = no_grad();
-        for (long sequence = 0; sequence < dataset.Count; sequence++)
+        group.Together(() =>
         {
-            options.CancellationToken.ThrowIfCancellationRequested();
-            using var scope = NewDisposeScope();
-            (Tensor features, Tensor labels) = dataset.Gather([sequence], device);
-            LossSum loss = LossSum.CrossEntropy(module.call(features), labels);
-            (sum, tokens) = (sum + loss.Sum.item<float>(), tokens + loss.Weight);
-            options.Progress?.Invoke(sequence + 1);
-        }
-
-        return new(dataset.Count, (long)tokens, sum / tokens);
+            for (long sequence = group.Peers.Rank; sequence < dataset.Count; sequence += group.Peers.Count)
+            {
+                options.CancellationToken.ThrowIfCancellationRequested();
+                using var scope = NewDisposeScope();
+                (Tensor features, Tensor labels) = dataset.Gather([sequence], device);
+                LossSum loss = LossSum.CrossEntropy(module.call(features), labels);
+                (sequences, sum, tokens) = (sequences + 1, sum + loss.Sum.item<float>(), tokens + loss.Weight);
+                options.Progress?.Invoke(sequences);
+            }
+        });
+        tokens = group.Concat(tokens).Sum();
+        return new(group.Concat(sequences).Sum(), (long)tokens, group.Concat(sum).Sum() / tokens);
     }
 }

@@ -1,5 +1,8 @@
 using System.Globalization;
 using System.Text.Json;
+using Skein.Collectives;
+using Skein.Data.Prediction;
+using Skein.TestKit;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests;
@@ -112,10 +115,32 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         JsonElement metrics = exported.GetProperty("metrics").GetProperty("original");
         Assert.All(run.TestMetrics!, metric => Assert.Equal(metric.Value, metrics.GetProperty(metric.Key).GetDouble(), 1e-6));
         Assert.Equal(await PredictAsync(task, run.RunDirectory, job.Workload!), await PredictAsync(task, onnx, job.Workload!), AreAlike);
+    }
 
-        static bool AreAlike(string a, string b) => a == b || Math.Abs(NumberIn(a) - NumberIn(b)) < 1e-4;
+    [Theory]
+    [MemberData(nameof(Subject), nameof(TaskCheck.ExportPredictsAlike))]
+    public async Task Three_ranks_predict_and_score_like_one_process(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        (string data, string file, string parts) = (job.Workload!, runs.PathOf(task, "one.csv"), runs.PathOf(task, "parts.csv"));
+        using Predictor alone = Workloads.TrainedModel.LoadPredictor(run.RunDirectory);
+        (long rows, TaskScore score) = (alone.Predict(data, file), alone.Score(data));
 
-        static double NumberIn(string cell) => double.TryParse(cell, CultureInfo.InvariantCulture, out double number) ? number : double.NaN;
+        Ranks.Run(3, TransportKind.Tcp, group =>
+        {
+            using Predictor own = Workloads.TrainedModel.LoadPredictor(run.RunDirectory);
+            Assert.Equal(rows, group.Predict(own, data, parts));
+            TaskScore merged = group.Score(own, data);
+            Assert.Equal(score.Rows, merged.Rows);
+            Assert.All(score.Metrics, metric => Assert.Equal(metric.Value, merged.Metrics[metric.Key], 1e-6));
+        });
+
+        string[][] lines = [.. Directory.GetFiles(parts).Order().Select(static part => File.ReadAllLines(part)[1..])];
+        // A network's rounding depends on the size and the padding of a batch.
+        Assert.Equal(
+            File.ReadLines(file).Skip(1).SelectMany(static line => line.Split(',')),
+            lines.SelectMany(static part => part).SelectMany(static line => line.Split(',')), AreAlike);
+        Assert.All(lines, part => Assert.InRange(part.Length, 0, rows - 1));
     }
 
     [Theory]
@@ -142,6 +167,11 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         Assert.Equal(before.DigestPreprocessing(), Workloads.ModelFolder.Describe(again.RunDirectory).DigestPreprocessing());
         if (takesGradientSteps) Assert.Equal(run.TestLoss, again.TestLoss, 1e-5);
     }
+
+    private static bool AreAlike(string a, string b) => a == b || Math.Abs(NumberIn(a) - NumberIn(b)) < 1e-4;
+
+    private static double NumberIn(string cell) =>
+        double.TryParse(cell, CultureInfo.InvariantCulture, out double number) ? number : double.NaN;
 
     private async Task<string[]> PredictAsync(string task, string model, string data)
     {

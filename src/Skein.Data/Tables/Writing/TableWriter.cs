@@ -74,11 +74,14 @@ public static class TableWriter
         }
     }
 
-    private static bool IsCompressed(string path) => path.EndsWith(".gz", StringComparison.OrdinalIgnoreCase);
+    /// <summary>Like <see cref="CheckPath"/>, but allows a folder.</summary>
+    internal static void CheckFormat(string path) => WriterFor(path, mayBeFolder: true);
 
-    private static Writer WriterFor(string path)
+    internal static bool IsCompressed(string path) => path.EndsWith(".gz", StringComparison.OrdinalIgnoreCase);
+
+    private static Writer WriterFor(string path, bool mayBeFolder = false)
     {
-        if (Directory.Exists(LocalPath.Checked(path, "the output")))
+        if (Directory.Exists(LocalPath.Checked(path, "the output")) && !mayBeFolder)
         {
             throw new ArgumentException($"{path} is a folder; name a file that ends in {Extensions}");
         }

@@ -1,0 +1,66 @@
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>One pass of a model over a table, or over a rank's share of it.</summary>
+/// <param name="table">The rows.</param>
+/// <param name="inputs">The model's columns.</param>
+/// <param name="monitors">One for each input, or none.</param>
+/// <param name="options">The caller's options.</param>
+internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, ColumnMonitor[] monitors, PredictionOptions options)
+{
+    private readonly IReadOnlyList<Notice> announced = table.Findings;
+    private long skipped;
+
+    /// <summary>Checks the columns, and returns the work.</summary>
+    /// <param name="target">The target to read too, or null.</param>
+    /// <param name="width">The number of features of a row, which decides the size of a chunk.</param>
+    /// <param name="predict">The model.</param>
+    public PredictionInput Open(Target? target, int width, Func<IReadOnlyList<Column>, float[]> predict)
+    {
+        ColumnSpec[] copied = TablePredictor.CheckColumns(table, inputs.Select(static column => column.Name), target, options);
+        return new(table.Files, copied, Chunks(target is null ? null : new(target))) { Conclude = table.Group.Size > 1 ? Conclude : null };
+
+        IEnumerable<Func<PredictedRows>> Chunks(TargetReader? targets)
+        {
+            ColumnSpec[] truth = targets is null ? [] : [targets.Spec];
+            foreach (TableBatch batch in table.Read([.. inputs, .. copied, .. truth]))
+            {
+                for (int i = 0; i < monitors.Length; i++) Check(batch[i], monitors[i]);
+                LabeledRows all =
+                    targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
+                skipped += batch.SkippedRows + batch.RowCount - all.Targets.Length;
+                foreach (LabeledRows rows in all.Chunks(width))
+                {
+                    Column[] given = [.. rows.Columns.Take(inputs.Count)], kept = [.. rows.Columns.Skip(inputs.Count).Take(copied.Length)];
+                    yield return () => new(predict(given), targets is null ? [] : rows.Targets, kept) { Inputs = given };
+                }
+            }
+
+            if (table.Group.Size == 1) Conclude();
+        }
+    }
+
+    private static void Check(Column column, ColumnMonitor monitor)
+    {
+        for (int row = 0; row < column.Length; row++)
+        {
+            if (column.Kind == ColumnKind.Text) monitor.Check(column.Texts[row]);
+            else if (column.Kind == ColumnKind.Vector) monitor.Check(column.Vectors[row].AsSpan());
+            else monitor.Check(column.Numbers[row]);
+        }
+    }
+
+    private void Conclude()
+    {
+        ReadingGroup group = table.Group;
+        foreach (Notice found in table.GatherFindings().Except(announced)) options.Notify(found);
+        if (group.Concat(skipped).Sum() is > 0 and var bad) options.Notify(NoticeCode.BadRows, $"skipped {bad} bad row(s) of {table.Name}");
+        ColumnMonitor.Tally[][] tallies = group.AllGather(Array.ConvertAll(monitors, static monitor => monitor.ToTally()));
+        foreach ((int column, ColumnMonitor monitor) in monitors.Index())
+        {
+            foreach (ColumnMonitor.Tally[] other in tallies.Where((_, rank) => rank != group.Rank)) monitor.Add(other[column]);
+            foreach (Notice found in monitor.Describe()) options.Notify(found);
+        }
+    }
+}

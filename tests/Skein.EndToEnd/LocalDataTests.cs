@@ -1,0 +1,67 @@
+using System.Text.Json.Nodes;
+using Skein.TestKit;
+
+namespace Skein.EndToEnd;
+
+/// <summary>Two launchers in separate folders, as hosts that share no disk.</summary>
+[Trait("Part", "clusters")]
+public sealed class LocalDataTests : IDisposable
+{
+    private const string Train = "train data --target y --model trees --trees 5 --run-dir run";
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-hosts-").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task Hosts_with_their_own_files_train_and_predict_like_one_process_with_all_files()
+    {
+        var random = new Random(1);
+        for (int host = 0; host < 2; host++)
+        {
+            // Too many rows to be gathered on every rank.
+            string[] lines = ["shop,x,y", .. Enumerable.Range(0, 30_000 + (host * 20_000))
+                .Select(_ => (Shop: (host * 5) + random.Next(5), X: random.Next(1_000_000)))
+                .Select(static row => $"s{row.Shop},{row.X},{(row.Shop * 10) + (row.X / 50_000)}")];
+            foreach (string place in (string[])[$"{host}", "all"])
+            {
+                Directory.CreateDirectory(PathOf($"{place}/data"));
+                await File.WriteAllLinesAsync(PathOf($"{place}/data/{host}.csv"), lines, TestContext.Current.CancellationToken);
+            }
+        }
+
+        const string Predict = "predict ../all/run data --output out.csv";
+        await RunAsync("all", Train);
+        await RunAsync("all", Predict);
+        Assert.Contains("--local-data", (await OnHostsAsync(Train, exitCode: 2))[0], StringComparison.Ordinal);
+        await OnHostsAsync($"{Train} --local-data");
+        await OnHostsAsync($"{Predict} --local-data");
+
+        Assert.Equal(RmseOf("all"), RmseOf("0"), 1e-5 * RmseOf("all"));
+        Assert.Equal(Rows("all/out.csv"), Rows("0/out.csv/part-00000.csv").Concat(Rows("1/out.csv/part-00001.csv")));
+
+        IEnumerable<string> Rows(string file) => File.ReadLines(PathOf(file)).Skip(1);
+
+        double RmseOf(string host) => (double)JsonNode.Parse(File.ReadAllText(PathOf($"{host}/run/summary.json")))!["test_rmse"]!;
+    }
+
+    private string PathOf(string name) => Path.Combine(folder, name);
+
+    private Task<string[]> OnHostsAsync(string command, int exitCode = 0)
+    {
+        string launch = $"launch -n 1 --nodes 2 --rendezvous 127.0.0.1:{LoopbackPorts.Free()}";
+        return Task.WhenAll(
+            Enumerable.Range(0, 2).Select(host => RunAsync($"{host}", $"{launch} --node-rank {host} -- dotnet SKEIN {command}", exitCode)));
+    }
+
+    private async Task<string> RunAsync(string host, string command, int exitCode = 0)
+    {
+        await using var process = SkeinProcess.StartIn(
+            PathOf(host), "dotnet", [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1))],
+            [.. $"SKEIN {command}".Split(' ').Select(static word => word == "SKEIN" ? SkeinProcess.Program : word)]);
+        int code = await process.ExitAsync();
+        string output = string.Join('\n', [.. process.Output, .. process.Errors]);
+        Assert.True(code == exitCode, $"exit code {code}: {output}");
+        return output;
+    }
+}
