@@ -1,31 +1,88 @@
+using System.Net;
+using System.Text.RegularExpressions;
+using Amazon.Runtime;
 using Amazon.S3;
+using Amazon.S3.Model;
 using Microsoft.Extensions.Logging;
+using Skein.Collectives;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>A bucket and the means to send requests to it. Thread-safe.</summary>
-/// <param name="client">Sends the requests.</param>
-/// <param name="name">The bucket's name.</param>
-/// <param name="address">The <c>s3://</c> URL that messages show.</param>
-/// <param name="timeouts">The limits of an ordinary operation.</param>
-/// <param name="logger">Receives a warning when an operation has to wait for the server.</param>
-internal sealed class S3Bucket(IAmazonS3 client, string name, string address, S3Timeouts timeouts, ILogger logger)
+/// <summary>The requests of Amazon S3 and compatible services. Thread-safe.</summary>
+internal sealed partial class S3Bucket(IAmazonS3 client, string name, string prefix, BucketTimeouts timeouts, ILogger logger)
+    : Bucket($"s3://{name}", prefix, timeouts, logger)
 {
-    public IAmazonS3 Client => client;
+    public override string AccessSettings => "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the user's permissions";
 
-    public string Name => name;
+    protected override (string Code, string Message) MissingBucket =>
+        ("NoSuchBucket", $"the bucket of {Name} does not exist: check its name and the endpoint");
 
-    public string Address => address;
+    private S3Uploads Uploads => new(this, client, name);
 
-    public S3Timeouts Timeouts => timeouts;
+    public override IDisposable? TryLock()
+    {
+        // Listed first: this job's other ranks may begin uploads while a dead job's lock expires.
+        List<MultipartUpload> abandoned = Uploads.UnfinishedAsync(Root, IsCheckpointFile).Block();
+        if (base.TryLock() is not { } taken) return null;
+        Uploads.AbortAsync(abandoned).Block();
+        return taken;
 
-    public ILogger Logger => logger;
+        // Other programs and jobs may upload elsewhere under the same prefix.
+        bool IsCheckpointFile(string key) => key.StartsWith(Root, StringComparison.Ordinal) && StepFile().IsMatch(key.AsSpan(Root.Length));
+    }
 
-    /// <summary>True once a request has succeeded, which shows that the endpoint is right.</summary>
-    public bool HasAnswered { get; set; }
+    public override (HttpStatusCode Status, string? Code)? AnswerOf(Exception? error) =>
+        error is AmazonServiceException { StatusCode: not 0 } answer ? (answer.StatusCode, answer.ErrorCode) : null;
 
-    /// <summary>Sends a request as an operation of its own, with retries.</summary>
-    /// <exception cref="IOException">The request failed.</exception>
-    public Task<T> SendAsync<T>(Func<S3Retry.Attempt, Task<T>> request, S3Timeouts? limits = null) =>
-        new S3Retry(this, limits ?? timeouts).SendAsync(request);
+    public override bool IsTransient(Exception error) => error switch
+    {
+        AmazonUnmarshallingException => true,
+        AmazonServiceException { ErrorCode: "RequestTimeout" or "SlowDown" or "InternalError" or "OperationAborted" } => true,
+        AmazonServiceException { StatusCode: 0, InnerException: { } cause } => IsTransient(cause),
+        _ => base.IsTransient(error),
+    };
+
+    public override async Task<BucketDownload.Connection> GetAsync(
+        string key, long offset, long end, string? version, CancellationToken token)
+    {
+        GetObjectResponse response = await client.GetObjectAsync(
+            new GetObjectRequest { BucketName = name, Key = Root + key, ByteRange = new ByteRange(offset, end - 1), EtagToMatch = version },
+            token).ConfigureAwait(false);
+        return new(response, response.ResponseStream, response.ETag, response.ContentRange, response.ContentLength);
+    }
+
+    protected override async Task<BucketListing> ListAsync(string start, string? delimiter, string? next, CancellationToken token)
+    {
+        ListObjectsV2Response page = await client.ListObjectsV2Async(
+            new() { BucketName = name, Prefix = Root + start, Delimiter = delimiter, ContinuationToken = next }, token)
+            .ConfigureAwait(false);
+        return new(
+            [
+                .. (page.S3Objects ?? []).Select(found => new BucketFile(
+                    found.Key[Root.Length..], found.Size ?? 0, found.ETag, found.LastModified?.ToUniversalTime() ?? DateTime.UnixEpoch)),
+            ],
+            [.. (page.CommonPrefixes ?? []).Select(key => key[Root.Length..])],
+            page.IsTruncated == true ? page.NextContinuationToken : null);
+    }
+
+    protected override Task PutAsync(string key, byte[] bytes, BucketTimeouts limits) => SendAsync(
+        attempt => client.PutObjectAsync(
+            new PutObjectRequest
+            {
+                BucketName = name,
+                Key = Root + key,
+                InputStream = new MemoryStream(bytes),
+                UseChunkEncoding = false,
+                StreamTransferProgress = (_, progress) => attempt.Report(progress.TransferredBytes),
+            },
+            attempt.Token),
+        limits);
+
+    protected override Task WriteInPartsAsync(string key, Stream content) => Uploads.WriteAsync(Root + key, content);
+
+    protected override Task DeleteAsync(string key, BucketTimeouts limits) =>
+        SendAsync(attempt => client.DeleteObjectAsync(name, Root + key, attempt.Token), limits);
+
+    [GeneratedRegex(@"^step-\d+/[^/]+$")]
+    private static partial Regex StepFile();
 }

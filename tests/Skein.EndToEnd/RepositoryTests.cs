@@ -19,6 +19,7 @@ public sealed class RepositoryTests
         ["Skein.Edge"] = ["Skein.Federated.Devices"],
         ["Skein.ParameterServer"] = ["Skein.Collectives"],
         ["Skein.Training"] = ["Skein.Collectives", "Skein.ParameterServer"],
+        ["Skein.Training.Azure"] = ["Skein.Training"],
         ["Skein.Training.S3"] = ["Skein.Training"],
         ["Skein.Federated"] = ["Skein.Federated.Devices", "Skein.Training"],
         ["Skein.Federated.Server"] = ["Skein.Federated"],
@@ -34,7 +35,7 @@ public sealed class RepositoryTests
         [
             "Skein.Collectives", "Skein.ParameterServer", "Skein.Training", "Skein.Training.S3", "Skein.Federated",
             "Skein.Federated.Server", "Skein.Hosting", "Skein.Workloads", "Skein.Workloads.LectureRatings", "Skein.Export", "Skein.Jobs",
-            "Skein.Kubernetes",
+            "Skein.Kubernetes", "Skein.Training.Azure",
         ],
     };
 

@@ -40,7 +40,7 @@ public enum S3Fault
 /// <param name="Range">The Range header, or null.</param>
 public sealed record S3Request(string Method, string Target, string? Range);
 
-/// <summary>An HTTP proxy on loopback that injects faults in front of a test's S3 server. It keeps the signed headers intact.</summary>
+/// <summary>An HTTP proxy on loopback that injects faults in front of a test's S3 or Azure server. It keeps signed headers intact.</summary>
 public sealed class FaultyS3Proxy : IAsyncDisposable
 {
     private readonly TcpListener listener = new(IPAddress.Loopback, 0);
@@ -49,9 +49,12 @@ public sealed class FaultyS3Proxy : IAsyncDisposable
     private readonly Task accepting;
 
     /// <summary>Starts listening.</summary>
-    public FaultyS3Proxy(S3Server server)
+    public FaultyS3Proxy(S3Server server) : this(server.Endpoint.Port) { }
+
+    /// <summary>Starts listening, in front of a server on loopback.</summary>
+    public FaultyS3Proxy(int port)
     {
-        serverPort = server.Endpoint.Port;
+        serverPort = port;
         listener.Start();
         Endpoint = new Uri($"http://{listener.LocalEndpoint}");
         accepting = Task.Run(AcceptAsync);
@@ -116,7 +119,7 @@ public sealed class FaultyS3Proxy : IAsyncDisposable
         if (Header("Expect") is not null) await client.WriteAsync("HTTP/1.1 100 Continue\r\n\r\n"u8.ToArray(), stopped.Token);
         var body = new byte[int.Parse(Header("Content-Length") ?? "0", CultureInfo.InvariantCulture)];
         await client.ReadExactlyAsync(body, stopped.Token);
-        var request = new S3Request(head[0].Split(' ')[0], head[0].Split(' ')[1], Header("Range"));
+        var request = new S3Request(head[0].Split(' ')[0], head[0].Split(' ')[1], Header("Range") ?? Header("x-ms-range"));
         Requests.Enqueue(request);
         S3Fault fault = Fault(request);
         byte[] response = fault switch

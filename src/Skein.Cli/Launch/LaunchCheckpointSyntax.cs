@@ -37,7 +37,7 @@ internal static class LaunchCheckpointSyntax
             ?? throw new UsageException($"{given.Name} needs {CommonOptions.RunDirectory.Name} DIR or {Directory.Name} DIR");
         if (directory.Length == 0 || File.Exists(directory))
         {
-            throw new UsageException($"{Directory.Name} is '{directory}': it must be a directory or s3://BUCKET/PREFIX");
+            throw new UsageException($"{Directory.Name} is '{directory}': it must be a directory, {BucketService.Forms}");
         }
 
         CheckpointStorage storage = CheckpointLocation.Open(directory, LaunchStorage.EndpointOf(parsed));
@@ -49,7 +49,7 @@ internal static class LaunchCheckpointSyntax
             ["SKEIN_CHECKPOINT_KEEP"] = Positive(parsed, Keep),
             ["SKEIN_RESUME"] = resumes ? "1" : "",
         };
-        if (storage is S3Storage) variables["SKEIN_S3_ASSEMBLY"] = typeof(S3Storage).Assembly.Location;
+        if (BucketService.Of(directory) is { } service) variables[service.AssemblyVariable] = storage.GetType().Assembly.Location;
         if (isFirstNode) Check(new CheckpointOptions(storage) { Resume = resumes });
         return variables;
     }

@@ -30,7 +30,7 @@ public static partial class LocalPath
             : path;
     }
 
-    /// <summary>Replaces the password of every URL in <paramref name="text"/> with <c>***</c>.</summary>
+    /// <summary>Replaces the password or signature of every URL in <paramref name="text"/> with <c>***</c>.</summary>
     public static string HidePasswords(string text) => Password().Replace(text, "${before}***");
 
     /// <summary>Returns the absolute form of a path, which need not exist, after following the links in every component.</summary>
@@ -65,6 +65,6 @@ public static partial class LocalPath
     private static partial Regex Scheme();
 
     // Up to the last @: people paste passwords that contain @ and / without escaping them.
-    [GeneratedRegex(@"(?<before>:/{1,2}[^\s:/]*:)\S*(?=@)|(?<before>[?&]password=)[^\s&']+", RegexOptions.IgnoreCase)]
+    [GeneratedRegex(@"(?<before>:/{1,2}[^\s:/]*:)\S*(?=@)|(?<before>[?&](password|sig)=)[^\s&']+", RegexOptions.IgnoreCase)]
     private static partial Regex Password();
 }

@@ -8,14 +8,13 @@ namespace Skein.Jobs;
 /// </summary>
 internal static class OptionalPackages
 {
-    /// <param name="feature">The feature that needs the AWS SDK, as the subject of a sentence.</param>
-    /// <exception cref="UsageException">The program lacks the package.</exception>
-    public static void RequireS3(string feature = "an s3:// URL") => Require("Skein.Training.S3", feature);
-
     /// <exception cref="UsageException">The program lacks the package.</exception>
     public static void RequireFederatedServer() => Require("Skein.Federated.Server", "a federated coordinator");
 
-    private static void Require(string package, string feature)
+    /// <param name="package">The package and its assembly.</param>
+    /// <param name="feature">The feature that needs it, as the subject of a sentence.</param>
+    /// <exception cref="UsageException">The program lacks the package.</exception>
+    public static void Require(string package, string feature)
     {
         try
         {

@@ -1,11 +1,11 @@
 using System.Collections.Concurrent;
 using System.ComponentModel;
-using Skein.Collectives.Files;
 using Skein.Core.Runs;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.RemoteRuns;
 
-/// <summary>Relates run directories on <c>s3://</c> to the local directories that stand in for them. Thread-safe.</summary>
+/// <summary>Relates run directories in object stores to the local directories that stand in for them. Thread-safe.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class RunUrl
 {
@@ -18,8 +18,8 @@ public static class RunUrl
     internal static string? OfLauncher =>
         RunFiles.LauncherDirectory is not null && Environment.GetEnvironmentVariable(Variable) is { Length: > 0 } url ? url : null;
 
-    /// <summary>Returns an <c>s3://</c> URL without a trailing slash; null for anything else.</summary>
-    public static string? Of(string? directory) => LocalPath.SchemeOf(directory ?? "") == "s3" ? directory!.TrimEnd('/') : null;
+    /// <summary>Returns an object store's URL without a trailing slash; null for anything else.</summary>
+    public static string? Of(string? directory) => BucketService.Of(directory) is not null ? directory!.TrimEnd('/') : null;
 
     /// <summary>Replaces the paths of local stand-ins with their URLs, because users never see those directories.</summary>
     public static string Show(string text)

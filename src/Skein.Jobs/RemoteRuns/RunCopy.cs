@@ -5,7 +5,7 @@ using Skein.Training.Checkpointing;
 namespace Skein.Jobs.RemoteRuns;
 
 /// <summary>
-/// A temporary local copy of part of a run directory on <c>s3://</c>, for code that reads paths. Disposing it deletes the copy.
+/// A temporary local copy of part of a run directory in a bucket, for code that reads paths. Disposing it deletes the copy.
 /// </summary>
 public sealed class RunCopy : IDisposable
 {
@@ -15,12 +15,12 @@ public sealed class RunCopy : IDisposable
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);
 
     private readonly RunMirror mirror;
-    private readonly Func<RunMirror, IEnumerable<S3File>> select;
+    private readonly Func<RunMirror, IEnumerable<BucketFile>> select;
     private readonly ManualResetEventSlim disposed = new();
     private readonly Lock gate = new();
     private Dictionary<string, string> versions = [];
 
-    private RunCopy(string url, string? endpoint, string name, Func<RunMirror, IEnumerable<S3File>> select)
+    private RunCopy(string url, string? endpoint, string name, Func<RunMirror, IEnumerable<BucketFile>> select)
     {
         (mirror, this.select) = (new RunMirror(url, endpoint), select);
         Path = System.IO.Path.Combine(mirror.Directory, name);
@@ -39,7 +39,7 @@ public sealed class RunCopy : IDisposable
     public string Path { get; }
 
     /// <summary>Downloads the settings, metrics, logs and traces of a run, or of the runs up to three levels below a prefix.</summary>
-    /// <param name="url">The <c>s3://</c> URL.</param>
+    /// <param name="url">An <c>s3://</c>, <c>az://</c> or <c>abfss://</c> URL.</param>
     /// <param name="endpoint">The URL of an S3-compatible service; null for <c>AWS_ENDPOINT_URL</c>, or else Amazon S3.</param>
     /// <exception cref="UsageException">The URL is invalid, or the bucket does not exist.</exception>
     /// <exception cref="IOException">The objects cannot be read, or do not fit into the temporary folder.</exception>
@@ -97,24 +97,24 @@ public sealed class RunCopy : IDisposable
         if (isIdle) gate.Exit();
     }
 
-    private static string Checked(string url) => RunUrl.Of(url) ?? throw new UsageException("expected s3://BUCKET/PREFIX");
+    private static string Checked(string url) => RunUrl.Of(url) ?? throw new UsageException($"expected {BucketService.Forms}");
 
-    private static IEnumerable<S3File> Records(RunMirror mirror)
+    private static IEnumerable<BucketFile> Records(RunMirror mirror)
     {
         var folders = new Queue<string>([""]);
         for (int listed = 0; listed < MostFolders && folders.TryDequeue(out string? folder); listed++)
         {
-            S3Folder found = mirror.List(folder);
-            S3File[] records = [.. found.Files.Where(file => RunMirror.IsRecord(file.Key[folder.Length..]))];
-            foreach (S3File file in records) yield return file;
+            BucketListing found = mirror.List(folder);
+            BucketFile[] records = [.. found.Files.Where(file => RunMirror.IsRecord(file.Key[folder.Length..]))];
+            foreach (BucketFile file in records) yield return file;
             if (records.Length > 0 || folder.Count('/') == Depth) continue;
             foreach (string below in found.Folders) folders.Enqueue(below);
         }
     }
 
-    private static IEnumerable<S3File> Model(RunMirror mirror)
+    private static IEnumerable<BucketFile> Model(RunMirror mirror)
     {
-        IReadOnlyList<S3File> top = mirror.List("").Files, model = mirror.List($"{RunFiles.ModelFolder}/").Files;
+        IReadOnlyList<BucketFile> top = mirror.List("").Files, model = mirror.List($"{RunFiles.ModelFolder}/").Files;
         if (model.Count > 0) return [.. model, .. top.Where(static file => file.Key == RunFiles.Job)];
         return top.Any(static file => file.Key == RunFiles.ModelDescription) ? top : throw new UsageException(
             $"{mirror.Url} has no {RunFiles.ModelFolder}/{RunFiles.ModelDescription}: check the URL, and that the run has finished");
@@ -125,8 +125,8 @@ public sealed class RunCopy : IDisposable
         lock (gate)
         {
             if (disposed.IsSet) return;
-            S3File[] files = [.. select(mirror)];
-            ILookup<bool, S3File> changed = files.Where(file => versions.GetValueOrDefault(file.Key) != file.Version)
+            BucketFile[] files = [.. select(mirror)];
+            ILookup<bool, BucketFile> changed = files.Where(file => versions.GetValueOrDefault(file.Key) != file.Version)
                 .ToLookup(static file => System.IO.Path.GetFileName(file.Key) == RunFiles.Summary);
             foreach (string gone in versions.Keys.Except(files.Select(static file => file.Key)))
             {

@@ -7,7 +7,7 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.RemoteRuns;
 
-/// <summary>A prefix in S3 and a private temporary directory for copies of its objects, under the same names. Not thread-safe.</summary>
+/// <summary>A bucket's prefix and a private temporary directory for copies of its objects, under the same names. Not thread-safe.</summary>
 internal sealed partial class RunMirror : IDisposable
 {
     // A read ends with its object.
@@ -18,7 +18,7 @@ internal sealed partial class RunMirror : IDisposable
     /// <exception cref="UsageException">The URL or the endpoint is invalid.</exception>
     public RunMirror(string url, string? endpoint)
     {
-        (Url, Storage) = (url, (S3Storage)CheckpointLocation.Open(url, endpoint));
+        (Url, Storage) = (url, CheckpointLocation.Open(url, endpoint).AsBucket!);
         temporary = System.IO.Directory.CreateTempSubdirectory("skein-run-").FullName;
         // Dashboards and plots name a run after its directory.
         string name = url[(url.LastIndexOf('/') + 1)..];
@@ -28,7 +28,7 @@ internal sealed partial class RunMirror : IDisposable
 
     public string Url { get; }
 
-    public S3Storage Storage { get; }
+    public Bucket Storage { get; }
 
     public string Directory { get; }
 
@@ -44,14 +44,14 @@ internal sealed partial class RunMirror : IDisposable
     /// <summary>Lists one level of the prefix.</summary>
     /// <param name="folder">Empty, or a path that ends with a slash.</param>
     /// <exception cref="UsageException">The bucket does not exist.</exception>
-    public S3Folder List(string folder)
+    public BucketListing List(string folder)
     {
-        S3Folder found = Usage.Refusing(static error => error is FileNotFoundException, () => Storage.ListFolder(folder));
+        BucketListing found = Usage.Refusing(static error => error is FileNotFoundException, () => Storage.ListFolder(folder));
         return found with { Files = [.. found.Files.Where(static file => IsSafe(file.Key))] };
     }
 
     /// <summary>Downloads an object into a directory, atomically and with the object's time, by which readers tell a live run.</summary>
-    public static void Download(S3Storage storage, S3File file, string directory)
+    public static void Download(Bucket storage, BucketFile file, string directory)
     {
         string path = Path.Combine(directory, file.Key), partial = $"{path}.{Random.Shared.NextInt64()}.tmp";
         System.IO.Directory.CreateDirectory(Path.GetDirectoryName(path)!);
@@ -74,7 +74,7 @@ internal sealed partial class RunMirror : IDisposable
     }
 
     /// <exception cref="IOException">An object cannot be read, or they do not fit on the disk.</exception>
-    public void Download(IReadOnlyCollection<S3File> files)
+    public void Download(IReadOnlyCollection<BucketFile> files)
     {
         (long needed, long free) = (files.Sum(static file => file.Length), SystemFiles.Current.FreeBytes(temporary));
         if (needed > free)

@@ -8,7 +8,7 @@ using Skein.Training.Checkpointing;
 namespace Skein.Jobs.RemoteRuns;
 
 /// <summary>
-/// One node's part of a run directory on <c>s3://</c>. The job works in a local staging directory, which is uploaded while it runs and
+/// One node's part of a run directory in a bucket. The job works in a local staging directory, which is uploaded while it runs and
 /// completely when it ends, however it ends. Checkpoints do not pass through it.
 /// </summary>
 /// <param name="Url">The run directory.</param>
@@ -41,7 +41,6 @@ public sealed record StagedRun(string Url, string? Endpoint)
     public async Task<int> RunAsync(Func<string, Task<int>> job)
     {
         ArgumentNullException.ThrowIfNull(job);
-        OptionalPackages.RequireS3();
         using var session = new Session(this);
         int code;
         try
@@ -61,8 +60,8 @@ public sealed record StagedRun(string Url, string? Endpoint)
     /// <summary>Catches up with what rank 0 has written on other nodes, when a worker here becomes rank 0.</summary>
     internal void Inherit(string directory)
     {
-        var storage = (S3Storage)CheckpointLocation.Open(Url, Endpoint);
-        foreach (S3File file in storage.ListFolder("").Files.Where(static file => Shared.Contains(file.Key)))
+        Bucket storage = CheckpointLocation.Open(Url, Endpoint).AsBucket!;
+        foreach (BucketFile file in storage.ListFolder("").Files.Where(static file => Shared.Contains(file.Key)))
         {
             // They only grow, so the longer copy is the later one.
             var local = new FileInfo(Path.Combine(directory, file.Key));
@@ -70,9 +69,9 @@ public sealed record StagedRun(string Url, string? Endpoint)
         }
     }
 
-    private IEnumerable<S3File> FilesToStage(RunMirror mirror)
+    private IEnumerable<BucketFile> FilesToStage(RunMirror mirror)
     {
-        IReadOnlyList<S3File> top = mirror.List("").Files;
+        IReadOnlyList<BucketFile> top = mirror.List("").Files;
         if (FirstRank > 0) return top.IntersectBy(Enumerable.Range(FirstRank, Ranks).Select(RunFiles.RankMetrics), static file => file.Key);
         return top.Where(static file => RunMirror.IsRecord(file.Key) || file.Key == RunFiles.ModelWeights
             || file.Key.StartsWith(RunFiles.EventsPrefix, StringComparison.Ordinal)).Concat(mirror.List($"{RunFiles.ModelFolder}/").Files);

@@ -39,7 +39,7 @@ public sealed class JobReplay
         JobSpec spec = File.Exists(file) || parseCommand is null ? JobSpec.Load(file) : parseCommand(command);
         spec = spec with { RunDirectory = this.directory };
         if (DataChoice.NamesData(spec)) spec = spec with { DataRules = spec.DataRules ?? DataRules.First };
-        string? endpoint = DataChoice.IsRemote(spec) ? spec.S3Endpoint : null;
+        string? endpoint = DataChoice.UsesEndpoint(spec) ? spec.S3Endpoint : null;
         spec = spec.Without(JobOption.Of(HelpGroup.Checkpoints)) with { CheckpointEvery = null, Resume = false, S3Endpoint = endpoint };
         TrainingGeneration[] generations = ReadGenerations(Path.Combine(run, RunFiles.Membership));
         segments = SegmentsOf(generations);

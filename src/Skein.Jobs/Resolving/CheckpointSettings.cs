@@ -13,7 +13,7 @@ namespace Skein.Jobs;
 /// <param name="Grace">The time allowed for saving after SIGTERM.</param>
 internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resume, CheckpointSource? ResumeFrom, TimeSpan Grace)
 {
-    // Opened on first use: a machine that only validates or submits a job needs no AWS configuration.
+    // Opened on first use: a machine that only validates or submits a job needs no credentials.
     private Lazy<CheckpointStorage>? InRemoteRun { get; init; }
 
     /// <exception cref="UsageException">A location is invalid, or the S3 endpoint is not used.</exception>
@@ -27,9 +27,9 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
                 ? new(() => CheckpointLocation.Open($"{run}/{RunFiles.CheckpointFolder}", spec.S3Endpoint))
                 : null,
         };
-        if (spec.S3Endpoint is not null && !DataChoice.IsRemote(spec) && settings.Storage is null or FolderStorage
-            && settings.ResumeFrom?.Storage is null or FolderStorage
-            && (RunUrl.OfJob(spec.RunDirectory) ?? RunUrl.Of(spec.Storage)) is null)
+        string?[] places =
+            [spec.Workload, spec.TestData, spec.CheckpointDirectory, spec.ResumeFrom, RunUrl.OfJob(spec.RunDirectory), spec.Storage];
+        if (spec.S3Endpoint is not null && !places.Any(BucketService.UsesEndpoint))
         {
             throw new UsageException("--s3-endpoint needs s3:// data, or an s3:// --run-dir, --checkpoint-dir or --storage");
         }

@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
+using Skein.Training.Checkpointing;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
@@ -24,9 +25,9 @@ internal static class JobResolver
     /// </summary>
     public static TrainOptions Validate(JobSpec spec, int worldSize) => Usage.Of(() =>
     {
-        if (LocalPath.SchemeOf(spec.RunDirectory ?? "") is { } scheme and not "s3")
+        if (LocalPath.SchemeOf(spec.RunDirectory ?? "") is { } scheme && BucketService.Of(spec.RunDirectory) is null)
         {
-            throw new UsageException($"--run-dir is a URL with the scheme {scheme}://: pass a local path or s3://BUCKET/PREFIX");
+            throw new UsageException($"--run-dir is a URL with the scheme {scheme}://: pass a local path, {BucketService.Forms}");
         }
 
         if (spec.RunDirectory is "") throw new UsageException("--run-dir is empty: pass a directory");

@@ -5,24 +5,24 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
 
-/// <summary>Resolves the paths and <c>s3://</c> URLs that name checkpoints.</summary>
+/// <summary>Resolves the paths and URLs that name checkpoints.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class CheckpointLocation
 {
     private const string StepPrefix = "step-";
 
-    /// <summary>Returns the storage at a local path or an <c>s3://</c> URL.</summary>
+    /// <summary>Returns the storage at a local path or an <c>s3://</c>, <c>az://</c> or <c>abfss://</c> URL.</summary>
     /// <param name="place">A folder, or a bucket with a prefix.</param>
     /// <param name="endpoint">The value of <c>--s3-endpoint</c>.</param>
-    /// <exception cref="UsageException">The scheme is not supported, the endpoint is invalid, or the S3 package is missing.</exception>
+    /// <exception cref="UsageException">The scheme is not supported, the endpoint is invalid, or a package is missing.</exception>
     public static CheckpointStorage Open(string place, string? endpoint)
     {
         if (LocalPath.SchemeOf(place) is not { } scheme) return new FolderStorage(place);
-        if (scheme != "s3")
+        if (BucketService.Of(place) is not { } service)
         {
             throw new UsageException(
-                $"{scheme}:// storage is not supported: give a local folder or s3://BUCKET/PREFIX, "
-                + "with --s3-endpoint for an S3-compatible service");
+                $"{scheme}:// storage is not supported: give a local folder, {BucketService.Forms}; "
+                + "s3:// with --s3-endpoint reaches any S3-compatible service, such as Google Cloud Storage");
         }
 
         Uri? address = null;
@@ -31,8 +31,8 @@ public static class CheckpointLocation
             throw new UsageException($"--s3-endpoint is '{endpoint}': give http://HOST:PORT or https://HOST:PORT");
         }
 
-        OptionalPackages.RequireS3();
-        return Usage.Of<CheckpointStorage>(() => S3Storage.Open(place, address, ShardServerOptions.ReadTimeout()));
+        OptionalPackages.Require(service.Package, $"an {scheme}:// URL");
+        return Usage.Of(() => service.Open(place, address, ShardServerOptions.ReadTimeout()));
     }
 
     /// <summary>Separates a trailing <c>step-N</c> from the storage that holds it.</summary>

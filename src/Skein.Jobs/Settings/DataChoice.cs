@@ -1,5 +1,6 @@
 using Skein.Collectives.Files;
 using Skein.Data;
+using Skein.Training.Checkpointing;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
@@ -31,6 +32,9 @@ internal static class DataChoice
     /// <summary>Returns whether a job reads any data from a URL.</summary>
     public static bool IsRemote(JobSpec spec) =>
         (LocalPath.SchemeOf(spec.Workload ?? "") ?? LocalPath.SchemeOf(spec.TestData ?? "")) is not null;
+
+    /// <summary>Returns whether <c>--s3-endpoint</c> applies to a job's data.</summary>
+    public static bool UsesEndpoint(JobSpec spec) => BucketService.UsesEndpoint(spec.Workload) || BucketService.UsesEndpoint(spec.TestData);
 
     /// <summary>Returns the task, once it is known to accept all options. Reads no data.</summary>
     /// <exception cref="UsageException">An option is invalid, or does not apply to the task.</exception>

@@ -5,23 +5,30 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
 
-/// <summary>Reads tables and images from <c>s3://</c> URLs, with the credentials, retries and timeouts of S3 checkpoints.</summary>
+/// <summary>Reads tables and images from S3 and Azure, with the same credentials, retries and timeouts as checkpoints.</summary>
 public sealed class S3Data : ObjectStore
 {
-    private const string Scheme = "s3://";
-
-    private readonly ConcurrentDictionary<string, S3Storage> buckets = [];
+    private readonly ConcurrentDictionary<string, Bucket> buckets = [];
     private readonly string? endpoint;
 
     private S3Data(string? endpoint) => this.endpoint = endpoint;
 
-    /// <summary>Makes <see cref="Table.Open(string, TableOptions?)"/>, image sets and predictors accept <c>s3://</c> URLs.</summary>
+    /// <summary>
+    /// Makes <see cref="Table.Open(string, TableOptions?)"/>, image sets and predictors accept <c>s3://</c>, <c>az://</c> and
+    /// <c>abfss://</c> URLs. Reading one needs the package <c>Skein.Training.S3</c> or <c>Skein.Training.Azure</c>.
+    /// </summary>
     /// <param name="endpoint">The URL of an S3-compatible service; null for <c>AWS_ENDPOINT_URL</c>, or else Amazon S3.</param>
-    /// <exception cref="UsageException">The program does not reference <c>Skein.Training.S3</c>.</exception>
     public static void Register(string? endpoint = null)
     {
-        OptionalPackages.RequireS3();
-        Register("s3", new S3Data(endpoint));
+        var store = new S3Data(endpoint);
+        foreach (BucketService service in BucketService.All)
+        {
+            // A program may have registered its own store for Azure.
+            foreach (string scheme in service.Schemes.Where(scheme => service.HasEndpoint || Of($"{scheme}://") is null))
+            {
+                Register(scheme, store);
+            }
+        }
     }
 
     /// <summary>Returns the endpoint from which the run that trained a model read its data; null if it recorded none.</summary>
@@ -42,7 +49,7 @@ public sealed class S3Data : ObjectStore
     public override IEnumerable<StoredObject> List(string prefix)
     {
         ArgumentNullException.ThrowIfNull(prefix);
-        (S3Storage bucket, string key) = Locate(prefix);
+        (Bucket bucket, string key) = Locate(prefix);
         string root = $"{prefix[..^key.Length].TrimEnd('/')}/";
         return bucket.ListObjects(key).Select(found => new StoredObject(root + found.Key, found.Length, found.Version));
     }
@@ -51,15 +58,15 @@ public sealed class S3Data : ObjectStore
     public override void Read(StoredObject source, long offset, Span<byte> buffer)
     {
         ArgumentNullException.ThrowIfNull(source);
-        (S3Storage bucket, string key) = Locate(source.Url);
-        using Stream content = bucket.OpenObject(key, source.Version, offset, buffer.Length);
+        (Bucket bucket, string key) = Locate(source.Url);
+        using var content = new BucketDownload(bucket, key, offset, buffer.Length, source.Version);
         content.ReadExactly(buffer);
     }
 
-    private (S3Storage Bucket, string Key) Locate(string url)
+    private (Bucket Bucket, string Key) Locate(string url)
     {
-        int slash = url.Length > Scheme.Length ? url.IndexOf('/', Scheme.Length) : -1;
-        S3Storage bucket = buckets.GetOrAdd(slash < 0 ? url : url[..slash], name => (S3Storage)CheckpointLocation.Open(name, endpoint));
+        int slash = url.IndexOf('/', Math.Min(url.Length, url.IndexOf(':') + "://".Length));
+        Bucket bucket = buckets.GetOrAdd(slash < 0 ? url : url[..slash], name => CheckpointLocation.Open(name, endpoint).AsBucket!);
         return (bucket, slash < 0 ? "" : url[(slash + 1)..]);
     }
 }

@@ -1,6 +1,7 @@
 using System.Text;
 using System.Text.Json;
 using Skein.Collectives.Files;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
 
@@ -95,8 +96,8 @@ public sealed partial record JobSpec
     /// </summary>
     public JobSpec ToRepeatable()
     {
-        bool readsUrl = DataChoice.IsRemote(this) || LocalPath.SchemeOf(ResumeFrom ?? "") is not null;
-        JobSpec copy = this with { S3Endpoint = readsUrl ? S3Endpoint : null, Model = PretrainedChoice.PathOf(this) ?? Model };
+        bool readsS3 = DataChoice.UsesEndpoint(this) || BucketService.UsesEndpoint(ResumeFrom);
+        JobSpec copy = this with { S3Endpoint = readsS3 ? S3Endpoint : null, Model = PretrainedChoice.PathOf(this) ?? Model };
         foreach (JobOption option in JobOption.All)
         {
             if (!option.IsRecorded) option.SetValue(copy, null);

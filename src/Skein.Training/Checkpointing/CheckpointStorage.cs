@@ -11,6 +11,9 @@ public abstract class CheckpointStorage
     /// <summary>The number of concurrent reads to use; high for storage with high latency.</summary>
     public virtual int ReadsAtOnce => 4;
 
+    /// <summary>The object store behind this storage; null for any other kind.</summary>
+    internal virtual Bucket? AsBucket => null;
+
     /// <summary>Returns the names of all folders in the storage.</summary>
     public abstract IReadOnlyList<string> Folders();
 

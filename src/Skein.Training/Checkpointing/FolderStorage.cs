@@ -8,7 +8,7 @@ namespace Skein.Training.Checkpointing;
 /// Stores checkpoints in a directory that all ranks share. Symbolic links are followed for reading, but their targets are never modified.
 /// </summary>
 /// <param name="path">Created on the first write.</param>
-/// <exception cref="ArgumentException">The path is a URL. For <c>s3://</c>, use <c>S3Storage</c> from Skein.Training.S3.</exception>
+/// <exception cref="ArgumentException">The path is a URL. For an object store, use <c>S3Storage</c> or <c>AzureStorage</c>.</exception>
 public sealed class FolderStorage(string path) : CheckpointStorage
 {
     private const string LockFile = "checkpoints.lock";

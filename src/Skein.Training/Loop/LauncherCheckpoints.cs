@@ -1,6 +1,4 @@
 using System.Globalization;
-using System.Reflection;
-using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
 using Skein.Training.Checkpointing;
@@ -72,19 +70,9 @@ internal static class LauncherCheckpoints
         }
     }
 
-    // Skein.Training.S3 depends on this assembly. A program that does not reference it borrows the launcher's copy.
-    private static CheckpointStorage Open(string directory)
-    {
-        if (LocalPath.SchemeOf(directory) != "s3") return new FolderStorage(directory);
-        const string S3Storage = "Skein.Training.Checkpointing.S3Storage";
-        string? borrowed = Environment.GetEnvironmentVariable("SKEIN_S3_ASSEMBLY");
-        Type storage = Type.GetType($"{S3Storage}, Skein.Training.S3")
-            ?? (File.Exists(borrowed) ? Assembly.LoadFrom(borrowed).GetType(S3Storage) : null)
-            ?? throw new InvalidOperationException("checkpoints on s3:// need the package Skein.Training.S3: add it to the program");
-        var open = storage.GetMethod("Open", [typeof(string), typeof(Uri), typeof(TimeSpan)])!
-            .CreateDelegate<Func<string, Uri?, TimeSpan, CheckpointStorage>>();
-        return open(directory, null, LauncherEnvironment.ReadTimeout() ?? TimeSpan.FromMinutes(5));
-    }
+    private static CheckpointStorage Open(string directory) =>
+        BucketService.Of(directory)?.Open(directory, null, LauncherEnvironment.ReadTimeout() ?? TimeSpan.FromMinutes(5))
+        ?? new FolderStorage(directory);
 
     private static void HandleSignals()
     {

@@ -22,6 +22,7 @@ public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed
             ["Skein.ParameterServer"] = "MIT",
             ["Skein.Templates"] = "MIT",
             ["Skein.Training"] = "MIT",
+            ["Skein.Training.Azure"] = "MIT",
             ["Skein.Training.S3"] = "MIT",
             ["Skein.Core"] = "MIT",
             ["Skein.Data"] = "MIT",
@@ -61,7 +62,7 @@ public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed
     {
         string path = Directory.GetFiles(feed.Folder, "Skein.Cli.*.nupkg").Single();
         // About half is the native code of ONNX Runtime, the Parquet reader and LightGBM (4 MB), and a tenth is precompiled code.
-        Assert.InRange(new FileInfo(path).Length, 1_000_000, 66_000_000);
+        Assert.InRange(new FileInfo(path).Length, 1_000_000, 67_550_000);
         using ZipArchive package = ZipFile.OpenRead(path);
         Assert.DoesNotContain(package.Entries, entry => entry.Name.Contains("torch_cpu", StringComparison.Ordinal));
         Assert.DoesNotContain(package.Entries, entry => entry.Name is "KubernetesClient.pdb" or "KubernetesClient.xml");

@@ -35,7 +35,7 @@ internal sealed record FunctionSettings(Uri Url, CheckpointStorage Storage, Time
 
         if (spec.Storage is null or "")
         {
-            throw new UsageException("--functions needs --storage: a folder or s3://BUCKET/PREFIX that the functions can reach too");
+            throw new UsageException("--functions needs --storage: a folder, or an s3:// or az:// URL, that the functions can reach too");
         }
 
         if (File.Exists(spec.Storage)) throw new UsageException($"--storage is {spec.Storage}, which is a file: pass a folder");
@@ -45,7 +45,7 @@ internal sealed record FunctionSettings(Uri Url, CheckpointStorage Storage, Time
         }
 
         CheckSupported(spec);
-        OptionalPackages.RequireS3("--functions");
+        OptionalPackages.Require("Skein.Training.S3", "--functions");
         double seconds = spec.FunctionTimeout ?? DefaultTimeLimit;
         return new(url, CheckpointLocation.Open(spec.Storage, spec.S3Endpoint), TimeSpan.FromSeconds(seconds));
     }

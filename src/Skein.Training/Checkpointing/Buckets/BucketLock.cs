@@ -5,16 +5,16 @@ namespace Skein.Training.Checkpointing;
 
 /// <summary>
 /// Keeps other jobs from writing under the same prefix while this process sends heartbeats, by rewriting one object. It relies only on the
-/// server's clock and on requests that every S3-compatible service supports. Two jobs that start at the same moment may both be refused.
+/// server's clock and on requests that every object store supports. Two jobs that start at the same moment may both be refused.
 /// Thread-safe.
 /// </summary>
-internal sealed class S3Lock : IDisposable
+internal sealed class BucketLock : IDisposable
 {
     private const string Beginning = "checkpoints.lock.";
     // A job that misses this many heartbeats counts as dead.
     private const int BeatsToDeath = 4;
 
-    private readonly S3Storage storage;
+    private readonly Bucket storage;
     private readonly TimeSpan beat;
     private readonly string file = $"{Beginning}{Guid.NewGuid():N}";
     private readonly Lock gate = new();
@@ -22,13 +22,13 @@ internal sealed class S3Lock : IDisposable
     private long lastSign;
     private bool isDone;
 
-    private S3Lock(S3Storage storage, TimeSpan beat) => (this.storage, this.beat) = (storage, beat);
+    private BucketLock(Bucket storage, TimeSpan beat) => (this.storage, this.beat) = (storage, beat);
 
     /// <summary>Takes the lock. If another job holds it, first waits to see whether that job still sends heartbeats.</summary>
     /// <returns>Null if a live job holds the lock.</returns>
-    public static S3Lock? TryTake(S3Storage storage, TimeSpan beat)
+    public static BucketLock? TryTake(Bucket storage, TimeSpan beat)
     {
-        var own = new S3Lock(storage, beat);
+        var own = new BucketLock(storage, beat);
         own.Sign(storage.Timeouts);
         Dictionary<string, DateTime> others = own.Others();
         while (others.Count > 0)
@@ -46,7 +46,7 @@ internal sealed class S3Lock : IDisposable
             others = now;
         }
 
-        own.timer = new Timer(static state => ((S3Lock)state!).Beat(), own, beat, Timeout.InfiniteTimeSpan);
+        own.timer = new Timer(static state => ((BucketLock)state!).Beat(), own, beat, Timeout.InfiniteTimeSpan);
         return own;
     }
 
@@ -98,7 +98,7 @@ internal sealed class S3Lock : IDisposable
         }
     }
 
-    private void Sign(S3Timeouts limits)
+    private void Sign(BucketTimeouts limits)
     {
         long now = Stopwatch.GetTimestamp();
         storage.Put(file, $"{Environment.MachineName} {Environment.ProcessId}", limits);
@@ -109,7 +109,7 @@ internal sealed class S3Lock : IDisposable
     private Dictionary<string, DateTime> Others()
     {
         Dictionary<string, DateTime> all = storage.Objects(Beginning, null, storage.Timeouts).ToDictionary(
-            static found => found.Key[(found.Key.LastIndexOf('/') + 1)..], static found => found.LastModified ?? default);
+            static found => found.Key, static found => found.Modified);
         all.Remove(file, out DateTime now);
         string[] dead = [.. all.Where(other => now - other.Value > beat * BeatsToDeath).Select(static other => other.Key)];
         if (dead.Length > 0) storage.Delete("", dead);

@@ -1,6 +1,5 @@
 using System.Buffers;
 using System.Net.Http.Headers;
-using Amazon.S3.Model;
 using Skein.Collectives;
 using Skein.Core;
 
@@ -10,12 +9,12 @@ namespace Skein.Training.Checkpointing;
 /// Reads a byte range of an object. A download that is cut or stalls resumes at the first missing byte, provided that the object has not
 /// been replaced. All interruptions of one download share one time limit. Not thread-safe.
 /// </summary>
-internal sealed class S3Download : ReadOnlyStream
+internal sealed class BucketDownload : ReadOnlyStream
 {
     private const int BufferBytes = 1 << 20;
 
-    private readonly S3Bucket bucket;
-    private readonly S3Retry retry;
+    private readonly Bucket bucket;
+    private readonly BucketRetry retry;
     private readonly string key;
     private readonly string? version;
     private readonly long end;
@@ -25,21 +24,20 @@ internal sealed class S3Download : ReadOnlyStream
 
     /// <summary>Requests the range, which ends early if the object does. With an ETag, only that version is accepted.</summary>
     /// <exception cref="IOException">The object cannot be read.</exception>
-    public S3Download(S3Bucket bucket, string key, long offset, long length, string? version = null)
+    public BucketDownload(Bucket bucket, string key, long offset, long length, string? version = null)
     {
-        (this.bucket, this.key, retry) = (bucket, key, new S3Retry(bucket, bucket.Timeouts));
+        (this.bucket, this.key, retry) = (bucket, key, new BucketRetry(bucket, bucket.Timeouts));
         (received, end, this.version) = (offset, offset + length, version);
         connection = retry.SendAsync(attempt => ConnectAsync(attempt.Token)).Block();
-        GetObjectResponse response = connection.Response;
-        this.version ??= response.ETag;
+        this.version ??= connection.Version;
         // A chunked response states its length only in Content-Range: "bytes FIRST-LAST/SIZE".
-        if (ContentRangeHeaderValue.TryParse(response.ContentRange, out var range) && range.To is { } last)
+        if (ContentRangeHeaderValue.TryParse(connection.Range, out var range) && range.To is { } last)
         {
             end = last + 1;
         }
-        else if (response.ContentLength >= 0)
+        else if (connection.Length >= 0)
         {
-            end = offset + response.ContentLength;
+            end = offset + connection.Length;
         }
     }
 
@@ -64,9 +62,7 @@ internal sealed class S3Download : ReadOnlyStream
         base.Dispose(disposing);
     }
 
-    private async Task<Connection> ConnectAsync(CancellationToken token) => new(await bucket.Client.GetObjectAsync(
-        new GetObjectRequest { BucketName = bucket.Name, Key = key, ByteRange = new ByteRange(received, end - 1), EtagToMatch = version },
-        token).ConfigureAwait(false));
+    private Task<Connection> ConnectAsync(CancellationToken token) => bucket.GetAsync(key, received, end, version, token);
 
     // The attempt owns the connection and hands it back only with data, so an abandoned attempt cannot disturb its successor.
     private async Task<(Connection, Memory<byte>)> ReceiveAsync(CancellationToken token)
@@ -75,7 +71,7 @@ internal sealed class S3Download : ReadOnlyStream
         Connection own = Interlocked.Exchange(ref connection, null) ?? await ConnectAsync(token).ConfigureAwait(false);
         try
         {
-            int count = await own.Response.ResponseStream.ReadAsync(own.Buffer, token).ConfigureAwait(false);
+            int count = await own.Content.ReadAsync(own.Buffer, token).ConfigureAwait(false);
             return count > 0 ? (own, own.Buffer.AsMemory(0, count)) : throw new IOException($"the download of {key} was cut short");
         }
         catch
@@ -85,15 +81,14 @@ internal sealed class S3Download : ReadOnlyStream
         }
     }
 
-    private sealed class Connection(GetObjectResponse response) : IDisposable
+    /// <summary>An open response, with its headers ETag, Content-Range and Content-Length.</summary>
+    internal sealed record Connection(IDisposable Response, Stream Content, string Version, string? Range, long Length) : IDisposable
     {
-        public GetObjectResponse Response => response;
-
         public byte[] Buffer { get; } = ArrayPool<byte>.Shared.Rent(BufferBytes);
 
         public void Dispose()
         {
-            response.Dispose();
+            Response.Dispose();
             ArrayPool<byte>.Shared.Return(Buffer);
         }
     }

@@ -1,0 +1,89 @@
+using System.Net;
+using System.Xml;
+using Azure;
+using Azure.Identity;
+using Azure.Storage.Blobs;
+using Azure.Storage.Blobs.Models;
+using Azure.Storage.Blobs.Specialized;
+using Microsoft.Extensions.Logging;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>The requests of Azure's Blob API. Thread-safe.</summary>
+internal sealed class AzureContainer(BlobContainerClient client, string url, string prefix, BucketTimeouts timeouts, ILogger logger)
+    : Bucket(url, prefix, timeouts, logger)
+{
+    public override string AccessSettings =>
+        $"{AzureStorage.ConnectionVariable}, or that you are signed in to Azure with the role Storage Blob Data Reader or Contributor";
+
+    protected override (string Code, string Message) MissingBucket =>
+        ("ContainerNotFound", $"the container of {Name} does not exist in the account '{client.AccountName}': check both names");
+
+    public override (HttpStatusCode Status, string? Code)? AnswerOf(Exception? error) => error switch
+    {
+        RequestFailedException { Status: not 0 } answer => ((HttpStatusCode)answer.Status, answer.ErrorCode),
+        AuthenticationFailedException => (HttpStatusCode.Unauthorized, error.Message.Split('\n')[0].Trim()),
+        _ => null,
+    };
+
+    public override bool IsTransient(Exception error) => error switch
+    {
+        // No answer, or a listing that was cut short.
+        RequestFailedException { Status: 0 } or XmlException => true,
+        AggregateException { InnerException: { } cause } => IsTransient(cause),
+        _ => base.IsTransient(error),
+    };
+
+    public override async Task<BucketDownload.Connection> GetAsync(
+        string key, long offset, long end, string? version, CancellationToken token)
+    {
+        var options = new BlobDownloadOptions { Range = new(offset, end - offset) };
+        if (version is not null) options.Conditions = new() { IfMatch = new ETag(version) };
+        BlobDownloadStreamingResult response = await BlobOf(key).DownloadStreamingAsync(options, token).ConfigureAwait(false);
+        BlobDownloadDetails details = response.Details;
+        return new(response, response.Content, details.ETag.ToString("H"), details.ContentRange, details.ContentLength);
+    }
+
+    protected override async Task<BucketListing> ListAsync(string start, string? delimiter, string? next, CancellationToken token)
+    {
+        Page<BlobHierarchyItem> page = await client
+            .GetBlobsByHierarchyAsync(BlobTraits.Metadata, BlobStates.None, delimiter, Root + start, token)
+            .AsPages(next).FirstAsync(token).ConfigureAwait(false);
+        // Data Lake lists each directory as an empty blob with this mark.
+        IEnumerable<BlobItem> blobs = page.Values.Where(static item => item.IsBlob).Select(static item => item.Blob)
+            .Where(static blob => blob.Metadata?.Keys.Contains("hdi_isfolder", StringComparer.OrdinalIgnoreCase) != true);
+        return new(
+            [
+                .. blobs.Select(blob => new BucketFile(
+                    blob.Name[Root.Length..], blob.Properties.ContentLength ?? 0, blob.Properties.ETag!.Value.ToString("H"),
+                    blob.Properties.LastModified?.UtcDateTime ?? DateTime.UnixEpoch)),
+            ],
+            [.. page.Values.Where(static item => item.IsPrefix).Select(item => item.Prefix[Root.Length..])],
+            page.ContinuationToken);
+    }
+
+    protected override Task PutAsync(string key, byte[] bytes, BucketTimeouts limits) => SendAsync(
+        attempt => BlobOf(key).UploadAsync(new MemoryStream(bytes), new BlobUploadOptions { ProgressHandler = attempt }, attempt.Token),
+        limits);
+
+    // Both requests can be repeated, and the service discards the blocks of an unfinished upload by itself.
+    protected override async Task WriteInPartsAsync(string key, Stream content)
+    {
+        BlockBlobClient blob = BlobOf(key);
+        List<string> blocks = await SendPartsAsync(content, async (_, bytes) =>
+        {
+            string id = Convert.ToBase64String(Guid.NewGuid().ToByteArray());
+            await SendAsync(attempt => blob.StageBlockAsync(
+                id, new MemoryStream(bytes), new BlockBlobStageBlockOptions { ProgressHandler = attempt }, attempt.Token))
+                .ConfigureAwait(false);
+            return id;
+        }).ConfigureAwait(false);
+        await SendAsync(attempt => blob.CommitBlockListAsync(blocks, new CommitBlockListOptions(), attempt.Token)).ConfigureAwait(false);
+    }
+
+    // The name of a directory has no final slash.
+    protected override Task DeleteAsync(string key, BucketTimeouts limits) =>
+        SendAsync(attempt => BlobOf(key.TrimEnd('/')).DeleteAsync(cancellationToken: attempt.Token), limits);
+
+    private BlockBlobClient BlobOf(string key) => client.GetBlockBlobClient(Root + key);
+}

@@ -1,0 +1,221 @@
+using System.Collections.Concurrent;
+using System.Net;
+using System.Text;
+using Microsoft.Extensions.Logging;
+using Skein.Collectives;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>
+/// A prefix in an object store. A subclass sends the requests of one service; this class adds retries, resumed downloads and the lock. Keys
+/// are relative to the prefix. Thread-safe.
+/// </summary>
+/// <param name="url">The URL of the whole bucket.</param>
+/// <param name="prefix">The key prefix, like the path of a folder.</param>
+/// <param name="timeouts">The limits of an ordinary operation.</param>
+/// <param name="logger">Receives a warning when an operation has to wait for the server.</param>
+internal abstract class Bucket(string url, string prefix, BucketTimeouts timeouts, ILogger logger) : CheckpointStorage
+{
+    private const int DeletesAtOnce = 16, PartsAtOnce = 4, MostParts = 10_000;
+    private const long SmallestPart = 32 << 20;
+
+    // Small tensors are read one after another, so one request prefetches many.
+    private const int Ahead = 1 << 20;
+    private const int MostAhead = 64;
+    private readonly ConcurrentDictionary<string, (long Offset, byte[] Bytes)> ahead = new();
+    private BucketLock? held;
+
+    public override string Name => $"{url}/{Root}".TrimEnd('/');
+
+    public BucketTimeouts Timeouts => timeouts;
+
+    public ILogger Logger => logger;
+
+    /// <summary>The interval between the heartbeats of the job that holds the lock.</summary>
+    public TimeSpan LockBeat { get; init; } = TimeSpan.FromSeconds(5);
+
+    /// <summary>True once a request has succeeded, which shows that the endpoint is right.</summary>
+    public bool HasAnswered { get; set; }
+
+    /// <summary>Names the settings to check when access is denied.</summary>
+    public abstract string AccessSettings { get; }
+
+    internal override Bucket AsBucket => this;
+
+    /// <summary>The prefix with a final slash, or empty.</summary>
+    protected string Root { get; } = prefix.Trim('/') is { Length: > 0 } path ? $"{path}/" : "";
+
+    /// <summary>The service's error code for a bucket that does not exist, and the message for it.</summary>
+    protected abstract (string Code, string Message) MissingBucket { get; }
+
+    /// <summary>Uploads the rest of a stream as several parts at once, numbered from 1. Returns the results in that order.</summary>
+    public static async Task<List<T>> SendPartsAsync<T>(Stream content, Func<int, byte[], Task<T>> send)
+    {
+        var sent = new ConcurrentDictionary<int, T>();
+        await Parallel.ForEachAsync(
+            Parts(), new ParallelOptions { MaxDegreeOfParallelism = PartsAtOnce },
+            async (part, _) => sent[part.Number] = await send(part.Number, part.Bytes).ConfigureAwait(false)).ConfigureAwait(false);
+        return [.. sent.OrderBy(static part => part.Key).Select(static part => part.Value)];
+
+        IEnumerable<(int Number, byte[] Bytes)> Parts()
+        {
+            long size = Math.Max(SmallestPart, (content.Length / MostParts) + 1);
+            for (int number = 1; content.Position < content.Length; number++) yield return (number, Next(content, size));
+        }
+    }
+
+    public override IReadOnlyList<string> Folders() =>
+        [.. Pages("", "/", timeouts).SelectMany(static page => page.Folders).Select(static key => key.TrimEnd('/'))];
+
+    public override IReadOnlyDictionary<string, long> Files(string folder)
+    {
+        string start = PathOf(folder, "");
+        // Some programs make an object for the folder itself.
+        return Objects(start, "/", timeouts).Where(found => found.Key.Length > start.Length)
+            .ToDictionary(found => found.Key[start.Length..], static found => found.Length);
+    }
+
+    public override void Write(string folder, string file, Stream content)
+    {
+        ArgumentNullException.ThrowIfNull(content);
+        held?.Confirm();
+        if (content.Length - content.Position > SmallestPart) WriteInPartsAsync(PathOf(folder, file), content).Block();
+        else PutAsync(PathOf(folder, file), Next(content, SmallestPart), timeouts).Block();
+    }
+
+    public override Stream OpenRead(string folder, string file, long offset, long length)
+    {
+        if (length == 0) return Stream.Null;
+        string key = PathOf(folder, file);
+        // A read from the start bypasses the cache, because the object may have been replaced.
+        if (offset > 0 && ahead.TryGetValue(key, out var known)
+            && offset >= known.Offset && offset + length <= known.Offset + known.Bytes.Length)
+        {
+            return new MemoryStream(known.Bytes, (int)(offset - known.Offset), (int)length);
+        }
+
+        var content = new BucketDownload(this, key, offset, Math.Max(length, Ahead));
+        if (length >= Ahead) return content;
+        using (content)
+        {
+            var bytes = new MemoryStream(Ahead);
+            content.CopyTo(bytes);
+            if (ahead.Count >= MostAhead) ahead.Clear();
+            ahead[key] = (offset, bytes.ToArray());
+            bytes.Position = 0;
+            return bytes;
+        }
+    }
+
+    public override void Delete(string folder, IReadOnlyCollection<string> files)
+    {
+        ArgumentNullException.ThrowIfNull(files);
+        Delete(folder, files, Timeouts);
+        // Services with real directories, such as SeaweedFS and Azure Data Lake, would keep listing the empty folder.
+        if (folder.Length > 0 && !Objects($"{folder}/", null, Timeouts).Any(found => found.Key != PathOf(folder, "")))
+        {
+            Delete(folder, [""], Timeouts);
+        }
+    }
+
+    public override IDisposable? TryLock() => BucketLock.TryTake(this, LockBeat) is { } taken ? held = taken : null;
+
+    /// <summary>Lists the objects whose keys start with a text, lazily and at any depth.</summary>
+    /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
+    public IEnumerable<BucketFile> ListObjects(string start) => Pages(start, null, timeouts, isInput: true).SelectMany(page => page.Files);
+
+    /// <summary>Lists one level: the top for an empty text, or else a path that ends with a slash.</summary>
+    /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
+    public BucketListing ListFolder(string folder)
+    {
+        BucketListing[] pages = [.. Pages(folder, "/", timeouts, isInput: true)];
+        return new([.. pages.SelectMany(static page => page.Files)], [.. pages.SelectMany(static page => page.Folders)]);
+    }
+
+    /// <summary>Writes a short text without checking the lock.</summary>
+    public void Put(string file, string text, BucketTimeouts limits) => PutAsync(file, Encoding.UTF8.GetBytes(text), limits).Block();
+
+    public IEnumerable<BucketFile> Objects(string start, string? delimiter, BucketTimeouts limits) =>
+        Pages(start, delimiter, limits).SelectMany(static page => page.Files);
+
+    // One request per file, since not every service supports bulk deletion.
+    public void Delete(string folder, IReadOnlyCollection<string> files, BucketTimeouts limits) => Parallel.ForEachAsync(
+        files, new ParallelOptions { MaxDegreeOfParallelism = DeletesAtOnce }, async (file, _) =>
+        {
+            try
+            {
+                await DeleteAsync(PathOf(folder, file), limits).ConfigureAwait(false);
+            }
+            catch (IOException error) when (IsNotFound(error))
+            {
+                // For an object that is already gone, Amazon answers 204, and Azure and Google 404.
+            }
+        }).Block();
+
+    /// <summary>Sends a request as an operation of its own, with retries.</summary>
+    /// <exception cref="IOException">The request failed.</exception>
+    public Task<T> SendAsync<T>(Func<BucketRetry.Attempt, Task<T>> request, BucketTimeouts? limits = null) =>
+        new BucketRetry(this, limits ?? timeouts).SendAsync(request);
+
+    /// <summary>Tells whether the server answered that the object or upload does not exist.</summary>
+    public bool IsNotFound(IOException error) =>
+        AnswerOf(error.InnerException) is (HttpStatusCode.NotFound, var code) && code != MissingBucket.Code;
+
+    /// <summary>Returns the server's answer in an error of the service's SDK; null if there was none.</summary>
+    public abstract (HttpStatusCode Status, string? Code)? AnswerOf(Exception? error);
+
+    public virtual bool IsTransient(Exception error) => AnswerOf(error)?.Status switch
+    {
+        null => error is HttpRequestException or IOException or TimeoutException or OperationCanceledException,
+        HttpStatusCode.NotImplemented => false,
+        var status => status is >= HttpStatusCode.InternalServerError or HttpStatusCode.TooManyRequests or HttpStatusCode.RequestTimeout,
+    };
+
+    /// <summary>Makes one attempt to open the bytes before <paramref name="end"/>. With an ETag, only that version is accepted.</summary>
+    public abstract Task<BucketDownload.Connection> GetAsync(string key, long offset, long end, string? version, CancellationToken token);
+
+    /// <summary>Makes one attempt to list a page.</summary>
+    protected abstract Task<BucketListing> ListAsync(string start, string? delimiter, string? next, CancellationToken token);
+
+    protected abstract Task PutAsync(string key, byte[] bytes, BucketTimeouts limits);
+
+    protected abstract Task WriteInPartsAsync(string key, Stream content);
+
+    protected abstract Task DeleteAsync(string key, BucketTimeouts limits);
+
+    private static string PathOf(string folder, string file) => folder.Length == 0 ? file : $"{folder}/{file}";
+
+    // A copy, because an abandoned attempt may still read it after the caller has freed the content.
+    private static byte[] Next(Stream content, long most)
+    {
+        byte[] bytes = GC.AllocateUninitializedArray<byte>((int)Math.Min(most, content.Length - content.Position));
+        content.ReadExactly(bytes);
+        return bytes;
+    }
+
+    private IEnumerable<BucketListing> Pages(string start, string? delimiter, BucketTimeouts limits, bool isInput = false)
+    {
+        BucketListing? page = null;
+        do
+        {
+            string? next = page?.Next;
+            try
+            {
+                page = SendAsync(attempt => ListAsync(start, delimiter, next, attempt.Token), limits).Block();
+            }
+            catch (IOException error) when (isInput && AnswerOf(error.InnerException)?.Code == MissingBucket.Code)
+            {
+                throw new FileNotFoundException(MissingBucket.Message, error);
+            }
+
+            yield return page;
+        }
+        while (!string.IsNullOrEmpty(page.Next));
+    }
+}
+
+/// <summary>Objects, the prefixes below them (each with a final slash), and the token of the next page if there is one.</summary>
+internal sealed record BucketListing(IReadOnlyList<BucketFile> Files, IReadOnlyList<string> Folders, string? Next = null);
+
+/// <summary>An object with its ETag, and the UTC time at which it was written.</summary>
+internal sealed record BucketFile(string Key, long Length, string Version, DateTime Modified);

@@ -1,0 +1,41 @@
+using System.Reflection;
+using Skein.Collectives.Files;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>An object store that URLs can name. Its package is optional and depends on this one, so it is loaded by name.</summary>
+/// <param name="Schemes">The schemes of its URLs.</param>
+/// <param name="Package">The package and its assembly.</param>
+/// <param name="TypeName">The class with a static method <c>Open</c>.</param>
+/// <param name="AssemblyVariable">The variable in which a launcher lends its assembly to a program that does not reference it.</param>
+/// <param name="HasEndpoint">Whether <c>--s3-endpoint</c> applies, which <c>Open</c> then takes between the URL and the timeout.</param>
+internal sealed record BucketService(string[] Schemes, string Package, string TypeName, string AssemblyVariable, bool HasEndpoint)
+{
+    /// <summary>The forms of all URLs, for messages.</summary>
+    public const string Forms = "s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PATH";
+
+    public static IReadOnlyList<BucketService> All { get; } =
+    [
+        new(["s3"], "Skein.Training.S3", "S3Storage", "SKEIN_S3_ASSEMBLY", HasEndpoint: true),
+        new(["az", "abfss"], "Skein.Training.Azure", "AzureStorage", "SKEIN_AZURE_ASSEMBLY", HasEndpoint: false),
+    ];
+
+    /// <summary>Returns the service of a URL; null for a local path or another scheme.</summary>
+    public static BucketService? Of(string? place) =>
+        LocalPath.SchemeOf(place ?? "") is { } scheme ? All.FirstOrDefault(service => service.Schemes.Contains(scheme)) : null;
+
+    public static bool UsesEndpoint(string? place) => Of(place)?.HasEndpoint == true;
+
+    /// <exception cref="ArgumentException">The URL or the service's configuration is invalid.</exception>
+    /// <exception cref="InvalidOperationException">The program lacks the package.</exception>
+    public CheckpointStorage Open(string url, Uri? endpoint, TimeSpan timeout)
+    {
+        string name = $"{typeof(Bucket).Namespace}.{TypeName}";
+        string? borrowed = Environment.GetEnvironmentVariable(AssemblyVariable);
+        Type storage = Type.GetType($"{name}, {Package}")
+            ?? (File.Exists(borrowed) ? Assembly.LoadFrom(borrowed).GetType(name) : null)
+            ?? throw new InvalidOperationException($"checkpoints on {Schemes[0]}:// need the package {Package}: add it to the program");
+        object?[] arguments = HasEndpoint ? [url, endpoint, timeout] : [url, timeout];
+        return (CheckpointStorage)storage.GetMethod("Open")!.Invoke(null, BindingFlags.DoNotWrapExceptions, null, arguments, null)!;
+    }
+}
