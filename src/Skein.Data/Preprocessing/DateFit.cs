@@ -27,13 +27,27 @@ internal sealed class DateFit(ColumnProfile profile, bool hasFirstRules) : Encod
             sketch.Add((float)values[row]);
             if (double.IsNaN(values[row])) continue;
             (start, end) = (Math.Min(start, values[row]), Math.Max(end, values[row]));
-            hasTimes |= values[row] % Day != 0;
+            hasTimes = hasTimes || values[row] % Day != 0;
         }
+    }
+
+    public override void Write(BinaryWriter writer)
+    {
+        sketch.Write(writer);
+        writer.Write(start);
+        writer.Write(end);
+        writer.Write(hasTimes);
+    }
+
+    public override void Merge(BinaryReader other)
+    {
+        sketch.Merge(other);
+        (start, end) = (Math.Min(start, other.ReadDouble()), Math.Max(end, other.ReadDouble()));
+        hasTimes |= other.ReadBoolean();
     }
 
     public override void Follow(EncoderFit first)
     {
-        if (!first.NeedsSecondPass) return;
         all = (DateFit)first;
         (double low, double high, _) = all.sketch.FindBulk(FarGap)!.Value;
         // The sketch rounds, so the window ends within the gap.

@@ -25,6 +25,11 @@ internal abstract class EncoderFit
     /// <summary>Adds the given rows of a column.</summary>
     public abstract void Add(Column column, ReadOnlySpan<int> rows);
 
+    public virtual void Write(BinaryWriter writer) => Counts!.Write(writer);
+
+    /// <summary>Adds the statistics of other rows in the same pass, as <see cref="Write"/> wrote them.</summary>
+    public virtual void Merge(BinaryReader other) => Counts!.Merge(other);
+
     /// <summary>Makes these empty statistics the second pass over a column.</summary>
     public virtual void Follow(EncoderFit first) => Counts = first.Counts?.Recount();
 
@@ -57,6 +62,10 @@ internal abstract class EncoderFit
             ReadOnlySpan<double> values = column.Numbers;
             foreach (int row in rows) seen |= double.IsNaN(values[row]) ? 4u : values[row] == 0 ? 1u : 2u;
         }
+
+        public override void Write(BinaryWriter writer) => writer.Write(seen);
+
+        public override void Merge(BinaryReader other) => seen |= other.ReadUInt32();
 
         protected override ColumnSummary? Summarize(long rows, List<Notice> notices) =>
             uint.PopCount(seen) > 1 ? new(name, ColumnType.Boolean) : null;
@@ -98,6 +107,10 @@ internal abstract class EncoderFit
                 for (int i = 0; i < vector.Length; i++) sketches[i].Add((float)vector[i]);
             }
         }
+
+        public override void Write(BinaryWriter writer) => Array.ForEach(sketches, sketch => sketch.Write(writer));
+
+        public override void Merge(BinaryReader other) => Array.ForEach(sketches, sketch => sketch.Merge(other));
 
         protected override ColumnSummary? Summarize(long rows, List<Notice> notices) =>
             sketches.Any(static sketch => sketch.Minimum < sketch.Maximum)
@@ -146,6 +159,18 @@ internal abstract class EncoderFit
                 for (; tokens.MoveNext(); length++) Counts!.Add(keepsCase ? tokens.Written : tokens.Current);
                 lengths.Add(length);
             }
+        }
+
+        public override void Write(BinaryWriter writer)
+        {
+            base.Write(writer);
+            lengths.Write(writer);
+        }
+
+        public override void Merge(BinaryReader other)
+        {
+            base.Merge(other);
+            lengths.Merge(other);
         }
 
         protected override ColumnSummary? Summarize(long rows, List<Notice> notices)

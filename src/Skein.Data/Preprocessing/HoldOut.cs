@@ -24,9 +24,9 @@ internal sealed record HoldOut(double Share, long Seed = 0)
     /// <exception cref="InvalidDataException">There are too few groups or times.</exception>
     public RowRole[] Roles(RowKeys keys)
     {
-        if (keys.Times is not null) return keys.Latest(Math.Max(1, (long)Math.Round(keys.Count * Share)), Seed);
-        if (keys.Units is not null) return Array.ConvertAll(keys.WholeUnits([1 - Share, Share], Seed), static part => (RowRole)part);
-        Func<double, RowRole> roleOf = Stratified(keys.ClassRows()).StartRoles("the data");
+        if (keys.Times is not null) return new TimeSplit(keys).Latest(Share, Seed);
+        if (keys.Units is not null) return Array.ConvertAll(UnitSplit.Parts(keys, [1 - Share, Share], Seed), static part => (RowRole)part);
+        Func<double, RowRole> roleOf = Stratified(keys.ClassRows(out long[] earlier)).StartRoles("the data", earlier);
         return Array.ConvertAll(keys.Labels, label => roleOf(label));
     }
 

@@ -1,20 +1,23 @@
+using System.Runtime.CompilerServices;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
 /// Finds columns that give away the target. In a sample of rows sorted by one column, it compares how often neighbors disagree in their
 /// target with how often any two rows do.
 /// </summary>
-/// <param name="trainingRows">The number of rows that will be offered.</param>
-/// <param name="columns">The number of columns to check.</param>
-/// <param name="allColumns">The number of the table's input columns, which limits the sample.</param>
-internal sealed class LeakageCheck(long trainingRows, int columns, int allColumns)
+/// <param name="trainingRows">The number of rows that all ranks will offer.</param>
+/// <param name="firstRow">The number of those on earlier ranks.</param>
+/// <param name="columns">The number of columns to check, which limits the sample.</param>
+internal sealed class LeakageCheck(long trainingRows, long firstRow, int columns)
 {
     private const double LeakErrorRatio = 0.03, EpisodeErrorRatio = 0.1, FewestDisagreements = 10;
 
-    private readonly ulong interval = (ulong)(1 + (trainingRows / Math.Clamp(1_000_000 / allColumns, 200, 5000)));
+    private readonly ulong interval = (ulong)(1 + (trainingRows / Math.Clamp(1_000_000 / columns, 200, 5000)));
     private readonly List<double>[] keys = [.. Enumerable.Range(0, columns).Select(static _ => new List<double>())];
-    private readonly List<double> targets = [];
-    private ulong offered;
+    private List<double> targets = [];
+    private double[][] merged = [];
+    private ulong offered = (ulong)firstRow;
 
     /// <summary>Offers the given rows for the sample.</summary>
     public void Add(LabeledRows batch, ReadOnlySpan<int> rows)
@@ -27,6 +30,10 @@ internal sealed class LeakageCheck(long trainingRows, int columns, int allColumn
         }
     }
 
+    /// <summary>Collects the whole sample of this rank's share of the columns, by which the checks count them. Collective.</summary>
+    public void Merge(ReadingGroup group) =>
+        (merged, targets) = (TableStatistics.Transpose(group, keys), [.. group.Concat(targets.ToArray())]);
+
     /// <summary>Returns whether a column alone predicts the target almost without error.</summary>
     public bool GivesAway(int column, ColumnEncoder encoder, bool isClassification) =>
         NeighborsAgree(column, encoder, isClassification, LeakErrorRatio);
@@ -38,9 +45,9 @@ internal sealed class LeakageCheck(long trainingRows, int columns, int allColumn
     private bool NeighborsAgree(int column, ColumnEncoder encoder, bool isClassification, double errorRatio)
     {
         if (encoder is VectorEncoder || targets.Count < 2) return false;
-        List<double> key = keys[column];
+        double[] key = merged[column];
         bool isOrdered = encoder is NumberEncoder or DateTimeEncoder;
-        int[] order = [.. Enumerable.Range(0, key.Count).OrderBy(row => key[row]).ThenBy(static row => ValidationSplit.Mix((ulong)row))];
+        int[] order = Order(key);
         double errors = 0, pairs = 0;
         for (int i = 1; i < order.Length; i++)
         {
@@ -62,6 +69,16 @@ internal sealed class LeakageCheck(long trainingRows, int columns, int allColumn
 
         // Sorted by a perfect predictor, neighbors still differ once between any two classes.
         return byChance >= FewestDisagreements && errors - (isOrdered ? shares.Length - 1 : 0) < errorRatio * byChance;
+    }
+
+    /// <summary>Returns the rows in the order of their keys, and those with equal keys in a random order.</summary>
+    public static int[] Order(double[] keys)
+    {
+        int[] rows = [.. Enumerable.Range(0, keys.Length)];
+        Array.Sort(rows, [MethodImpl(MethodImplOptions.AggressiveOptimization)] (one, other) => keys[one] != keys[other]
+            ? keys[one].CompareTo(keys[other])
+            : ValidationSplit.Mix((ulong)one).CompareTo(ValidationSplit.Mix((ulong)other)));
+        return rows;
     }
 
     /// <summary>Returns a cell's number, or a hash of its text; infinity if it has neither.</summary>

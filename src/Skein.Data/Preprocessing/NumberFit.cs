@@ -1,3 +1,4 @@
+using System.Buffers;
 using System.Runtime.CompilerServices;
 
 namespace Skein.Data.Preprocessing;
@@ -25,20 +26,32 @@ internal sealed class NumberFit(string name, bool hasFirstRules) : EncoderFit
     public override void Add(Column column, ReadOnlySpan<int> rows)
     {
         ReadOnlySpan<double> values = column.Numbers;
-        float[] singles = GC.AllocateUninitializedArray<float>(rows.Length);
-        for (int at = 0; at < singles.Length; at++)
+        float[] singles = ArrayPool<float>.Shared.Rent(rows.Length);
+        for (int at = 0; at < rows.Length; at++)
         {
             double value = values[rows[at]];
             singles[at] = (float)(value - offset);
-            if (Math.Abs((float)value - value) > 0) losesDigits = true;
+            if (!losesDigits && Math.Abs((float)value - value) > 0) losesDigits = true;
         }
 
-        sketch.Add(singles);
+        sketch.Add(singles.AsSpan(0, rows.Length));
+        ArrayPool<float>.Shared.Return(singles);
+    }
+
+    public override void Write(BinaryWriter writer)
+    {
+        sketch.Write(writer);
+        writer.Write(losesDigits);
+    }
+
+    public override void Merge(BinaryReader other)
+    {
+        sketch.Merge(other);
+        losesDigits |= other.ReadBoolean();
     }
 
     public override void Follow(EncoderFit first)
     {
-        if (!first.NeedsSecondPass) return;
         rounded = (NumberFit)first;
         offset = rounded.sketch.Quantiles(0.5)[0];
     }

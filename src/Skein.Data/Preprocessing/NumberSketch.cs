@@ -1,4 +1,4 @@
-using System.Buffers;
+using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 
@@ -13,7 +13,8 @@ internal sealed class NumberSketch(int capacity = 2048)
     /// <summary>The width, relative to their magnitude, below which a range of values is narrow.</summary>
     public const double NarrowestRange = 1e-5;
 
-    private Dictionary<uint, long> counts = [];
+    // A hash table with linear probing, at most half full. A free slot has a count of 0.
+    private Bucket[] slots = new Bucket[8];
     private int shift;
 
     /// <summary>The number of finite values.</summary>
@@ -23,7 +24,7 @@ internal sealed class NumberSketch(int capacity = 2048)
     public long Missing { get; private set; }
 
     /// <summary>The number of different values, up to about the capacity.</summary>
-    public int Distinct => counts.Count;
+    public int Distinct { get; private set; }
 
     public float Minimum { get; private set; } = float.PositiveInfinity;
 
@@ -41,60 +42,54 @@ internal sealed class NumberSketch(int capacity = 2048)
     public static float FromOrderedBits(uint bits) => BitConverter.UInt32BitsToSingle((int)bits < 0 ? bits & 0x7FFF_FFFF : ~bits);
 
     /// <summary>Counts a value. Infinities are left out, since they would decide every scale.</summary>
-    public void Add(float value)
-    {
-        if (float.IsNaN(value)) Missing++;
-        if (!float.IsFinite(value)) return;
-        Count++;
-        (Minimum, Maximum) = (Math.Min(Minimum, value), Math.Max(Maximum, value));
-        CollectionsMarshal.GetValueRefOrAddDefault(counts, OrderedBits(value) >> shift, out _)++;
-        while (counts.Count > capacity) Coarsen();
-    }
+    public void Add(float value) => Add(new ReadOnlySpan<float>(in value));
 
-    /// <summary>Counts many values. Those inside the range so far are first counted in an array, which is faster than hashing.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public void Add(ReadOnlySpan<float> values)
     {
-        const int MostBucketsPerValue = 8;
-        (float low, float high, int bits) = (Minimum, Maximum, shift);
-        uint first = OrderedBits(low) >> bits, last = OrderedBits(high) >> bits;
-        if (Count == 0 || last - first >= (long)MostBucketsPerValue * values.Length)
-        {
-            foreach (float value in values) Add(value);
-            return;
-        }
-
-        int[] rented = ArrayPool<int>.Shared.Rent((int)(last - first + 1));
-        Span<int> buckets = rented.AsSpan(0, (int)(last - first + 1));
-        buckets.Clear();
+        Count += values.Length;
         foreach (float value in values)
         {
-            if (value > low && value < high) buckets[(int)((OrderedBits(value) >> bits) - first)]++;
-            else Add(value);
-        }
+            if (!(value > Minimum && value < Maximum))
+            {
+                if (!float.IsFinite(value))
+                {
+                    (Count, Missing) = (Count - 1, Missing + (float.IsNaN(value) ? 1 : 0));
+                    continue;
+                }
 
-        for (int at = 0; at < buckets.Length; at++)
-        {
-            if (buckets[at] == 0) continue;
-            Count += buckets[at];
-            CollectionsMarshal.GetValueRefOrAddDefault(counts, (first + (uint)at) >> (shift - bits), out _) += buckets[at];
-        }
+                (Minimum, Maximum) = (Math.Min(Minimum, value), Math.Max(Maximum, value));
+            }
 
-        ArrayPool<int>.Shared.Return(rented);
-        while (counts.Count > capacity) Coarsen();
+            if (AddTo(OrderedBits(value) >> shift, 1)) MakeRoom();
+        }
     }
 
-    public void Merge(NumberSketch other)
+    public void Write(BinaryWriter writer)
     {
-        (Count, Missing) = (Count + other.Count, Missing + other.Missing);
-        (Minimum, Maximum) = (Math.Min(Minimum, other.Minimum), Math.Max(Maximum, other.Maximum));
-        while (shift < other.shift) Coarsen();
-        foreach ((uint key, long count) in other.counts)
-        {
-            CollectionsMarshal.GetValueRefOrAddDefault(counts, key >> (shift - other.shift), out _) += count;
-        }
+        writer.Write(Missing);
+        writer.Write(Minimum);
+        writer.Write(Maximum);
+        writer.Write(shift);
+        writer.Write(Distinct);
+        writer.Write(MemoryMarshal.AsBytes(Filled().AsSpan()));
+    }
 
-        while (counts.Count > capacity) Coarsen();
+    /// <summary>Adds the values of a sketch that <see cref="Write"/> wrote.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public void Merge(BinaryReader other)
+    {
+        Missing += other.ReadInt64();
+        (Minimum, Maximum) = (Math.Min(Minimum, other.ReadSingle()), Math.Max(Maximum, other.ReadSingle()));
+        (int otherShift, var buckets) = (other.ReadInt32(), new Bucket[other.ReadInt32()]);
+        other.BaseStream.ReadExactly(MemoryMarshal.AsBytes(buckets.AsSpan()));
+        // Buckets arrive in the order of their hashes, and would pile up at the start of a smaller table.
+        Rehash(Math.Max(slots.Length, (int)BitOperations.RoundUpToPowerOf2(2 * (uint)buckets.Length)), Math.Max(0, otherShift - shift));
+        foreach (Bucket bucket in buckets)
+        {
+            Count += bucket.Count;
+            if (AddTo(bucket.Key >> (shift - otherShift), bucket.Count)) MakeRoom();
+        }
     }
 
     /// <summary>Returns the values at the given ascending fractions, each from 0 to 1. There must be a value.</summary>
@@ -130,7 +125,7 @@ internal sealed class NumberSketch(int capacity = 2048)
     public (float Low, float High, long Outside)? FindBulk(double gap)
     {
         const int FewestInside = 5;
-        if (counts.Count <= FewestInside) return null;
+        if (Distinct <= FewestInside) return null;
         (float Value, long Count)[] buckets = Buckets();
         double middle = buckets[buckets.Length / 2].Value;
         buckets = [.. buckets.OrderBy(Distance)];
@@ -153,8 +148,15 @@ internal sealed class NumberSketch(int capacity = 2048)
     /// <summary>Returns whether float32 has fewer than about 100 values between the first and the last decile.</summary>
     public bool IsNarrow() => Quantiles(0.1, 0.9) is [var low, var high] && (double)high - low < NarrowestRange * Math.Abs(low);
 
-    private (float Value, long Count)[] Buckets() =>
-        [.. counts.OrderBy(static entry => entry.Key).Select(entry => (ValueOf(entry.Key), entry.Value))];
+    private (float Value, long Count)[] Buckets()
+    {
+        Bucket[] filled = Filled();
+        uint[] keys = Array.ConvertAll(filled, static bucket => bucket.Key);
+        Array.Sort(keys);
+        return Array.ConvertAll(keys, key => (ValueOf(key), SlotOf(key).Count));
+    }
+
+    private Bucket[] Filled() => Array.FindAll(slots, static bucket => bucket.Count > 0);
 
     // A bucket stands for its middle, except the one that starts at 0, which is mostly zeros.
     private float ValueOf(uint key)
@@ -163,11 +165,44 @@ internal sealed class NumberSketch(int capacity = 2048)
         return first == OrderedBits(0) ? 0 : Math.Clamp(FromOrderedBits(first | ((1u << shift) >> 1)), Minimum, Maximum);
     }
 
-    private void Coarsen()
+    // Fibonacci hashing spreads consecutive keys almost without collisions.
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private ref Bucket SlotOf(uint key)
     {
-        var coarser = new Dictionary<uint, long>(capacity + 1);
-        foreach ((uint key, long count) in counts) CollectionsMarshal.GetValueRefOrAddDefault(coarser, key >> 1, out _) += count;
-        counts = coarser;
-        shift++;
+        Bucket[] table = slots;
+        int slot = (int)((key * 0x9E37_79B9 * (ulong)table.Length) >> 32);
+        while (table[slot].Key != key && table[slot].Count > 0) slot = (slot + 1) & (table.Length - 1);
+        return ref table[slot];
     }
+
+    /// <summary>Returns whether the bucket is new.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private bool AddTo(uint key, long count)
+    {
+        ref Bucket bucket = ref SlotOf(key);
+        if ((bucket.Count += count) > count) return false;
+        bucket.Key = key;
+        Distinct++;
+        return true;
+    }
+
+    private void MakeRoom()
+    {
+        while (Distinct > capacity) Rehash(slots.Length, droppedBits: 1);
+        if (2 * Distinct > slots.Length) Rehash(2 * slots.Length, droppedBits: 0);
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private void Rehash(int length, int droppedBits)
+    {
+        Bucket[] old = slots;
+        (slots, Distinct, shift) = (new Bucket[length], 0, shift + droppedBits);
+        foreach (Bucket bucket in old)
+        {
+            if (bucket.Count > 0) AddTo(bucket.Key >> droppedBits, bucket.Count);
+        }
+    }
+
+    [StructLayout(LayoutKind.Sequential, Pack = 4)]
+    private record struct Bucket(uint Key, long Count);
 }

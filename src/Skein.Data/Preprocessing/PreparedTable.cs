@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using Skein.Data.Csv;
 using Skein.Data.Prediction;
 
@@ -18,8 +19,12 @@ public sealed class PreparedTable
     private readonly List<Notice> notices = [];
     private readonly TargetReader targets;
     private readonly bool isFold;
+    private readonly long[] ownRows;
 
-    /// <summary>Reads the table four to seven times, keeping a few bytes for each row, and any test data twice.</summary>
+    // The test data, read like the training data.
+    private readonly Table? test;
+
+    /// <summary>Reads the table and any test data, and keeps a few bytes for each row.</summary>
     /// <exception cref="InvalidDataException">
     /// The data is bad: a column is absent, a target is missing or constant, no column is usable, or a cell cannot be read.
     /// </exception>
@@ -29,7 +34,10 @@ public sealed class PreparedTable
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(task);
         if (task.Initial is not null) table = table.ForRetraining(task.Initial.Reading, task.Initial.Inputs);
-        (Table, TestData, isFold) = (table, task.TestData, task.Fold is not null);
+        (Table whole, ReadingGroup group, isFold) = (table, task.Group, task.Fold is not null);
+        group.CheckSame(table.Name,
+            $"{(task.TestData is null ? "no " : "")}test files and {(task.ValidationData is null ? "no " : "")}validation files");
+        Table = table = table.ShareOf(group);
         task = task.WithSplitColumns(table);
         if (!task.HasTarget) task = task with { ValidationSplit = task.ValidationSplit ?? SplitWithoutTarget };
         TablePreprocessor? initial = task.Initial;
@@ -59,16 +67,25 @@ public sealed class PreparedTable
         }
 
         if (inputs.Length == 0) throw NoInputs();
-        var split = new TableSplit(
-            table, task with { TestData = TestData?.As(Profile.Reading) }, inputs, [.. Columns.SkipLast(1)], targets, classRows);
-        (Split, Keys) = (split.Split, split.Keys);
+        TestData = test = task.TestData?.As(Profile.Reading).ShareOf(group);
+        var split = new TableSplit(table, task with { TestData = test }, inputs, [.. Columns.SkipLast(1)], targets, classRows);
+        (Split, Keys, IsLarge) = (split.Split, split.Keys, split.IsLarge);
+        ownRows = [split.OwnRows(RowRole.Training), split.OwnRows(RowRole.Validation), split.OwnRows(RowRole.Test)];
         notices.AddRange(split.Notices);
         notices.AddRange(SplitCheck.Run(table, task, Profile, targets));
 
         Preprocessor = Fit(inputs, target, classRows.Length, task).With(task.Numbers);
         if (initial is null) NoteUnusedColumns(unscored);
         WarnOfClasses(classRows);
-        TestRows = isFold ? split.Count(RowRole.Test) : TestData is null ? 0 : CountTestRows(TestData);
+        if (!isFold && test is not null) ownRows[(int)RowRole.Test] = CountTestRows(test);
+        TestRows = group.Total(OwnRows(RowRole.Test));
+        if (task.DividesRows) return;
+
+        table.Release();
+        test?.Release();
+        (Table, TestData, test) = (whole, task.TestData, test?.Whole);
+        if (group.Size > 1) (Split, Keys) = split.Gather(classRows);
+        group.Sum(ownRows);
     }
 
     /// <summary>The data for training and validation.</summary>
@@ -100,20 +117,27 @@ public sealed class PreparedTable
     /// <summary>Signs that the model or its metrics will mislead, such as a column that gives away the target.</summary>
     public IReadOnlyList<string> Warnings => notices.Texts(NoticeLevel.Warning);
 
+    /// <summary>The keys of the rows that this rank reads.</summary>
     internal SplitKeys Keys { get; }
 
+    /// <summary>Whether the table has more than <see cref="TableTask.MostSmallRows"/> rows with a target.</summary>
+    internal bool IsLarge { get; }
+
     /// <summary>Reads and encodes the training and validation rows in order, each with whether it is a validation row.</summary>
-    public IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read() => Read(static role => role is RowRole.Training or RowRole.Validation);
+    public IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read() => Read(RowRole.Training, RowRole.Validation);
 
     /// <summary>Reads and encodes the rows of the fold, or else those of any test data.</summary>
-    internal IEnumerable<EncodedRows> ReadTest() => isFold ? Read(static role => role == RowRole.Test).Select(static batch => batch.Rows)
-        : TestData is null ? []
-        : Preprocessor.Read(TestData);
+    internal IEnumerable<EncodedRows> ReadTest() => isFold ? Read(RowRole.Test, RowRole.Test).Select(static batch => batch.Rows)
+        : test is null ? []
+        : Preprocessor.ReadLabeled(test).Select(Preprocessor.EncodeLabeled);
 
-    /// <summary>Counts the rows of test data that were skipped, given the number that were kept.</summary>
+    /// <summary>Returns the number of training, validation or usable test rows that this rank reads.</summary>
+    internal int OwnRows(RowRole role) => (int)ownRows[(int)role];
+
+    /// <summary>Counts the rows of test data that were skipped, given the number that all ranks kept.</summary>
     internal static Notice[] NoteSkipped(Table test, long kept) => test.Options.SkipBadRows
-        && test.Read(new ColumnSpec(test.ColumnNames[0], ColumnKind.Text))
-            .Sum(static batch => (long)batch.RowCount + batch.SkippedRows) - kept is > 0 and var skipped
+        && test.Group.Run(() => test.Read(new ColumnSpec(test.ColumnNames[0], ColumnKind.Text))
+            .Sum(static batch => (long)batch.RowCount + batch.SkippedRows)).Sum() - kept is > 0 and var skipped
             ? [new(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {test.Name}")]
             : [];
 
@@ -130,66 +154,89 @@ public sealed class PreparedTable
         return TableProfile.Infer(table, types, task.Ignore);
     }
 
-    // Whether a row is bad depends on all its columns.
-    internal static ReadingGroup GroupOf(Table table, TableTask task) => table.Options.SkipBadRows ? ReadingGroup.Alone : task.Group;
-
-    private IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read(Func<RowRole, bool> keeps)
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private static int[] RowsOf(RowRole[] roles, RowRole least, RowRole most)
     {
-        int[] used = [.. Preprocessor.Inputs.Select(input => Columns.Index().First(column => column.Item.Name == input.Name).Index)];
-        Func<double, RowRole> roleOf = Split.StartRoles(Table.Name);
-        foreach (LabeledRows all in ReadLabeled(Columns).SelectMany(batch => batch.Chunks(Preprocessor.Width)))
+        var rows = new int[roles.Length];
+        int count = 0;
+        for (int row = 0; row < roles.Length; row++)
         {
-            RowRole[] roles = [.. all.Targets.Select(roleOf)];
-            LabeledRows rows = roles.All(keeps) ? all : all.Where(row => keeps(roles[row]));
-            if (rows.Targets.Length == 0) continue;
-            float[] features = Preprocessor.Encode(Array.ConvertAll(used, index => rows.Columns[index]));
-            yield return (new(features, rows.Targets), [.. roles.Where(keeps).Select(static role => role == RowRole.Validation)]);
+            rows[count] = row;
+            count += (uint)(roles[row] - least) <= (uint)(most - least) ? 1 : 0;
+        }
+
+        return rows[..count];
+    }
+
+    private IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read(RowRole least, RowRole most)
+    {
+        var places = Columns.Index().ToDictionary(static column => column.Item.Name, static column => column.Index);
+        int[] used = [.. Preprocessor.Inputs.Select(input => places[input.Name])];
+        foreach ((LabeledRows all, RowRole[] roles) in WithRoles(ReadLabeled().SelectMany(batch => batch.Chunks(Preprocessor.Width))))
+        {
+            int[] kept = RowsOf(roles, least, most);
+            if (kept.Length == 0) continue;
+            LabeledRows rows = all with { Columns = Array.ConvertAll(used, index => all.Columns[index]) };
+            yield return (Preprocessor.EncodeLabeled(rows.Take(kept)), Array.ConvertAll(kept, row => roles[row] == RowRole.Validation));
         }
     }
 
-    private IEnumerable<LabeledRows> ReadLabeled(IReadOnlyList<ColumnSpec> columns) =>
-        Table.Read(columns).Select(batch => LabeledRows.Of(batch, targets, Table.Options));
+    private IEnumerable<LabeledRows> ReadLabeled() => Table.Read(Columns).Select(batch => LabeledRows.Of(batch, targets, Table.Options));
+
+    private IEnumerable<(LabeledRows Rows, RowRole[] Roles)> WithRoles(IEnumerable<LabeledRows> batches)
+    {
+        Func<double, RowRole> roleOf = Split.StartRoles(Table.Name);
+        return batches.Select(rows => (rows, Array.ConvertAll(rows.Targets, roleOf.Invoke)));
+    }
 
     private TablePreprocessor Fit(ColumnProfile[] inputs, Target target, int classes, TableTask task)
     {
-        ReadingGroup group = GroupOf(Table, task);
-        FittedColumns[] shares = group.Run(() => FitShare(group.ShareOf(inputs), inputs.Length, target, task));
-        notices.AddRange(shares.SelectMany(static share => share.Notices));
+        ReadingGroup group = Table.Group;
+        var statistics = new TableStatistics(group, inputs, task.HasFirstRules);
+        var leakage = new LeakageCheck(Split.TrainingRows, group.Starts(OwnRows(RowRole.Training))[group.Rank], inputs.Length);
+        var values = new double[target.IsClassification ? 0 : OwnRows(RowRole.Training)];
+        AddTrainingRows(isFirstPass: true);
+        if (statistics.StartSecondPass()) AddTrainingRows(isFirstPass: false);
+        leakage.Merge(group);
+
+        FittedColumns[] shares = group.Run(() => FitOwnColumns(statistics, leakage, target, task));
+        // By kind, and then by column, whichever rank has fitted it.
+        for (int kind = 0; kind < shares[0].Notices.Length; kind++) notices.AddRange(shares.SelectMany(share => share.Notices[kind]));
         double count = Split.TrainingRows;
         target = target.IsClassification
             ? target with { Shares = [.. Enumerable.Range(0, classes).Select(label => Split.TrainingRowsOf(label) / count)] }
-            : shares[0].Scaled!;
+            : TargetStatistics.Fit(target, values, group, task, mayBeSkewed: true);
         ColumnEncoder[] encoders = [.. shares.SelectMany(static share => share.Encoders)];
         if (task.Initial is { } initial) return KeptColumns.Extend(initial, encoders, target, Profile.Reading, notices);
         return encoders.Length > 0 ? new(encoders, target) { Reading = Profile.Reading } : throw NoInputs();
+
+        void AddTrainingRows(bool isFirstPass)
+        {
+            group.Together(() =>
+            {
+                int next = 0;
+                foreach ((LabeledRows rows, RowRole[] roles) in WithRoles(ReadLabeled()))
+                {
+                    int[] training = RowsOf(roles, RowRole.Training, RowRole.Training);
+                    statistics.Add(rows.Columns, training);
+                    if (!isFirstPass) continue;
+                    leakage.Add(rows, training);
+                    for (int at = 0; at < training.Length && next < values.Length; at++) values[next++] = rows.Targets[training[at]];
+                }
+            });
+            statistics.Merge();
+        }
     }
 
-    // A column's encoder depends only on that column and the target, so processes can divide the columns.
-    private FittedColumns FitShare(ColumnProfile[] inputs, int allInputs, Target target, TableTask task)
+    private FittedColumns FitOwnColumns(TableStatistics statistics, LeakageCheck leakage, Target target, TableTask task)
     {
-        var statistics = new TableStatistics(inputs, task.HasFirstRules, keepsConstants: !task.HasTarget);
-        var leakage = new LeakageCheck(Split.TrainingRows, inputs.Length, allInputs);
-        List<Notice> found = [];
-        TargetStatistics? scale = target.IsClassification ? null : new(target);
-        foreach ((LabeledRows rows, int[] training) in TrainingRows())
-        {
-            statistics.Add(rows.Columns, training);
-            leakage.Add(rows, training);
-            foreach (int row in training) scale?.Add(rows.Targets[row]);
-        }
-
-        if (statistics.NeedsSecondPass)
-        {
-            statistics = statistics.Again();
-            foreach ((LabeledRows rows, int[] training) in TrainingRows()) statistics.Add(rows.Columns, training);
-        }
-
-        ColumnEncoder?[] encoders = statistics.Fit(found);
+        List<Notice> found = [], episodes = [];
+        ColumnEncoder?[] encoders = statistics.Fit(Split.TrainingRows, found, keepsConstants: !task.HasTarget);
         for (int i = 0; i < encoders.Length && target.IsClassification; i++)
         {
             if (encoders[i] is not DateTimeEncoder { FlagsMissing: false } time || !leakage.HasEpisodes(i, time)) continue;
             encoders[i] = time.WithEpisodes();
-            found.Add(NoticeCode.ModelChoice,
+            episodes.Add(NoticeCode.ModelChoice,
                 $"'{target.Name}' changes rarely along '{time.Name}', so the default model is regularized more strongly");
         }
 
@@ -200,15 +247,7 @@ public sealed class PreparedTable
             select new Notice(NoticeCode.TargetLeakage,
                 $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
                 + $"not known at prediction time, pass --ignore {column.Item.Name}{(task.Initial is null ? "" : " without --init-from")}");
-        return new([.. encoders.OfType<ColumnEncoder>()], [.. found, .. leaks], scale?.Fit(task, mayBeSkewed: true));
-
-        IEnumerable<(LabeledRows Rows, int[] Training)> TrainingRows()
-        {
-            Func<double, RowRole> roleOf = Split.StartRoles(Table.Name);
-            return ReadLabeled([.. inputs.Select(static column => column.ToSpec()), Columns[^1]])
-                .Select(rows => (rows, Enumerable.Range(0, rows.Targets.Length)
-                    .Where(row => roleOf(rows.Targets[row]) == RowRole.Training).ToArray()));
-        }
+        return new([.. encoders.OfType<ColumnEncoder>()], [found, episodes, [.. leaks]]);
     }
 
     private void NoteUnusedColumns(string[] noted)
@@ -243,15 +282,22 @@ public sealed class PreparedTable
         }
     }
 
+    /// <summary>Checks the test data, and returns the number of this rank's usable rows.</summary>
     private long CountTestRows(Table test)
     {
         long rows = 0, unknown = 0;
-        foreach (EncodedRows batch in Preprocessor.Read(test))
+        bool hasVectors = Preprocessor.Columns.OfType<VectorEncoder>().Any();
+        test.Group.Together(() =>
         {
-            rows += batch.Targets.Length;
-            if (Preprocessor.Target.IsClassification) unknown += batch.Targets.AsSpan().Count(-1);
-        }
-
+            foreach (LabeledRows batch in Preprocessor.ReadLabeled(test))
+            {
+                // Only encoding checks their lengths.
+                if (hasVectors) Preprocessor.EncodeLabeled(batch);
+                rows += batch.Targets.Length;
+                if (Preprocessor.Target.IsClassification) unknown += batch.Targets.AsSpan().Count(-1);
+            }
+        });
+        (long own, rows, unknown) = (rows - unknown, test.Group.Total(rows), test.Group.Total(unknown));
         notices.AddRange(NoteSkipped(test, rows));
         if (unknown == rows) throw new InvalidDataException($"{test.Name} has no row with a label or value that the model could predict");
         if (unknown > 0)
@@ -260,13 +306,12 @@ public sealed class PreparedTable
                 NoticeCode.UnknownLabels, $"the test metrics leave out {unknown} row(s) of {test.Name} with labels unseen in training");
         }
 
-        return rows - unknown;
+        return own;
     }
 
     private InvalidDataException NoInputs() => new(
         $"{Table.Name} has no column to learn from: all but the target are ignored, constant or identifiers; --column NAME:TYPE overrides "
         + "a type");
 
-    /// <summary>The encoders of some columns, and a regression's target with its scale.</summary>
-    private sealed record FittedColumns(ColumnEncoder[] Encoders, Notice[] Notices, Target? Scaled);
+    private sealed record FittedColumns(ColumnEncoder[] Encoders, List<Notice>[] Notices);
 }

@@ -1,6 +1,5 @@
 using System.Globalization;
 using System.Runtime.CompilerServices;
-using System.Runtime.InteropServices;
 using Skein.Data.Series;
 
 namespace Skein.Data.Preprocessing;
@@ -15,33 +14,54 @@ internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSp
     /// <summary>The hash of a missing value.</summary>
     public const ulong Missing = 0;
 
-    private const int RowsPerExchange = 1 << 15;
-
-    /// <summary>Reads a table. Rows of test data with an unknown label are included, with the label -1.</summary>
+    /// <summary>Reads this rank's rows of a table, except those with an unknown label.</summary>
     /// <param name="table">The table. Test data may lack the group and the time column.</param>
     /// <param name="inputs">The columns that other passes convert, which decide the bad rows that are skipped.</param>
+    /// <param name="capacity">The expected number of rows.</param>
+    /// <param name="validation">The table's last files, or null.</param>
     /// <exception cref="InvalidDataException">A row is bad.</exception>
-    public IEnumerable<ScannedRow> Read(Table table, IEnumerable<ColumnSpec> inputs) => Read(table, inputs, features);
-
-    /// <summary>Reads a table with other processes, each of which hashes its share of the columns.</summary>
-    public IEnumerable<ScannedRow> Read(Table table, IEnumerable<ColumnSpec> inputs, ReadingGroup readers)
+    public ScannedRows Read(Table table, IEnumerable<ColumnSpec> inputs, int capacity = 0, Table? validation = null)
     {
-        return readers.Size == 1 || features.Length == 0
-            ? Read(table, inputs)
-            : Read(table, inputs, readers.ShareOf(features)).Chunk(RowsPerExchange).SelectMany(Summed);
-
-        ScannedRow[] Summed(ScannedRow[] rows)
+        ColumnSpec[] specs =
+        [
+            .. features.Concat(table.Options.SkipBadRows ? inputs : []).Concat(new[] { group, time }.OfType<ColumnSpec>())
+                .Where(spec => table.FindColumn(spec.Name) is not null).DistinctBy(static spec => spec.Name),
+            targets.Spec,
+        ];
+        int groupAt = Array.FindIndex(specs, spec => spec.Name == group?.Name);
+        int timeAt = Array.FindIndex(specs, spec => spec.Name == time?.Name);
+        short[] labels = [];
+        ulong[]? prints = features.Length == 0 ? null : [], groups = groupAt < 0 ? null : [];
+        double[]? times = timeAt < 0 ? null : [];
+        (int count, int firstValidation, bool hasClasses) = (0, 0, targets.Spec.Kind == ColumnKind.Text);
+        Resize(capacity);
+        foreach (TableBatch batch in table.Read(specs))
         {
-            byte[] own = MemoryMarshal.AsBytes(Array.ConvertAll(rows, static row => row.Print).AsSpan()).ToArray();
-            var prints = new ulong[rows.Length];
-            foreach (byte[] share in readers.AllGather(own))
+            double[] values = targets.Read(batch.Columns[^1]);
+            var hashes = new ulong[batch.RowCount];
+            for (int column = 0; column < features.Length; column++) AddHashes(batch[column], column, hashes);
+            for (int row = 0; row < values.Length; row++)
             {
-                if (share.Length != own.Length) throw ValidationSplit.Changed(table.Name);
-                ReadOnlySpan<ulong> parts = MemoryMarshal.Cast<byte, ulong>(share);
-                for (int row = 0; row < prints.Length; row++) prints[row] += parts[row];
+                if (double.IsNaN(values[row]) || (hasClasses && values[row] < 0)) continue;
+                if (count == labels.Length) Resize((int)Math.Min(Array.MaxLength, (count * 3L / 2) + values.Length));
+                prints?[count] = hashes[row];
+                groups?[count] = HashOf(batch[groupAt], row);
+                times?[count] = TimeOf(batch, timeAt, row);
+                labels[count++] = hasClasses ? (short)values[row] : (short)0;
             }
 
-            return [.. rows.Select((row, at) => row with { Print = prints[at] })];
+            if (validation?.Files.Contains(batch.File) != true) firstValidation = count;
+        }
+
+        Resize(count);
+        return new(labels, prints, groups, times, firstValidation);
+
+        void Resize(int rows)
+        {
+            Array.Resize(ref labels, rows);
+            if (prints is not null) Array.Resize(ref prints, rows);
+            if (groups is not null) Array.Resize(ref groups, rows);
+            if (times is not null) Array.Resize(ref times, rows);
         }
     }
 
@@ -71,67 +91,16 @@ internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSp
     public static ulong PrintOf(Column[] columns, int row) =>
         columns.Aggregate(0UL, (print, column) => ValidationSplit.Mix(print + HashOf(column, row)));
 
-    /// <summary>Returns, for each row, the first row with the same hash; null if all differ. Sorts the hashes.</summary>
-    /// <param name="hashes">A hash for each row. <see cref="Missing"/> equals no other.</param>
-    /// <param name="largest">The most rows that may share a hash. If more do, they count as different.</param>
-    public static int[]? FirstRows(Span<ulong> hashes, int largest)
-    {
-        int[] rows = [.. Enumerable.Range(0, hashes.Length)];
-        hashes.Sort(rows.AsSpan());
-        int[]? first = null;
-        for (int start = 0, end = 1; end <= rows.Length; end++)
-        {
-            if (end < rows.Length && hashes[end] == hashes[start]) continue;
-            if (end - start > 1 && end - start <= largest && hashes[start] != Missing)
-            {
-                first ??= [.. Enumerable.Range(0, rows.Length)];
-                Array.Sort(rows, start, end - start);
-                foreach (int row in rows.AsSpan(start..end)) first[row] = rows[start];
-            }
-
-            start = end;
-        }
-
-        return first;
-    }
-
-    private IEnumerable<ScannedRow> Read(Table table, IEnumerable<ColumnSpec> inputs, ColumnSpec[] share)
-    {
-        ColumnSpec[] specs =
-        [
-            .. share.Concat(table.Options.SkipBadRows ? inputs : []).Concat(new[] { group, time }.OfType<ColumnSpec>())
-                .Where(spec => table.FindColumn(spec.Name) is not null).DistinctBy(static spec => spec.Name),
-            targets.Spec,
-        ];
-        int groupAt = Array.FindIndex(specs, spec => spec.Name == group?.Name);
-        int timeAt = Array.FindIndex(specs, spec => spec.Name == time?.Name);
-        int first = share.Length == 0 ? 0 : Array.IndexOf(features, share[0]);
-        foreach (TableBatch batch in table.Read(specs))
-        {
-            double[] labels = targets.Read(batch.Columns[^1]);
-            ulong[] prints = new ulong[batch.RowCount], groups = new ulong[batch.RowCount];
-            for (int column = 0; column < share.Length; column++) AddHashes(batch[column], first + column, prints);
-            for (int row = 0; row < groups.Length && groupAt >= 0; row++) groups[row] = HashOf(batch[groupAt], row);
-            for (int row = 0; row < batch.RowCount; row++)
-            {
-                if (double.IsNaN(labels[row])) continue;
-                short label = targets.Spec.Kind == ColumnKind.Text ? (short)labels[row] : (short)0;
-                yield return new(label, prints[row], groups[row], timeAt < 0 ? double.NaN : TimeOf(batch, timeAt, row));
-            }
-        }
-    }
-
     // Adding 0 turns -0 into 0.
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private static ulong HashOf(double number) =>
         double.IsNaN(number) ? Missing : ValidationSplit.Mix(BitConverter.DoubleToUInt64Bits(number + 0));
 
-    // A sum, so that it does not matter which process adds a column.
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static void AddHashes(Column column, int index, ulong[] prints)
     {
         ulong salt = ValidationSplit.Mix((ulong)index);
-        ReadOnlySpan<double> numbers = column.Kind == ColumnKind.Number ? column.Numbers : [];
+        ReadOnlySpan<double> numbers = column.Kind is ColumnKind.Text or ColumnKind.Vector ? [] : column.Numbers;
         for (int row = 0; row < prints.Length; row++)
         {
             prints[row] += ValidationSplit.Mix(salt + (numbers.IsEmpty ? HashOf(column, row) : HashOf(numbers[row])));
@@ -154,9 +123,10 @@ internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSp
     }
 }
 
-/// <summary>One row of a <see cref="RowScan"/>.</summary>
-/// <param name="Label">Its class; 0 for regression.</param>
-/// <param name="Print">The hash of its features.</param>
-/// <param name="Group">The hash of its group.</param>
-/// <param name="Time">Its time; NaN if it has none.</param>
-internal readonly record struct ScannedRow(short Label, ulong Print, ulong Group, double Time);
+/// <summary>The result of a <see cref="RowScan"/>. An array is null if its columns were not read.</summary>
+/// <param name="Labels">Each row's class; 0 for regression.</param>
+/// <param name="Prints">The hash of its features.</param>
+/// <param name="Groups">The hash of its group.</param>
+/// <param name="Times">Its time; NaN if it has none.</param>
+/// <param name="FirstValidation">The number of rows before those of the validation files.</param>
+internal sealed record ScannedRows(short[] Labels, ulong[]? Prints, ulong[]? Groups, double[]? Times, int FirstValidation);

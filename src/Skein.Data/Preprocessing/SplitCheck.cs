@@ -15,7 +15,7 @@ internal static partial class SplitCheck
     // The shares of variance that count. The less a column looks like an identifier, the more evidence it needs.
     private const double OfIdentifier = 0.05, OfIgnored = 0.2, OfCategory = 0.5, OfPeriods = 0.05, OfNeighbors = 0.25;
 
-    /// <summary>Returns the warnings, and none unless the task's score comes from a random split. Reads the table up to twice.</summary>
+    /// <summary>Returns the warnings, and none unless the task's score comes from a random split. Collective on a share.</summary>
     /// <param name="table">The training data.</param>
     /// <param name="task">The task.</param>
     /// <param name="profile">The columns that have been inferred. The others count as ignored.</param>
@@ -36,6 +36,8 @@ internal static partial class SplitCheck
         (double[][] keys, double[] labels) = Sample(table, suspects, targets, 1 + (profile.Rows / SampledRows));
         bool areClasses = targets.Spec.Kind == ColumnKind.Text;
         if (!areClasses) labels = Ranks(labels);
+        double[] evidence = table.Group.Concat(
+            table.Group.ShareOf(suspects).Select((suspect, at) => Evidence(suspect, keys[at], labels, areClasses)).ToArray());
 
         List<Notice> warnings = [];
         string target = targets.Spec.Name;
@@ -56,7 +58,7 @@ internal static partial class SplitCheck
         return warnings;
 
         string? Strongest(bool isTime) => suspects.Index().Where(one => one.Item.IsTime == isTime)
-            .Select(one => (one.Item.Spec.Name, Evidence: Evidence(one.Item, keys[one.Index], labels, areClasses)))
+            .Select(one => (one.Item.Spec.Name, Evidence: evidence[one.Index]))
             .Where(static one => one.Evidence >= 1).OrderByDescending(static one => one.Evidence).FirstOrDefault().Name;
 
         static string Quoted(string name) => name.All(static letter => char.IsLetterOrDigit(letter) || letter is '_' or '.' or '-')
@@ -84,22 +86,30 @@ internal static partial class SplitCheck
         }
     }
 
+    /// <summary>Returns a sample of all ranks' rows, with the keys of this rank's share of the suspects.</summary>
     private static (double[][] Keys, double[] Labels) Sample(Table table, Suspect[] suspects, TargetReader targets, long interval)
     {
         List<double>[] keys = Array.ConvertAll(suspects, static _ => new List<double>());
         List<double> labels = [];
-        ulong seen = 0;
-        foreach (TableBatch batch in table.Read([.. suspects.Select(static suspect => suspect.Spec), targets.Spec]))
+        ReadingGroup group = table.Group;
+        ColumnSpec[] specs = [.. suspects.Select(static suspect => suspect.Spec), targets.Spec];
+        // The rows that are skipped depend on the columns, so no earlier pass has counted these.
+        long own = group.Size == 1 || interval == 1 ? 0 : group.Together(() => table.Read(specs).Sum(static batch => (long)batch.RowCount));
+        ulong seen = (ulong)group.Starts(own)[group.Rank];
+        group.Together(() =>
         {
-            foreach ((int row, double label) in targets.Read(batch.Columns[^1]).Index())
+            foreach (TableBatch batch in table.Read(specs))
             {
-                if (ValidationSplit.Mix(seen++) % (ulong)interval != 0 || double.IsNaN(label)) continue;
-                labels.Add(label);
-                for (int i = 0; i < keys.Length; i++) keys[i].Add(suspects[i].KeyOf(batch[i], row));
+                double[] values = targets.Read(batch.Columns[^1]);
+                for (int row = 0; row < values.Length; row++)
+                {
+                    if (ValidationSplit.Mix(seen++) % (ulong)interval != 0 || double.IsNaN(values[row])) continue;
+                    labels.Add(values[row]);
+                    for (int i = 0; i < keys.Length; i++) keys[i].Add(suspects[i].KeyOf(batch[i], row));
+                }
             }
-        }
-
-        return (Array.ConvertAll(keys, static column => column.ToArray()), [.. labels]);
+        });
+        return (TableStatistics.Transpose(group, keys), group.Concat(labels.ToArray()));
     }
 
     // Ranks keep a few extreme targets from deciding.
@@ -112,11 +122,7 @@ internal static partial class SplitCheck
     /// <summary>Returns how many times the column explains the share that counts.</summary>
     private static double Evidence(Suspect suspect, double[] keys, double[] labels, bool areClasses)
     {
-        int[] rows =
-        [
-            .. Enumerable.Range(0, keys.Length).Where(row => double.IsFinite(keys[row])).OrderBy(row => keys[row])
-                .ThenBy(static row => ValidationSplit.Mix((ulong)row)),
-        ];
+        int[] rows = Array.FindAll(LeakageCheck.Order(keys), row => double.IsFinite(keys[row]));
         if (rows.Length < FewestRows) return 0;
         if (suspect.IsTime)
         {

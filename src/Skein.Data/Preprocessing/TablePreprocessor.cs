@@ -123,11 +123,17 @@ public sealed class TablePreprocessor
     public IEnumerable<EncodedRows> Read(Table table)
     {
         ArgumentNullException.ThrowIfNull(table);
-        table = table.As(Reading);
-        var targets = new TargetReader(Target);
-        return table.Read([.. Inputs, targets.Spec]).SelectMany(batch => LabeledRows.Of(batch, targets, table.Options).Chunks(Width))
-            .Select(rows => new EncodedRows(Encode(rows.Columns), rows.Targets));
+        return ReadLabeled(table.As(Reading)).Select(EncodeLabeled);
     }
+
+    /// <summary>Reads the inputs and the target of a table that is already opened like the training data.</summary>
+    internal IEnumerable<LabeledRows> ReadLabeled(Table table)
+    {
+        var targets = new TargetReader(Target);
+        return table.Read([.. Inputs, targets.Spec]).SelectMany(batch => LabeledRows.Of(batch, targets, table.Options).Chunks(Width));
+    }
+
+    internal EncodedRows EncodeLabeled(LabeledRows rows) => new(Encode(rows.Columns), rows.Targets);
 
     /// <summary>Returns the same columns with their numbers in other forms. Raw numbers come with an unscaled target.</summary>
     internal TablePreprocessor With(NumberFeatures numbers) =>

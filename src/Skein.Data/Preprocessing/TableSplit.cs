@@ -4,12 +4,12 @@ using Skein.Data.Csv;
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
-/// Decides the role of every row of a table, so that no duplicate, group or later time is on both sides of its split. It keeps 4 bytes for
-/// each row, and up to 12 more with duplicates, groups and times. Immutable.
+/// Decides the role of every row of a table, so that no duplicate, group or later time is on both sides of its split. On a share it is
+/// collective, and keeps 4 bytes for each of this rank's rows, and up to 12 more with duplicates, groups and times. Immutable.
 /// </summary>
 internal sealed class TableSplit
 {
-    // A plain table of more rows is first searched for duplicates in a sample of this size.
+    // Rules 2 take a plain table of more rows to have no duplicates if a sample of this size has none.
     private const int SampledRows = 1 << 20;
     private const int FewValues = 20, FewColumns = 5, FewGroups = 5, FewLevels = 50;
     private const string ByChance =
@@ -19,14 +19,14 @@ internal sealed class TableSplit
     private readonly Table table;
     private readonly TableTask task;
     private readonly ColumnSpec[] inputs;
-    private readonly RowScan scan;
+    private readonly ReadingGroup ranks;
     private readonly RowKeys keys;
+    private readonly RowKeys? testKeys;
     private readonly RowRole[] roles;
-    private readonly ScannedRow[] testRows;
-    private readonly bool findsCopies;
+    private readonly int rows, firstRow;
     private readonly ColumnProfile[] varied;
 
-    /// <summary>Reads the table once or twice, and any test data once.</summary>
+    /// <summary>Reads the table and any test data once.</summary>
     /// <param name="table">The training data.</param>
     /// <param name="task">Says how to split it.</param>
     /// <param name="profiles">The model's input columns.</param>
@@ -37,9 +37,9 @@ internal sealed class TableSplit
     public TableSplit(
         Table table, TableTask task, IReadOnlyList<ColumnProfile> profiles, ColumnSpec[] inputs, TargetReader targets, long[] classRows)
     {
-        (this.table, this.task, this.inputs) = (table, task, inputs);
+        (this.table, this.task, this.inputs, ranks) = (table, task, inputs, table.Group);
         var holdOut = HoldOut.Of(task.ValidationSplit, task.Seed, task.TestData is not null);
-        int rows = classRows.Sum() <= Array.MaxLength
+        rows = classRows.Sum() <= Array.MaxLength
             ? (int)classRows.Sum()
             : throw new InvalidDataException($"{table.Name} has {classRows.Sum():N0} rows, and the limit is {Array.MaxLength:N0}");
         notices.AddRange(task.Notices);
@@ -48,32 +48,43 @@ internal sealed class TableSplit
             .. profiles.Where(column => column.Distinct + Math.Min(1, column.Missing) != 1
                 && (task.TestData ?? table).FindColumn(column.Name) is not null),
         ];
-        findsCopies = !task.HasFirstRules && !RepeatByChance(varied, rows);
+        bool findsCopies = !task.HasFirstRules && !RepeatByChance(varied, rows);
         if (!task.HasFirstRules && !findsCopies && varied.Length > 0) notices.Add(NoticeCode.Duplicates, ByChance);
 
         ColumnSpec? group = task.GroupColumn is { } name ? new(table.GetColumn(name), ColumnKind.Text) : null;
-        scan = new([.. inputs.Where(spec => findsCopies && varied.Any(column => column.Name == spec.Name))], group, TimeSpec(), targets);
-        testRows = task.TestData is { } test ? [.. scan.Read(test, inputs).Where(static row => row.Label >= 0)] : [];
-        roles = new RowRole[rows];
-        keys = ReadKeys(task is { GroupColumn: null, TimeColumn: null } ? 1 + (rows / SampledRows) : 1);
-        NoteUnusable();
-        int unusable = Count(RowRole.LeftOut);
-        Assign(holdOut, targets);
+        HashSet<string> compared = [.. findsCopies ? varied.Select(static column => column.Name) : []];
+        var scan = new RowScan([.. inputs.Where(spec => compared.Contains(spec.Name))], group, TimeSpec(), targets);
+        ScannedRows? tested = task.TestData is { } test ? ranks.Together(() => scan.Read(test, inputs)) : null;
+        ScannedRows scanned = ranks.Together(() => scan.Read(table, inputs, rows / ranks.Size, task.ValidationData));
+        long[] starts = ranks.Starts(scanned.Labels.Length);
+        if (starts[^1] != rows)
+        {
+            throw starts[^1] > rows || scanned.Times is null || !table.Options.SkipBadRows
+                ? ValidationSplit.Changed(table.Name)
+                : new InvalidDataException($"--time-column '{task.TimeColumn}' of {table.Name} has unreadable cells: correct them");
+        }
+
+        (roles, firstRow) = (new RowRole[scanned.Labels.Length], (int)starts[ranks.Rank]);
+        (keys, testKeys) = (KeysOf(scanned, tested), tested is null ? null : TestKeysOf(tested));
+        NoteUnusable(tested?.Times);
+        long unusable = Count(RowRole.LeftOut);
+        Assign(holdOut, scanned.FirstValidation);
         if (Count(RowRole.LeftOut) - unusable is > 0 and var straddling)
         {
             notices.Add(NoticeCode.UnusedRows,
                 $"left out {straddling:N0} row(s), so that no {(keys.HasGroups ? "group" : "duplicate")} is both trained on and held out");
         }
 
-        if (Count(RowRole.Training) == 0 || (Count(RowRole.Validation) == 0 && task.Folds is null))
+        Split = new(classRows, keys, roles);
+        if (Split.TrainingRows == 0 || (Split.ValidationRows == 0 && task.Folds is null))
         {
             throw new InvalidDataException($"{table.Name} has too few rows to hold any out: add rows");
         }
 
-        Split = new(classRows, keys.Labels, roles);
         WarnOfUntrainedClasses(targets.Labels, classRows);
-        if (keys.HasGroups && task.TestData is null && Count(RowRole.Validation) > 0
-            && keys.Of(roles, RowRole.Validation).Units!.Distinct().Count() is < FewGroups and var few)
+        if (keys.HasGroups && task.TestData is null && Split.ValidationRows > 0
+            && ranks.Concat(keys.Of(roles, RowRole.Validation).Units!.Distinct().Take(FewGroups).ToArray()).Distinct().Count()
+                is < FewGroups and var few)
         {
             notices.Add(NoticeCode.FewHeldOut, $"only {few} group(s) of '{group!.Name}' are held out, so " + (task.HasTarget
                 ? "the metrics are uncertain: --folds K scores all groups"
@@ -84,13 +95,29 @@ internal sealed class TableSplit
     public ValidationSplit Split { get; }
 
     /// <summary>The keys of the splits. Those of the test rows describe the validation rows if there are no others.</summary>
-    public SplitKeys Keys => new(role => role != RowRole.Test || task.Fold is not null ? keys.Of(roles, role)
-        : task.TestData is null ? keys.Of(roles, RowRole.Validation)
-        : TestKeys());
+    public SplitKeys Keys => KeysByRole(keys, roles, testKeys, task.Fold is not null);
+
+    /// <inheritdoc cref="PreparedTable.IsLarge"/>
+    public bool IsLarge => rows > task.MostSmallRows;
 
     public IReadOnlyList<Notice> Notices => notices;
 
-    public int Count(RowRole role) => MemoryMarshal.AsBytes(roles.AsSpan()).Count((byte)role);
+    /// <summary>Returns the number of this rank's rows with a role.</summary>
+    public int OwnRows(RowRole role) => RowKeys.CountOf(roles, role);
+
+    /// <summary>Returns the split and the keys of all rows.</summary>
+    public (ValidationSplit Split, SplitKeys Keys) Gather(long[] classRows)
+    {
+        (RowKeys all, RowRole[] allRoles) = (keys.Gathered(), ranks.Concat(roles));
+        return (new(classRows, all, allRoles), KeysByRole(all, allRoles, testKeys?.Gathered(), task.Fold is not null));
+    }
+
+    // The keys outlive the group.
+    private static SplitKeys KeysByRole(RowKeys keys, RowRole[] roles, RowKeys? test, bool isFold) => new(role =>
+        (role != RowRole.Test || isFold ? keys.Of(roles, role) : test ?? keys.Of(roles, RowRole.Validation)) with
+        {
+            Group = ReadingGroup.Alone,
+        });
 
     private static bool IsCoarse(ColumnProfile column) => column.Type is ColumnType.Category or ColumnType.Boolean
         || (column.Type == ColumnType.Number && (column.IsInteger || column.Distinct <= FewValues));
@@ -100,11 +127,11 @@ internal sealed class TableSplit
     private static bool RepeatByChance(ColumnProfile[] columns, int rows) =>
         columns.All(IsCoarse) && columns.Aggregate(1.0, static (product, column) => product * column.Distinct) <= rows;
 
-    // A row that makes up a tenth of the table, such as one of zeros, is a common case rather than a copy.
-    private static int MostCopies(int rows) => Math.Max(FewValues, rows / 10);
-
     // Two groups whose hashes collide only stay on the same side.
-    private static int UnitOf(ulong group, int row) => group == RowScan.Missing ? row : (int)group | int.MinValue;
+    private static int[] UnitsOf(ulong[] groups, long firstRow) =>
+        [.. groups.Select((group, row) => group == RowScan.Missing ? (int)firstRow + row : (int)group | int.MinValue)];
+
+    private long Count(RowRole role) => ranks.Total(OwnRows(role));
 
     private ColumnSpec? TimeSpec()
     {
@@ -114,82 +141,74 @@ internal sealed class TableSplit
         return TableProfile.Infer(table, task.ColumnTypes, table.ColumnNames.Except([name])).Columns[0].ToSpec();
     }
 
-    /// <summary>Reads the keys, and marks the rows that are in the test data or have no time.</summary>
-    /// <param name="interval">Looks for duplicates among one in so many hashes first, which bounds the memory if there are none.</param>
-    private RowKeys ReadKeys(int interval)
+    /// <summary>Returns the keys, and marks the rows that are in the test data or have no time.</summary>
+    private RowKeys KeysOf(ScannedRows scanned, ScannedRows? tested)
     {
-        int rows = roles.Length, row = 0;
-        var labels = new short[rows];
-        ulong[]? groups = task.GroupColumn is null ? null : new ulong[rows];
+        bool isPlain = task is { GroupColumn: null, TimeColumn: null };
         // Neighbouring windows share most of their rows, so a series without times is split by the order of its rows.
-        bool isInOrder = table.Window is not null && task is { GroupColumn: null, TimeColumn: null };
-        double[]? times = task.TimeColumn is null && !isInOrder ? null : new double[rows];
-        List<ulong> prints = new(findsCopies ? rows / interval : 0);
-        HashSet<ulong> tested = [.. findsCopies ? testRows.Select(static one => one.Print) : []];
-        List<(int Row, ulong Print)> inTest = [];
-        foreach (ScannedRow scanned in scan.Read(table, inputs, PreparedTable.GroupOf(table, task)))
+        double[]? times = isPlain && table.Window is not null ? [.. roles.Select((_, row) => (double)firstRow + row)] : scanned.Times;
+        for (int row = 0; row < times?.Length; row++)
         {
-            if (row == rows || scanned.Label < 0) throw ValidationSplit.Changed(table.Name);
-            labels[row] = scanned.Label;
-            groups?[row] = scanned.Group;
-            times?[row] = isInOrder ? row : scanned.Time;
-            if (findsCopies && scanned.Print % (ulong)interval == 0) prints.Add(scanned.Print);
-            if (times is not null && double.IsNaN(times[row])) roles[row] = RowRole.LeftOut;
-            else if (tested.Contains(scanned.Print)) inTest.Add((row, scanned.Print));
-            row++;
+            if (double.IsNaN(times[row])) roles[row] = RowRole.LeftOut;
         }
 
-        if (row < rows)
+        int interval = isPlain && !IsLarge ? 1 + (rows / SampledRows) : 1;
+        int[]? copies = scanned.Prints is null ? null : FindCopies(scanned.Prints, tested?.Prints, (ulong)interval);
+        var plain = new RowKeys(scanned.Labels, copies, times) { Group = ranks, IsLarge = IsLarge };
+        if (scanned.Groups is not { } groups) return plain;
+        NoteGroups(groups, tested?.Groups);
+        int[] units = UnitsOf(groups, firstRow);
+        int[]? joined = copies is null ? units : Duplicates.JoinGroups(ranks, groups, units, copies);
+        if (joined is null)
         {
-            throw times is null || !table.Options.SkipBadRows
-                ? ValidationSplit.Changed(table.Name)
-                : new InvalidDataException($"--time-column '{task.TimeColumn}' of {table.Name} has unreadable cells: correct them");
+            notices.Add(NoticeCode.DuplicateLeakage,
+                $"many groups of '{task.GroupColumn}' share rows with equal features, so such duplicates are on both sides of the split; "
+                + "if they are copies, the metrics are too good");
         }
 
-        int[]? copies = RowScan.FirstRows(CollectionsMarshal.AsSpan(prints), MostCopies(rows));
-        if (copies is not null && interval > 1) return ReadKeys(interval: 1);
-        int different = prints.Where((print, at) => at == 0 || print != prints[at - 1]).Count();
-        int unique =
-            prints.Where((print, at) => (at == 0 || print != prints[at - 1]) && print != prints.ElementAtOrDefault(at + 1)).Count();
-        if (different < prints.Count && HasFewCombinations(prints.Count, different, unique))
+        return plain with { Units = joined ?? units, HasGroups = true };
+    }
+
+    /// <summary>Returns each row's first copy, or null if there is none among one in <paramref name="interval"/> hashes.</summary>
+    private int[]? FindCopies(ulong[] prints, ulong[]? tested, ulong interval)
+    {
+        ulong[] sample = interval == 1 ? prints : Array.FindAll(prints, print => print % interval == 0);
+        var found = Duplicates.Find(ranks, sample, Duplicates.MostCopies(rows));
+        if (found.Repeated > 0 && interval > 1) return FindCopies(prints, tested, interval: 1);
+        if (found.Different < found.Rows && HasFewCombinations(found))
         {
-            copies = null;
             notices.Add(NoticeCode.Duplicates, ByChance);
-        }
-        else if (inTest.Count > 0)
-        {
-            MarkTested(inTest, twinShare: 1 - ((double)unique / Math.Max(1, prints.Count)));
+            return null;
         }
 
-        int repeated = copies?.Where(static (first, row) => first != row).Count() ?? 0;
-        if (repeated > 0)
+        if (tested is not null) MarkTested([.. prints, .. tested], twinShare: 1 - ((double)found.Unique / Math.Max(1, found.Rows)));
+        if (found.Repeated > 0)
         {
             notices.Add(
-                NoticeCode.Duplicates, $"{repeated:N0} row(s) duplicate the features of another, and stay on its side of the split");
+                NoticeCode.Duplicates, $"{found.Repeated:N0} row(s) duplicate the features of another, and stay on its side of the split");
         }
 
-        if (groups is null) return new(labels, copies, times);
-        NoteGroups(groups);
-        // Before FirstRows sorts the hashes.
-        int[] units = [.. groups.Select(UnitOf)];
-        int[] firstRows = Join(RowScan.FirstRows(groups, rows) ?? [.. Enumerable.Range(0, rows)], copies);
-        return new(labels, Array.ConvertAll(firstRows, first => units[first]), times, HasGroups: true);
+        return found.FirstRows;
     }
 
     // Skewed or related columns, such as a city and its country, have fewer combinations than their values suggest. Unlike copying, chance
     // leaves many of them unique.
-    private bool HasFewCombinations(long rows, long different, long unique) => varied.Length <= FewColumns && varied.All(IsCoarse)
-        && (rows >= FewValues * different
-            || (rows >= 2 * different && 4 * unique >= different && varied.All(static column => column.Distinct <= FewLevels)));
+    private bool HasFewCombinations(Duplicates found) => varied.Length <= FewColumns && varied.All(IsCoarse)
+        && (found.Rows >= FewValues * found.Different || (found.Rows >= 2 * found.Different && 4 * found.Unique >= found.Different
+            && varied.All(static column => column.Distinct <= FewLevels)));
 
     /// <summary>Marks the rows that the test data repeats, unless new data would repeat them as often (Good 1953).</summary>
-    /// <param name="inTest">Those rows.</param>
+    /// <param name="prints">The hashes of the rows, followed by those of the test rows.</param>
     /// <param name="twinShare">The share of the table's rows that equal another of them.</param>
-    private void MarkTested(List<(int Row, ulong Print)> inTest, double twinShare)
+    private void MarkTested(ulong[] prints, double twinShare)
     {
-        var counts = inTest.CountBy(static one => one.Print).ToDictionary();
-        double expected = twinShare * testRows.Length;
-        int repeats = testRows.Count(one => counts.ContainsKey(one.Print));
+        int[] trained = new int[prints.Length];
+        for (int row = 0; row < roles.Length; row++) trained[row] = roles[row] == RowRole.Training ? 1 : 0;
+        ByKey.Sum(ranks, prints, trained);
+        int testRows = prints.Length - roles.Length;
+        long repeats = ranks.Total(testRows - trained.AsSpan(roles.Length).Count(0));
+        if (repeats == 0) return;
+        double expected = twinShare * ranks.Total(testRows);
         if (varied.All(IsCoarse) && repeats <= expected + (3 * Math.Sqrt(expected)))
         {
             notices.Add(NoticeCode.Duplicates,
@@ -197,69 +216,54 @@ internal sealed class TableSplit
             return;
         }
 
-        foreach ((int row, ulong print) in inTest)
+        int[] tested = CountFrom(roles.Length, prints);
+        for (int row = 0; row < roles.Length; row++)
         {
-            if (counts[print] <= MostCopies(roles.Length)) roles[row] = RowRole.Test;
+            if (tested[row] > 0 && roles[row] == RowRole.Training && trained[row] <= Duplicates.MostCopies(rows)) roles[row] = RowRole.Test;
         }
     }
 
-    /// <summary>Merges the groups that share a duplicate, unless that chains most of them together.</summary>
-    private int[] Join(int[] groups, int[]? copies)
+    /// <summary>Returns how often each hash occurs from <paramref name="start"/> onwards, on all ranks.</summary>
+    private int[] CountFrom(int start, ulong[] hashes)
     {
-        if (copies is null) return groups;
-        int[] parents = [.. groups];
-        for (int row = 0; row < parents.Length; row++)
-        {
-            (int one, int other) = (Root(row), Root(copies[row]));
-            parents[Math.Max(one, other)] = Math.Min(one, other);
-        }
-
-        int[] joined = [.. Enumerable.Range(0, parents.Length).Select(Root)];
-        if (Largest(joined) <= Math.Max(joined.Length / 3, Largest(groups))) return joined;
-        notices.Add(NoticeCode.DuplicateLeakage,
-            $"many groups of '{task.GroupColumn}' share rows with equal features, so such duplicates are on both sides of the split; if "
-            + "they are copies, the metrics are too good");
-        return groups;
-
-        int Root(int row)
-        {
-            while (parents[row] != row) row = parents[row] = parents[parents[row]];
-            return row;
-        }
-
-        static int Largest(int[] units) => units.CountBy(static unit => unit).Max(static unit => unit.Value);
+        var counts = new int[hashes.Length];
+        counts.AsSpan(start).Fill(1);
+        ByKey.Sum(ranks, hashes, counts);
+        return counts;
     }
 
-    private void NoteGroups(ulong[] groups)
+    private void NoteGroups(ulong[] groups, ulong[]? tested)
     {
         bool isInput = inputs.Any(input => table.FindColumn(input.Name) == table.FindColumn(task.GroupColumn!));
         notices.Add(NoticeCode.UnusedColumn, isInput
             ? $"'{task.GroupColumn}' groups the rows, and stays an input because the initial model reads it"
             : $"'{task.GroupColumn}' only groups the rows, and is not an input of the model");
-        int missing = groups.AsSpan().Count(RowScan.Missing);
-        if (missing == groups.Length) throw new InvalidDataException($"--group-column '{task.GroupColumn}' of {table.Name} is empty");
+        long missing = ranks.Total(groups.AsSpan().Count(RowScan.Missing));
+        if (missing == rows) throw new InvalidDataException($"--group-column '{task.GroupColumn}' of {table.Name} is empty");
         if (missing > 0)
         {
             notices.Add(NoticeCode.MissingValues, $"{missing:N0} row(s) have no '{task.GroupColumn}', and each is a group of its own");
         }
 
-        HashSet<ulong> shared = [.. testRows.Select(static row => row.Group).Where(static group => group != RowScan.Missing)];
-        shared.IntersectWith(groups);
-        if (shared.Count == 0) return;
+        if (tested is null) return;
+        int[] trained = CountFrom(tested.Length, [.. tested, .. groups]);
+        ByKey.Count(ranks, [.. tested.Where((group, row) => group != RowScan.Missing && trained[row] > 0)], out long shared);
+        if (shared == 0) return;
         notices.Add(NoticeCode.GroupLeakage,
-            $"{shared.Count:N0} group(s) of '{task.GroupColumn}' are in both {table.Name} and {task.TestData!.Name}, so the test metrics "
+            $"{shared:N0} group(s) of '{task.GroupColumn}' are in both {table.Name} and {task.TestData!.Name}, so the test metrics "
             + "do not show how the model does on new groups");
     }
 
-    private void NoteUnusable()
+    private void NoteUnusable(double[]? testTimes)
     {
         if (Count(RowRole.LeftOut) is > 0 and var timeless)
         {
-            if (!table.Options.SkipBadRows || timeless == roles.Length)
+            if (!table.Options.SkipBadRows || timeless == rows)
             {
+                int first = ranks.Concat(Array.IndexOf(roles, RowRole.LeftOut) is >= 0 and var own ? firstRow + own : rows).Min();
                 throw new InvalidDataException(
                     $"--time-column '{task.TimeColumn}' is empty in {timeless:N0} row(s) of {table.Name}, first in data row "
-                    + $"{Array.IndexOf(roles, RowRole.LeftOut) + 1:N0}: fill them in, or pass --skip-bad-rows to leave them out");
+                    + $"{first + 1:N0}: fill them in, or pass --skip-bad-rows to leave them out");
             }
 
             notices.Add(NoticeCode.UnusedRows, $"skipped {timeless:N0} row(s) without a value in '{task.TimeColumn}'");
@@ -275,9 +279,9 @@ internal sealed class TableSplit
             MemoryMarshal.AsBytes(roles.AsSpan()).Replace((byte)RowRole.Test, (byte)(coversAll ? RowRole.Training : RowRole.LeftOut));
         }
 
-        if (keys.Times is null || testRows.Length == 0) return;
-        double latest = keys.Of(roles, RowRole.Training).Times!.Max();
-        if (testRows.Count(row => row.Time <= latest) is > 0 and var early)
+        if (keys.Times is null || testTimes is null) return;
+        double latest = ranks.Concat(keys.Of(roles, RowRole.Training).Times!.Append(double.NegativeInfinity).Max()).Max();
+        if (ranks.Total(testTimes.Count(time => time <= latest)) is > 0 and var early)
         {
             notices.Add(NoticeCode.TimeLeakage,
                 $"{early:N0} row(s) of {task.TestData!.Name} are not later in '{task.TimeColumn}' than the training data, so the test "
@@ -295,27 +299,27 @@ internal sealed class TableSplit
             + "cannot learn them: with --folds K, the saved model trains on all rows");
     }
 
-    private void Assign(HoldOut holdOut, TargetReader targets)
+    private void Assign(HoldOut holdOut, int firstValidation)
     {
         if (task.Folds is { } folds)
         {
             // The fit on all rows plans the folds too, so that too few groups or times are refused before anything is trained.
             RowKeys usable = keys.Of(roles, RowRole.Training);
             if (task.Fold is { } fold) keys.Divide(roles, _ => usable.Fold(fold, folds, task.Seed));
-            else for (int each = 0; each < (usable.Times is null ? 1 : folds); each++) usable.Fold(each, folds, task.Seed);
+            else _ = usable.TestFolds(folds, task.Seed, Enumerable.Range(0, usable.Times is null ? 1 : folds)).ToList();
             if (usable is { HasGroups: true, Times: not null })
             {
                 notices.Add(NoticeCode.UnusedRows, "in each fold, a group with rows before and after the cut keeps only those of one side");
             }
         }
-        else if (task.ValidationData is { } validation)
+        else if (task.ValidationData is not null)
         {
-            int first = roles.Length - new RowScan([], null, null, targets).Read(validation, inputs).Count();
-            MemoryMarshal.AsBytes(roles.AsSpan(first)).Replace((byte)RowRole.Training, (byte)RowRole.Validation);
-            HashSet<int> held = [.. keys.HasGroups ? [] : keys.Units?[first..] ?? []];
-            for (int row = 0; row < first && held.Count > 0; row++)
+            MemoryMarshal.AsBytes(roles.AsSpan(firstValidation)).Replace((byte)RowRole.Training, (byte)RowRole.Validation);
+            if (keys is not { HasGroups: false, Units: { } copies }) return;
+            int[] held = CountFrom(firstValidation, ByKey.KeysOf(copies));
+            for (int row = 0; row < firstValidation; row++)
             {
-                if (held.Contains(keys.Units![row])) roles[row] = RowRole.LeftOut;
+                if (held[row] > 0) roles[row] = RowRole.LeftOut;
             }
         }
         else
@@ -325,15 +329,14 @@ internal sealed class TableSplit
         }
     }
 
-    private RowKeys TestKeys()
+    private RowKeys TestKeysOf(ScannedRows tested)
     {
-        int[]? groups = testRows.Any(static row => row.Group != RowScan.Missing)
-            ? [.. testRows.Select(static (row, index) => UnitOf(row.Group, index))]
-            : null;
-        return new(
-            Array.ConvertAll(testRows, static row => row.Label),
-            groups ?? RowScan.FirstRows(Array.ConvertAll(testRows, static row => row.Print), MostCopies(testRows.Length)),
-            testRows.Any(static row => double.IsNaN(row.Time)) ? null : Array.ConvertAll(testRows, static row => row.Time),
-            HasGroups: groups is not null);
+        long[] starts = ranks.Starts(tested.Labels.Length);
+        bool hasGroups = tested.Groups is not null && ranks.Total(tested.Groups.AsSpan().Count(RowScan.Missing)) < starts[^1];
+        int[]? units = hasGroups ? UnitsOf(tested.Groups!, starts[ranks.Rank])
+            : tested.Prints is null ? null
+            : Duplicates.Find(ranks, tested.Prints, Duplicates.MostCopies(starts[^1])).FirstRows;
+        bool hasTimes = tested.Times is not null && ranks.Total(tested.Times.Count(double.IsNaN)) == 0;
+        return new(tested.Labels, units, hasTimes ? tested.Times : null, hasGroups) { Group = ranks };
     }
 }

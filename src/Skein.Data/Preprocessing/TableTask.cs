@@ -7,6 +7,9 @@ namespace Skein.Data.Preprocessing;
 /// <param name="Target">The column to predict. Letter case, spaces, hyphens and underscores need not match.</param>
 public sealed record TableTask(string Target)
 {
+    /// <summary>The <see cref="MostSmallRows"/> of data rules 3.</summary>
+    internal const int SmallTableRows = 50_000;
+
     /// <summary>
     /// True for classification and false for regression. Null classifies text, booleans, two values, and up to 20 different whole numbers.
     /// </summary>
@@ -72,10 +75,19 @@ public sealed record TableTask(string Target)
     /// <summary>Whether to prepare the table exactly as the first release with tables did, so that its checkpoints resume.</summary>
     internal bool HasFirstRules { get; init; }
 
+    /// <summary>
+    /// The most rows whose units and targets may be gathered on every rank. Runs of rules 1 and 2, and programs that prepare a table
+    /// themselves, have no limit, so that their checkpoints resume on the same split and scales.
+    /// </summary>
+    internal int MostSmallRows { get; init; } = int.MaxValue;
+
+    /// <summary>Whether the prepared table has only this rank's rows. Otherwise the <see cref="Group"/> only shares the work.</summary>
+    internal bool DividesRows { get; init; }
+
     /// <summary>Selects the validation rows.</summary>
     public long Seed { get; init; }
 
-    /// <summary>The processes that divide the columns for type inference and statistics, unless bad rows are skipped.</summary>
+    /// <summary>The processes that divide the rows for type inference, the split and statistics. Each can then read all rows.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 

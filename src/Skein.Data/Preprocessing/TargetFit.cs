@@ -1,5 +1,4 @@
 using System.Globalization;
-using System.Runtime.InteropServices;
 using Skein.Data.Csv;
 using Skein.Data.Prediction;
 
@@ -35,50 +34,30 @@ internal static class TargetFit
         return isFew;
     }
 
-    /// <summary>Reads the last column of the batches, and returns the target with the number of rows of each class, or of all.</summary>
+    /// <summary>
+    /// Reads the last column of the batches, and returns the target with the number of rows of each class, or of all. Collective on a
+    /// share.
+    /// </summary>
     /// <exception cref="InvalidDataException">A target is missing, all are equal, or nearly all labels differ.</exception>
     /// <exception cref="ArgumentException">The task's positive label does not apply.</exception>
     public static (Target Target, long[] Rows) Count(
         ColumnSpec column, IEnumerable<TableBatch> batches, Table table, List<Notice> notices, TableTask task)
     {
-        var numbers = new NumberSketch();
-        Dictionary<string, long> spellings = [];
-        (double Least, double Most) range = (double.PositiveInfinity, double.NegativeInfinity);
-        long rows = 0;
-        string? missingWord = null;
-        foreach (TableBatch batch in batches)
-        {
-            Column values = batch.Columns[^1];
-            for (int row = 0; row < batch.RowCount; row++)
-            {
-                if (values.IsMissing(row) || (column.Kind == ColumnKind.Number && !float.IsFinite((float)values.Numbers[row])))
-                {
-                    if (table.Options.SkipBadRows) continue;
-                    throw LabeledRows.Missing(batch, row);
-                }
-
-                rows++;
-                if (column.Kind == ColumnKind.Text) CollectionsMarshal.GetValueRefOrAddDefault(spellings, values.Texts[row]!, out _)++;
-                else range = (Math.Min(range.Least, values.Numbers[row]), Math.Max(range.Most, values.Numbers[row]));
-                if (column.Kind == ColumnKind.Number) numbers.Add((float)values.Numbers[row]);
-            }
-
-            missingWord ??= batch.MissingWord;
-            if (spellings.Count > MostClasses) LabelCheck.RefuseLists(column.Name, spellings, notices);
-            if (spellings.Count > MostClasses) throw TooMany($"more than the limit of {MostClasses} different values");
-        }
-
+        var census = new TargetCensus(table, batches, MostClasses);
+        (Dictionary<string, long> spellings, long rows) = (census.Spellings, census.Rows);
+        if (spellings.Count > MostClasses) LabelCheck.RefuseLists(column.Name, spellings, notices);
+        if (spellings.Count > MostClasses) throw TooMany($"more than the limit of {MostClasses} different values");
         if (!task.HasTarget) return rows > 0 ? (new(column.Name), [rows]) : throw new InvalidDataException($"{table.Name} has no rows");
         if (rows == 0) throw new InvalidDataException($"{table.Name} has no row with a value in the target '{column.Name}'");
         if (column.Kind == ColumnKind.Number)
         {
-            if (range.Least == range.Most) throw Constant(range.Least.ToString(CultureInfo.InvariantCulture));
+            if (census.Least == census.Most) throw Constant(census.Least.ToString(CultureInfo.InvariantCulture));
             if (task.PositiveLabel is not null) throw new ArgumentException($"--positive needs classes, but '{column.Name}' is a number");
             Target target = (task.InitialTarget ?? new(column.Name)) with { Low = null, High = null };
-            return (task.HasFirstRules ? target : TargetStatistics.Check(target, numbers, notices), [rows]);
+            return (task.HasFirstRules ? target : TargetStatistics.Check(target, census.Numbers, notices), [rows]);
         }
 
-        if (missingWord is not null)
+        if (census.MissingWord is { } missingWord)
         {
             notices.Add(NoticeCode.AmbiguousValues, $"in the target '{column.Name}', {LabelCheck.ExplainMissing(missingWord)}");
         }

@@ -72,11 +72,12 @@ internal sealed record LabeledRows(IReadOnlyList<Column> Columns, double[] Targe
     public static int ChunkRows(int width) => Math.Clamp((1 << 16) / width, 16, 1024);
 
     /// <summary>Returns the rows that pass a test, which is called once for each row, in order.</summary>
-    public LabeledRows Where(Func<int, bool> keep)
-    {
-        int[] rows = [.. Enumerable.Range(0, Targets.Length).Where(keep)];
-        return new([.. Columns.Select(column => column.Take(rows))], Array.ConvertAll(rows, row => Targets[row]));
-    }
+    public LabeledRows Where(Func<int, bool> keep) => Take([.. Enumerable.Range(0, Targets.Length).Where(keep)]);
+
+    /// <summary>Returns the rows with the given ascending indices.</summary>
+    public LabeledRows Take(int[] rows) => rows.Length == Targets.Length
+        ? this
+        : new([.. Columns.Select(column => column.Take(rows))], Array.ConvertAll(rows, row => Targets[row]));
 
     public IEnumerable<LabeledRows> Chunks(int width)
     {

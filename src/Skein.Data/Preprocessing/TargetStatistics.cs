@@ -3,17 +3,13 @@ using Skein.Data.Prediction;
 
 namespace Skein.Data.Preprocessing;
 
-/// <summary>Chooses the scale of a regression's target from its training values, in bounded memory. Not thread-safe.</summary>
-/// <param name="target">The result of <see cref="TargetFit.Count"/>.</param>
-internal sealed class TargetStatistics(Target target)
+/// <summary>Chooses the scale of a regression's target from its training values.</summary>
+internal static class TargetStatistics
 {
     private const double ExtremeGap = 10, MostExtremeShare = 0.01;
 
     // That of a log-normal amount whose logarithm has a standard deviation of 2/3.
     private const double SkewRatio = 3;
-
-    private readonly NumberSketch sketch = new();
-    private double mean, squares;
 
     /// <summary>Warns of values that would ruin a regression, and returns the target with limits for the extreme ones.</summary>
     /// <param name="target">A regression's target.</param>
@@ -46,20 +42,20 @@ internal sealed class TargetStatistics(Target target)
         return clamps ? target with { Low = low, High = high } : target;
     }
 
-    public void Add(double value)
-    {
-        value = Math.Clamp(value, target.Low ?? double.MinValue, target.High ?? double.MaxValue);
-        sketch.Add((float)value);
-        double step = value - mean;    // Welford's update
-        mean += step / sketch.Count;
-        squares += step * (value - mean);
-    }
-
-    /// <summary>Returns the target with its scale. That of an initial model is kept.</summary>
+    /// <summary>Returns the target with its scale. That of an initial model is kept. Collective.</summary>
+    /// <param name="target">The result of <see cref="TargetFit.Count"/>.</param>
+    /// <param name="values">This rank's training values, which are clamped in place.</param>
+    /// <param name="group">The ranks.</param>
     /// <param name="task">The task.</param>
     /// <param name="mayBeSkewed">Whether the model supports <see cref="Target.IsSkewed"/>.</param>
-    public Target Fit(TableTask task, bool mayBeSkewed)
+    public static Target Fit(Target target, double[] values, ReadingGroup group, TableTask task, bool mayBeSkewed)
     {
+        var sketch = new NumberSketch();
+        (double low, double high) = (target.Low ?? double.MinValue, target.High ?? double.MaxValue);
+        foreach (ref double value in values.AsSpan()) sketch.Add((float)(value = Math.Clamp(value, low, high)));
+        TableStatistics.Unpack(group, group.Gather(TableStatistics.Pack(sketch.Write)), sketch.Merge);
+        (double mean, double squares) =
+            sketch.Count > task.MostSmallRows ? ExactMoments(values, sketch.Count, group) : WelfordMoments(group.Concat(values));
         if (task.InitialTarget is not null) return target with { Mean = (float)mean };
         if (mayBeSkewed && !task.HasFirstRules && sketch.Minimum >= 0 && (float)mean > 0 && sketch.IsSkewed(SkewRatio))
         {
@@ -68,6 +64,32 @@ internal sealed class TargetStatistics(Target target)
 
         float deviation = (float)Math.Sqrt(squares / sketch.Count);
         return target with { Center = (float)mean, Spread = deviation > 0 ? deviation : 1 };
+    }
+
+    private static (double Mean, double Squares) WelfordMoments(double[] values)
+    {
+        double mean = 0, squares = 0;
+        for (int row = 0; row < values.Length; row++)
+        {
+            double step = values[row] - mean;
+            mean += step / (row + 1);
+            squares += step * (values[row] - mean);
+        }
+
+        return (mean, squares);
+    }
+
+    private static (double Mean, double Squares) ExactMoments(double[] values, long count, ReadingGroup group)
+    {
+        // Measured from one of the values, equal ones have exactly no deviation.
+        double first = group.Concat(values[..Math.Min(1, values.Length)])[0];
+        ExactSum sum = new(), squares = new();
+        foreach (double value in values) sum.Add(value - first);
+        group.Sum(sum.Limbs);
+        double mean = first + (sum.Value / count);
+        foreach (double value in values) squares.Add((value - mean) * (value - mean));
+        group.Sum(squares.Limbs);
+        return (mean, squares.Value);
     }
 
     private static string Format(float value) => value.ToString(CultureInfo.InvariantCulture);

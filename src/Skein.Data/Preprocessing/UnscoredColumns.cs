@@ -49,30 +49,38 @@ internal static class UnscoredColumns
                select column.ToSpec(),
         ];
         if (rising.Length == 0) return [];
-        double[] last = [.. rising.Select(static _ => double.NegativeInfinity)];
-        var (falls, balance) = (new bool[rising.Length], new long[rising.Length]);
-        foreach (TableBatch batch in table.Read(rising))
+        Trend[] trends = [.. rising.Select(static _ => Trend.Of(double.NaN))];
+        table.Group.Together(() =>
         {
-            for (int column = 0; column < rising.Length; column++)
+            foreach (TableBatch batch in table.Read(rising))
             {
-                foreach (double value in batch[column].Numbers)
+                for (int column = 0; column < rising.Length; column++)
                 {
-                    if (double.IsNaN(value)) continue;
-                    falls[column] |= value < last[column];
-                    balance[column] += value > last[column] ? 1 : -1;
-                    last[column] = value;
+                    foreach (double value in batch[column].Numbers) trends[column] = trends[column].Then(Trend.Of(value));
                 }
-            }
 
-            if (!falls.Contains(false)) return [];
-        }
+                if (trends.All(static trend => trend.Falls)) break;
+            }
+        });
 
         // A table that is sorted by an age or a price mostly repeats the previous value.
-        string[] counters = [.. rising.Where((_, at) => !falls[at] && balance[at] > 0).Select(static column => column.Name)];
+        Trend[][] shares = table.Group.Gather(trends);
+        string[] counters = [.. rising.Select(static column => column.Name).Where((_, at) =>
+            shares.Aggregate(Trend.Of(double.NegativeInfinity), (all, share) => all.Then(share[at])) is { Falls: false, Balance: > 0 })];
         return counters.Length < columns.Count ? counters : [];
 
         // Unlike a counter, an amount by which a table is sorted is usually skewed.
         static bool IsEven(ColumnProfile column) =>
             column.IsInteger && (column.Mean - column.Min) / (column.Max - column.Min) is > 0.4 and < 0.6;
+    }
+
+    /// <summary>Consecutive values, with NaN ends if there are none. The balance is the steps that rise, less the others.</summary>
+    private readonly record struct Trend(double First, double Last, bool Falls, long Balance)
+    {
+        public static Trend Of(double value) => new(value, value, false, 0);
+
+        public Trend Then(Trend next) => double.IsNaN(next.First) ? this
+            : double.IsNaN(First) ? next
+            : new(First, next.Last, Falls || next.Falls || next.First < Last, Balance + next.Balance + (next.First > Last ? 1 : -1));
     }
 }

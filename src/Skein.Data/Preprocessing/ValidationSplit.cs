@@ -13,7 +13,7 @@ public sealed class ValidationSplit
     private readonly long[] rows, heldOut;
     private readonly long seed;
 
-    // By class, in row order; null for the random split.
+    // Those of this rank's rows, by class and in row order; null for the random split.
     private readonly RowRole[][]? roles;
 
     /// <summary>Plans a split. Every class keeps a training row, and one row at least is held out if any class has two.</summary>
@@ -40,19 +40,18 @@ public sealed class ValidationSplit
         TrainingRows = seen - ValidationRows;
     }
 
-    /// <summary>Records the given role of each row.</summary>
-    internal ValidationSplit(long[] classRows, short[] labels, RowRole[] rowRoles)
+    /// <summary>Records the role of each of this rank's rows, and counts those of all ranks.</summary>
+    internal ValidationSplit(long[] classRows, RowKeys keys, RowRole[] rowRoles)
     {
-        (rows, heldOut, roles) = (classRows, new long[classRows.Length], Array.ConvertAll(classRows, static count => new RowRole[count]));
-        var seen = new int[rows.Length];
-        for (int row = 0; row < labels.Length; row++)
-        {
-            (int label, RowRole role) = (labels[row], rowRoles[row]);
-            roles[label][seen[label]++] = role;
-            if (role == RowRole.Training) TrainingRows++;
-            else heldOut[label]++;
-            if (role == RowRole.Validation) ValidationRows++;
-        }
+        short[] labels = keys.Labels;
+        var seen = new int[classRows.Length];
+        foreach (short label in labels) seen[label]++;
+        (rows, heldOut, roles) = (classRows, new long[classRows.Length], Array.ConvertAll(seen, static count => new RowRole[count]));
+        Array.Clear(seen);
+        for (int row = 0; row < labels.Length; row++) roles[labels[row]][seen[labels[row]]++] = rowRoles[row];
+        for (int label = 0; label < rows.Length; label++) heldOut[label] = seen[label] - RowKeys.CountOf(roles[label], RowRole.Training);
+        keys.Group.Sum(heldOut);
+        (TrainingRows, ValidationRows) = (rows.Sum() - heldOut.Sum(), keys.Group.Total(RowKeys.CountOf(rowRoles, RowRole.Validation)));
     }
 
     /// <summary>The number of rows that are trained on.</summary>
@@ -100,7 +99,8 @@ public sealed class ValidationSplit
     internal Func<double, RowRole> StartRoles(string source, long[]? offsets = null)
     {
         long[] seen = offsets is null ? new long[rows.Length] : [.. offsets];
-        return target => (rows.Length == 1 ? 0 : (int)target) is >= 0 and var label && label < rows.Length && seen[label] < rows[label]
+        long[] ends = roles is null ? rows : Array.ConvertAll(roles, static own => own.LongLength);
+        return target => (rows.Length == 1 ? 0 : (int)target) is >= 0 and var label && label < rows.Length && seen[label] < ends[label]
             ? RoleOf(label, seen[label]++)
             : throw Changed(source);
 

@@ -16,13 +16,40 @@ internal sealed class ValueCounts(int capacity = 1 << 16)
     /// <summary>Whether <see cref="MostFrequent"/> needs a second pass.</summary>
     public bool NeedsRecount { get; private set; }
 
-    public void Add(ReadOnlySpan<char> value)
+    public void Add(ReadOnlySpan<char> value, long count = 1)
     {
-        total++;
+        total += count;
         Dictionary<string, long>.AlternateLookup<ReadOnlySpan<char>> lookup = counts.GetAlternateLookup<ReadOnlySpan<char>>();
         if (isClosed && !lookup.ContainsKey(value)) return;
-        CollectionsMarshal.GetValueRefOrAddDefault(lookup, value, out _)++;
+        CollectionsMarshal.GetValueRefOrAddDefault(lookup, value, out _) += count;
         if (counts.Count > 2 * capacity) Prune();
+    }
+
+    public void Write(BinaryWriter writer)
+    {
+        writer.Write(total);
+        writer.Write(NeedsRecount);
+        writer.Write(counts.Count);
+        foreach ((string value, long count) in counts)
+        {
+            // As UTF-16, because a token may end in half of a surrogate pair.
+            writer.Write(2 * value.Length);
+            writer.Write(MemoryMarshal.AsBytes(value.AsSpan()));
+            writer.Write(count);
+        }
+    }
+
+    /// <summary>Adds the counts that <see cref="Write"/> wrote. The guarantee then holds for both streams together.</summary>
+    public void Merge(BinaryReader other)
+    {
+        long both = total + other.ReadInt64();
+        NeedsRecount |= other.ReadBoolean();
+        for (int left = other.ReadInt32(); left > 0; left--)
+        {
+            Add(MemoryMarshal.Cast<byte, char>(other.ReadBytes(other.ReadInt32()).AsSpan()), other.ReadInt64());
+        }
+
+        total = both;
     }
 
     /// <summary>Returns an empty counter that counts only the strings that this one still holds.</summary>

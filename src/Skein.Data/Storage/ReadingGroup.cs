@@ -56,6 +56,9 @@ public abstract class ReadingGroup(int rank, int size)
         return starts;
     }
 
+    /// <summary>Returns the sum of a count over all processes.</summary>
+    internal long Total(long count) => Starts(count)[^1];
+
     /// <summary>Sends one array to each process, and returns the one from each.</summary>
     internal virtual T[][] Exchange<T>(T[][] toRank)
         where T : unmanaged => Array.ConvertAll(toRank, Gather)[rank];
@@ -66,7 +69,10 @@ public abstract class ReadingGroup(int rank, int size)
     internal virtual byte[] ConcatBytes(ReadOnlySpan<byte> own) => [.. AllGather(own.ToArray()).SelectMany(static bytes => bytes)];
 
     /// <summary>Returns this process's share of the items: consecutive, in rank order, and possibly empty.</summary>
-    internal T[] ShareOf<T>(T[] items) => items[(int)((long)items.Length * rank / size)..(int)((long)items.Length * (rank + 1) / size)];
+    internal T[] ShareOf<T>(T[] items) => ShareOf(items, rank);
+
+    /// <summary>Returns the share of every process.</summary>
+    internal T[][] Shares<T>(T[] items) => [.. Enumerable.Range(0, size).Select(owner => ShareOf(items, owner))];
 
     /// <summary>Like <see cref="Together{T}"/>, but returns the results of all processes.</summary>
     internal T[] Run<T>(Func<T> work) => size == 1 ? [work()] : AllGather(Together(work));
@@ -117,6 +123,8 @@ public abstract class ReadingGroup(int rank, int size)
         for (int part = 0; part < parts.Length; all = all[lengths[part++]..]) parts[part] = all[..lengths[part]].ToArray();
         return parts;
     }
+
+    private T[] ShareOf<T>(T[] items, long owner) => items[(int)(items.Length * owner / size)..(int)(items.Length * (owner + 1) / size)];
 
     private void SumInOrder<T>(T[] values)
         where T : unmanaged, INumber<T>

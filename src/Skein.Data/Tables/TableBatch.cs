@@ -20,6 +20,9 @@ public sealed class TableBatch
     /// <summary>The first word, such as NA, that was read as missing in the last column if that is text; otherwise null.</summary>
     internal string? MissingWord { get; init; }
 
+    /// <summary>The entry of <see cref="Table.Files"/> that holds the rows.</summary>
+    internal string File => places.File;
+
     /// <summary>The column at <paramref name="index"/> in the request.</summary>
     public Column this[int index] => Columns[index];
 

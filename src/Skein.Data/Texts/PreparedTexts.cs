@@ -131,9 +131,7 @@ public sealed class PreparedTexts
             return target with { Shares = [.. target.Labels.Select((_, label) => (double)split.TrainingRowsOf(label) / Training.Count)] };
         }
 
-        var scale = new TargetStatistics(target);
-        foreach (LabeledText row in Training) scale.Add(row.Target);
-        return scale.Fit(task, mayBeSkewed: false);
+        return TargetStatistics.Fit(target, [.. Training.Select(static row => row.Target)], ReadingGroup.Alone, task, mayBeSkewed: false);
     }
 
     private List<LabeledText> ReadTest(Table test)

@@ -108,6 +108,10 @@ internal sealed record TaskOptions
     [JsonIgnore]
     public Action<long>? Progress { get; init; }
 
+    /// <summary>The most rows of a table that every rank may hold. Tests lower it.</summary>
+    [JsonIgnore]
+    public int MostSmallRows { get; init; } = TableTask.SmallTableRows;
+
     /// <summary>The statistics that <c>--window</c> adds for each number column.</summary>
     public IReadOnlyList<WindowStatistic> WindowStatistics { get; init; } = Enum.GetValues<WindowStatistic>();
 
@@ -151,7 +155,7 @@ internal sealed record TaskOptions
     /// <summary>Checks the options of a table with a target, and returns the function that opens and prepares it.</summary>
     public Func<T> PreparingTable<T>(Func<Table, TableTask, T> prepare, string? target = null)
     {
-        TableOptions reading = Reading with { Trained = Initial?.Table?.Reading, Prefetches = HasSpareCore() };
+        TableOptions reading = Reading with { Trained = Initial?.Table?.Reading, Prefetches = HasSpareCore(), DefersOpening = true };
         if (Goal == ModelTasks.Anomaly) target = Table.NoTarget;
         var task = new TableTask(target ?? Target ?? throw MissingTarget())
         {
@@ -163,6 +167,7 @@ internal sealed record TaskOptions
             Folds = Folds,
             Fold = Fold,
             HasFirstRules = HasFirstRules,
+            MostSmallRows = HasEarlierRules ? int.MaxValue : MostSmallRows,
             Seed = Seed,
             PositiveLabel = Positive,
             Initial = Initial?.Table,

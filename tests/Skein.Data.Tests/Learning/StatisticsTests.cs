@@ -14,7 +14,8 @@ public sealed class StatisticsTests
         Array.Sort(values);
         foreach (float value in values[..100]) first.Add(value);
         foreach (float value in values[100..]) second.Add(value);
-        first.Merge(second);
+        using var written = new BinaryReader(new MemoryStream(TableStatistics.Pack(second.Write)));
+        first.Merge(written);
 
         Assert.Equal(whole.Quantiles(0, 0.25, 0.5, 0.9, 1), first.Quantiles(0, 0.25, 0.5, 0.9, 1));
         Assert.Equal(values[values.Length / 4], whole.Quantiles(0.25)[0], tolerance: 1f);
