@@ -143,6 +143,14 @@ public sealed class CsvReader : IDisposable
         (text, cells) = ([], []);
     }
 
+    /// <summary>Returns the block's text, with the places in it of one field of records that all have it.</summary>
+    internal char[] Locate(ReadOnlySpan<int> rows, int field, Span<(int Start, int Length)> places)
+    {
+        var all = System.Runtime.InteropServices.CollectionsMarshal.AsSpan(records);
+        for (int row = 0; row < rows.Length; row++) places[row] = cells[all[rows[row]].First + field];
+        return text;
+    }
+
     /// <summary>Replaces a pooled array that is too short, and keeps its first elements.</summary>
     internal static void Grow<T>(ref T[] array, int size, int keep)
     {

@@ -47,7 +47,7 @@ internal sealed class CsvSource
         using var reader = new CsvReader(stream, name, settings.Separator, settings.Encoding, settings.Trained?.Separator);
         (this.open, this.name, this.settings) = (open, name, settings with { Separator = reader.Separator });
         Table = new CsvTable(reader, name, settings, keepsRowNames: true);
-        footer = new(ReadRecords, (line, what) => notify.Invoke(
+        footer = new(() => ReadRecords(null), (line, what) => notify.Invoke(
             NoticeCode.TableLayout, $"skipped {what} at the end of {name} (line {line})"));
     }
 
@@ -68,7 +68,11 @@ internal sealed class CsvSource
         rows.Clear();
         int last = reader.Count - 1;
         while (last > 0 && reader.WidthOf(last).Filled == 0) last--;
-        if (last >= 0 && !settings.KeepsFooter) end = Math.Min(end, footer.StartFor(reader.FieldsOf(last)));
+        if (last >= 0 && !settings.KeepsFooter)
+        {
+            end = Math.Min(end, footer.StartFor(reader.FieldsOf(last), reader.Blocks.CanSeek ? ReadRecords(reader.Blocks) : null));
+        }
+
         for (int record = 0; record < reader.Count && reader.LineOf(record) < end; record++)
         {
             if (reader.LineOf(record) < first || !Table.IsData(reader, record)) continue;
@@ -77,9 +81,10 @@ internal sealed class CsvSource
         }
     }
 
-    private IEnumerable<(long Line, string[] Fields)> ReadRecords()
+    private IEnumerable<(long Line, string[] Fields)> ReadRecords(TextBlocks? after)
     {
         using var reader = new CsvReader(open(), name, settings.Separator, settings.Encoding);
+        if (after is not null) reader.Blocks.Seek(after.NextOffset, after.NextLine);
         while (reader.ReadBlock())
         {
             for (int record = 0; record < reader.Count; record++)

@@ -33,6 +33,7 @@ public static partial class DateText
     {
         if ((cell = cell.Trim()).Length is < 6 or > 48) return (double.NaN, double.NaN);
         if (cell.EndsWith(" UTC")) cell = cell[..^4];
+        if (ParseIso(cell) is { } exact) return (exact, exact);
         if (Numeric().IsMatch(cell))
         {
             return (Parse(cell, DayFirstCulture), cell[..3].Contains('.') ? Parse(cell, DayFirstCulture) : Parse(cell, null));
@@ -55,6 +56,22 @@ public static partial class DateText
 
     private static double Parse(ReadOnlySpan<char> cell, CultureInfo? culture) =>
         DateTimeOffset.TryParse(cell, culture ?? CultureInfo.InvariantCulture, Utc, out DateTimeOffset time) ? Seconds(time) : double.NaN;
+
+    // The general parser takes ten times as long for the most common spellings: 2024-01-31 and 2024-01-31 12:30:00.
+    private static double? ParseIso(ReadOnlySpan<char> cell)
+    {
+        if (cell is not [_, _, _, _, '-', _, _, '-', _, _, .. var time]) return null;
+        if (time is [_, .., 'Z']) time = time[..^1];
+        if (time is not ([] or ['T' or ' ', _, _, ':', _, _, ':', _, _])) return null;
+        (int year, int month, int day) = ((100 * Pair(cell, 0)) + Pair(cell, 2), Pair(cell, 5), Pair(cell, 8));
+        (int hour, int minute, int second) = time.IsEmpty ? default : (Pair(time, 1), Pair(time, 4), Pair(time, 7));
+        bool isValid = year is >= 1000 and <= 9999 && month is >= 1 and <= 12 && day >= 1 && day <= DateTime.DaysInMonth(year, month);
+        return isValid && hour < 24 && minute < 60 && second < 60 ? Seconds(new(year, month, day, hour, minute, second, default)) : null;
+
+        // Anything but two digits is out of every range.
+        static int Pair(ReadOnlySpan<char> text, int at) =>
+            char.IsAsciiDigit(text[at]) && char.IsAsciiDigit(text[at + 1]) ? (10 * (text[at] - '0')) + text[at + 1] - '0' : 10_000;
+    }
 
     private static CultureInfo CreateDayFirstCulture()
     {

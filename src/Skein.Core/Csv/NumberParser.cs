@@ -20,6 +20,9 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
     private const string Signs = "$€£¥₹%";
     private static readonly SearchValues<char> AnySign = SearchValues.Create(Signs + "\uFF04\uFF05");
 
+    // Most words, identifiers and times have one of these, but no exponent or spelling of infinity does.
+    private static readonly SearchValues<char> NotInNumbers = SearchValues.Create("abcdghjklmopqrsuvwxzABCDGHJKLMOPQRSTUVWXYZ:/_");
+
     /// <summary>The decimal mark, or 0 while it is unknown.</summary>
     internal char Mark => mark;
 
@@ -131,7 +134,8 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
     }
 
     private static bool TryParse(ReadOnlySpan<char> cell, char point, out double value) =>
-        TryParsePlain(cell, point, out value) || (cell.Length is > 0 and <= 48 && TryParseFormatted(cell, point, out value));
+        TryParsePlain(cell, point, out value)
+        || (cell.Length is > 0 and <= 48 && !cell.ContainsAny(NotInNumbers) && TryParseFormatted(cell, point, out value));
 
     private static bool TryParseFormatted(ReadOnlySpan<char> cell, char point, out double value)
     {

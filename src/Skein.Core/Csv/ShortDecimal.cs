@@ -14,14 +14,24 @@ internal static class ShortDecimal
 {
     private const int Lanes = 16;
 
-    /// <summary>The powers of ten from 1 to 1e15, which a double holds exactly.</summary>
-    public static ReadOnlySpan<double> Powers => [1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
+    /// <summary>The powers of ten from 1 to 1e20, which a double holds exactly.</summary>
+    public static ReadOnlySpan<double> Powers =>
+        [1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20];
 
     /// <summary>Parses a non-empty cell within <paramref name="text"/>. False means only that the general parser is needed.</summary>
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public static bool TryParse(ReadOnlySpan<char> text, int start, int length, char mark, out double value)
     {
-        value = 0;
+        bool isShort = TryScan(text, start, length, mark, out long whole, out int decimals);
+        value = whole / Powers[decimals] * (1 - (2 * (text[start] == '-' ? 1 : 0)));
+        return isShort;
+    }
+
+    /// <summary>Like <see cref="TryParse"/>, but returns the digits as an integer without a sign, and how many follow the mark.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    public static bool TryScan(ReadOnlySpan<char> text, int start, int length, char mark, out long whole, out int decimals)
+    {
+        (whole, decimals) = (0, 0);
         if (!Ssse3.IsSupported || length > Lanes || start + length < Lanes) return false;
 
         // The cell is right-aligned in the lanes. Saturation turns characters above 255 into bytes that are neither digits nor marks.
@@ -40,7 +50,7 @@ internal static class ShortDecimal
         Vector128<int> fours = Sse2.MultiplyAddAdjacent(twos, Vector128.Create((1 << 16) | 100).AsInt16());
         Vector128<int> eights =
             Sse2.MultiplyAddAdjacent(Sse2.PackSignedSaturate(fours, fours), Vector128.Create((1 << 16) | 10_000).AsInt16());
-        value = ((eights[0] * 100_000_000L) + eights[1]) / Powers[(Lanes - 1 - markLane) & (Lanes - 1)] * (1 - (2 * isNegative));
+        (whole, decimals) = ((eights[0] * 100_000_000L) + eights[1], (Lanes - 1 - markLane) & (Lanes - 1));
         return true;
     }
 

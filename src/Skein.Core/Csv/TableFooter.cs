@@ -16,9 +16,11 @@ internal sealed partial class TableFooter(Func<IEnumerable<(long Number, string[
 
     /// <summary>Returns the number of the footer's first row, or <see cref="long.MaxValue"/> if a batch cannot contain any of it.</summary>
     /// <param name="lastRow">The last row of the batch.</param>
-    public long StartFor(string[] lastRow)
+    /// <param name="later">The rows after the batch, if they can be read without those before them.</param>
+    public long StartFor(string[] lastRow, IEnumerable<(long, string[])>? later = null)
     {
         if (!IsNote(lastRow) && !IsLabeledTotal(lastRow)) return long.MaxValue;
+        if (later?.Skip(MaxNotes).Any() == true) return long.MaxValue;
         lock (gate) return start ??= Search();
     }
 

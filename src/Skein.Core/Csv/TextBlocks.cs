@@ -44,6 +44,8 @@ public sealed partial class TextBlocks : IDisposable
     /// <summary>The number of the first line after the current block.</summary>
     internal long NextLine { get; private set; } = 1;
 
+    internal long NextOffset => Offset + length;
+
     internal bool HasUnclosedQuote => masks.Exists(static mask => mask.Mask == UnclosedQuote);
 
     /// <summary>Whether the current block ends the file.</summary>
@@ -135,7 +137,7 @@ public sealed partial class TextBlocks : IDisposable
 
     /// <summary>Returns the line of a byte of the file, or null if it comes after the current block.</summary>
     internal long? LineAt(long position) =>
-        position < Offset + length ? Line + CountLines(buffer.AsSpan(0, (int)Math.Max(0, position - Offset))) : null;
+        position < NextOffset ? Line + CountLines(buffer.AsSpan(0, (int)Math.Max(0, position - Offset))) : null;
 
     private static int CountLines(ReadOnlySpan<byte> text) =>
         text.Count((byte)'\n') + (text.Contains((byte)'\r') ? text.Count((byte)'\r') - text.Count("\r\n"u8) : 0);

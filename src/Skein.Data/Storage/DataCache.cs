@@ -36,6 +36,8 @@ public sealed class DataCache(string folder, long? limit = null)
     /// <summary>The cache's folder.</summary>
     public string Folder => folder;
 
+    internal long? Limit => limit;
+
     /// <summary>Returns the size that an environment variable holds, or null if it is not set.</summary>
     /// <exception cref="ArgumentException">The variable is not a size.</exception>
     public static long? ReadSize(string variable) => Environment.GetEnvironmentVariable(variable) is { Length: > 0 } text

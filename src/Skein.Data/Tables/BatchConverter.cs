@@ -89,6 +89,9 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         {
             case ColumnKind.Text when cells is { Typed: { Kind: ColumnKind.Number or ColumnKind.Boolean } codes, Text: null }:
                 return new(name, kind, Spell(codes));
+            case ColumnKind.Text when cells.Packed?.Factorize() is var (rows, first):
+                string?[] values = [.. first.Select(row => cells.TextOf(row) is { IsEmpty: false } text ? text.ToString() : null)];
+                return new(name, kind, Array.ConvertAll(rows, code => values[code])) { Coded = (rows, values) };
             case ColumnKind.Text:
                 var texts = new string?[count];
                 for (int row = 0; row < count; row++) texts[row] = cells.TextOf(row) is { IsEmpty: false } text ? text.ToString() : null;
@@ -114,8 +117,11 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
 
         long?[]? integers = kind == ColumnKind.WholeNumber ? new long?[count] : null;
         Func<int, bool?>? isDayFirst = kind == ColumnKind.DateTime ? OrderOf(at, batch) : null;
+        (int[] Codes, List<int> FirstRows)? distinct = integers is null ? cells.Packed?.Factorize() : null;
         for (int row = 0; row < count; row++)
         {
+            int same = distinct is { } known ? known.FirstRows[known.Codes[row]] : row;
+            if (same < row && !double.IsNaN(numbers[row] = numbers[same])) continue;
             ReadOnlySpan<char> text = cells.TextOf(row);
             ref double value = ref numbers[row];
             string? problem = kind switch
@@ -149,8 +155,9 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
                 Note(at, $"has no offset from UTC, so it is read with that of the training data ({ColumnReading.FormatOffset(zone)})");
             }
 
+            bool isPlain = cells.Text is null || cells.Packed?.IsNumber(row) == true;
             Disagreement? found = column.Kind == ColumnKind.Number
-                ? reading.CheckNumber(values[row], cells.Text is null ? '\0' : NumberParser.SignOf(cells.Text(row)))
+                ? reading.CheckNumber(values[row], isPlain ? '\0' : NumberParser.SignOf(cells.TextOf(row)))
                 : reading.CheckTime(ref values[row], offset);
             if (found is not (string problem, bool isRefused)) continue;
             if (!isRefused) Note(at, problem);

@@ -78,6 +78,9 @@ public sealed class Column
     /// <summary>The cells of a whole-number column. Null is missing.</summary>
     public ReadOnlySpan<long?> Integers => As<long?>();
 
+    /// <summary>The distinct values of a text column, and each row's index among them; null if they are not known.</summary>
+    internal (int[] Codes, string?[] Values)? Coded { get; init; }
+
     /// <summary>Creates a column of numbers, in which NaN is missing.</summary>
     public static Column FromNumbers(string name, double[] values) => new(name, ColumnKind.Number, values);
 

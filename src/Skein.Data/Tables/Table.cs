@@ -26,6 +26,7 @@ public sealed class Table
     private readonly Lazy<(TableSchema Schema, FileSlice[] Slices)> content;
     private readonly MissingValues? missing;
     private readonly ConcurrentDictionary<Notice, bool> conversionNotices = [];
+    private ParsedColumns? kept;
     private WindowColumns? windows;
     private long firstRow;
 
@@ -81,8 +82,6 @@ public sealed class Table
     private TableSchema Schema => content.Value.Schema;
 
     private FileSlice[] Slices => content.Value.Slices;
-
-    private bool KeepsColumns { get; init; }
 
     /// <summary>Opens CSV, TSV, Parquet, Arrow IPC, JSON Lines or xlsx data, and checks that all files have the same columns.</summary>
     /// <param name="path">
@@ -193,12 +192,13 @@ public sealed class Table
         FileSlice[] slices = FileDivision.Divide(group, peers, source.Files, bytes => bytes.IsWhole && content.IsValueCreated
             ? Slices[bytes.File].Reader
             : source.Open(source.Files[bytes.File], Options with { IsDivided = !bytes.IsWhole }));
-        var share = new Table(source with { Notices = notices }, Options, group, slices)
+        var share = new Table(source with { Notices = notices }, Options, group, slices) { Whole = this, KnownTypes = KnownTypes };
+        if (keepsColumns && source.IsStored)
         {
-            Whole = this,
-            KnownTypes = KnownTypes,
-            KeepsColumns = keepsColumns,
-        };
+            int localRanks = group.AllGather(Environment.MachineName).Count(static machine => machine == Environment.MachineName);
+            share.kept = new(share.ColumnNames, share.missing, Options.KeptBytes ?? DataCache.ReadSize("SKEIN_DATA_MEMORY"), localRanks);
+        }
+
         if (Window is { } window && group.Size > 1)
         {
             long[] starts = group.Starts(group.Together(() => share.ReadRaw([]).Sum(static batch => (long)batch.Count)));
@@ -209,8 +209,8 @@ public sealed class Table
         return share;
     }
 
-    /// <summary>Frees the parsed columns of a share. Later passes read its files again.</summary>
-    internal void Release() => _ = KeepsColumns;
+    /// <summary>Frees the parsed columns of a share, which must not be in a pass. Later passes read its files again.</summary>
+    internal void Release() => Interlocked.Exchange(ref kept, null)?.Release();
 
     /// <summary>Returns the <see cref="Findings"/> of all shares. Collective.</summary>
     internal IReadOnlyList<Notice> GatherFindings() => FindingsOf(Group);
@@ -265,7 +265,8 @@ public sealed class Table
     internal IEnumerable<RawBatch> ReadRaw(int[] columns)
     {
         long rows = 0;
-        foreach (RawBatch batch in ReadSlices(Slices, columns))
+        string[] names = NamesOf(columns);
+        foreach (RawBatch batch in Slices.SelectMany(slice => kept?.Read(slice, names) ?? slice.Read(names, missing, slice.Rows)))
         {
             yield return windows?.Fill(batch, columns, firstRow + rows) ?? batch;
             rows += batch.Count;
@@ -276,7 +277,8 @@ public sealed class Table
     /// <summary>Reads a column from the table's first row, even in a share, and opens each file only when it is reached.</summary>
     internal IEnumerable<RawBatch> ReadFromStart(int column) => Group.Size == 1
         ? ReadRaw([column])
-        : ReadSlices(Whole.content.IsValueCreated ? Whole.Slices : source.OpenEach(Options), [column]);
+        : (Whole.content.IsValueCreated ? Whole.Slices : source.OpenEach(Options))
+            .SelectMany(slice => slice.Read([ColumnNames[column]], missing, slice.Rows));
 
     internal BatchConverter ConverterFor(IReadOnlyList<ColumnSpec> columns)
     {
@@ -317,12 +319,9 @@ public sealed class Table
 
     private Table Reopen(TableOptions options) => Whole == this
         ? new(source, options)
-        : Whole.Reopen(options with { DefersOpening = true }).ShareOf(Group, KeepsColumns);
+        : Whole.Reopen(options with { DefersOpening = true }).ShareOf(Group, keepsColumns: kept is not null);
 
     private string[] NamesOf(int[] columns) => Array.ConvertAll(columns, column => ColumnNames[column]);
-
-    private IEnumerable<RawBatch> ReadSlices(IEnumerable<FileSlice> slices, int[] columns) =>
-        slices.SelectMany(slice => slice.Read(NamesOf(columns), missing, slice.Rows));
 
     private Notice[] FindingsOf(ReadingGroup group)
     {

@@ -65,6 +65,9 @@ public sealed record TableOptions
     /// <summary>Whether files are opened on first use, so that <see cref="Table.ShareOf"/> opens only those of its share.</summary>
     internal bool DefersOpening { get; init; }
 
+    /// <summary>The memory for a share's parsed columns in bytes; null for <c>SKEIN_DATA_MEMORY</c> or the default.</summary>
+    internal long? KeptBytes { get; init; }
+
     /// <summary>Whether the file that is being opened is divided among ranks.</summary>
     internal bool IsDivided { get; init; }
 

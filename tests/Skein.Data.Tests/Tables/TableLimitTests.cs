@@ -45,6 +45,15 @@ public sealed class TableLimitTests : TableTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
+    public void Long_cells_line_up_with_columns_that_a_share_has_kept()
+    {
+        Table share = Table.Open(WriteRepeated(LargeCell[..(512 << 10)], 140)).ShareOf(ReadingGroup.Alone);
+        Assert.Equal(140, share.ReadRaw([1]).Single().Count);
+        Assert.Equal([(127, 127), (13, 13)], share.ReadRaw([0, 1]).Select(static batch => (batch.Count, batch.Columns[1].Typed!.Length)));
+    }
+
+    [Fact]
     public void Too_many_columns_are_refused()
     {
         IEnumerable<int> columns = Enumerable.Range(0, 100_001);

@@ -41,7 +41,10 @@ internal sealed class CsvFile : FileReader
             TablePart place = canSeek ? new(0, reader.Blocks.Offset, reader.Blocks.Line, 0) : default;
             if (rows.Count + skipped > 0)
             {
-                yield return new(cells, rows.Count, new(Name, "line", 0, [.. rows.Select(reader.LineOf)]), place, skipped);
+                RowPlaces lines = rows.Count > 0 && reader.LineOf(rows[^1]) - reader.LineOf(rows[0]) == rows.Count - 1
+                    ? new(Name, "line", reader.LineOf(rows[0]))
+                    : new(Name, "line", 0, [.. rows.Select(reader.LineOf)]);
+                yield return new(cells, rows.Count, lines, place, skipped);
             }
 
             if (canSeek && range.IsPart) break;
@@ -53,6 +56,7 @@ internal sealed class CsvFile : FileReader
             return texts with
             {
                 TryParseAll = values => reader.TryParseNumbers(CollectionsMarshal.AsSpan(rows), field, texts.Numbers, values),
+                Locate = places => reader.Locate(CollectionsMarshal.AsSpan(rows), field, places),
                 Written = row => reader[rows[row], field],
             };
         }

@@ -1,3 +1,4 @@
+using System.Text;
 using Apache.Arrow;
 using Apache.Arrow.Ipc;
 using Apache.Arrow.Types;
@@ -114,6 +115,15 @@ internal sealed class ParquetFile : FileReader
     private static IEnumerable<Field> LeavesOf(Field field) =>
         field.DataType is Apache.Arrow.Types.NestedType nested ? nested.Fields.SelectMany(LeavesOf) : [field];
 
+    // ASCII text keeps its offsets when it is decoded, so it needs no string for each cell.
+    private static Func<int, ReadOnlySpan<char>>? AsciiOf(IArrowArray array, int start)
+    {
+        if (array is not BinaryArray { Values.Length: <= Csv.TextBlocks.MaxRowBytes } cells || !Ascii.IsValid(cells.Values)) return null;
+        (string text, int[] bounds) = (System.Text.Encoding.ASCII.GetString(cells.Values), cells.ValueOffsets[start..].ToArray());
+        // Parquet stores no bytes for a null.
+        return row => text.AsSpan(bounds[row]..bounds[row + 1]);
+    }
+
     private static long CharactersOf(RawBatch batch) => batch.Columns.Where(static cells => cells.Typed is null)
         .Sum(cells => Enumerable.Range(0, batch.Count).Sum(row => (long)cells.TextOf(row).Length));
 
@@ -161,8 +171,9 @@ internal sealed class ParquetFile : FileReader
         // The native reader is synchronous.
         using RecordBatch batch = batches.ReadNextRecordBatchAsync().AsTask().Result ?? throw new EndOfStreamException("rows are missing");
         (int start, int end) = range.Within(row, batch.Length);
-        Cells[] cells = start == end ? [] : [.. columns.Select((column, at) =>
-            CellsOf(column, ArrowColumns.ToColumn(Names[column], batch.Column(at)).Slice(start, end - start)))];
+        Cells[] cells = start == end ? [] : [.. columns.Select((column, at) => AsciiOf(batch.Column(at), start) is { } text
+            ? CellsOf(column, end - start, text)
+            : CellsOf(column, ArrowColumns.ToColumn(Names[column], batch.Column(at)).Slice(start, end - start)))];
         return (new(cells, end - start, new(Name, "row", row + start), group), batch.Length);
     }
 

@@ -11,6 +11,12 @@ internal sealed record Cells(Column? Typed, Func<int, ReadOnlySpan<char>>? Text,
     /// <summary>Returns a cell before words such as NA became missing; null if the format has no such words.</summary>
     public Func<int, ReadOnlySpan<char>>? Written { get; init; }
 
+    /// <summary>Returns the text that holds the cells as they are written, and fills in their places; null if there is none.</summary>
+    public Func<(int Start, int Length)[], char[]>? Locate { get; init; }
+
+    /// <summary>The same text cells once they are parsed, or null.</summary>
+    public PackedCells? Packed { get; init; }
+
     /// <summary>The time zone of typed timestamps; null if they are clock times without one.</summary>
     public TimeZoneInfo? Zone { get; init; }
 
@@ -28,7 +34,7 @@ internal sealed record Cells(Column? Typed, Func<int, ReadOnlySpan<char>>? Text,
     {
         if (Typed is not { } typed)
         {
-            return this with { Text = row => Text!(row) is var text && !missing.Contains(text) ? text : default, TryParseAll = null };
+            return new(null, row => Text!(row) is var text && !missing.Contains(text) ? text : default, Numbers) { Written = Written };
         }
 
         return this with { Typed = typed.Take([.. Enumerable.Range(0, count).Select(row => IsDeclared(row) ? -1 : row)]) };

@@ -78,6 +78,12 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
             return;
         }
 
+        if (cells.Packed is { } packed && packed.Suits(cells.Numbers))
+        {
+            AddPacked(packed, cells, batch, isSkipped);
+            return;
+        }
+
         for (int row = 0; row < batch.Count; row++)
         {
             if (isSkipped?[row] == true) continue;
@@ -156,6 +162,35 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
             MaxLength = type == ColumnType.Vector ? maxVector : isText ? maxLength : 0,
             DayFirst = !NeedsDateOrder ? null : dayFirst ?? (FirstDateOrder is not null ? seen.DayOnly > seen.MonthOnly : null),
         };
+    }
+
+    // Has the effect of AddText for each row, but looks at each distinct text once, and at no text of a plain number.
+    private void AddPacked(PackedCells packed, Cells cells, RawBatch batch, bool[]? isSkipped)
+    {
+        double[] rented = ArrayPool<double>.Shared.Rent(batch.Count);
+        Span<double> numbers = rented.AsSpan(0, batch.Count);
+        var entries = new (int Row, int Times)[packed.Entries];
+        (int decimals, long before) = (packed.Tally(isSkipped, numbers, entries), Numbers);
+        if (isSkipped is not null) Array.Sort(entries);
+        foreach ((int row, int times) in entries)
+        {
+            bool hadOther = FirstOther is not null;
+            if (times > 0) AddText(cells.TextOf(row), times, cells.Numbers, batch.Places, row);
+            if (!hadOther && FirstOther is var (other, _)) FirstOther = (other, before + Enumerable.Range(0, row).Count(IsNumber));
+        }
+
+        if (decimals != 0)
+        {
+            AddNumbers(numbers);
+            minDecimals = Math.Min(minDecimals, int.TrailingZeroCount(decimals));
+            maxDecimals = Math.Max(maxDecimals, int.Log2(decimals));
+            char mark = cells.Numbers.Mark;
+            Notation.AddNumber(numbers.ContainsAnyExcept(0, double.NaN) ? 1 : 0, decimals > 1 ? [mark] : [], mark);
+        }
+
+        ArrayPool<double>.Shared.Return(rented);
+
+        bool IsNumber(int row) => isSkipped?[row] != true && cells.Numbers.TryParse(cells.TextOf(row), out _);
     }
 
     // Adds a text that occurs some times, first in a row.

@@ -93,11 +93,12 @@ public sealed class TableProfile
         long[] rows = [0, 0];
         group.Together(() =>
         {
+            var packer = new CellPacker();
             foreach (RawBatch batch in table.ReadRaw(indices))
             {
                 bool[]? isBad = converter?.FindBadRows(batch);
                 int bad = isBad.AsSpan().Count(true);
-                for (int column = 0; column < columns.Length; column++) columns[column].Add(batch.Columns[column], batch, isBad);
+                for (int at = 0; at < columns.Length; at++) columns[at].Add(packer.Pack(batch.Columns[at], batch.Count), batch, isBad);
                 (rows[0], rows[1]) = (rows[0] + batch.Count - bad, rows[1] + batch.Skipped + bad);
             }
         });

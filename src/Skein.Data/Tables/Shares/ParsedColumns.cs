@@ -1,0 +1,114 @@
+using System.Collections.Concurrent;
+using Skein.Data.Csv;
+
+namespace Skein.Data;
+
+/// <summary>
+/// Keeps the columns that a share has parsed, so that further passes do not read its files: in memory within a budget, and then in a spill
+/// file. Files for which neither has room are read again. Thread-safe.
+/// </summary>
+/// <param name="names">The table's columns.</param>
+/// <param name="missing">The values that are declared as missing.</param>
+/// <param name="memory">The budget in bytes; null for an eighth of each local rank's part of the free memory.</param>
+/// <param name="localRanks">The ranks that use this machine's memory and disk.</param>
+internal sealed class ParsedColumns(IReadOnlyList<string> names, MissingValues? missing, long? memory, int localRanks)
+{
+    private const int LeastBytes = 16 << 20, BytesOfObjects = 400;
+
+    private readonly ConcurrentDictionary<FileSlice, Pass[]> passes = [];
+    private readonly SpillFile spill = new(localRanks);
+    private readonly Lazy<long> budget = new(() => memory ?? (FreeMemory() / localRanks / 8));
+    private long used;
+
+    public IEnumerable<RawBatch> Read(FileSlice slice, string[] columns)
+    {
+        Pass[] earlier = passes.GetValueOrDefault(slice, []);
+        string[] absent = [.. columns.Except(earlier.SelectMany(static pass => pass.Columns))];
+        // Only columnar formats can read a column without the others.
+        Pass? fresh = earlier.Length > 0 && absent.Length == 0 ? null : new(slice.Reader.Kinds is [_, ..] ? absent : [.. names]);
+        return fresh is not null && spill.IsFull ? slice.Read(columns, missing, slice.Rows) : Join(slice, columns, earlier, fresh);
+    }
+
+    public void Release() => spill.Close();
+
+    private static long FreeMemory()
+    {
+        // The runtime knows the cgroup's limit and usage, but samples them only when it collects.
+        GC.Collect(0);
+        GCMemoryInfo known = GC.GetGCMemoryInfo();
+        return known.TotalAvailableMemoryBytes - known.MemoryLoadBytes;
+    }
+
+    private static long BytesOf(Cells cells) => BytesOfObjects + cells.Typed switch
+    {
+        null => cells.Packed!.Bytes.Length,
+        { Kind: ColumnKind.Vector } lists => lists.Vectors.ToArray().Sum(static list => 32 + (8L * (list?.Length ?? 0))),
+        var values => values.Length * (values.Kind == ColumnKind.WholeNumber ? 16 : 8),
+    };
+
+    private IEnumerable<RawBatch> Join(FileSlice slice, string[] columns, Pass[] earlier, Pass? fresh)
+    {
+        Dictionary<string, (Pass Pass, int Index)> places = [];
+        foreach (Pass pass in earlier.Append(fresh).OfType<Pass>())
+        {
+            foreach ((int index, string name) in pass.Columns.Index()) places[name] = (pass, index);
+        }
+
+        IEnumerable<RawBatch> batches = fresh is null ? earlier[0].Batches.Select(Load) : Parse(slice, earlier, fresh);
+        foreach ((int at, RawBatch batch) in batches.Index())
+        {
+            // Very long Parquet cells make batches smaller, which then do not line up with those of other columns.
+            if (earlier.Length > 0 && earlier[0].Batches[at].Batch.Count != batch.Count)
+            {
+                foreach (RawBatch rest in slice.Read(columns, missing, slice.Rows with { First = batch.Places.First })) yield return rest;
+                yield break;
+            }
+
+            yield return batch with { Columns = [.. columns.Select(name => CellsOf(places[name].Pass, places[name].Index))] };
+
+            Cells CellsOf(Pass pass, int index) => pass == fresh ? batch.Columns[index]
+                : pass.Batches[at].Offset is { } offset ? spill.ReadCells(offset, index, pass.Notations[index]!)
+                : pass.Batches[at].Batch.Columns[index];
+        }
+
+        RawBatch Load((RawBatch Batch, long? Offset) kept) => kept is ({ Places.Numbers: [] } batch, long offset)
+            ? batch with { Places = batch.Places with { Numbers = spill.ReadLines(offset) } }
+            : kept.Batch;
+    }
+
+    private IEnumerable<RawBatch> Parse(FileSlice slice, Pass[] earlier, Pass pass)
+    {
+        var packer = new CellPacker();
+        foreach (RawBatch raw in slice.Read(pass.Columns, missing, slice.Rows))
+        {
+            RawBatch batch = raw with { Columns = Array.ConvertAll(raw.Columns, cells => packer.Pack(cells, raw.Count)) };
+            long total = Interlocked.Add(ref used, batch.Columns.Sum(BytesOf) + (8L * (batch.Places.Numbers?.Length ?? 0)));
+            if (total <= (memory ?? LeastBytes) || total <= budget.Value) pass.Batches.Add((batch, null));
+            else if (spill.TryWrite(batch) is { } offset)
+            {
+                RowPlaces places = batch.Places with { Numbers = batch.Places.Numbers?[..0] };
+                pass.Batches.Add((batch with { Columns = [], Places = places }, offset));
+                foreach ((int at, Cells cells) in batch.Columns.Index())
+                {
+                    if (pass.Notations[at]?.Numbers is null) pass.Notations[at] = new(null, null, cells.Numbers) { Zone = cells.Zone };
+                }
+            }
+
+            yield return batch;
+        }
+
+        if (!spill.IsFull) passes[slice] = [.. earlier, pass];
+    }
+
+    /// <summary>Some columns of all rows of a slice.</summary>
+    private sealed class Pass(string[] columns)
+    {
+        public string[] Columns => columns;
+
+        /// <summary>A batch with an offset has its cells and line numbers in the spill file.</summary>
+        public List<(RawBatch Batch, long? Offset)> Batches { get; } = [];
+
+        /// <summary>The parser or time zone of each spilled column.</summary>
+        public Cells?[] Notations { get; } = new Cells?[columns.Length];
+    }
+}
