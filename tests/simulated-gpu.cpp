@@ -6,7 +6,8 @@
 // - each device has its own random generator, whose unseeded numbers differ from run to run;
 // - the backward pass runs on a separate thread for each device;
 // - CUDA_VISIBLE_DEVICES sets the number of devices.
-// It says nothing about CUDA kernels, streams, memory limits or speed.
+// It counts memory, operator launches and the host's waits; see the C functions at the end. If SIMULATED_GPU_LOG names a file, each
+// launch and wait is also appended to it. It says nothing about CUDA kernels, streams or speed.
 #include <ATen/CPUGeneratorImpl.h>
 #include <ATen/EmptyTensor.h>
 #include <ATen/core/dispatch/Dispatcher.h>
@@ -18,6 +19,8 @@
 #include <torch/library.h>
 
 #include <algorithm>
+#include <atomic>
+#include <cstdio>
 #include <cstdlib>
 #include <cstring>
 #include <mutex>
@@ -46,16 +49,93 @@ constexpr uintptr_t DeviceBit = uintptr_t{1} << 62;
 
 void* HostAddress(const void* address) { return reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(address) & ~DeviceBit); }
 
+enum Counter { Waits, Launches, BytesInUse, Allocations, PinnedUploads, Counters };
+constexpr int MostDevices = 16;
+std::atomic<long> counts[MostDevices][Counters];
+std::atomic<long> fullAt[MostDevices];  // the number of the first allocation that fails; 0 for none
+std::atomic<void (*)(int)> beforeAccess;
+
+// Above 0 inside an operator, whose copies to and from the CPU are the simulation's own.
+thread_local int depth = 0;
+
+void Count(Counter counter, int device, const std::string& what) {
+  if (depth > 0) return;
+  counts[device][counter]++;
+  static const char* path = std::getenv("SIMULATED_GPU_LOG");
+  static FILE* log = path == nullptr ? nullptr : std::fopen(path, "a");
+  if (log == nullptr) return;
+  std::fprintf(log, "%d %s %s\n", device, counter == Waits ? "wait" : counter == Launches ? "launch" : "upload", what.c_str());
+  std::fflush(log);
+}
+
+// The time during which an operator or a copy uses device memory.
+struct Access {
+  explicit Access(int device) {
+    if (auto hook = beforeAccess.load(); hook != nullptr && depth == 0) hook(device);
+    depth++;
+  }
+
+  ~Access() { depth--; }
+};
+
+struct Block {
+  void* host;
+  size_t bytes;
+  DeviceIndex device;
+
+  static void Free(void* context) {
+    std::unique_ptr<Block> block(static_cast<Block*>(context));
+    Access access(block->device);  // a free is ordered on the compute stream
+    counts[block->device][BytesInUse] -= block->bytes;
+    if (block->host != nullptr) std::memset(block->host, 0xFF, block->bytes);  // NaN, for whoever still reads it
+    c10::free_cpu(block->host);
+  }
+};
+
 struct DeviceMemory final : c10::Allocator {
   DataPtr allocate(size_t bytes) override {
+    long number = ++counts[currentDevice][Allocations], full = fullAt[currentDevice];
+    TORCH_CHECK_WITH(OutOfMemoryError, bytes == 0 || full == 0 || number < full, "CUDA out of memory. Tried to allocate ", bytes, " bytes.");
+    counts[currentDevice][BytesInUse] += bytes;
     void* host = c10::alloc_cpu(bytes);
     void* address = host == nullptr ? nullptr : reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(host) | DeviceBit);
-    return {address, host, &c10::free_cpu, Device(kCUDA, currentDevice)};
+    return {address, new Block{host, bytes, currentDevice}, &Block::Free, Device(kCUDA, currentDevice)};
   }
 
   void copy_data(void* to, const void* from, size_t bytes) const override { std::memcpy(HostAddress(to), HostAddress(from), bytes); }
 } memory;
 REGISTER_ALLOCATOR(kCUDA, &memory)
+
+struct PinnedMemory final : c10::Allocator {
+  static inline std::mutex mutex;
+  static inline auto& blocks = *new std::set<const void*>;
+
+  static bool Has(const void* address) {
+    std::lock_guard lock(mutex);
+    return blocks.count(address) > 0;
+  }
+
+  static void Free(void* address) {
+    std::lock_guard lock(mutex);
+    blocks.erase(address);
+    c10::free_cpu(address);
+  }
+
+  DataPtr allocate(size_t bytes) override {
+    std::lock_guard lock(mutex);
+    void* address = c10::alloc_cpu(bytes);
+    if (address != nullptr) blocks.insert(address);
+    return {address, address, &Free, kCPU};
+  }
+
+  void copy_data(void* to, const void* from, size_t bytes) const override { std::memcpy(to, from, bytes); }
+} pinned;
+
+void Synchronize(DeviceIndex index) {
+  int device = index < 0 ? currentDevice : index;
+  Count(Waits, device, "synchronize");
+  Access access(device);
+}
 
 // Every operator is complete when it returns, so streams and events have nothing to do.
 struct DeviceSwitch final : c10::impl::DeviceGuardImplInterface {
@@ -78,8 +158,8 @@ struct DeviceSwitch final : c10::impl::DeviceGuardImplInterface {
   void block(void*, const Stream&) const override {}
   bool queryEvent(void*) const override { return true; }
   bool queryStream(const Stream&) const override { return true; }
-  void synchronizeStream(const Stream&) const override {}
-  void synchronizeDevice(DeviceIndex) const override {}
+  void synchronizeStream(const Stream& stream) const override { Synchronize(stream.device_index()); }
+  void synchronizeDevice(DeviceIndex index) const override { Synchronize(index); }
 };
 C10_REGISTER_GUARD_IMPL(CUDA, DeviceSwitch)
 
@@ -100,13 +180,22 @@ Tensor HostView(const Tensor& tensor) {
   return view;
 }
 
-Tensor CopyFrom(const Tensor& from, const Tensor& to, bool) {
-  if (to.numel() != 0) HostView(to).copy_(HostView(from));
+// The host waits for a copy from or to its memory, unless that memory is pinned and the copy is non-blocking.
+Tensor CopyFrom(const Tensor& from, const Tensor& to, bool nonBlocking) {
+  if (to.numel() == 0) return to;
+  int device = (to.is_cpu() ? from : to).get_device();
+  if (device < 0) return to.copy_(from);
+  bool isAsynchronous = nonBlocking && PinnedMemory::Has((to.is_cpu() ? to : from).storage().data());
+  if (to.is_cpu() == from.is_cpu()) Count(Launches, device, "aten::copy_");
+  else if (!isAsynchronous) Count(Waits, device, c10::str(to.is_cpu() ? "download " : "upload ", to.sizes()));
+  else if (from.is_cpu()) Count(PinnedUploads, device, c10::str(to.sizes()));
+  Access access(device);
+  HostView(to).copy_(HostView(from));
   return to;
 }
 
-Tensor& Copy(Tensor& to, const Tensor& from, bool) {
-  CopyFrom(from, to, false);
+Tensor& Copy(Tensor& to, const Tensor& from, bool nonBlocking) {
+  CopyFrom(from, to, nonBlocking);
   return to;
 }
 
@@ -157,13 +246,29 @@ void RunWithDeviceGenerator(const c10::OperatorHandle& op, torch::jit::Stack* st
   host.set_state(before);
 }
 
+// The host waits for an operator that returns a number, or whose result has a size that depends on the data.
+void CountOperator(const c10::OperatorHandle& op, const torch::jit::Stack& stack) {
+  const std::string& name = op.schema().name();
+  auto arguments = torch::jit::last(stack, op.schema().arguments().size());
+  bool waits = op.hasTag(Tag::data_dependent_output) || op.hasTag(Tag::dynamic_output_shape);
+  if (name == "aten::index" || name == "aten::_index_put_impl_") {
+    waits = false;
+    for (const c10::IValue& index : arguments[1].toListRef()) waits |= index.isTensor() && index.toTensor().dtype() == kBool;
+  }
+
+  bool hasType = !arguments.empty() && arguments[0].isTensor() && arguments[0].toTensor().defined();
+  Count(waits ? Waits : Launches, currentDevice, hasType ? c10::str(name, " ", arguments[0].toTensor().scalar_type()) : name);
+}
+
 void RunOnCpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   static const std::set<std::string> touchNoData = {"aten::as_strided",   "aten::view",            "aten::_reshape_alias",
                                                     "aten::unfold",       "aten::view_as_real",    "aten::view_as_complex",
                                                     "aten::set_",         "aten::is_set_to",       "aten::resize_"};
   c10::OptionalDeviceGuard guard(CommonDevice(op, *stack));
-  if (touchNoData.count(op.schema().name()) > 0) op.callBoxedForDispatchKey(DispatchKey::CPU, *stack);
-  else if (op.hasTag(Tag::nondeterministic_seeded)) RunWithDeviceGenerator(op, stack);
+  if (touchNoData.count(op.schema().name()) > 0) return op.callBoxedForDispatchKey(DispatchKey::CPU, *stack);
+  CountOperator(op, *stack);
+  Access access(currentDevice);
+  if (op.hasTag(Tag::nondeterministic_seeded)) RunWithDeviceGenerator(op, stack);
   else native::cpu_fallback(op, stack);
 }
 
@@ -173,6 +278,12 @@ TORCH_LIBRARY_IMPL(aten, CUDA, library) {
   library.impl("copy_", Copy);
   library.impl("_copy_from", CopyFrom);
   library.impl("_copy_from_and_resize", CopyAndResize);
+  // CUDA has one kernel for each of these, whereas the CPU build would run an operator for each tensor.
+  for (const char* name : {"_foreach_norm.Scalar", "_foreach_mul_.Scalar", "_foreach_mul_.Tensor", "_foreach_add_.Scalar",
+                           "_foreach_add_.List", "_foreach_copy_", "_foreach_zero_", "_foreach_clamp_min_.Scalar",
+                           "_foreach_clamp_max_.Scalar"}) {
+    library.impl(name, torch::CppFunction::makeFromBoxedFunction<&RunOnCpu>());
+  }
 }
 
 TORCH_LIBRARY_IMPL(_, CUDA, library) { library.fallback(torch::CppFunction::makeFromBoxedFunction<&RunOnCpu>()); }
@@ -191,8 +302,24 @@ struct CUDAHooks final : CUDAHooksInterface {
   DeviceIndex deviceCount() const override { return CountDevices(); }
   DeviceIndex current_device() const override { return currentDevice; }
   DeviceIndex getCurrentDevice() const override { return currentDevice; }
-  void deviceSynchronize(DeviceIndex) const override {}
+  void deviceSynchronize(DeviceIndex index) const override { Synchronize(index); }
+  Allocator* getPinnedMemoryAllocator() const override { return &pinned; }
+  bool isPinnedPtr(const void* address) const override { return PinnedMemory::Has(address); }
   const Generator& getDefaultGenerator(DeviceIndex index) const override { return GeneratorOf(index); }
 };
 REGISTER_CUDA_HOOKS(CUDAHooks);
 }  // namespace at
+
+extern "C" {
+// Returns one of a device's counters, by its position in Counter.
+long simulatedCount(int device, int counter) { return counts[device][counter]; }
+
+// Makes a device run out of memory after that many more allocations. A negative number lifts the limit.
+void simulatedFillAfter(int device, long allocations) { fullAt[device] = allocations < 0 ? 0 : counts[device][Allocations] + allocations + 1; }
+
+// For a simulated CUDA runtime: the host memory behind a device address, a hook that runs before every operator and copy, and a way to
+// count the runtime's own waits.
+void* simulatedHostAddress(const void* address) { return HostAddress(address); }
+void simulatedBeforeAccess(void (*hook)(int device)) { beforeAccess = hook; }
+void simulatedCountWait(int device) { Count(Waits, device, "runtime"); }
+}

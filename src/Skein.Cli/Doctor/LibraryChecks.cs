@@ -20,8 +20,12 @@ internal static class LibraryChecks
                 Name, $"{LibTorchPackage.Version} was not found", "run skein doctor --fix (128 MB); skein train also downloads it");
         }
 
-        if (status.Problem is { } problem) return Finding.Failed(Name, "cannot be loaded", problem);
         var build = (NativeLibTorch.IsCudaBuild ? "CUDA build" : "CPU build") + (isGiven ? $" from {NativeLibTorch.FolderVariable}" : "");
+        if (status.Problem is { } problem)
+        {
+            return Finding.Failed(Name, NativeLibTorch.IsCudaBuild ? $"the {build} cannot be loaded" : "cannot be loaded", problem);
+        }
+
         var way = status.Rewritten ? "with TorchSharp's binding patched for a libstdc++ older than GCC 13" : "unmodified";
         return Finding.Ok(Name, $"{status.Version}, {build}, {way} ({status.Directory})");
     }

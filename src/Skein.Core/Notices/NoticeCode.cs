@@ -12,7 +12,7 @@ internal enum NoticeCode
 
     // Notes on the split and the model.
     HeldOutRows, Duplicates, InferredTarget, ChangedVocabulary, ModelChoice, OptionEffect, NotReproducible, TokenizerDifference,
-    ScoreCaveat,
+    ScoreCaveat, UnusedTensorCores,
 
     // Notes on predictions and other output.
     UnseenValues, OutOfRange, ChangedNotation, ShortHistory, FewResults, DeviceThreshold, Export, WorkloadNote,

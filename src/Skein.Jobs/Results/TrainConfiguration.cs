@@ -30,6 +30,7 @@ internal sealed record TrainConfiguration
     public double? WeightDecay => asked.Defaults?.WeightDecay;
     public double? MaxGradientNorm => asked.Strategy is ServerTraining ? null : asked.Defaults?.MaxGradientNorm;
     public string Precision => asked.Precision;
+    public bool? Tf32 => asked.Spec.Tf32 ? true : null;
     public int GradientAccumulation => asked.GradientAccumulation;
     public string? Mesh { get; init; }
     public ZeroStage? Zero { get; init; }

@@ -101,6 +101,10 @@ public sealed partial record JobSpec
         + "weights [default: fp32]", Choices = ["fp32", "bf16", "bf16-mixed", "fp16-mixed", "fp16"], Neutral = "fp32")]
     public string? Precision { get; init; }
 
+    /// <summary>Allows TensorFloat-32 in a GPU's float32 matrix products. The switch covers each worker's whole process.</summary>
+    [JobOption(HelpGroup.Training, "--tf32", "Allow TensorFloat-32 in a GPU's float32 matrix products, which then use tensor cores")]
+    public bool Tf32 { get; init; }
+
     /// <summary>Device to train on: cpu or cuda.</summary>
     [JobOption(HelpGroup.Training, "--device", "D", "Device to train on: cpu or cuda [default: cpu]", Choices = ["cpu", "cuda"])]
     public string? Device { get; init; }

@@ -7,6 +7,10 @@ namespace Skein.Jobs;
 /// <summary>Finds the devices of <c>--device</c>.</summary>
 internal static class DeviceChoice
 {
+    /// <summary>The advice when a GPU runs out of memory in training.</summary>
+    public const string MemoryRemedy = "lower --batch-size, raise --gradient-accumulation, or use --precision bf16-mixed, "
+        + "--activation-checkpointing or --strategy sharded";
+
     /// <summary>Returns the device of the worker with that rank among those of this machine.</summary>
     /// <exception cref="InvalidOperationException">There is none; the message gives the cause and the remedy.</exception>
     public static Device Find(string name, int localRank = 0)

@@ -25,9 +25,11 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
     /// <exception cref="InvalidOperationException">
     /// It is NaN or infinite in training, and other ranks do not hear of it otherwise.
     /// </exception>
-    public void Watch(Tensor loss)
+    public void Watch(Tensor loss) => Watch(loss.ReadNumber());
+
+    /// <inheritdoc cref="Watch(Tensor)"/>
+    public void Watch(double number)
     {
-        double number = loss.ReadNumber();
         if (double.IsFinite(number)) return;
         began = true;
         // After the step the others may have it in their parameters, and take themselves for the first.

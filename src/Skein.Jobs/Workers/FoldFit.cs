@@ -55,6 +55,7 @@ internal static class FoldFit
             Validation = NetworkFit.ValidationOf(options, data),
             Callbacks = pruning is null ? [] : [pruning],
         };
+        trainer.Core.MemoryRemedy = DeviceChoice.MemoryRemedy;
         using Strategy strategy = trainer.Strategy;
         try
         {

@@ -44,7 +44,9 @@ internal sealed class NetworkFit : WorkerFit
         GeneratorTurns? turns = options.UsesThreads ? new(options.Seed, rank) : null;
         Objective objective = options.Workload.Objective;
         // Anomaly detection must be the first to see a non-finite loss, to find its origin.
-        if (guard is not null && !spec.DetectAnomaly) objective = objective.Watched(guard.Watch);
+        DivergenceGuard? watching = spec.DetectAnomaly ? null : guard;
+        bool isOnGpu = worker.Device.type == DeviceType.CUDA;
+        if (watching is not null && !isOnGpu) objective = objective.Watched(watching.Watch);
         Trainer = new Trainer(worker.Model, job.CreateOptimizer, objective)
         {
             Strategy = job.Strategy,
@@ -67,6 +69,10 @@ internal sealed class NetworkFit : WorkerFit
             Callbacks =
                 [.. new ITrainerCallback?[] { turns, quantization, pruning, pause, Recording, Progress, guard }.OfType<ITrainerCallback>()],
         };
+        // Reading each loss at once would make the host wait for the GPU.
+        if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;
+        Trainer.Core.MemoryRemedy = DeviceChoice.MemoryRemedy;
+        if (Progress is not null) PrecisionSettings.RaiseNotices(options);
         job.Configure?.Invoke(Trainer);
     }
 

@@ -36,6 +36,7 @@ internal static class TrainWorker
         WorkerMemory.Prepare(options);
         NativeLibTorch.Load();
         Device device = DeviceChoice.Find(options.Device, place.LocalRank);
+        using IDisposable? tf32 = PrecisionSettings.AllowTf32(options);
 
         if (place.Elastic is null && !options.UsesThreads) return await TrainAsync(options, place, device, interruption);
         if (options.Data is not null) options = await LoadAsync(options, interruption.Token);
@@ -79,7 +80,9 @@ internal static class TrainWorker
         }
         catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
         {
-            group?.ExplainLeaving(error);
+            var full = DeviceOutOfMemoryException.From(error, $"{device}", DeviceChoice.MemoryRemedy);
+            group?.ExplainLeaving(full ?? error);
+            if (full is not null) throw full;
             throw;
         }
         finally

@@ -75,11 +75,16 @@ public sealed class LoraAdapter : nn.Module<Tensor, Tensor>
     {
         ArgumentNullException.ThrowIfNull(input);
         using DisposeScope scope = NewDisposeScope();
-        if (input.dtype != A.dtype && !Autocast.IsOn) input = input.to(A.dtype);
+        (Tensor down, Tensor up) = (ForProduct(A, input), ForProduct(B, input));
+        if (input.dtype != down.dtype && !Autocast.IsOn) input = input.to(down.dtype);
         if (Dropout > 0) input = nn.functional.dropout(input, Dropout, training);
         // Scaled where it is narrowest.
-        return nn.functional.linear(nn.functional.linear(input, A) * Scale, B).MoveToOuterDisposeScope();
+        return nn.functional.linear(nn.functional.linear(input, down) * Scale, up).MoveToOuterDisposeScope();
     }
+
+    /// <summary>Rounds a weight for a bfloat16 input on a GPU, as autocast would, so that their product uses tensor cores.</summary>
+    internal static Tensor ForProduct(Tensor weight, Tensor input) =>
+        input is { dtype: ScalarType.BFloat16, device_type: DeviceType.CUDA } ? weight.to(input.dtype) : weight;
 
     /// <summary>Returns weight + scale · B A in the weight's type, for values of this adapter.</summary>
     internal Tensor Merged(Tensor weight, Tensor a, Tensor b)

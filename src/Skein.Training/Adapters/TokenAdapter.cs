@@ -113,10 +113,11 @@ public sealed class TokenAdapter : nn.Module
     private Tensor AfterLayer(Tensor input, Tensor output)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor ids = tensor(tokens, device: output.device);
+        Tensor ids = PinnedMemory.Upload(tensor(tokens), output.device);
+        Tensor rows = isWidened ? Delta : LoraAdapter.ForProduct(Delta, output);
         Tensor result = layer is Linear
-            ? output.index_add(output.dim() - 1, ids, nn.functional.linear(input.to(Delta.dtype), Delta).to(output.dtype), 1)
-            : output + input.unsqueeze(-1).eq(ids).to(Delta.dtype).matmul(Delta).to(isWidened ? Delta.dtype : output.dtype);
+            ? output.index_add(output.dim() - 1, ids, nn.functional.linear(input.to(rows.dtype), rows).to(output.dtype), 1)
+            : output + input.unsqueeze(-1).eq(ids).to(rows.dtype).matmul(rows).to(isWidened ? Delta.dtype : output.dtype);
         return result.MoveToOuterDisposeScope();
     }
 }

@@ -59,8 +59,8 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     /// <summary>The samples at <paramref name="indices"/> (int64, [k]), as new tensors on <paramref name="device"/>.</summary>
     public (Tensor Features, Tensor Labels) Gather(Tensor indices, Device device)
     {
-        Tensor features = Rows(Features, indices).to(device);
-        Tensor labels = Rows(Labels, indices).to(device);
+        Tensor features = PinnedMemory.Upload(Rows(Features, indices), device);
+        Tensor labels = PinnedMemory.Upload(Rows(Labels, indices), device);
         return (transform is null ? features : transform(features), labels);
     }
 
@@ -115,7 +115,7 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     private static Tensor Rows(Tensor data, Tensor indices)
     {
         if (indices.device_type == data.device_type) return data.index_select(0, indices);
-        using Tensor moved = indices.to(data.device);
+        using Tensor moved = PinnedMemory.Upload(indices, data.device);
         return data.index_select(0, moved);
     }
 }

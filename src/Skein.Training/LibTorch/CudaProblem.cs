@@ -17,10 +17,14 @@ internal sealed record CudaProblem(string Cause, string Remedy)
     /// <summary>Returns the problem, or null if LibTorch sees a GPU. Loads LibTorch, but never throws.</summary>
     public static CudaProblem? Find()
     {
-        bool isLoaded = NativeLibTorch.Status.Problem is null;
-        if (isLoaded && CountGpus() > 0) return null;
+        if (NativeLibTorch.Status.Problem is null && CountGpus() > 0) return null;
         if (NativePlatform.Current.CudaDriver is not { } driver) return new("this system has no CUDA", "use Linux or Windows");
-        bool isCudaBuild = isLoaded && NativeLibTorch.IsCudaBuild, hasDriver = NativeLibrary.TryLoad(driver, out _);
+        bool isCudaBuild = NativeLibTorch.IsCudaBuild, hasDriver = NativeLibrary.TryLoad(driver, out _);
+        if (isCudaBuild && NativeLibTorch.Status.Problem is { } problem)
+        {
+            return new("LibTorch is a CUDA build, but cannot be loaded", hasDriver ? problem : $"{InstallDriver}; also, {problem}");
+        }
+
         return Describe(isCudaBuild, hasDriver, Environment.GetEnvironmentVariable("CUDA_VISIBLE_DEVICES"));
     }
 

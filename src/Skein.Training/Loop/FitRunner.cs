@@ -39,6 +39,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             Clock = clock,
             Precision = trainer.MixedPrecision is { } mixed ? (mixed.Type, state.Device.type) : null,
             Scaler = state.Scaler,
+            LossRead = state.LossRead,
         };
         using AnomalyWatch? anomalies = trainer.DetectAnomaly ? new AnomalyWatch(state.Model, batch, state.Strategy.Rank) : null;
         batch.Anomalies = anomalies;
@@ -135,7 +136,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         {
             MaxGradientNorm = trainer.MaxGradientNorm,
             MaxGradientValue = trainer.MaxGradientValue,
-            OneDnn = OneDnnMatmul.For(state.Model),
+            OneDnn = state.Device.type == TorchSharp.DeviceType.CPU ? OneDnnMatmul.For(state.Model) : null,
             Failures = batch.Anomalies is { } anomalies ? [.. failures, anomalies.Failure] : [.. failures],
             BeforeUpdate = state.Membership is { } membership ? membership.BeforeUpdate : null,
         };

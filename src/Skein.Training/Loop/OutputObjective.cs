@@ -59,5 +59,6 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
     private Tensor Input(Tensor features) => OnDevice(half is { } type && features.is_floating_point() ? features.to(type) : features);
 
     // Datasets create their batches on the model's device, but streams do not know it.
-    private Tensor OnDevice(Tensor tensor) => device is null || tensor.device_type == device.type ? tensor : tensor.to(device);
+    private Tensor OnDevice(Tensor tensor) =>
+        device is null || tensor.device_type == device.type ? tensor : PinnedMemory.Upload(tensor, device);
 }

@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Skein.Collectives;
 
 namespace Skein.Training;
@@ -44,9 +45,11 @@ internal sealed class TrainerCalls(TrainerState state)
         }
         catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
         {
+            var full = error is ExternalException ? DeviceOutOfMemoryException.From(error, $"{state.Device}", state.MemoryRemedy) : null;
             // Otherwise the other ranks would only see that this one is gone.
-            state.Strategy.Others.ExplainLeaving(error);
+            state.Strategy.Others.ExplainLeaving(full ?? error);
             hasExplained = true;
+            if (full is not null) throw full;
             throw;
         }
     }

@@ -21,6 +21,13 @@ internal sealed class TrainerState
     /// <summary>The device of the parameters; the CPU if all of them are on servers.</summary>
     public Device Device => Model.parameters().FirstOrDefault()?.device ?? CPU;
 
+    /// <summary>The advice when the device runs out of memory. The command replaces it by one that names its options.</summary>
+    public string MemoryRemedy { get; set; } =
+        "lower BatchSize, raise GradientAccumulation, or use MixedPrecision, ActivationCheckpointing or ShardedDataParallel";
+
+    /// <inheritdoc cref="StepBatch.LossRead"/>
+    public Action<double>? LossRead { get; set; }
+
     public OptimizerBinding Optimizer { get; }
 
     public Strategy Strategy { get; set; } = new SingleProcess();

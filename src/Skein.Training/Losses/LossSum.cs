@@ -56,9 +56,10 @@ public readonly record struct LossSum(Tensor Sum, double Weight)
         Tensor flat = labels.reshape(-1);
         Tensor sum = nn.functional.cross_entropy(output.reshape(-1, output.shape[^1]), flat, classWeights, ignoredLabel, nn.Reduction.Sum);
         using DisposeScope scope = NewDisposeScope();
-        Tensor counted = flat[flat.ne(ignoredLabel)];
-        double weight = classWeights is null ? counted.numel() : classWeights.index_select(0, counted).sum(ScalarType.Float64).ToDouble();
-        return new LossSum(sum, weight);
+        Tensor known = PinnedMemory.PreferHost(labels);
+        if (classWeights is null) return new LossSum(sum, known.ne(ignoredLabel).sum().ToInt64());
+        Tensor weights = PinnedMemory.PreferHost(classWeights), counted = known.masked_select(known.ne(ignoredLabel));
+        return new LossSum(sum, weights.index_select(0, PinnedMemory.Upload(counted, weights.device)).sum(ScalarType.Float64).ToDouble());
     }
 }
 

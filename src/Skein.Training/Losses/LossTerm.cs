@@ -40,6 +40,9 @@ internal readonly record struct LossTerm(Tensor Loss, double? Weight, Tensor? La
         }
     }
 
+    /// <summary>Returns the term without its graph, outside any dispose scope. The caller disposes its tensors.</summary>
+    public LossTerm Keep() => new(Loss.detach().reshape(-1).DetachFromDisposeScope(), Weight, Labels?.detach().DetachFromDisposeScope());
+
     /// <summary>The tensor in single precision at least: losses are not computed in half.</summary>
     public static Tensor Wide(Tensor tensor) => tensor.dtype is ScalarType.BFloat16 or ScalarType.Float16 ? tensor.to(float32) : tensor;
 }

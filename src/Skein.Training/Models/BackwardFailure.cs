@@ -11,6 +11,20 @@ internal sealed class BackwardFailure
 {
     private Exception? first;
 
+    /// <summary>The cause of this thread's last <see cref="Abort"/>, which the step throws in place of autograd's error.</summary>
+    [field: ThreadStatic]
+    public static ExceptionDispatchInfo? Aborted { get; set; }
+
+    /// <summary>
+    /// Ends the backward pass from a function that cannot even allocate a gradient. Autograd refuses the returned scalar as the gradient of
+    /// any input with dimensions.
+    /// </summary>
+    public static Tensor Abort(Exception error)
+    {
+        Aborted = ExceptionDispatchInfo.Capture(error);
+        return zeros([], float32, CPU);
+    }
+
     /// <summary>Returns the failures of a model's modules, each once.</summary>
     public static IReadOnlyList<BackwardFailure> Of(nn.Module model) =>
         [.. model.modules().Prepend(model).OfType<IRunsInBackward>().Select(static module => module.Failure).Distinct()];

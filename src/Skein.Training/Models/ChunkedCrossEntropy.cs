@@ -45,7 +45,8 @@ public static class ChunkedCrossEntropy
         }
 
         using DisposeScope scope = NewDisposeScope();
-        Tensor flat = labels.flatten(), learned = flat.ne(Ignored).nonzero().flatten();
+        Tensor flat = labels.flatten(), learned = PinnedMemory.PreferHost(flat).ne(Ignored).nonzero().flatten();
+        learned = PinnedMemory.Upload(learned, flat.device);
         isRunning = true;
         try
         {
@@ -69,7 +70,7 @@ public static class ChunkedCrossEntropy
     {
         if (output.dim() > 0) return LossSum.CrossEntropy(output, labels);
         using DisposeScope scope = NewDisposeScope();
-        return new(output, labels.ne(Ignored).sum().ToInt64());
+        return new(output, PinnedMemory.PreferHost(labels).ne(Ignored).sum().ToInt64());
     }
 
     private static Tensor Sum(Linear projection, Tensor rows, Tensor labels)
@@ -130,8 +131,14 @@ public static class ChunkedCrossEntropy
         {
             // In place, since a gradient may be as large as the embedding, and a trainer runs each graph backward once.
             List<Tensor> gradients = ctx.get_saved_variables();
-            double scale = grad_output.ToDouble();
-            foreach (Tensor gradient in gradients) gradient.mul_(scale);
+            // With a dimension, the scale is not rounded to the type of a half-precision gradient.
+            using Tensor? onGpu = grad_output.device_type == DeviceType.CUDA ? grad_output.view(1) : null;
+            foreach (Tensor gradient in gradients)
+            {
+                if (onGpu is null) gradient.mul_(grad_output.ToDouble());
+                else gradient.mul_(onGpu);
+            }
+
             return [.. gradients, null!];
         }
     }

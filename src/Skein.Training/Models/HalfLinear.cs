@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Reflection;
+using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics.X86;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -97,6 +98,8 @@ public static class HalfLinear
     // Its arguments are the input, the weight if that is trained, and the layer.
     private sealed class Function : autograd.SingleTensorFunction<Function>
     {
+        private const string IsTrained = "is trained";
+
         // The engine has taken the previous gradient by now; its dispose scope would keep it until the end of the pass.
         [ThreadStatic]
         private static Tensor? handedOver;
@@ -106,12 +109,30 @@ public static class HalfLinear
         public override Tensor forward(autograd.AutogradContext ctx, params object[] vars)
         {
             var layer = (Linear)vars[^1];
-            if (vars.Length > 2) ctx.save_for_backward([(Tensor)vars[0]]);
+            if (vars.Length > 2)
+            {
+                ctx.save_for_backward([(Tensor)vars[0]]);
+                ctx.save_data(IsTrained, true);
+            }
+
             ctx.save_data(nameof(Linear), layer);
             return Product((Tensor)vars[0], layer.weight);
         }
 
         public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
+        {
+            try
+            {
+                return Gradients(ctx, grad_output);
+            }
+            catch (ExternalException error)
+            {
+                Tensor refused = BackwardFailure.Abort(error);
+                return ctx.get_data(IsTrained) is null ? [refused, null!] : [refused, refused, null!];
+            }
+        }
+
+        private static List<Tensor> Gradients(autograd.AutogradContext ctx, Tensor grad_output)
         {
             handedOver?.Dispose();
             using DisposeScope scope = NewDisposeScope();

@@ -9,7 +9,7 @@ namespace Skein.Training.Optimizers;
 /// <see cref="DataParallel"/> all ranks apply the same update and stay bitwise equal.
 /// </summary>
 /// <remarks>
-/// Its own <see cref="step"/> is fused: for float32 and float64 parameters on the CPU it makes one pass over memory instead of ten. A
+/// Its own <see cref="step"/> is fused: on a GPU, or in float32 or float64, it makes one pass over memory instead of ten. A
 /// <see cref="Trainer"/> and <see cref="Strategy"/> fuse TorchSharp's SGD, Adam and AdamW in the same way. Not thread-safe.
 /// </remarks>
 public sealed class DistributedAdam : AdamW

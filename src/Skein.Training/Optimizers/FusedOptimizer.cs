@@ -58,7 +58,19 @@ internal sealed class FusedOptimizer : IParallelBody
         }
     }
 
-    private static FusedSettings? SettingsOf(OptimizerOptions options) => options switch
+    /// <summary>Counts a parameter's step and creates a missing momentum buffer. Returns its state's tensors and step number.</summary>
+    public static (Tensor? First, Tensor? Second, long Step) Advance(Parameter parameter, TorchState state, FusedSettings settings) =>
+        state switch
+        {
+            Adam.State adam => (adam.exp_avg, adam.exp_avg_sq, ++adam.step),
+            AdamW.State adam => (adam.exp_avg, adam.exp_avg_sq, ++adam.step),
+            SGD.State sgd when settings.Beta1 != 0 =>
+                (sgd.momentum_buffer ??= zeros_like(parameter, requires_grad: false).DetachFromDisposeScope(), null, 0),
+            _ => (null, null, 0),
+        };
+
+    /// <summary>Returns a parameter group's settings; null if they cannot be fused.</summary>
+    public static FusedSettings? SettingsOf(OptimizerOptions options) => options switch
     {
         SGD.Options { maximize: false, dampening: 0 } sgd => new(
             sgd.nesterov == true ? FusedRule.NesterovSgd : FusedRule.Sgd, sgd.LearningRate!.Value, sgd.weight_decay!.Value,
@@ -81,7 +93,8 @@ internal sealed class FusedOptimizer : IParallelBody
         if (type != typeof(SGD) && type != typeof(Adam) && type != typeof(AdamW) && type != typeof(DistributedAdam)) return false;
         try
         {
-            if (!TryCollect((OptimizerHelper)optimizer) || !Covers(scaled)) return false;
+            if (!TryCollect((OptimizerHelper)optimizer)) return factor == 1 && GpuOptimizer.TryStep((OptimizerHelper)optimizer);
+            if (!Covers(scaled)) return false;
             scale = factor;
             IntraOpThreads.Run(this, AdvanceStates());
             return true;
@@ -162,14 +175,7 @@ internal sealed class FusedOptimizer : IParallelBody
         for (int i = 0; i < updates.Count; i++)
         {
             ref ParameterUpdate update = ref CollectionsMarshal.AsSpan(updates)[i];
-            (Tensor? first, Tensor? second, update.Step) = owners[i].State switch
-            {
-                Adam.State adam => (adam.exp_avg, adam.exp_avg_sq, ++adam.step),
-                AdamW.State adam => (adam.exp_avg, adam.exp_avg_sq, ++adam.step),
-                SGD.State sgd when update.Settings.Beta1 != 0 =>
-                    (sgd.momentum_buffer ??= zeros_like(owners[i].Parameter, requires_grad: false).DetachFromDisposeScope(), null, 0),
-                _ => ((Tensor?)null, (Tensor?)null, 0L),
-            };
+            (Tensor? first, Tensor? second, update.Step) = Advance(owners[i].Parameter, owners[i].State, update.Settings);
             update.First = first is null ? 0 : BorrowedTensor.Address(first);
             update.Second = second is null ? 0 : BorrowedTensor.Address(second);
             elements += update.Length;

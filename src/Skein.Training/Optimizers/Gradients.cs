@@ -1,6 +1,7 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Training.LibTorch;
+using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -9,15 +10,30 @@ namespace Skein.Training.Optimizers;
 /// <summary>Operations on the gradients of several parameters. A missing gradient counts as zero.</summary>
 internal static class Gradients
 {
-    public static void Scale(IEnumerable<Parameter> parameters, double scale)
+    public static void Scale(IReadOnlyList<Parameter> parameters, double scale)
     {
         if (scale == 1) return;
+        if (AreOnGpu(parameters))
+        {
+            using DisposeScope scope = NewDisposeScope();
+            Foreach.Scale(Of(parameters), scale);
+            return;
+        }
+
         using var noGradient = no_grad();
         foreach (Parameter parameter in parameters)
         {
             using Tensor? gradient = parameter.grad;
             gradient?.mul_(scale);
         }
+    }
+
+    /// <summary>Limits every element's absolute value, like <c>clip_grad_value_</c>.</summary>
+    public static void Clamp(IReadOnlyList<Parameter> parameters, double limit)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        if (AreOnGpu(parameters)) Foreach.Clamp(Of(parameters), limit);
+        else nn.utils.clip_grad_value_(parameters, limit);
     }
 
     /// <summary>Copies the gradients as float32, one after the other, to host memory. A missing gradient becomes zeros.</summary>
@@ -46,12 +62,47 @@ internal static class Gradients
         }
     }
 
-    public static double SquaredNorm(IEnumerable<Parameter> parameters) => parameters.Sum(SquaredNorm);
+    public static double SquaredNorm(IEnumerable<Parameter> parameters) =>
+        SquaredNorm(parameters.Select(static parameter => (parameter.grad, 1.0)));
 
-    public static double SquaredNorm(Parameter parameter)
+    /// <summary>
+    /// Returns the weighted sum of squared norms, for which the host waits once on a GPU. Disposes the tensors that enumerating creates.
+    /// </summary>
+    public static double SquaredNorm(IEnumerable<(Tensor? Gradient, double Weight)> parts)
     {
-        using Tensor? gradient = parameter.grad;
-        using Tensor? norm = gradient?.norm();
-        return Math.Pow(norm?.ReadNumber() ?? 0, 2);
+        using DisposeScope scope = NewDisposeScope();
+        List<(Tensor, double)>? onGpu = null;
+        double sum = 0;
+        foreach ((Tensor? gradient, double weight) in parts)
+        {
+            if (gradient is null) continue;
+            // An alias, because the enumerator may dispose its tensor when it moves on.
+            if (gradient.device_type != DeviceType.CUDA) sum += weight * Math.Pow(gradient.norm().ReadNumber(), 2);
+            else if (gradient.numel() > 0) (onGpu ??= []).Add((gradient.alias(), weight));
+        }
+
+        return onGpu is null ? sum : sum + SquaredNormOnDevice(onGpu).ReadNumber();
     }
+
+    /// <summary>Returns the same sum for one or more gradients as a float64 scalar on their GPU, without waiting.</summary>
+    public static Tensor SquaredNormOnDevice(IReadOnlyList<(Tensor Gradient, double Weight)> parts)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Tensor? sum = null;
+        foreach (var alike in parts.GroupBy(static part => Foreach.KindOf(part.Gradient)))
+        {
+            Tensor[] gradients = [.. alike.Select(static part => part.Gradient)];
+            var norms = (Tensor)ScriptedOperators.Call("norms", gradients, (int)promote_types(alike.Key.Type, float32));
+            Tensor weights = PinnedMemory.Upload(tensor(alike.Select(static part => part.Weight).ToArray(), float64, CPU), norms.device);
+            Tensor own = weights.mul_(norms).mul_(norms).sum();
+            sum = sum?.add_(own.to(sum.device)) ?? own;
+        }
+
+        return sum!.MoveToOuterDisposeScope();
+    }
+
+    private static bool AreOnGpu(IReadOnlyList<Parameter> parameters) => parameters is [{ device_type: DeviceType.CUDA }, ..];
+
+    private static Tensor[] Of(IEnumerable<Parameter> parameters) =>
+        [.. parameters.Select(static parameter => parameter.grad).OfType<Tensor>()];
 }

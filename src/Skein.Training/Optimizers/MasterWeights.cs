@@ -1,3 +1,4 @@
+using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -27,21 +28,28 @@ internal sealed class MasterWeights : IDisposable
     /// <summary>Moves the gradients to the copies.</summary>
     public void TakeGradients()
     {
+        using DisposeScope scope = NewDisposeScope();
+        List<Tensor> targets = [], sources = [];
         foreach ((Parameter half, Parameter master) in masters)
         {
-            using Tensor? gradient = half.grad;
-            using Tensor? wide = gradient?.to(float32);
-            master.grad = wide;
+            Tensor? gradient = half.grad;
             half.grad = null;
+            if (gradient is { device_type: DeviceType.CUDA })
+            {
+                sources.Add(gradient);
+                targets.Add(master.grad = empty_like(gradient, float32));
+                continue;
+            }
+
+            master.grad = gradient?.to(float32);
+            gradient?.Dispose();
         }
+
+        if (targets.Count > 0) Foreach.Copy([.. targets], [.. sources]);
     }
 
     /// <summary>Rounds the copies into the parameters.</summary>
-    public void Give()
-    {
-        using var noGradient = no_grad();
-        foreach ((Parameter half, Parameter master) in masters) half.copy_(master);
-    }
+    public void Give() => Foreach.Copy([.. masters.Keys], [.. masters.Values]);
 
     /// <summary>Overwrites <paramref name="wide"/> where <paramref name="narrow"/> is no longer what it rounds to.</summary>
     public static void TakeChanges(Tensor wide, Tensor narrow)

@@ -9,6 +9,7 @@ namespace Skein.Training;
 /// <summary>This rank's share of one global batch, as micro-batches that a <see cref="Strategy"/> runs one after the other.</summary>
 public abstract class StepBatch
 {
+    private readonly List<(LossTerm Term, double Factor, double Count)> unread = [];
     private double ownLosses;
     private double ownWeight;
 
@@ -49,6 +50,9 @@ public abstract class StepBatch
 
     /// <summary>Scales the loss before each backward pass; null unless training in float16.</summary>
     internal LossScaler? Scaler { get; init; }
+
+    /// <summary>Called with each micro-batch's loss once the host has read it, before the update.</summary>
+    internal Action<double>? LossRead { get; init; }
 
     /// <summary>True if this rank wants the training to end after this step.</summary>
     public bool StopRequested => Requests != ControlRequests.None;
@@ -102,7 +106,9 @@ public abstract class StepBatch
     /// Returns what outputs of micro-batch <paramref name="index"/> add to <paramref name="scale"/> times the global mean loss, counted in
     /// <see cref="Weight"/>.
     /// </summary>
-    /// <returns>What to run backward from, and its value; both 0 beyond the micro-batches.</returns>
+    /// <returns>
+    /// What to run backward from, and its value; both 0 beyond the micro-batches. A GPU's value is left to <see cref="ReadLosses"/>.
+    /// </returns>
     /// <exception cref="InvalidOperationException">The loss is a mean over labels of which none counts.</exception>
     internal (Tensor Part, double Value) Part(Tensor output, Tensor labels, int index, double scale) =>
         Part(LossOf(output, labels), index, scale);
@@ -120,13 +126,45 @@ public abstract class StepBatch
             Weight += factor;
         }
 
-        double value = factor > 0 ? term.Value : 0;
+        double value = 0, scaled = factor * (Scaler?.Scale ?? 1);
+        // Anomaly detection needs the loss while it still knows the micro-batch.
+        if (factor > 0 && term.Loss.device_type == DeviceType.CUDA && Anomalies is null) unread.Add((term.Keep(), factor, counts));
+        else if (factor > 0) value = Record(term, counts);
+        return (scaled == 1 ? term.Loss : term.Loss * scaled, factor * value);
+    }
+
+    /// <summary>Returns the sum of the values that are still on a GPU. The host waits once, after all passes are queued.</summary>
+    /// <exception cref="InvalidOperationException">A loss is a mean over labels of which none counts.</exception>
+    internal double ReadLosses()
+    {
+        if (unread.Count == 0) return 0;
+        using DisposeScope scope = NewDisposeScope();
+        Tensor losses = stack(unread.Select(static part => part.Term.Loss)).cpu();
+        double sum = unread.Select((part, at) => part.Factor * Record(part.Term with { Loss = losses[at] }, part.Count)).Sum();
+        DropLosses();
+        return sum;
+    }
+
+    private void DropLosses()
+    {
+        foreach ((LossTerm term, _, _) in unread)
+        {
+            term.Loss.Dispose();
+            term.Labels?.Dispose();
+        }
+
+        unread.Clear();
+    }
+
+    private double Record(LossTerm term, double counts)
+    {
+        double value = term.Value;
+        LossRead?.Invoke(value);
         if (!double.IsFinite(value)) Anomalies?.EndByLoss();
         OwnLossIsFinite &= double.IsFinite(value);
         ownLosses += term.Weight is null ? value * counts : value;
         ownWeight += counts;
-        double scaled = factor * (Scaler?.Scale ?? 1);
-        return (scaled == 1 ? term.Loss : term.Loss * scaled, factor * value);
+        return value;
     }
 
     /// <summary>Opens the scope of a forward pass and its loss; null without mixed precision.</summary>
@@ -163,6 +201,7 @@ public abstract class StepBatch
         }
 
         DenseGradients.Make(Trained);
+        total += ReadLosses();
         if (Slowdown > 1) Thread.Sleep(Stopwatch.GetElapsedTime(begin) * (Slowdown - 1));
         Clock?.Enter(StepPhase.Other);
         return (float)total;
@@ -178,5 +217,9 @@ public abstract class StepBatch
     internal double? OwnLoss => ownWeight > 0 ? ownLosses / ownWeight : null;
 
     /// <summary>Forgets the last step.</summary>
-    private protected void Restart() => (Weight, OwnLossIsFinite, ownLosses, ownWeight) = (0, true, 0, 0);
+    private protected void Restart()
+    {
+        (Weight, OwnLossIsFinite, ownLosses, ownWeight) = (0, true, 0, 0);
+        DropLosses();
+    }
 }

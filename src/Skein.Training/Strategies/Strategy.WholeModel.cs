@@ -35,6 +35,6 @@ public abstract partial class Strategy
             model.named_parameters().Select(static entry => (entry.name, (Tensor)entry.parameter));
 
         public double SquaredGradientNorm(Func<Parameter, double> weight) =>
-            strategy.Trained.Sum(parameter => weight(parameter) * Gradients.SquaredNorm(strategy.OptimizedOf(parameter)));
+            Gradients.SquaredNorm(strategy.Trained.Select(parameter => (strategy.OptimizedOf(parameter).grad, weight(parameter))));
     }
 }

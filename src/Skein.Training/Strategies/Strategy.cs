@@ -3,6 +3,7 @@ using Skein.Collectives;
 using Skein.Collectives.Recording;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
 using Skein.Training.Telemetry;
 using TorchSharp;
@@ -117,6 +118,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         Prepare(model, this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));
         Trained = ModelParameters.Trainable(model);
         this.model = model;
+        if (Trained.Count > 0) BackwardThread.UseCaller(Trained[0]);
         // An inner strategy has only a part of the model.
         if (CompleteGradients is not null) return;
         // A custom training loop runs its first forward pass before any step has seeded the GPU.
@@ -254,7 +256,13 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     {
         step.Owner = this;
         LoopCheck.OnStep(isCustom: false);
-        if (Trained.Count > 0) DeviceGenerator.Reseed(Trained[0]);
+        if (Trained.Count > 0)
+        {
+            DeviceGenerator.Reseed(Trained[0]);
+            BackwardThread.UseCaller(Trained[0]);
+        }
+
+        BackwardFailure.Aborted = null;
         // The passes of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : probe;
         step.Probe?.Begin();
@@ -265,6 +273,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         catch
         {
             IsConsistent &= !step.HasChanged;
+            BackwardFailure.Aborted?.Throw();
             throw;
         }
         finally

@@ -184,11 +184,8 @@ public class TrainingStep
         }
 
         // If float16 gradients have overflowed, every rank skips the update.
-        if (scaler?.Update(double.IsFinite(Owner.Layout.SquaredGradientNorm(static _ => 1))) != false)
-        {
-            Optimize(divisor > 0 ? 1 / divisor : 1);
-        }
-
+        double? squaredNorm = scaler is null ? null : Owner.Layout.SquaredGradientNorm(static _ => 1);
+        if (scaler?.Update(double.IsFinite(squaredNorm!.Value)) != false) Optimize(divisor > 0 ? 1 / divisor : 1, squaredNorm);
         batch?.Clock?.Enter(before);
         return agreed;
     }
@@ -197,20 +194,20 @@ public class TrainingStep
     /// Clips and updates. The factors of normalization and clipping are collected in <paramref name="scale"/>, so that the gradients are
     /// multiplied only once, during the update.
     /// </summary>
-    private void Optimize(double scale)
+    private void Optimize(double scale, double? squaredNorm)
     {
         if (AdjustGradients is not null || MaxValue is not null)
         {
             Gradients.Scale(updated, scale);
-            scale = 1;
+            (scale, squaredNorm) = (1, null);
             AdjustGradients?.Invoke();
-            if (MaxValue is { } value) nn.utils.clip_grad_value_(updated, value);
+            if (MaxValue is { } value) Gradients.Clamp(updated, value);
         }
 
         if (MaxNorm is not null || MeasuresNorm)
         {
-            GradientNorm = scale * Math.Sqrt(
-                Owner.DividesParameters ? Owner.Layout.SquaredGradientNorm(static _ => 1) : Gradients.SquaredNorm(updated));
+            squaredNorm ??= Owner.DividesParameters ? Owner.Layout.SquaredGradientNorm(static _ => 1) : Gradients.SquaredNorm(updated);
+            GradientNorm = scale * Math.Sqrt(squaredNorm.Value);
             // As in clip_grad_norm_, a NaN norm makes every gradient NaN.
             if (MaxNorm is { } limit) scale *= Math.Min(1, limit / (GradientNorm.Value + 1e-6));
         }

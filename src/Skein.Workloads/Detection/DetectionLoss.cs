@@ -102,8 +102,8 @@ internal sealed class DetectionLoss
         Tensor quality = label.eq(arange(logits.shape[2], float32, logits.device)) * overlap.detach();
         Tensor entropy = nn.functional.binary_cross_entropy_with_logits(logits, quality, reduction: nn.Reduction.None);
         Tensor scoreLoss = (entropy * (logits.sigmoid() - quality).square() * label.ne(Ignored)).sum([0, 1]);
-        scoreLoss = (scoreLoss * tensor(classWeights, device: logits.device)).sum();
-        return new(scoreLoss + (BoxLossWeight * boxLoss), weight.sum([1, 2]).clamp_min(1).sum().item<float>());
+        scoreLoss = (scoreLoss * PinnedMemory.Upload(tensor(classWeights), logits.device)).sum();
+        return new(scoreLoss + (BoxLossWeight * boxLoss), PinnedMemory.PreferHost(weight).sum([1, 2]).clamp_min(1).sum().item<float>());
 
         static Tensor Area(Tensor sides) => sides.narrow(2, 0, 1) * sides.narrow(2, 1, 1);
     }

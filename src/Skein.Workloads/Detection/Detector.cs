@@ -1,4 +1,5 @@
 using Skein.Data.Detection;
+using Skein.Training;
 using Skein.Workloads.Images;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;
@@ -80,8 +81,9 @@ internal sealed class Detector : Layer
 
         var middles = new float[rows * columns * 2];
         for (int at = 0; at < rows * columns; at++) (middles[2 * at], middles[(2 * at) + 1]) = (at % columns + 0.5f, at / columns + 0.5f);
-        Tensor raw = ByCell(boxes), cell = tensor(new[] { 1f / columns, 1f / rows }, device: input.device);
-        Tensor center = raw.narrow(2, 0, 2) + tensor(middles, [rows * columns, 2], device: input.device);   // [n, cells, 2], in cells
+        Tensor raw = ByCell(boxes), cell = PinnedMemory.Upload(tensor(new[] { 1f / columns, 1f / rows }), input.device);
+        // [n, cells, 2], in cells
+        Tensor center = raw.narrow(2, 0, 2) + PinnedMemory.Upload(tensor(middles, [rows * columns, 2]), input.device);
         Tensor half = raw.narrow(2, 2, 2).clamp_max(LargestLogSize).exp() * 2;
         return cat([(center - half) * cell, (center + half) * cell, ByCell(classes)], 2);
 

@@ -1,5 +1,6 @@
 using System.Collections;
 using System.Numerics;
+using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -71,7 +72,8 @@ internal sealed class SequenceDataset : Dataset<(Tensor Features, Tensor Labels)
         }
 
         long[] shape = [samples.Length, length];
-        return (tensor(inputs, isPacked ? [samples.Length, planes, length] : shape, device: device), tensor(labels, shape, device: device));
+        Tensor ids = tensor(inputs, isPacked ? [samples.Length, planes, length] : shape);
+        return (PinnedMemory.Upload(ids, device), PinnedMemory.Upload(tensor(labels, shape), device));
     }
 
     protected internal override EpochOrder Shuffle(long seed, int epoch) =>

@@ -1,4 +1,5 @@
 using Skein.Data.Preprocessing;
+using Skein.Training;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
@@ -59,7 +60,7 @@ internal sealed class Constant(Tensor value) : IDisposable
     private readonly Tensor value = value.DetachFromDisposeScope();
 
     /// <summary>Returns the tensor on the device of <paramref name="other"/>.</summary>
-    public Tensor On(Tensor other) => other.device_type == value.device_type ? value : value.to(other.device);
+    public Tensor On(Tensor other) => other.device_type == value.device_type ? value : PinnedMemory.Upload(value, other.device);
 
     public void Dispose() => value.Dispose();
 }

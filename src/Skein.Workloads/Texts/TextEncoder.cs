@@ -1,5 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Data.Texts;
+using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Workloads.Pretrained;
@@ -120,9 +121,9 @@ internal sealed class TextDataset : Dataset<(Tensor Features, Tensor Labels)>
         long[] rows = samples.ToArray();
         (long[] values, int length) = TextEncoder.Pad(Array.ConvertAll(rows, row => texts.Tokens[row]), fixedLength);
         Tensor labels = texts.Target.IsClassification
-            ? tensor(Array.ConvertAll(rows, row => (long)texts.Values[row]), device: device)
-            : tensor(Array.ConvertAll(rows, row => texts.Target.Standardize(texts.Values[row])), device: device);
-        return (tensor(values, [rows.Length, 3, length], device: device), labels);
+            ? tensor(Array.ConvertAll(rows, row => (long)texts.Values[row]))
+            : tensor(Array.ConvertAll(rows, row => texts.Target.Standardize(texts.Values[row])));
+        return (PinnedMemory.Upload(tensor(values, [rows.Length, 3, length]), device), PinnedMemory.Upload(labels, device));
     }
 
     protected internal override EpochOrder Shuffle(long seed, int epoch) =>

@@ -17,12 +17,14 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     private readonly ModuleList<nn.Module<Tensor, Tensor>> layers;
     private readonly RotaryPositions?[] rotaries;
     private readonly int? shortContext;
+    private readonly bool isDecoder;
 
     internal Gpt(GptConfiguration shape)
         : base(nameof(Gpt))
     {
         shape.Validate();
         (rotaries, shortContext) = (RotariesOf(shape), shape.Rotary?.LongRope?.Context);
+        isDecoder = shape.Encoder is null;
         Embedding tokens = Embedding(shape, shape.Vocabulary);
         layers = nn.ModuleList<nn.Module<Tensor, Tensor>>(
         [
@@ -41,6 +43,7 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     public override Tensor forward(Tensor input)
     {
         using var scope = NewDisposeScope();
+        using IDisposable? packed = isDecoder ? PackedExamples.Share(input) : null;
         Tensor states = input.alias();
         foreach (nn.Module<Tensor, Tensor> layer in layers)
         {
@@ -177,7 +180,7 @@ internal sealed class InputLayer : nn.Module<Tensor, Tensor>
         Tensor? packed = input.shape is [_, 2, _] ? input.select(1, 1) : null;
         Tensor vectors = tokens.call(packed is null ? input : input.select(1, 0));
         if (shape.WidensWeights) vectors = vectors.to(float32);
-        if (shape.EmbeddingScale != 1) vectors *= tensor(shape.EmbeddingScale, vectors.dtype, vectors.device);
+        if (shape.EmbeddingScale != 1) vectors *= tensor(shape.EmbeddingScale, vectors.dtype, CPU);
         if (positions is not null) vectors += positions.call(packed ?? arange(start, end, int64, input.device));
         vectors = dropout.call(vectors);
         return (packed is null ? vectors : MaskedStates.Join(vectors, starts.call(packed.eq(0)).unsqueeze(2))).MoveToOuterDisposeScope();

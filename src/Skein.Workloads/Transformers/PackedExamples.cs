@@ -1,4 +1,5 @@
 using System.Numerics;
+using Skein.Training;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
@@ -9,16 +10,20 @@ namespace Skein.Workloads.Language;
 /// </summary>
 internal sealed class PackedExamples
 {
+    [ThreadStatic]
+    private static PackedExamples? shared;
+
     private readonly List<(long Count, long Length)> groups = [];
 
     // The token of each slot of the groups, whose examples are padded on the right; and the slot of each token.
     private readonly Tensor tokens, slots;
 
     /// <param name="starts">1 at the first token of each example and otherwise 0, [n, t]. Every row starts with an example.</param>
-    public PackedExamples(Tensor starts)
+    /// <param name="device">The model's device.</param>
+    private PackedExamples(Tensor starts, Device device)
     {
         long total = starts.numel();
-        long[] firsts = starts.flatten().nonzero().flatten().cpu().data<long>().ToArray();
+        long[] firsts = starts.cpu().flatten().nonzero().flatten().data<long>().ToArray();
         long[] positions = new long[total], slotOf = new long[total];
         List<long> tokenOf = [];
         IEnumerable<(long First, long Length)> examples = firsts.Zip([.. firsts.Skip(1), total], static (at, end) => (at, end - at));
@@ -33,12 +38,26 @@ internal sealed class PackedExamples
             }
         }
 
-        (tokens, slots) = (tensor(tokenOf.ToArray(), device: starts.device), tensor(slotOf, device: starts.device));
-        Positions = tensor(positions, starts.shape, device: starts.device);
+        (tokens, slots) = (PinnedMemory.Upload(tensor(tokenOf.ToArray()), device), PinnedMemory.Upload(tensor(slotOf), device));
+        Positions = PinnedMemory.Upload(tensor(positions, starts.shape), device);
     }
 
     /// <summary>Each token's position in its example, [n, t].</summary>
     public Tensor Positions { get; }
+
+    /// <summary>Returns the examples that begin at the ones of <paramref name="starts"/> [n, t].</summary>
+    public static PackedExamples Of(Tensor starts) => shared ?? new(starts, starts.device);
+
+    /// <summary>
+    /// If a model's input is packed and on a GPU, finds its examples once for all layers on this thread, until the result is disposed.
+    /// Otherwise the host would wait for each layer's mask.
+    /// </summary>
+    public static IDisposable? Share(Tensor input)
+    {
+        if (input is not { device_type: TorchSharp.DeviceType.CUDA, shape: [_, 2, _] }) return null;
+        shared = new(PinnedMemory.PreferHost(input).select(1, 1).eq(0), input.device);
+        return new Core.OnDispose(static () => shared = null);
+    }
 
     /// <summary>Applies a causal attention, which never reads the padding, to each example alone.</summary>
     /// <param name="queries">[n, t, heads, d].</param>

@@ -1,3 +1,4 @@
+using Skein.Training;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
@@ -29,7 +30,9 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
     {
         using var scope = NewDisposeScope();
         long[] shape = heads.shape;
-        long end = packed is not null && scheme?.LongRope is not null ? packed.max().item<long>() + 1 : start + shape[1];
+        long end = packed is not null && scheme?.LongRope is not null
+            ? PinnedMemory.PreferHost(packed).max().item<long>() + 1
+            : start + shape[1];
         Tensor single = (width < headWidth ? heads.narrow(3, 0, width) : heads).to(float32), table = For(end, heads);
         table = packed is null ? table.narrow(0, start, shape[1]) : table.index_select(0, packed.flatten()).unflatten(0, packed.shape);
         Tensor turned = scheme is null

@@ -49,7 +49,7 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
         {
             (input, Tensor mask) = MaskedStates.Split(input);
             input = input.contiguous();
-            if (shape.Encoder is null) packed = new(mask.detach().squeeze(2));
+            if (shape.Encoder is null) packed = PackedExamples.Of(mask.detach().squeeze(2));
             else visible = mask.gt(0).transpose(1, 2).unsqueeze(1);      // [n, 1, 1, t]
         }
 

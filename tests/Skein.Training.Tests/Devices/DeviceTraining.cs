@@ -25,7 +25,18 @@ internal sealed record DeviceTraining(Func<nn.Module<Tensor, Tensor>> Model, InM
 
     public Action<StepInfo>? StepCompleted { get; init; }
 
-    public nn.Module<Tensor, Tensor> CreateModel(int rank) => Models.Seeded(1, Model).to(DeviceOf(rank));
+    /// <summary>Called after each step with the device of the rank.</summary>
+    public Action<Device, StepInfo>? Observe { get; init; }
+
+    /// <summary>Changes a model once it is on its device.</summary>
+    public Action<nn.Module>? Adapt { get; init; }
+
+    public nn.Module<Tensor, Tensor> CreateModel(int rank)
+    {
+        nn.Module<Tensor, Tensor> model = Models.Seeded(1, Model).to(DeviceOf(rank));
+        Adapt?.Invoke(model);
+        return model;
+    }
 
     public Trainer CreateTrainer(Strategy strategy, nn.Module<Tensor, Tensor> model) =>
         new(model, static parameters => optim.SGD(parameters, 0.05, momentum: 0.9), Loss)
@@ -34,7 +45,7 @@ internal sealed record DeviceTraining(Func<nn.Module<Tensor, Tensor>> Model, InM
             BatchSize = BatchSize,
             GradientAccumulation = Accumulation,
             Checkpoints = Checkpoints,
-            StepCompleted = StepCompleted,
+            StepCompleted = StepCompleted + (step => Observe?.Invoke(model.parameters().First().device, step)),
         };
 
     /// <summary>Trains on each of several in-process ranks.</summary>

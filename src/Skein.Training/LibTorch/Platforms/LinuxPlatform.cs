@@ -24,6 +24,21 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
 
     public override string FileName(string library) => $"lib{library}.so";
 
+    /// <summary>conda-forge's builds need the newer libstdc++ beside them, but .NET has already loaded the system's.</summary>
+    public override nint Load(string path)
+    {
+        const string runtime = "libstdc++.so.6";
+        string own = Path.Join(Path.GetDirectoryName(path), runtime);
+        try
+        {
+            return base.Load(path);
+        }
+        catch (DllNotFoundException e) when (e.Message.Contains($"{runtime}: version", StringComparison.Ordinal) && File.Exists(own))
+        {
+            throw new DllNotFoundException($"{path} needs a newer libstdc++ than the system's: set LD_PRELOAD={own}", e);
+        }
+    }
+
     /// <summary>With GCC 12's libstdc++ (Debian 12, Ubuntu 22.04), loads a rewritten copy from the user's cache folder.</summary>
     public override (nint Handle, string Path) LoadBinding(string path)
     {

@@ -85,7 +85,7 @@ internal sealed class StageRun(
         batch.Clock?.Enter(StepPhase.Other);
         Accumulation.Sums.Give();
         exchange.Flush();
-        return loss;
+        return loss + batch.ReadLosses();
     }
 
     private int ChunkOf(PipelineOperation operation) => (operation.Chunk * place.Stages) + place.Stage;

@@ -3,6 +3,7 @@ using Skein.Collectives;
 using Skein.Collectives.Memory;
 using Skein.Training.Checkpointing;
 using Skein.Training.LibTorch;
+using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -200,16 +201,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
     {
-        using DisposeScope scope = NewDisposeScope();
-        Span<double> sum = [0];
-        foreach (ShardedUnit unit in units)
-        {
-            foreach ((Parameter parameter, Tensor gradient) in unit.Shard.GradientParts())
-            {
-                sum[0] += weight(parameter) * Math.Pow(gradient.norm().ReadNumber(), 2);
-            }
-        }
-
+        IEnumerable<(Parameter Parameter, Tensor Gradient)> parts = units.SelectMany(static unit => unit.Shard.GradientParts());
+        Span<double> sum = [Gradients.SquaredNorm(parts.Select(part => ((Tensor?)part.Gradient, weight(part.Parameter))))];
         Group.AllReduce(sum);
         return sum[0];
     }

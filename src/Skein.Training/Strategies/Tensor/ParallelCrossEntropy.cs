@@ -35,7 +35,7 @@ internal sealed class ParallelCrossEntropy : autograd.SingleTensorFunction<Paral
                 + $"Int64[{string.Join(", ", logits.shape.SkipLast(1))}], not {labels.dtype}[{string.Join(", ", labels.shape)}]");
         }
 
-        using Tensor counts = labels.ne(Ignored);
+        using Tensor counts = PinnedMemory.PreferHost(labels).ne(Ignored);
         long count = counts.sum().ToInt64();
         return (apply(logits, new Call(region, labels, vocabulary, logits.shape, average ? count : 1)), count);
     }
@@ -48,8 +48,7 @@ internal sealed class ParallelCrossEntropy : autograd.SingleTensorFunction<Paral
         using DisposeScope scope = NewDisposeScope();
         Tensor logits = ((Tensor)vars[0]).flatten(0, -2);                                              // [p, V / T]
         Tensor ignored = call.Labels.flatten().eq(Ignored);                                            // [p]
-        (Tensor labels, Tensor elsewhere) = new VocabularyPart(collectives, call.Vocabulary).Locate(
-            call.Labels.flatten().masked_fill(ignored, 0));
+        (Tensor labels, Tensor elsewhere) = new VocabularyPart(collectives, call.Vocabulary).Locate(call.Labels.flatten(), Ignored);
         Tensor largest = logits.amax(1);                                                               // [p]
         collectives.AllReduceInPlace(largest, ReduceOperation.Max);
         Tensor exponentials = logits - largest.unsqueeze(1);

@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -76,7 +77,15 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
     public Tensor RunBackward(Tensor output, Func<Tensor, Tensor> compute, long[] shape)
     {
         Tensor? gradient = null;
-        if (!failure.Run(() => gradient = compute(output))) gradient = zeros(shape, output.dtype, output.device);
+        try
+        {
+            if (!failure.Run(() => gradient = compute(output))) gradient = zeros(shape, output.dtype, output.device);
+        }
+        catch (ExternalException error)
+        {
+            gradient = BackwardFailure.Abort(error);
+        }
+
         // The engine has references of its own to what it was given before; dispose scopes would hold all of it until the end of the pass.
         handedOver?.Dispose();
         if (!ReferenceEquals(gradient, output)) output.Dispose();

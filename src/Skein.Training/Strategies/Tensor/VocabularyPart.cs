@@ -12,10 +12,14 @@ internal readonly struct VocabularyPart(TensorCollectives collectives, long voca
     public long Length { get; } = EvenParts.Length(vocabulary, collectives.WorldSize, collectives.Rank);
 
     /// <summary>The ids counted from the first one here, 0 for those of other ranks, and which these are.</summary>
+    /// <param name="ids">Ids in the whole vocabulary.</param>
+    /// <param name="ignored">An id outside the vocabulary that is treated as 0.</param>
     /// <exception cref="ArgumentOutOfRangeException">An id is not in the vocabulary; the same on all ranks.</exception>
-    public (Tensor Local, Tensor Elsewhere) Locate(Tensor ids)
+    public (Tensor Local, Tensor Elsewhere) Locate(Tensor ids, long? ignored = null)
     {
-        (long smallest, long largest) = ids.numel() == 0 ? (0, 0) : (ids.min().ToInt64(), ids.max().ToInt64());
+        Tensor known = PinnedMemory.PreferHost(ids);
+        if (ignored is { } id) (ids, known) = (ids.masked_fill(ids.eq(id), 0), known.masked_fill(known.eq(id), 0));
+        (long smallest, long largest) = ids.numel() == 0 ? (0, 0) : (known.min().ToInt64(), known.max().ToInt64());
         if (smallest < 0 || largest >= vocabulary)
         {
             throw new ArgumentOutOfRangeException(

@@ -1,0 +1,63 @@
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training.LibTorch;
+
+/// <summary>Calls the operators of LibTorch that TorchSharp does not wrap. Thread-safe.</summary>
+/// <remarks>
+/// They go through TorchScript, because LibTorch's C function <c>torch_call_dispatcher</c> cannot pass a <c>Scalar</c>, and prints an
+/// error instead of returning its text.
+/// </remarks>
+internal static class ScriptedOperators
+{
+    private const string Source = """
+        def copy(targets: List[Tensor], sources: List[Tensor]):
+            torch._foreach_copy_(targets, sources)
+
+        def scale(tensors: List[Tensor], factor: float):
+            torch._foreach_mul_(tensors, factor)
+
+        def clamp(tensors: List[Tensor], limit: float):
+            torch._foreach_clamp_min_(tensors, -limit)
+            torch._foreach_clamp_max_(tensors, limit)
+
+        def norms(tensors: List[Tensor], dtype: int) -> Tensor:
+            return torch.stack(torch._foreach_norm(tensors, 2, dtype))
+
+        def sgd(values: List[Tensor], gradients: List[Tensor], buffers: List[Tensor], rate: float, decay: float, momentum: float,
+                nesterov: bool):
+            torch._fused_sgd_(values, gradients, buffers, lr=rate, weight_decay=decay, momentum=momentum, dampening=0.0,
+                              nesterov=nesterov, maximize=False, is_first_step=False)
+
+        def adam(values: List[Tensor], gradients: List[Tensor], means: List[Tensor], squares: List[Tensor], steps: Tensor, rate: float,
+                 decay: float, beta1: float, beta2: float, eps: float, decoupled: bool):
+            if decoupled:
+                torch._fused_adamw_(values, gradients, means, squares, [], steps.unbind(), lr=rate, weight_decay=decay, beta1=beta1,
+                                    beta2=beta2, eps=eps, amsgrad=False, maximize=False)
+            else:
+                torch._fused_adam_(values, gradients, means, squares, [], steps.unbind(), lr=rate, weight_decay=decay, beta1=beta1,
+                                   beta2=beta2, eps=eps, amsgrad=False, maximize=False)
+
+        def version(tensor: Tensor) -> int:
+            return -1 if torch.is_inference(tensor) else torch._version(tensor)
+
+        """;
+
+    private static readonly Lazy<jit.CompilationUnit> Unit = new(static () => jit.compile(Source.ReplaceLineEndings("\n")));
+
+    /// <summary>Calls a function of the script without gradients. The arguments are tensors, arrays of them, numbers or flags.</summary>
+    public static object Call(string function, params ReadOnlySpan<object> arguments)
+    {
+        using var noGradient = no_grad();
+        // TorchSharp would convert a double to a Scalar that a finalizer may free during the call.
+        object[] held = Array.ConvertAll(arguments.ToArray(), static argument => argument is double number ? number.ToScalar() : argument);
+        try
+        {
+            return Unit.Value.invoke(function, held);
+        }
+        finally
+        {
+            foreach (object argument in held) (argument as Scalar)?.Dispose();
+        }
+    }
+}

@@ -1,0 +1,31 @@
+using Skein.Training.LibTorch;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests.Devices;
+
+/// <summary>The counters of <c>tests/simulated-gpu.cpp</c>, for one of its devices.</summary>
+internal sealed class SimulatedGpu(int index)
+{
+    public Device Device { get; } = new(DeviceType.CUDA, index);
+
+    public long Waits => Count(index, 0);
+
+    public long Launches => Count(index, 1);
+
+    public long BytesInUse => Count(index, 2);
+
+    public long Allocations => Count(index, 3);
+
+    public long PinnedUploads => Count(index, 4);
+
+    public static void SkipUnlessLoaded() =>
+        Assert.SkipWhen(NativeLibTorch.FindExport(new("simulatedCount")) == 0, "./test gpu runs this class on simulated GPUs");
+
+    /// <summary>Makes the device run out of memory after that many more allocations; -1 lifts the limit.</summary>
+    public unsafe void FillAfter(long allocations) =>
+        ((delegate* unmanaged<int, long, void>)NativeLibTorch.FindExport(new("simulatedFillAfter")))(index, allocations);
+
+    private static unsafe long Count(int device, int counter) =>
+        ((delegate* unmanaged<int, int, long>)NativeLibTorch.FindExport(new("simulatedCount")))(device, counter);
+}
