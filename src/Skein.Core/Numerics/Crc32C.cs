@@ -43,6 +43,27 @@ internal static class Crc32C
         return ~sum;
     }
 
+    /// <summary>Returns the checksum of two runs of bytes, given that of each and the length of the second.</summary>
+    public static uint Join(uint first, uint second, long length)
+    {
+        // Multiplies by x to the number of bits that follow, by repeated squaring of x^8.
+        for (uint power = 1u << 23; length > 0; length >>= 1, power = Multiply(power, power))
+        {
+            if ((length & 1) == 1) first = Multiply(first, power);
+        }
+
+        return first ^ second;
+
+        static uint Multiply(uint left, uint right)
+        {
+            uint product = 0;
+            for (; left != 0; left <<= 1, right = TimesX(right)) product ^= (left >> 31) * right;
+            return product;
+        }
+    }
+
+    private static uint TimesX(uint value) => (value >> 1) ^ ((value & 1) * 0x82F63B78);
+
     // Used once in a process, it would be over before the runtime has seen that it is worth compiling well.
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static uint OfThree(ReadOnlySpan<ulong> words, uint first)
@@ -69,7 +90,7 @@ internal static class Crc32C
     private static uint Past(int words)
     {
         uint power = 1u << 31;
-        for (int bit = 33; bit < words * 64; bit++) power = (power >> 1) ^ ((power & 1) * 0x82F63B78);
+        for (int bit = 33; bit < words * 64; bit++) power = TimesX(power);
         return power;
     }
 }

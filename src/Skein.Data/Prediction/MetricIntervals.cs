@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Data.Preprocessing;
 
@@ -9,16 +10,17 @@ namespace Skein.Data.Prediction;
 /// time if rows are dependent. Not thread-safe.
 /// </summary>
 /// <param name="target">What the model predicts.</param>
-/// <param name="rows">The number of rows that will be added. Of very many, only a sample is kept.</param>
+/// <param name="rows">The number of rows that all processes will add. Of very many, only a sample is kept.</param>
 /// <param name="blocks">The result of <see cref="RowKeys.Blocks"/> for them.</param>
-internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks)
+/// <param name="owners">The processes that each have consecutive ones of the blocks, which makes this collective; or null.</param>
+internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, ReadingGroup? owners = null)
 {
     private const int MostScores = 400_000, FewestRows = 1000;
     private const double Normal = 1.959964;
 
     private readonly int interval = 1 + (rows / Math.Max(FewestRows, MostScores / target.Width));
-    // One group says nothing about the next, but its rows still give a lower bound of the uncertainty.
-    private readonly byte[]? dependent = blocks?.Length == rows && blocks.Distinct().Count() > 1 ? blocks : null;
+    private readonly byte[]? dependent = AreUsable(blocks ?? [], rows, owners ?? ReadingGroup.Alone) ? blocks : null;
+    private readonly long firstRow = owners?.Starts(blocks?.Length ?? 0)[owners.Rank] ?? 0;
     private List<float> scores = [];
     private List<(double Truth, int Decision, int Block)> kept = [];
 
@@ -36,7 +38,8 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks)
             ulong random = ValidationSplit.Mix((ulong)indices[i]);
             if ((random >> 32) % (ulong)interval != 0) continue;
             ReadOnlySpan<float> row = predictions.Slice(i * target.Width, target.Width);
-            int block = dependent?[indices[i]] ?? (int)((rows <= RowKeys.UnitBlocks ? (ulong)indices[i] : random) % RowKeys.UnitBlocks);
+            int block = dependent?[indices[i] - firstRow]
+                ?? (int)((rows <= RowKeys.UnitBlocks ? (ulong)indices[i] : random) % RowKeys.UnitBlocks);
             scores.AddRange(row);
             kept.Add((truth[i], target.IsClassification ? target.Decide(row) : 0, block));
         }
@@ -46,10 +49,7 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks)
     public OrderedDictionary<string, double[]> Around(IReadOnlyDictionary<string, double> metrics)
     {
         int[] present = [.. kept.Select(static row => row.Block).Distinct().Order()];
-        int[] scored = target.Labels.Count == 2 ? [target.PositiveClass] : [.. Enumerable.Range(0, target.Labels.Count)];
-        (float[] Scores, int[] Rows)[] orders = Array.ConvertAll(scored, Ranked);
-        Dictionary<string, double>[] without = Array.ConvertAll(
-            present, block => target.IsClassification ? ClassMetrics(block, scored, orders) : NumberMetrics(block));
+        Dictionary<string, double>[] without = target.IsClassification ? ClassMetrics(present) : NumberMetrics(present);
         double quantile = StudentQuantile(present.Length - 1);
         int units = dependent is null || present.Length == RowKeys.UnitBlocks ? kept.Count * interval : present.Length;
         var intervals = new OrderedDictionary<string, double[]>();
@@ -97,6 +97,10 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks)
     /// <summary>Returns the interval of a share of independent rows.</summary>
     public static double[] OfShare(double share, long rows) => Wilson(share, rows, Normal);
 
+    // One group says nothing about the next, but its rows still give a lower bound of the uncertainty.
+    private static bool AreUsable(byte[] blocks, int rows, ReadingGroup owners) =>
+        owners.Starts(blocks.Length)[^1] == rows && owners.Concat(blocks.Distinct().ToArray()).Distinct().Count() > 1;
+
     private static double VarianceOf(double[] withoutEachBlock)
     {
         (double mean, int blocks) = (withoutEachBlock.DefaultIfEmpty().Average(), withoutEachBlock.Length);
@@ -127,68 +131,92 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks)
 
     private int RarestClass() => interval * kept.CountBy(static row => row.Truth).Select(static one => one.Value).DefaultIfEmpty().Min();
 
-    /// <summary>Returns the rows by their score for a class, highest first, with the negated scores.</summary>
-    private (float[] Scores, int[] Rows) Ranked(int label)
+    /// <summary>Returns the rows by their score for a class, highest first.</summary>
+    private (byte Block, byte IsOfClass, bool EndsTie)[] Ranked(int label)
     {
-        int[] order = [.. Enumerable.Range(0, kept.Count)];
-        float[] keys = Array.ConvertAll(order, row => -scores[(row * target.Width) + label]);
+        var keys = new float[kept.Count];
+        var ranked = new (byte Block, byte IsOfClass, bool EndsTie)[keys.Length];
+        int[] order = [.. Enumerable.Range(0, keys.Length)];
+        for (int row = 0, width = target.Width; row < keys.Length; row++) keys[row] = -scores[(row * width) + label];
         Array.Sort(keys, order);
-        return (keys, order);
-    }
-
-    private Dictionary<string, double> NumberMetrics(int skipped)
-    {
-        var residuals = default(Evaluation.Residuals);
-        for (int row = 0; row < kept.Count; row++)
+        for (int i = 0; i < ranked.Length; i++)
         {
-            if (kept[row].Block != skipped) residuals.Add(scores[row], kept[row].Truth);
+            (double truth, _, int block) = kept[order[i]];
+            ranked[i] = ((byte)block, (byte)(truth == label ? 1 : 0), i + 1 == keys.Length || keys[i + 1] != keys[i]);
         }
 
-        return new(residuals.Metrics());
+        return ranked;
+    }
+
+    /// <summary>Returns the metrics without each of the blocks in turn.</summary>
+    private Dictionary<string, double>[] NumberMetrics(int[] present)
+    {
+        var ofBlocks = new Evaluation.Residuals[present.LastOrDefault() + 1];
+        for (int row = 0; row < kept.Count; row++) ofBlocks[kept[row].Block].Add(scores[row], kept[row].Truth);
+        return Array.ConvertAll(present, skipped => new Dictionary<string, double>(
+            ofBlocks.Where((_, block) => block != skipped).DefaultIfEmpty().Aggregate(Evaluation.Residuals.Merge).Metrics()));
     }
 
     // Not through Evaluation, which would hash and sort all scores again for each block.
-    private Dictionary<string, double> ClassMetrics(int skipped, int[] scored, (float[] Scores, int[] Rows)[] orders)
+    private Dictionary<string, double>[] ClassMetrics(int[] present)
     {
-        double[] actual = new double[target.Width], predicted = new double[target.Width], right = new double[target.Width];
+        int[] scored = target.Labels.Count == 2 ? [target.PositiveClass] : [.. Enumerable.Range(0, target.Labels.Count)];
+        (byte, byte, bool)[][] orders = Array.ConvertAll(scored, Ranked);
+        int all = present.LastOrDefault() + 1;
+        var counts = new (int Actual, int Predicted, int Right)[all + 1, target.Width];
         foreach ((double truth, int decision, int block) in CollectionsMarshal.AsSpan(kept))
         {
-            if (block == skipped) continue;
-            actual[(int)truth]++;
-            predicted[decision]++;
-            if (decision == truth) right[decision]++;
+            Count(block, (int)truth, decision);
+            Count(all, (int)truth, decision);
         }
 
-        double count = actual.Sum();
-        (double Auc, double Precision)[] areas =
-        [
-            .. scored.Index().Where(one => actual[one.Item] > 0 && actual[one.Item] < count)
-                .Select(one => Areas(orders[one.Index], one.Item, skipped)),
-        ];
-        return new()
+        return Array.ConvertAll(present, Without);
+
+        void Count(int block, int truth, int decision)
         {
-            ["accuracy"] = right.Sum() / count,
-            ["auc"] = areas.Sum(static area => area.Auc) / areas.Length,
-            ["average_precision"] = areas.Sum(static area => area.Precision) / areas.Length,
-            ["f1"] = scored.Where(label => actual[label] + predicted[label] > 0)
-                .Select(label => 2 * right[label] / (actual[label] + predicted[label])).DefaultIfEmpty(0).Average(),
-        };
+            counts[block, truth].Actual++;
+            counts[block, decision].Predicted++;
+            if (decision == truth) counts[block, decision].Right++;
+        }
+
+        Dictionary<string, double> Without(int skipped)
+        {
+            double[] actual = Rest(static one => one.Actual), predicted = Rest(static one => one.Predicted);
+            double[] right = Rest(static one => one.Right);
+            double count = actual.Sum();
+            (double Auc, double Precision)[] areas =
+            [
+                .. scored.Index().Where(one => actual[one.Item] > 0 && actual[one.Item] < count)
+                    .Select(one => Areas(orders[one.Index], skipped)),
+            ];
+            return new()
+            {
+                ["accuracy"] = right.Sum() / count,
+                ["auc"] = areas.Sum(static area => area.Auc) / areas.Length,
+                ["average_precision"] = areas.Sum(static area => area.Precision) / areas.Length,
+                ["f1"] = scored.Where(label => actual[label] + predicted[label] > 0)
+                    .Select(label => 2 * right[label] / (actual[label] + predicted[label])).DefaultIfEmpty(0).Average(),
+            };
+
+            double[] Rest(Func<(int Actual, int Predicted, int Right), double> part) =>
+                [.. Enumerable.Range(0, target.Width).Select(label => part(counts[all, label]) - part(counts[skipped, label]))];
+        }
     }
 
-    private (double Auc, double Precision) Areas((float[] Scores, int[] Rows) order, int label, int skipped)
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private static (double Auc, double Precision) Areas((byte, byte, bool)[] ranked, int skipped)
     {
-        double found = 0, wrong = 0, foundBefore = 0, wrongBefore = 0, auc = 0, precision = 0;
-        ReadOnlySpan<(double Truth, int Decision, int Block)> all = CollectionsMarshal.AsSpan(kept);
-        for (int i = 0; i < all.Length; i++)
+        long found = 0, wrong = 0, foundBefore = 0, wrongBefore = 0, twiceAuc = 0;
+        double precision = 0;
+        foreach ((byte block, byte isOfClass, bool endsTie) in ranked)
         {
-            (double truth, _, int block) = all[order.Rows[i]];
-            if (block != skipped) (found, wrong) = truth == label ? (found + 1, wrong) : (found, wrong + 1);
-            if (i + 1 < all.Length && order.Scores[i + 1] == order.Scores[i]) continue;
-            auc += (wrong - wrongBefore) * (found + foundBefore) / 2;
-            if (found > foundBefore) precision += (found - foundBefore) * found / (found + wrong);
+            if (block != skipped) (found, wrong) = (found + isOfClass, wrong + 1 - isOfClass);
+            if (!endsTie) continue;
+            twiceAuc += (wrong - wrongBefore) * (found + foundBefore);
+            precision += (double)((found - foundBefore) * found) / Math.Max(1, found + wrong);
             (foundBefore, wrongBefore) = (found, wrong);
         }
 
-        return (auc / found / wrong, precision / found);
+        return (twiceAuc / 2.0 / found / wrong, precision / found);
     }
 }

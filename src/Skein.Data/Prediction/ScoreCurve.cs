@@ -1,3 +1,4 @@
+using System.Numerics;
 using System.Runtime.InteropServices;
 using Skein.Data.Preprocessing;
 
@@ -24,9 +25,23 @@ internal sealed class ScoreCurve(int capacity)
     /// <summary>Adds the rows of the other processes. The result does not depend on how the rows were divided.</summary>
     public void Merge(ReadingGroup peers)
     {
-        (uint, (long, long))[] all = peers.Concat([.. counts.Select(one => (one.Key << shift, one.Value))]);
-        (counts, positives, negatives, shift) = ([], 0, 0, peers.Concat(shift).Max());
-        foreach ((uint bits, (long, long) rows) in all) Add(bits, rows);
+        // Each process first merges some of the scores, so that none receives more than about the capacity. Possible ties go to one.
+        int coarsest = 32 - BitOperations.Log2((uint)capacity);
+        var byOwner = Entries().ToLookup(entry => peers.OwnerOf(ValidationSplit.Mix(entry.Bits >> coarsest)));
+        (uint, (long, long))[][] parts = [.. Enumerable.Range(0, peers.Size).Select(rank => byOwner[rank].ToArray())];
+        shift = peers.Concat(shift).Max();
+        Refill(peers.Exchange(parts).SelectMany(static part => part));
+        for (int agreed = peers.Concat(shift).Max(); shift < agreed;) Coarsen();
+        while (peers.Concat(counts.Count).Sum() > capacity) Coarsen();
+        Refill(peers.Concat(Entries().ToArray()));
+
+        IEnumerable<(uint Bits, (long, long) Rows)> Entries() => counts.Select(one => (one.Key << shift, one.Value));
+
+        void Refill(IEnumerable<(uint, (long, long))> entries)
+        {
+            (counts, positives, negatives, sorted) = ([], 0, 0, null);
+            foreach ((uint bits, (long, long) rows) in entries) Add(bits, rows);
+        }
     }
 
     /// <summary>Returns the area under the ROC curve and the average precision, as scikit-learn defines them.</summary>
@@ -61,12 +76,14 @@ internal sealed class ScoreCurve(int capacity)
     {
         (positives, negatives, sorted) = (positives + added.Positives, negatives + added.Negatives, null);
         Add(counts, bits >> shift, added);
-        for (; counts.Count > capacity; shift++)
-        {
-            Dictionary<uint, (long, long)> coarser = new(capacity + 1);
-            foreach ((uint key, (long, long) count) in counts) Add(coarser, key >> 1, count);
-            counts = coarser;
-        }
+        while (counts.Count > capacity) Coarsen();
+    }
+
+    private void Coarsen()
+    {
+        Dictionary<uint, (long, long)> coarser = new(counts.Count);
+        foreach ((uint key, (long, long) count) in counts) Add(coarser, key >> 1, count);
+        (counts, shift) = (coarser, shift + 1);
     }
 
     private (uint[], (long, long)[]) Sort()

@@ -1,5 +1,4 @@
 using Skein.Collectives;
-using Skein.Data;
 using Skein.Training;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -8,19 +7,20 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Fits the preprocessing and the model of one fold in this process alone, and predicts the fold's rows.</summary>
+/// <summary>Fits the preprocessing and the model of one fold, alone or with a group, and predicts the fold's rows.</summary>
 internal static class FoldFit
 {
     /// <exception cref="UsageException">The fold's training rows are not enough to learn from.</exception>
-    public static async Task<FoldResult> RunAsync(TrainOptions job, int fold, Device device, CancellationToken cancellationToken)
+    public static async Task<FoldResult> RunAsync(
+        TrainOptions job, int fold, ProcessGroup? group, Device device, CancellationToken cancellationToken)
     {
         TrainOptions options = (job.Unsized ?? job) with { StrategyKind = SingleTraining.Kind, WorldSize = 1, Compression = null };
-        options = await WorkerData.LoadAsync(JobResolver.PrepareData(options, fold: fold), cancellationToken);
+        options = await WorkerData.LoadAsync(JobResolver.PrepareData(options, group, fold), cancellationToken);
         using TaskData data = options.Data!;
         using nn.Module<Tensor, Tensor> model = data.CreateModel(options.Model).to(device);
         (double? length, double? loss) = options.Network is null
-            ? (await LearnAsync(options, model, cancellationToken), null)
-            : await TrainAsync(options, model, cancellationToken);
+            ? (await LearnAsync(options, model, group, cancellationToken), null)
+            : await TrainAsync(options, model, group, cancellationToken);
         if (!double.IsFinite(loss ?? 0))
         {
             throw new UsageException(
@@ -29,7 +29,8 @@ internal static class FoldFit
 
         if (options.Precision == "bf16") model.to(ScalarType.Float32);
         model.eval();
-        return FoldResult.Of(new(data, data.Describe(options.Model), model, ReadingGroup.Alone), loss, length);
+        var context = new ScoreContext(data, data.Describe(options.Model), model, SharedReading.Of(group));
+        return FoldResult.Of(context, loss, length, OutOfFold.IntervalOf(job.Data!));
     }
 
     /// <summary>Returns the number of steps in a <see cref="FoldResult.Length"/> of 1: for a network, those of all epochs.</summary>
@@ -37,7 +38,7 @@ internal static class FoldFit
         options.Network is null ? 1 : options.Epochs * ((options.Data!.Rows + options.BatchSize - 1L) / options.BatchSize);
 
     private static async Task<(double? Length, double? Loss)> TrainAsync(
-        TrainOptions options, nn.Module<Tensor, Tensor> model, CancellationToken cancellationToken)
+        TrainOptions options, nn.Module<Tensor, Tensor> model, ProcessGroup? group, CancellationToken cancellationToken)
     {
         TrainingData data = options.Data!.Splits!;
         if (options.Precision == "bf16") DeferredWeights.Cast(model, ScalarType.BFloat16);
@@ -45,6 +46,7 @@ internal static class FoldFit
         using GradualPruning? pruning = options.Spec.Sparsity is { } sparsity ? new(sparsity) : null;
         var trainer = new Trainer(model, parameters => OptimizerChoice.Create(options, parameters), options.Workload.Objective)
         {
+            Strategy = group is null ? new SingleProcess() : new DataParallel(group),
             BatchSize = options.BatchSize,
             GradientAccumulation = options.GradientAccumulation,
             MaxSteps = options.Spec.MaxSteps,
@@ -71,14 +73,16 @@ internal static class FoldFit
         }
     }
 
-    private static async Task<double?> LearnAsync(TrainOptions options, nn.Module<Tensor, Tensor> model, CancellationToken stopping)
+    private static async Task<double?> LearnAsync(
+        TrainOptions options, nn.Module<Tensor, Tensor> model, ProcessGroup? group, CancellationToken stopping)
     {
-        await using ProcessGroup alone = (await ProcessGroup.CreateInProcessAsync(1))[0];
-        using ILearner learner = options.Task.Fit(new(options.Data!, model, alone, null, stopping));
+        await using ProcessGroup? alone = group is null ? (await ProcessGroup.CreateInProcessAsync(1))[0] : null;
+        using ILearner learner = options.Task.Fit(new(options.Data!, model, group ?? alone!, null, stopping));
         for (long step = 0; !learner.IsFinished && step < (options.Spec.MaxSteps ?? long.MaxValue); step++)
         {
             learner.Step();
-            stopping.ThrowIfCancellationRequested();
+            bool[] stops = SharedReading.Of(group).Concat(stopping.IsCancellationRequested);
+            if (stops.Contains(true)) throw new OperationCanceledException(stopping);
         }
 
         return learner.IsFinished ? learner.KeptSteps : null;

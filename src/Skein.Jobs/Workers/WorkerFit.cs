@@ -19,7 +19,6 @@ internal abstract class WorkerFit : IAsyncDisposable
     protected WorkerFit(Worker worker, JoinedStrategy job)
     {
         (Worker, Job) = (worker, job);
-        if (Scorers is { } peers) Usage.Refusing(Usage.IsBadData, () => Data.CheckSame(peers));
         bool hasRun = Options.Strategy.HasRunDirectory, isMain = worker.RankIn(job) == 0, ownsRun = hasRun && isMain;
         if (isMain && !worker.IsSuccessor && job.Notice is { } notice) Messages.Inform(notice);
         string? run = hasRun ? Options.RunDirectory ?? RunFiles.LauncherDirectory : null;
@@ -113,6 +112,11 @@ internal abstract class WorkerFit : IAsyncDisposable
         Worker worker, Action<nn.Module<Tensor, Tensor>>? adapt, Func<Worker, JoinedStrategy, T> create,
         CancellationToken cancellationToken)
     {
+        if (worker is { Group.WorldSize: > 1, Options.Data: { Options.Data.Length: > 0 } data })
+        {
+            Usage.Refusing(Usage.IsBadData, () => data.CheckSame(SharedReading.Of(worker.Group)));
+        }
+
         (TrainOptions options, OutOfFold? folds) = (worker.Options, await CrossValidation.RunAsync(worker, cancellationToken));
         nn.Module<Tensor, Tensor> model = options.Data!.CreateModel(options.Model, options.Strategy.Embedding).to(worker.Device);
         JoinedStrategy? job = null;

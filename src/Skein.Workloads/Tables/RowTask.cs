@@ -42,7 +42,7 @@ internal abstract class RowTask : LearningTask
 
     protected static TaskTraits TraitsOf(string name, string summary, params string[] own) => new(name, summary)
     {
-        Options = [.. TaskOptions.OfTables, .. TaskOptions.OfSplits, "--window", .. own],
+        Options = [.. TaskOptions.OfTables, .. TaskOptions.OfSplits, "--window", "--local-data", .. own],
         PreprocessingKind = TablePreprocessor.Kind,
         ExportedInput = ExportedInput.Table,
     };
@@ -50,22 +50,22 @@ internal abstract class RowTask : LearningTask
     /// <summary>Checks the options of the table, and returns the function that reads, splits and encodes it.</summary>
     protected Func<EncodedTable> Opening(TaskOptions options, NumberFeatures numbers = NumberFeatures.Scaled)
     {
-        ReadingGroup group = options.SkipBadRows ? ReadingGroup.Alone : options.Group;
-        Func<PreparedTable> prepare =
-            options.PreparingTable((table, task) => new PreparedTable(table, task with { Group = group, Numbers = numbers }));
+        ReadingGroup group = options.Group;
+        Func<PreparedTable> prepare = options.PreparingTable(
+            (table, task) => new PreparedTable(table, task with { Group = group, DividesRows = true, Numbers = numbers }));
         return () => EncodedTable.Open(prepare, new()
         {
             Group = group,
             LocalWorkers = options.Workers.Local,
-            IsReadOnce = Traits.Learner is not null && numbers == NumberFeatures.Raw,
-            IsShared = options.Workers.Total > 1,
+            MayDivide = !options.NeedsAllRows && !options.HasEarlierRules,
+            IsShared = options.Workers.Total > 1 && group.Size == 1,
             // The model's options do not change the rows, so all trials of a study share them.
             Identify = () => JsonSerializer.Serialize<object?[]>(
             [
                 DataVersion.Of(options.Data), options.TestData, options.TestData is null ? null : DataVersion.Of(options.TestData),
                 options.ReadingKey, options.Seed, options.Goal, numbers, options.Target, options.Ignore, options.Column, options.Positive,
                 options.ValidationSplit, options.GroupColumn, options.TimeColumn, options.Folds, options.Fold, options.Window,
-                options.HasFirstRules,
+                options.HasFirstRules, options.HasEarlierRules, options.MostSmallRows, group.HasLocalData,
             ]),
         });
     }

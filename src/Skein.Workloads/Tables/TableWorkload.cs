@@ -51,7 +51,7 @@ public static class TableWorkload
     private static Workload Outline(
         Func<string, nn.Module<Tensor, Tensor>> create, EncodedTable? table = null, InitialModel? initial = null)
     {
-        Hyperparameters defaults = table is null ? Unfitted : DefaultsFor(table.Preprocessor, table.TrainingRows);
+        Hyperparameters defaults = table?.Defaults ?? Unfitted;
         defaults = initial?.Adjust(defaults, table!.Preprocessor.Target.Width) ?? defaults;
         return new Workload
         {
@@ -73,9 +73,9 @@ public static class TableWorkload
     internal static double CosineDecay(double progress) =>
         FinalRate + ((1 - FinalRate) * (1 + Math.Cos(Math.PI * Math.Min(1, progress))) / 2);
 
-    internal static Hyperparameters DefaultsFor(TablePreprocessor preprocessor, long rows)
+    internal static Hyperparameters DefaultsFor(TablePreprocessor preprocessor, long rows, bool growsBatch = false)
     {
-        int batch = SmallestBatch * (rows < 30_000 ? 1 : rows < 300_000 ? 4 : 16);
+        int batch = SmallestBatch * (rows < 30_000 ? 1 : rows < 300_000 ? 4 : rows < 1_000_000 || !growsBatch ? 16 : 64);
         long stepsPerEpoch = (rows + batch - 1) / batch;
         bool hasOnlyTokens = TableModels.HasOnlyTokens(preprocessor);
         int epochs = (int)Math.Clamp((hasOnlyTokens ? TokenSteps : UsualSteps) / stepsPerEpoch, FewestEpochs, MostEpochs);

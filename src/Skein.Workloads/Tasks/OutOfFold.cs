@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 
@@ -9,6 +10,16 @@ namespace Skein.Workloads.Tasks;
 /// <param name="Folds">The result of each fold.</param>
 internal sealed record OutOfFold(string Key, FoldResult[] Folds)
 {
+    private const int MostScores = 1 << 21;
+
+    /// <summary>The folds keep the predictions of one in so many rows.</summary>
+    public int Interval { get; init; } = 1;
+
+    /// <summary>Returns the <see cref="Interval"/> for a job's data. It bounds what every rank holds and the run stores.</summary>
+    public static int IntervalOf(TaskData data) => data.Options.HasEarlierRules
+        ? 1
+        : 1 + ((data.Rows - 1) / Math.Max(TableTask.SmallTableRows, MostScores / data.Splits!.Target!.Width));
+
     public TaskScore Score(Target target, bool isByTime)
     {
         int rows = Folds.Sum(static fold => fold.Rows);
@@ -61,27 +72,38 @@ internal sealed record FoldResult(byte[] Predictions, byte[] Truth, byte[]? Bloc
 
     internal int Rows => Truth.Length / sizeof(double);
 
-    /// <summary>Predicts the rows of a fold in this process.</summary>
+    /// <summary>Predicts the rows of a fold. All of the context's peers call it.</summary>
     /// <param name="context">The fold's model and data.</param>
     /// <param name="loss">Their loss, if a trainer has measured it.</param>
     /// <param name="length">See <see cref="Length"/>.</param>
-    public static FoldResult Of(ScoreContext context, double? loss, double? length)
+    /// <param name="interval">See <see cref="OutOfFold.Interval"/>.</param>
+    public static FoldResult Of(ScoreContext context, double? loss, double? length, int interval)
     {
         (Target target, BatchScorer scorer) = (context.Splits.Target!, TargetScore.ScorerOf(context));
-        (var predictions, var truth) = (new float[context.Rows.Count * target.Width], new double[context.Rows.Count]);
+        (ReadingGroup peers, int width, int first) = (context.Peers, target.Width, context.Rows.Owned.First);
+        List<(long Row, double Truth)> own = [];
+        List<float> scores = [];
         scorer.Predict(context.Rows, target, (rows, predicted, actual) =>
         {
             for (int i = 0; i < rows.Length; i++)
             {
-                Array.Copy(predicted, i * target.Width, predictions, rows[i] * target.Width, target.Width);
-                truth[rows[i]] = actual[i];
+                if (!IsKept(rows[i])) continue;
+                own.Add((rows[i], actual[i]));
+                scores.AddRange(predicted.AsSpan(i * width, width));
             }
         });
+        ((long Row, double Truth)[] kept, float[] all) = (peers.Concat(own.ToArray()), peers.Concat(scores.ToArray()));
+        int[] order = [.. Enumerable.Range(0, kept.Length).OrderBy(at => kept[at].Row)];
+        float[] predictions = [.. order.SelectMany(at => new ArraySegment<float>(all, at * width, width))];
+        double[] truth = Array.ConvertAll(order, at => kept[at].Truth);
+        byte[]? blocks = context.Splits.Split!.Of(RowRole.Test).Blocks()?.Where((_, row) => IsKept(first + row)).ToArray();
         return new(
             [.. MemoryMarshal.AsBytes(predictions.AsSpan())], [.. MemoryMarshal.AsBytes(truth.AsSpan())],
-            context.Splits.Split!.Of(RowRole.Test).Blocks(), loss ?? scorer.Loss!.Value, length)
+            blocks is null ? null : context.Rows.OwnersAmong(peers).Concat(blocks), loss ?? scorer.Loss!.Value, length)
         {
             Importance = context.Options.Fold + 1 == context.Options.Folds ? HeldOutImportance.Of(context) : null,
         };
+
+        bool IsKept(long row) => row == 0 || ValidationSplit.Mix((ulong)row) % (ulong)interval == 0;
     }
 }

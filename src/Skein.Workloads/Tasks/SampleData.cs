@@ -32,9 +32,9 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
         ? new(keys.Times is null ? "group" : "time", keys.HasGroups ? Options.GroupColumn : null)
         : HeldOutRows.Of(Options, HasTestData);
 
-    /// <summary>The rows behind the test metrics. Folds by time score only the later rows.</summary>
+    /// <summary>The rows behind the test metrics. Folds by time score only the later rows, which the ranks find together.</summary>
     public Dataset<(Tensor Features, Tensor Labels)> Scored => Options is { Folds: { } folds, TimeColumn: not null } && IsCrossValidated
-        ? later ??= Splits!.Train.Subset(Splits.Split!.Of(RowRole.Training).ScoredRows(folds, Options.Seed))
+        ? later ??= Splits!.Train.Keep(Splits.Split!.Of(RowRole.Training).ScoredRows(folds, Options.Seed), Options.Group)
         : Splits!.Test;
 
     /// <summary>Whether the test metrics come from the folds, because all rows are trained on.</summary>
@@ -43,9 +43,9 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
     public override void CheckSame(ReadingGroup peers)
     {
         base.CheckSame(peers);
-        uint sum = 0;
+        uint sum = Splits!.Split is null ? Splits.Test.Checksum ?? 0 : 0;
         // Only the rows of a table are cheap to read again.
-        var heldOut = Splits!.Split is null ? [] : new[] { Splits.Test, Splits.Validation?.Data ?? Splits.Test }.Except([Splits.Train]);
+        var heldOut = Splits.Split is null ? [] : new[] { Splits.Test, Splits.Validation?.Data ?? Splits.Test }.Except([Splits.Train]);
         // Divided rows were compared as files.
         heldOut = heldOut.Where(static rows => rows.Division is null);
         foreach (var (rows, batch) in from rows in heldOut from batch in BatchScorer.Share(rows, ReadingGroup.Alone) select (rows, batch))

@@ -39,6 +39,12 @@ internal static class TargetScore
         bool canFold = !data.HasTestData && context.Folds is null && context.Splits.Split is not null;
         string[] scarce = Scarcity(score.Evaluation!, canFold ? "--folds 5 scores more rows" : "add rows");
         score.Doubts = [.. scarce.Select(static text => new Notice(NoticeCode.FewHeldOut, text))];
+        if (context.Folds is { Interval: > 1 and var interval })
+        {
+            string sampled = $"the folds' metrics come from a random one in {interval} of their rows, which bounds the memory";
+            score.Doubts = [new(NoticeCode.ScoreCaveat, sampled), .. score.Doubts];
+        }
+
         score.Importance = folds is null ? HeldOutImportance.Of(context) : folds.Folds[^1].Importance;
         if (data.TestsOnValidation) score.Note = NoteReuse(context.ChoseEpoch, target.Threshold != context.Splits.Target!.Threshold);
         return score;
@@ -46,7 +52,9 @@ internal static class TargetScore
         TaskScore Measure()
         {
             BatchScorer scorer = ScorerOf(context);
-            MetricIntervals? intervals = isTest ? new(target, context.Rows.Count, context.Splits.Split?.Of(RowRole.Test).Blocks()) : null;
+            MetricIntervals? intervals = isTest
+                ? new(target, context.Rows.Count, context.Splits.Split?.Of(RowRole.Test).Blocks(), context.Rows.OwnersAmong(context.Peers))
+                : null;
             return new(scorer.Evaluate(context.Rows, target, intervals)) { Loss = scorer.Loss };
         }
     }

@@ -31,7 +31,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         var samples = new TrainedSamples(data.Rows, HashesOf(data.Splits!.Train, MostKept, static features => features, peers));
         if (data.Options.GroupColumn is null || data.Splits.Split is not { } split) return samples;
         int[] inherited = (data.Options.Initial is { } initial ? Find(initial.Folder)?.Groups : null) ?? [];
-        return samples with { Groups = [.. split.TrainingKeys().Groups.Union(inherited).Order().Take(MostKept)] };
+        return samples with { Groups = [.. SmallestGroups(split.TrainingKeys(), MostKept).Union(inherited).Order().Take(MostKept)] };
     }
 
     public void Write(string directory) =>
@@ -44,6 +44,9 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         const string Unknown = "the initial model has no record of its training rows; if any are held out now, the metrics are too good";
         InitialModel initial = data.Options.Initial!;
         long[] heldOut = HashesOf(data.Scored, MostCompared, data.Task.InputOf(initial), peers);
+        RowKeys? keys = data.Splits!.Split?.Of(data.IsCrossValidated ? RowRole.Training : RowRole.Test);
+        // The last collective call: the hosts may differ in what they have of the earlier run.
+        int[] groups = keys is { HasGroups: true } ? SmallestGroups(keys, MostCompared) : [];
         (TrainedSamples? trained, TaskOptions earlier) = (Find(initial.Folder), TaskOptions.OfRun(initial.Folder));
         if (trained?.ShareOf(heldOut) is >= NotableOverlap and var rows)
         {
@@ -57,10 +60,9 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
 
         // Next month's rows are new, but their customers are not.
         Notice[] notes = trained is null ? [new(NoticeCode.ScoreCaveat, Unknown)] : [];
-        RowKeys? keys = data.Splits!.Split?.Of(data.IsCrossValidated ? RowRole.Training : RowRole.Test);
         if (data.Options.GroupColumn is not { } column || keys is not { HasGroups: true }) return notes;
         bool isSame = NameLookup.Simplify(earlier.GroupColumn ?? "") == NameLookup.Simplify(column);
-        double? share = isSame ? trained?.ShareOfGroups(keys.Groups) : null;
+        double? share = isSame ? trained?.ShareOfGroups(groups) : null;
         string seen = share is null ? "may have been trained on" : $"was trained on about {100 * share:0}% of";
         return share < NotableOverlap ? notes : [.. notes, Warn(
             $"{seen} the held-out groups of '{column}', so the metrics do not show how either model does on new groups: pass rows of "
@@ -68,6 +70,10 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
 
         static Notice Warn(string text) => new(NoticeCode.AlreadyTrained, $"the initial model {text}");
     }
+
+    // Group hashes are random, so the smallest are a sample that does not depend on the ranks.
+    private static int[] SmallestGroups(RowKeys keys, int most) =>
+        [.. keys.Group.Concat(keys.Groups.Order().Take(most).ToArray()).Distinct().Order().Take(most)];
 
     /// <summary>Returns the samples of the run that holds a model folder; null if it has no intact record of them.</summary>
     private static TrainedSamples? Find(string modelFolder)

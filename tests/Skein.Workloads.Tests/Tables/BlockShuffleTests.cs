@@ -23,6 +23,24 @@ public sealed class BlockShuffleTests
         Assert.InRange(first.Zip(Order(count, rowBytes, 1, 0)).Count(static pair => pair.First == pair.Second), 0, 20);
     }
 
+    // A uniform shuffle would give a rank 192 ± 13 rows of a batch.
+    [Theory]
+    [InlineData(50_001, RowBytes)]
+    [InlineData(20_000, 1 << 20)]
+    [InlineData(700_001, 100)]
+    public void Even_order_is_a_permutation_whose_batches_draw_equally_from_eight_ranges(int count, int rowBytes)
+    {
+        long[] order = new long[count], slice = new long[1000];
+        BlockShuffle.Even(count, rowBytes, 1, 0)(0, order);
+
+        Assert.True(order.Order().SequenceEqual(Enumerable.Sequence(0L, count - 1, 1)));
+        Assert.All(order.Chunk(1536), batch => Assert.InRange(batch.CountBy(row => row * 8 / count).Max(static one => one.Value), 1, 202));
+        BlockShuffle.Even(count, rowBytes, 1, 0)(15_000, slice);
+        Assert.Equal(order[15_000..16_000], slice);
+        BlockShuffle.Even(count, rowBytes, 1, 1)(15_000, slice);
+        Assert.InRange(slice.Intersect(order[15_000..16_000]).Count(), 0, 100);
+    }
+
     [Fact]
     public void Starting_in_mid_epoch_gives_the_same_rows_and_reads_no_earlier_block()
     {

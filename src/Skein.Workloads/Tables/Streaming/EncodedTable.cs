@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Skein.Core.Units;
 using Skein.Data;
 using Skein.Data.Preprocessing;
@@ -7,105 +8,130 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Tables;
 
 /// <summary>
-/// A table as a workload needs it: its preprocessing, and the source of its encoded rows. Of the processes that share a cache, the first
-/// reads the table and writes a <see cref="RowFile"/>; the others, and later runs, read only that. The processes of a
-/// <see cref="ReadingGroup"/> first fit the preprocessing together.
+/// A table as a workload needs it: its preprocessing, and the source of this rank's encoded rows. They are encoded straight into memory, or
+/// else into a <see cref="RowFile"/>, which later runs with as many ranks find again.
 /// </summary>
 internal sealed class EncodedTable
 {
     private static readonly string Build = string.Join(
         ' ', new[] { typeof(EncodedTable), typeof(Table), typeof(Quantity) }.Select(static type => type.Module.ModuleVersionId));
 
-    private readonly int[] counts;
-    private readonly Func<RowSink[], CancellationToken, uint> copy;
     private readonly RowFile? streamed;
-    private readonly SplitKeys keys;
+    private readonly ReadingGroup ranks;
+    private readonly RowSource source;
 
-    private EncodedTable(PreparedTable table, Action verify)
-    {
-        (Preprocessor, counts, Report, keys) = (table.Preprocessor, TableDatasets.CountsOf(table), DataReport.Of(table), table.Keys);
-        copy = (sinks, cancellationToken) =>
-        {
-            uint checksum = TableDatasets.Encode(table, sinks, cancellationToken);
-            verify();
-            return checksum;
-        };
-    }
+    private EncodedTable(RowSource source, TableStreaming streaming) =>
+        (this.source, ranks, Report) = (source, streaming.Group, source.Report);
 
-    private EncodedTable(RowFile file, long budget, DataCache cache)
+    private EncodedTable(RowFile file, TableStreaming streaming, long budget, DataCache cache)
+        : this(file.Source, streaming)
     {
-        (Preprocessor, counts, Report, copy, keys) = (file.Preprocessor, file.Counts, file.Report, file.CopyTo, new(file.ReadKeys));
-        if (Bytes <= budget) return;
+        if (source.Bytes <= budget) return;
         streamed = file;
-        Report = Report.With([new(NoticeCode.Streaming, $"streaming {Quantity.FormatBytes(Bytes)} of encoded rows from {cache.Folder}")]);
+        string bytes = Quantity.FormatBytes(source.Splits.Sum(static rows => (long)rows.Count) * RowFile.RowBytes(Preprocessor.Width));
+        Report = Report.With([new(NoticeCode.Streaming, $"streaming {bytes} of encoded rows from {cache.Folder}")]);
     }
 
-    public TablePreprocessor Preprocessor { get; }
+    public TablePreprocessor Preprocessor => source.Preprocessor;
 
-    public int TrainingRows => counts[0];
+    /// <summary>The number of training rows on all ranks.</summary>
+    public int TrainingRows => source.Splits[0].Count;
 
     public DataReport Report { get; }
 
-    private long Bytes => counts.Sum(static rows => (long)rows) * RowFile.RowBytes(Preprocessor.Width);
+    /// <summary>The defaults of a network for these rows.</summary>
+    public Hyperparameters Defaults => TableWorkload.DefaultsFor(Preprocessor, TrainingRows, source.IsLarge);
 
-    /// <summary>Opens the cached rows, or else prepares the table and caches them if they are large or shared.</summary>
+    /// <summary>Opens the cached rows, or else prepares the table and caches them if they are large or shared. Collective.</summary>
     /// <exception cref="InvalidDataException">The data is bad, or changed while it was being read.</exception>
     /// <exception cref="IOException">The table fits neither into memory nor into the cache.</exception>
     public static EncodedTable Open(Func<PreparedTable> prepare, TableStreaming streaming)
     {
-        long budget = streaming.Budget();
-        string? identity = streaming.Identify?.Invoke();
-        // Preprocessing that was fitted together depends on every host's copy of the data.
-        string[] copies = [.. streaming.Group.AllGather(identity ?? Guid.NewGuid().ToString()).Distinct().Order(StringComparer.Ordinal)];
-        string key = $"{Build}\n{string.Join('\n', copies)}";
+        (ReadingGroup group, DataCache cache, long budget) = (streaming.Group, streaming.Cache ?? DataCache.Default, streaming.Budget());
+        string? identity = group.Together(() => streaming.Identify?.Invoke());
+        // The rows depend on every host's data.
+        string key = string.Join('\n', [Build, .. group.AllGather(identity ?? Guid.NewGuid().ToString()).Distinct()]);
+        if (streaming.MayDivide && group.Size > 1) key += $"\nrank {group.Rank} of {group.Size}";
         bool isShared = identity is not null && streaming.IsShared;
-        DataCache cache = streaming.Cache ?? DataCache.Default;
+        using IDisposable? early = isShared && group.Size == 1 ? cache.Reserve(key) : null;
         RowFile? known = RowFile.Find(cache, key);
-        // Before the reservation, and even with the rows in the cache, because the others wait for this process's share.
-        PreparedTable? together = streaming.Group.Size > 1 && streaming.Group.AllGather(known is null).Contains(true) ? prepare() : null;
-        if (known is not null) return new(known, streaming.BudgetForCached(budget), cache);
-        using IDisposable? reservation = isShared ? cache.Reserve(key) : null;
-        if (RowFile.Find(cache, key) is { } added) return new(added, streaming.BudgetForCached(budget), cache);
+        if (!group.Concat(known is null).Contains(true)) return new(known!, streaming, budget, cache);
+        known?.Close();
 
-        PreparedTable table = together ?? prepare();
-        var direct = new EncodedTable(table, Verify);
-        if (direct.Bytes <= budget && !isShared) return direct;
+        PreparedTable table = prepare();
+        var source = RowSource.Of(table, streaming, () => streaming.Identify?.Invoke() == identity);
+        bool fits = !group.Concat(source.Bytes > budget).Contains(true);
+        if (fits && !isShared) return new(source, streaming);
         try
         {
-            using IDisposable? late = isShared ? null : cache.Reserve(key);
-            RowFile file = RowFile.Write(cache, key, table, Verify);
-            if (identity is null) file.Unlink();
-
-            // Returns the readers' buffers to the system; a launcher would otherwise hold them for the whole job.
-            if (direct.Bytes > budget) GC.Collect(GC.MaxGeneration, GCCollectionMode.Aggressive, blocking: true, compacting: true);
-            return new(file, streaming.BudgetForCached(budget), cache);
+            RowFile file = RowFile.Write(cache, key, source, group, isReserved: early is not null, isKept: identity is not null);
+            // Returns the readers' buffers to the system, whose page cache serves the rows from now on.
+            if (!fits) GC.Collect(GC.MaxGeneration, GCCollectionMode.Aggressive, blocking: true, compacting: true);
+            return new(file, streaming, budget, cache);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            return direct.Bytes <= budget
-                ? direct
+            return fits && group.Size == 1
+                ? new(source, streaming)
                 : throw new IOException($"{table.Table.Name} is too large for memory, and cannot be cached: {error.Message}", error);
-        }
-
-        void Verify()
-        {
-            if (streaming.Identify?.Invoke() != identity) throw TableDatasets.Changed();
         }
     }
 
-    /// <summary>Returns the splits. Without test data, the last split that has rows is the test split too.</summary>
+    /// <summary>Returns the splits. Without test data, the last split that has rows is the test split too. Collective.</summary>
     public TrainingData Load(CancellationToken cancellationToken)
     {
-        Dataset<(Tensor Features, Tensor Labels)>?[] splits = streamed is null
-            ? [.. TableDatasets.Load(Preprocessor, counts, sinks => copy(sinks, cancellationToken))]
-            : [.. counts.Select((rows, split) => rows == 0 ? null : streamed.Split(split))];
-        int patience = TableWorkload.Patience(TableWorkload.DefaultsFor(Preprocessor, TrainingRows));
+        using var scope = NewDisposeScope();
+        (int width, bool hasClasses) = (Preprocessor.Width, Preprocessor.Target.IsClassification);
+        (Tensor Features, Tensor Labels)[] memory = streamed is not null
+            ? []
+            : [.. source.Splits.Select(rows => (empty([rows.Held, width], float32), empty([rows.Held], hasClasses ? int64 : float32)))];
+        uint checksum = streamed?.Checksum ?? source.CopyTo(Store, cancellationToken);
+        Dataset<(Tensor Features, Tensor Labels)>?[] splits = [.. source.Splits.Select(DatasetOf)];
+        int patience = TableWorkload.Patience(Defaults);
         splits[0]!.PreprocessingDigest = TableModels.Describe(Preprocessor).DigestPreprocessing();
         return new TrainingData(splits[0]!, splits[^1] ?? splits[0]!)
         {
             Validation = splits[1] is { } heldOut ? new(heldOut) { Patience = patience, MinimumChange = 1e-4, KeepBest = true } : null,
-            Split = keys,
+            Split = new(KeysOf),
             Target = Preprocessor.Target,
         };
+
+        // Through views, because a span cannot cover a tensor of more than 2 GiB.
+        void Store(int split, int first, ReadOnlySpan<float> rows)
+        {
+            int stride = width + 1, count = rows.Length / stride;
+            using Tensor features = memory[split].Features.narrow(0, first, count), labels = memory[split].Labels.narrow(0, first, count);
+            Span<float> values = MemoryMarshal.Cast<byte, float>(features.bytes);
+            Span<byte> targets = labels.bytes;
+            for (int row = 0; row < count; row++) RowFile.Unpack(rows.Slice(row * stride, stride), row, values, targets, hasClasses);
+        }
+
+        Dataset<(Tensor Features, Tensor Labels)>? DatasetOf(RowPlacement rows, int split)
+        {
+            if (rows.Count == 0) return null;
+            StreamedRows? file = streamed?.Split(split);
+            Func<long, int, EpochOrder?> order = OrderOf(rows, RowFile.RowBytes(width), source.IsLarge, file);
+            file?.Order = order;
+            Dataset<(Tensor Features, Tensor Labels)> own = file is not null
+                ? file
+                : new InMemoryDataset(memory[split].Features, memory[split].Labels) { Checksum = checksum, Order = order };
+            return rows.Division is null
+                ? own
+                : new DividedDataset<(Tensor, Tensor)>(own, rows.Division) { Checksum = checksum, Order = order };
+        }
+    }
+
+    private RowKeys KeysOf(RowRole role) => source.Keys.Of(role) with
+    {
+        Group = source.Splits[Math.Min((int)role, source.Splits.Length - 1)].Division is null ? ReadingGroup.Alone : ranks,
+    };
+
+    // The same in memory and streamed, divided or not.
+    private static Func<long, int, EpochOrder?> OrderOf(RowPlacement rows, int rowBytes, bool isEven, StreamedRows? file)
+    {
+        Action<(int, int)[]>? prefetch = file is null ? null : blocks => file.Prefetch(blocks, rows.HeldBy(rows.Division?.Rank ?? 0).First);
+        return (seed, epoch) => isEven
+            ? BlockShuffle.Even(rows.Count, rowBytes, seed, epoch, prefetch)
+            : BlockShuffle.For(rows.Count, rowBytes, seed, epoch, prefetch);
     }
 }

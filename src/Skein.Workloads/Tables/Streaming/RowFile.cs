@@ -7,32 +7,38 @@ using Skein.Data.Preprocessing;
 namespace Skein.Workloads.Tables;
 
 /// <summary>
-/// A table's encoded rows in the <see cref="DataCache"/>: the training, validation and test rows as float32 features followed by the label,
-/// then their <see cref="RowKeys"/>, a JSON footer and its length. Fixed-size rows give every format random access. It needs no version,
-/// because the cache key names the build that wrote it.
+/// A rank's encoded rows in the <see cref="DataCache"/>: the training, validation and test rows as a float32 label followed by the
+/// features, then their <see cref="RowKeys"/>, a JSON footer and its length. Fixed-size rows give every format random access. It needs no
+/// version, because the cache key names the build that wrote it.
 /// </summary>
 internal sealed class RowFile
 {
-    private const int BufferBytes = 1 << 20;
-
     // Dirty pages count against a memory limit, and cannot be reclaimed until they are on disk.
     private const long FlushBytes = 32 << 20;
 
     private readonly FileStream file;
     private readonly Footer footer;
 
-    private RowFile(FileStream file, Footer footer) =>
-        (this.file, this.footer, Preprocessor) = (file, footer, TablePreprocessor.FromJson(footer.Preprocessing));
+    private RowFile(FileStream file, Footer footer)
+    {
+        (this.file, this.footer) = (file, footer);
+        var preprocessor = TablePreprocessor.FromJson(footer.Preprocessing);
+        Source = new(preprocessor, footer.Splits, footer.IsLarge, new(footer.Lines, footer.Notices), new(ReadKeys), CopyTo);
+    }
 
-    public TablePreprocessor Preprocessor { get; }
+    public RowSource Source { get; }
 
-    /// <summary>The number of rows of each split.</summary>
-    public int[] Counts => footer.Counts;
-
-    /// <summary>The table's <see cref="DataReport"/>.</summary>
-    public DataReport Report => new(footer.Lines, footer.Notices);
+    public uint Checksum => footer.Checksum;
 
     public static int RowBytes(int width) => (width + 1) * sizeof(float);
+
+    /// <summary>Copies a row to its place in the memory of a batch, whose labels are int64 classes or float32 numbers.</summary>
+    public static void Unpack(ReadOnlySpan<float> row, int place, Span<float> features, Span<byte> labels, bool hasClasses)
+    {
+        row[1..].CopyTo(features[(place * (row.Length - 1))..]);
+        if (hasClasses) MemoryMarshal.Cast<byte, long>(labels)[place] = (long)row[0];
+        else MemoryMarshal.Cast<byte, float>(labels)[place] = row[0];
+    }
 
     /// <summary>Opens the entry of a key; returns null if it is absent or damaged.</summary>
     public static RowFile? Find(DataCache cache, string key)
@@ -49,65 +55,79 @@ internal sealed class RowFile
         }
     }
 
-    /// <summary>Encodes a table into a new entry.</summary>
+    /// <summary>Encodes a table into a new entry. Of the ranks with the same cache and key, only one writes. Collective.</summary>
     /// <param name="cache">The cache.</param>
     /// <param name="key">The entry's key.</param>
-    /// <param name="table">The table.</param>
-    /// <param name="verify">Called before the entry appears; throws if the table has changed.</param>
+    /// <param name="source">The rows.</param>
+    /// <param name="group">The ranks.</param>
+    /// <param name="isReserved">Whether the caller has reserved the key.</param>
+    /// <param name="isKept">False removes the entry at once. Its rows stay readable until the result is collected.</param>
     /// <exception cref="IOException">The cache has no room.</exception>
-    public static RowFile Write(DataCache cache, string key, PreparedTable table, Action verify)
+    public static RowFile Write(DataCache cache, string key, RowSource source, ReadingGroup group, bool isReserved, bool isKept)
     {
-        int[] counts = TableDatasets.CountsOf(table);
-        int width = table.Preprocessor.Width;
-        return Open(cache.Add(key, OffsetOf(counts, counts.Length, width), file =>
-        {
-            SplitWriter[] writers = [.. counts.Select((_, split) => new SplitWriter(file, OffsetOf(counts, split, width), width))];
-            uint checksum = TableDatasets.Encode(table, [.. writers.Select(static writer => (RowSink)writer.Add)], CancellationToken.None);
-            foreach (SplitWriter writer in writers) writer.Flush();
-            verify();
-            List<long> keys = [file.Position = OffsetOf(counts, counts.Length, width)];
-            foreach (RowRole role in (RowRole[])[RowRole.Training, RowRole.Validation, RowRole.Test])
-            {
-                table.Keys.Of(role).Write(file);
-                keys.Add(file.Position);
-            }
-
-            var report = DataReport.Of(table);
-            var footer = new Footer(table.Preprocessor.ToJson(), counts, checksum, report.Lines, report.Notices, [.. keys]);
-            byte[] json = JsonSerializer.SerializeToUtf8Bytes(footer);
-            file.Write(json);
-            file.Write(BitConverter.GetBytes(json.Length));
-        }));
+        bool[] writers = group.Size == 1 ? [true] : Elect(cache, key, group);
+        bool writes = writers[group.Rank], leads = group.Rank == Array.IndexOf(writers, true);
+        // One rank goes first, or two jobs could each reserve a key that the other waits for.
+        using IDisposable? first = group.Together(() => leads && !isReserved ? cache.Reserve(key) : null);
+        using IDisposable? later = writes && !leads && !isReserved ? cache.Reserve(key) : null;
+        RowFile? file = writes ? Open(cache.Add(key, source.Bytes, stream => Fill(stream, source))) : null;
+        if (!writes) source.CopyTo(null, CancellationToken.None);
+        group.Concat(true);
+        file = group.Together(() => file ?? Find(cache, key)) ?? throw new IOException($"its new entry was deleted from {cache.Folder}");
+        if (writes && !isKept) File.Delete(file.file.Name);
+        return file;
     }
 
-    /// <summary>Returns the rows of one split.</summary>
+    /// <summary>Returns this rank's rows of one split.</summary>
     public StreamedRows Split(int split) =>
-        new(file, OffsetOf(Counts, split, Preprocessor.Width), Counts[split], Preprocessor.Width, Preprocessor.Target.IsClassification)
+        new(file, Source.OffsetOf(split), Source.Splits[split].Held, Source.Preprocessor.Width, Source.Preprocessor.Target.IsClassification)
         {
-            Checksum = footer.Checksum,
+            Checksum = Checksum,
         };
 
-    /// <summary>Reads the keys of a split. Thread-safe.</summary>
-    public RowKeys ReadKeys(RowRole role)
+    public void Close() => file.Dispose();
+
+    // Only the folder itself can tell which ranks share it: containers may have the same host name and path, and hosts the same disk.
+    private static bool[] Elect(DataCache cache, string key, ReadingGroup group)
     {
-        lock (footer)
+        string token = $"{key}\n{group.Concat(Guid.NewGuid())[0]}";
+        string? created;
+        using (cache.Reserve(token))
         {
-            file.Position = footer.KeyOffsets[(int)role];
-            return RowKeys.Read(file);
+            using FileStream? found = cache.Find(token), added = found is null ? cache.Add(token, 0, static _ => { }) : null;
+            created = added?.Name;
+        }
+
+        bool[] writers = group.Concat(created is not null);
+        if (created is not null) File.Delete(created);
+        return writers;
+    }
+
+    private static void Fill(FileStream file, RowSource source)
+    {
+        long dirty = 0;
+        uint checksum = source.CopyTo(Store, CancellationToken.None);
+        List<long> keys = [file.Position = source.Bytes];
+        foreach (RowRole role in (RowRole[])[RowRole.Training, RowRole.Validation, RowRole.Test])
+        {
+            source.Keys.Of(role).Write(file);
+            keys.Add(file.Position);
+        }
+
+        byte[] json = JsonSerializer.SerializeToUtf8Bytes(new Footer(
+            source.Preprocessor.ToJson(), source.Splits, source.IsLarge, checksum, source.Report.Lines, source.Report.Notices, [.. keys]));
+        file.Write(json);
+        file.Write(BitConverter.GetBytes(json.Length));
+
+        void Store(int split, int first, ReadOnlySpan<float> rows)
+        {
+            file.Position = source.OffsetOf(split) + ((long)first * RowBytes(source.Preprocessor.Width));
+            file.Write(MemoryMarshal.AsBytes(rows));
+            if ((dirty += rows.Length * sizeof(float)) < FlushBytes) return;
+            file.Flush(flushToDisk: true);
+            dirty = 0;
         }
     }
-
-    /// <summary>Passes the rows of each split to its sink, and returns the table's checksum.</summary>
-    public uint CopyTo(RowSink[] sinks, CancellationToken cancellationToken)
-    {
-        for (int split = 0; split < sinks.Length; split++) Split(split).CopyTo(sinks[split], cancellationToken);
-        return footer.Checksum;
-    }
-
-    /// <summary>Removes the entry from the cache. Its rows stay readable, and take disk space, until this object is collected.</summary>
-    public void Unlink() => File.Delete(file.Name);
-
-    private static long OffsetOf(int[] counts, int split, int width) => counts.Take(split).Sum(static rows => (long)rows) * RowBytes(width);
 
     private static RowFile Open(FileStream file)
     {
@@ -122,31 +142,26 @@ internal sealed class RowFile
         file.Position = start;
         file.ReadExactly(json);
         var opened = new RowFile(file, JsonSerializer.Deserialize<Footer>(json) ?? throw damaged);
-        return opened.footer.KeyOffsets is [var first, _, _, var end] && end == start
-            && first == OffsetOf(opened.Counts, opened.Counts.Length, opened.Preprocessor.Width) ? opened : throw damaged;
+        return opened.footer.KeyOffsets is [var first, _, _, var end] && end == start && first == opened.Source.Bytes
+            ? opened
+            : throw damaged;
+    }
+
+    private RowKeys ReadKeys(RowRole role)
+    {
+        lock (footer)
+        {
+            file.Position = footer.KeyOffsets[(int)role];
+            return RowKeys.Read(file);
+        }
+    }
+
+    private uint CopyTo(RowSink? sink, CancellationToken cancellationToken)
+    {
+        for (int split = 0; split < footer.Splits.Length; split++) Split(split).CopyTo(sink!, split, cancellationToken);
+        return Checksum;
     }
 
     private sealed record Footer(
-        JsonObject Preprocessing, int[] Counts, uint Checksum, string[] Lines, Notice[] Notices, long[] KeyOffsets);
-
-    private sealed class SplitWriter(FileStream file, long position, int width)
-    {
-        private readonly float[] buffer = new float[Math.Max(1, BufferBytes / RowBytes(width)) * (width + 1)];
-        private int used;
-
-        public void Add(ReadOnlySpan<float> features, float label)
-        {
-            features.CopyTo(buffer.AsSpan(used));
-            buffer[used + width] = label;
-            if ((used += width + 1) == buffer.Length) Flush();
-        }
-
-        public void Flush()
-        {
-            long start = file.Position = position;
-            file.Write(MemoryMarshal.AsBytes(buffer.AsSpan(0, used)));
-            (position, used) = (file.Position, 0);
-            if (position / FlushBytes > start / FlushBytes) file.Flush(flushToDisk: true);
-        }
-    }
+        JsonObject Preprocessing, RowPlacement[] Splits, bool IsLarge, uint Checksum, string[] Lines, Notice[] Notices, long[] KeyOffsets);
 }

@@ -20,12 +20,16 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
 
     public override int Count => count;
 
+    /// <inheritdoc cref="InMemoryDataset.Order"/>
+    public Func<long, int, EpochOrder?>? Order { get; set; }
+
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {
         using var scope = NewDisposeScope();
         Tensor features = empty([samples.Length, width], float32), labels = empty([samples.Length], hasClasses ? int64 : float32);
-        Span<byte> featureBytes = features.bytes, labelBytes = labels.bytes;
-        int featureLength = width * sizeof(float), longest = Math.Max(1, RunBytes / rowBytes);
+        Span<float> values = MemoryMarshal.Cast<byte, float>(features.bytes);
+        Span<byte> labelBytes = labels.bytes;
+        int longest = Math.Max(1, RunBytes / rowBytes);
         byte[] buffer = ArrayPool<byte>.Shared.Rent(longest * rowBytes);
         for (int done = 0; done < samples.Length;)
         {
@@ -36,10 +40,7 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
             for (; done < end; done++)
             {
                 int start = (int)(samples[done] - first) * rowBytes;
-                buffer.AsSpan(start, featureLength).CopyTo(featureBytes[(done * featureLength)..]);
-                float label = BitConverter.ToSingle(buffer, start + featureLength);
-                if (hasClasses) MemoryMarshal.Cast<byte, long>(labelBytes)[done] = (long)label;
-                else MemoryMarshal.Cast<byte, float>(labelBytes)[done] = label;
+                RowFile.Unpack(MemoryMarshal.Cast<byte, float>(buffer.AsSpan(start, rowBytes)), done, values, labelBytes, hasClasses);
             }
         }
 
@@ -50,7 +51,7 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
     }
 
     /// <summary>Passes every row to <paramref name="sink"/>, in order.</summary>
-    public void CopyTo(RowSink sink, CancellationToken cancellationToken)
+    public void CopyTo(RowSink sink, int split, CancellationToken cancellationToken)
     {
         int longest = Math.Max(1, 4 * RunBytes / rowBytes);
         var buffer = new float[longest * (width + 1)];
@@ -59,21 +60,25 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
             cancellationToken.ThrowIfCancellationRequested();
             Span<float> rows = buffer.AsSpan(0, (int)Math.Min(longest, count - first) * (width + 1));
             Read(first, MemoryMarshal.AsBytes(rows));
-            for (; !rows.IsEmpty; rows = rows[(width + 1)..]) sink(rows[..width], rows[width]);
+            sink(split, (int)first, rows);
         }
     }
 
-    protected internal override EpochOrder? Shuffle(long seed, int epoch) =>
-        BlockShuffle.For(count, rowBytes, seed, epoch, Prefetch);
-
     /// <summary>Brings blocks into the page cache in the background. A failure is reported when their rows are gathered.</summary>
-    private void Prefetch((int First, int Count)[] blocks) => Task.Factory.StartNew(
+    /// <param name="blocks">Ranges of the rows of all ranks.</param>
+    /// <param name="firstRow">The index among those of this object's first row.</param>
+    public void Prefetch((int First, int Count)[] blocks, int firstRow) => Task.Factory.StartNew(
         () =>
         {
             var buffer = new byte[blocks[0].Count * rowBytes];
-            foreach ((int first, int rows) in blocks) Read(first, buffer.AsSpan(0, rows * rowBytes));
+            foreach ((int start, int end) in blocks.Select(block => RowPlacement.Overlap(firstRow, count, block)))
+            {
+                Read(start, buffer.AsSpan(0, (end - start) * rowBytes));
+            }
         },
         CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
+
+    protected internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
 
     private void Read(long row, Span<byte> bytes)
     {

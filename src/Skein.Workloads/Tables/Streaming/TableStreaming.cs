@@ -34,11 +34,8 @@ public sealed record TableStreaming
     [EditorBrowsable(EditorBrowsableState.Never)]
     public DataCache? Cache { get; init; }
 
-    /// <summary>Whether each worker reads only its share, once. Rows that are in the cache then stay there unless they are few.</summary>
-    internal bool IsReadOnce { get; init; }
-
-    /// <summary>Returns the most bytes of cached rows to load into memory.</summary>
-    internal long BudgetForCached(long budget) => IsReadOnce ? Math.Min(budget, LeastBytes) : budget;
+    /// <summary>Whether each rank may hold only its range of a large table.</summary>
+    internal bool MayDivide { get; init; }
 
     /// <exception cref="ArgumentException"><c>SKEIN_DATA_MEMORY</c> is not a size.</exception>
     internal long Budget()

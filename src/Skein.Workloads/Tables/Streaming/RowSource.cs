@@ -1,0 +1,46 @@
+using Skein.Data;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>The encoded rows that this rank holds, from a prepared table or from the cache.</summary>
+/// <param name="Preprocessor">Encodes them.</param>
+/// <param name="Splits">The training, validation and, with test data, test rows.</param>
+/// <param name="IsLarge">Whether several ranks would divide the table.</param>
+/// <param name="Report">Describes the whole table.</param>
+/// <param name="Keys">The keys of the rows that this rank owns.</param>
+/// <param name="CopyTo">Works like <see cref="RowEncoding.Run"/>.</param>
+internal sealed record RowSource(
+    TablePreprocessor Preprocessor, RowPlacement[] Splits, bool IsLarge, DataReport Report, SplitKeys Keys,
+    Func<RowSink?, CancellationToken, uint> CopyTo)
+{
+    private const string Undivided =
+        "every worker holds all rows, because only --strategy ddp and sharded divide them, and neither with compression or backup workers";
+
+    public long Bytes => OffsetOf(Splits.Length);
+
+    /// <summary>Places the rows of a table, and moves their keys. Collective.</summary>
+    public static RowSource Of(PreparedTable table, TableStreaming streaming, Func<bool> isUnchanged)
+    {
+        ReadingGroup group = table.Table.Group;
+        (RowPlacement[] splits, SplitKeys keys) = (RowPlacement.Of(table, streaming.MayDivide ? group : ReadingGroup.Alone), table.Keys);
+        var report = DataReport.Of(table);
+        if (group.Size > 1)
+        {
+            RowKeys[] moved = [.. splits.Select((rows, split) => rows.Move(table.Keys.Of((RowRole)split), group))];
+            keys = new(role => moved[Math.Min((int)role, moved.Length - 1)]);
+            if (table.IsLarge && !streaming.MayDivide) report = report.With([new(NoticeCode.Streaming, Undivided)]);
+        }
+
+        return new(table.Preprocessor, splits, table.IsLarge, report, keys, (sink, cancellationToken) =>
+        {
+            uint checksum = RowEncoding.Run(table, splits, sink, cancellationToken);
+            table.Table.Release();
+            table.TestData?.Release();
+            return group.Run(isUnchanged).Contains(false) ? throw RowEncoding.Changed() : checksum;
+        });
+    }
+
+    /// <summary>Returns the number of bytes of the splits before one.</summary>
+    public long OffsetOf(int split) => Splits.Take(split).Sum(static rows => (long)rows.Held) * RowFile.RowBytes(Preprocessor.Width);
+}

@@ -1,0 +1,60 @@
+using System.Text.Json;
+
+namespace Skein.EndToEnd;
+
+/// <summary>Networks on a table that is large enough for workers to divide, and sorted by its target.</summary>
+[Trait("Part", "tasks")]
+public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
+{
+    private const int Rows = 52_000;
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-divided-").FullName;
+
+    private string Table => field ??= Write();
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task Sharded_run_resumes_on_other_workers_with_the_losses_and_scores_of_one()
+    {
+        string[] run = ["--run-dir", Path.Combine(folder, "run"), "--checkpoint-every", "10"];
+        JsonElement alone = await TrainAsync("--max-steps 20");
+        await TrainAsync("--max-steps 10 --workers 2 --strategy sharded", run);
+        JsonElement resumed = await TrainAsync("--max-steps 20 --workers 3 --strategy sharded --resume", run);
+
+        TrainingResult.AssertSameLosses(alone.Losses()[^10..], resumed.Losses()[^10..]);
+        Assert.Equal(Auc(alone), Auc(resumed), 1e-4);
+    }
+
+    [Fact]
+    public async Task Folds_that_workers_train_together_score_every_row_as_one_worker_does()
+    {
+        JsonElement alone = await TrainAsync("--max-steps 10 --folds 2"), two = await TrainAsync("--max-steps 10 --folds 2 --workers 2");
+
+        Assert.Equal(Rows, two.GetProperty("validation").GetProperty("rows").GetInt32());
+        Assert.Equal(Auc(alone), Auc(two), 1e-4);
+    }
+
+    [Fact]
+    public async Task Workers_that_train_apart_get_all_rows_with_a_note()
+    {
+        JsonElement result = await TrainAsync("--max-steps 60 --workers 2 --strategy local-sgd");
+
+        // The best possible is 0.875.
+        Assert.InRange(Auc(result), 0.85, 0.89);
+        Assert.Contains("holds all rows", result.GetProperty("notices").GetRawText());
+    }
+
+    private static double Auc(JsonElement result) => result.GetProperty("test_metrics").GetProperty("auc").GetDouble();
+
+    private Task<JsonElement> TrainAsync(string options, params string[] more) =>
+        runs.AgainAsync([Table, "--target", "y", "--model", "linear", .. options.Split(' '), .. more]);
+
+    private string Write()
+    {
+        (var random, string path) = (new Random(1), Path.Combine(folder, "sorted.csv"));
+        File.WriteAllLines(path, Enumerable.Range(0, Rows).Select(static row => 2 * row / Rows)
+            .Select(y => FormattableString.Invariant($"{y + (2 * random.NextDouble())},{random.NextDouble()},{y}")).Prepend("a,b,y"));
+        return path;
+    }
+}
