@@ -26,7 +26,7 @@ internal static class CommonOptions
 
     public static Option<string?> RunDirectory { get; } = new("--run-dir")
     {
-        Description = "Directory for results and logs; train, launch and submit also take an S3 URL [default: runs/<workload>-<time>]",
+        Description = "Directory for results and logs; train, launch and submit also take a URL [default: runs/<workload>-<time>]",
         HelpName = "DIR",
         Recursive = true,
     };

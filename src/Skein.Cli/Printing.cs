@@ -23,6 +23,15 @@ internal static class Printing
         return parsed.Print(fields, lines);
     }
 
+    /// <summary>Adds the version of a Delta Lake table to a command's result.</summary>
+    public static object WithDataVersion(object result, long? version)
+    {
+        if (version is null) return result;
+        JsonNode fields = JsonSerializer.SerializeToNode(result, TrainSummary.Json)!;
+        fields["data_version"] = version;
+        return fields;
+    }
+
     /// <summary>Returns lines of columns, each as wide as its widest cell.</summary>
     /// <param name="rows">One or more, with as many cells each.</param>
     public static IEnumerable<string> Columns(IReadOnlyList<string[]> rows)

@@ -6,7 +6,7 @@ using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Cli;
 
-/// <summary>Turns <c>s3://</c> runs on a command line into local copies, which last until the command ends.</summary>
+/// <summary>Turns remote runs on a command line into local copies, which last until the command ends.</summary>
 internal static class RemoteArguments
 {
     private static readonly ConditionalWeakTable<ParseResult, List<RunCopy>> Copies = [];

@@ -4,6 +4,7 @@ using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Runs;
+using Skein.Data;
 using Skein.Hosting;
 using Skein.Jobs.Functions;
 using Skein.Jobs.RemoteRuns;
@@ -123,6 +124,7 @@ public sealed record JobRunner
     private async Task<JobResult> ResolveAndRunAsync(JobSpec spec, CancellationToken cancellationToken)
     {
         JobHost.Enter(this);
+        LakeTables.BeginJob();
         // A rank must still join its peers, which would otherwise wait for it.
         if (cancellationToken.IsCancellationRequested && !LauncherEnvironment.HasRank()) return new(ExitCodes.Interrupted, null);
         if (StrategyTable.IsFederated(spec.Strategy)) return await FederatedTraining.RunAsync(spec, this, cancellationToken);

@@ -40,7 +40,7 @@ public enum S3Fault
 /// <param name="Range">The Range header, or null.</param>
 public sealed record S3Request(string Method, string Target, string? Range);
 
-/// <summary>An HTTP proxy on loopback that injects faults in front of a test's S3 or Azure server. It keeps signed headers intact.</summary>
+/// <summary>An HTTP proxy on loopback that injects faults in front of a test's S3 or Azure server. Signed headers stay intact.</summary>
 public sealed class FaultyS3Proxy : IAsyncDisposable
 {
     private readonly TcpListener listener = new(IPAddress.Loopback, 0);

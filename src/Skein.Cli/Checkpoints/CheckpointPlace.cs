@@ -27,7 +27,7 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
     /// <summary>Makes the argument that names a place.</summary>
     public static Argument<string> Argument(string name = "DIR") => new(name)
     {
-        Description = "Run directory, checkpoint directory, single step-N directory, or s3://BUCKET/PREFIX",
+        Description = "Run directory, checkpoint directory, single step-N directory, or URL (s3://, az://)",
     };
 
     /// <summary>Returns where checkpoints are to be written, or have been.</summary>

@@ -14,7 +14,7 @@ internal static class ConvertCommand
         "Create a checkpoint from safetensors (a file, a shard index or their directory) or a state_dict saved with torch.save");
 
     private static readonly Option<string?> Output = NewOption.Text(
-        "--output", "DIR", "Destination of the checkpoint created with --from: a directory or s3://BUCKET/PREFIX");
+        "--output", "DIR", "Destination of the checkpoint created with --from: a directory or URL (s3://, az://)");
 
     public static Command Create()
     {

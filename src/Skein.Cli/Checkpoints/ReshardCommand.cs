@@ -9,7 +9,7 @@ internal static class ReshardCommand
 {
     private static readonly Option<int> Ranks = NewOption.Required<int>("--ranks", "M", "Number of ranks to reshard for");
     private static readonly Option<string> Output = NewOption.Required<string>(
-        "--output", "DIR", "Destination of the new checkpoint: a directory or s3://BUCKET/PREFIX");
+        "--output", "DIR", "Destination of the new checkpoint: a directory or URL (s3://, az://)");
 
     public static Command Create() => NewCommand.Of(
         "reshard", "Rewrite a checkpoint for a different number of ranks (optional: resuming reshards automatically)",

@@ -11,7 +11,8 @@ namespace Skein.Cli.Data;
 /// <summary><c>skein data</c>: shows and converts a table as Skein reads it, without loading LibTorch.</summary>
 internal static class DataCommand
 {
-    private static readonly Argument<string> Source = new("DATA") { Description = "A table or images: file, folder, glob or s3:// URL" };
+    private static readonly Argument<string> Source =
+        new("DATA") { Description = "A table or images: file, folder, glob or URL (s3://, az://)" };
     private static readonly Argument<string> Output = new("OUTPUT") { Description = "A .parquet, .csv, .tsv or .jsonl file" };
     private static readonly Option<string?> Ignore = NewOption.Text("--ignore", "A,B", "Columns to leave out");
     private static readonly Option<string[]> Types = JobFlags.Get<string[]>("--column");
@@ -45,16 +46,18 @@ internal static class DataCommand
         return schema;
     }
 
-    private static (Table Table, TableProfile Profile) Open(ParseResult parsed)
+    private static (Table Table, TableProfile Profile, long? Version) Open(ParseResult parsed)
     {
         IReadOnlyDictionary<string, ColumnType> types = ColumnTypes.ParseOverrides(parsed.GetValue(Types) ?? []);
         string[]? ignored = parsed.GetValue(Ignore)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries);
         S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
         string source = parsed.GetRequiredValue(Source);
+        LakeTables.BeginJob();
+        long? version = LakeTables.Pin(source, ReadingGroup.Alone);
         Table table = ImageSet.Holds(source) ? ImageSet.ToTable(source) : Table.Open(source, TableFlags.Read(parsed));
         TableProfile profile = TableProfile.Infer(table, types, ignored);
         foreach (Notice notice in profile.Findings) NoticeLog.Raise(notice);
-        return (table, profile);
+        return (table, profile, version);
     }
 
     private static int Inspect(ParseResult parsed)
@@ -65,7 +68,7 @@ internal static class DataCommand
             return parsed.Print(JsonNode.Parse(images.ToJson()), [$"{shape} images of {string.Join(", ", images.Target.Values)}"]);
         }
 
-        (Table table, TableProfile profile) = Open(parsed);
+        (Table table, TableProfile profile, long? version) = Open(parsed);
         var result = new { profile.Rows, profile.SkippedRows, Columns = profile.Columns.Select(ToJson) };
         string[][] rows = [["column", "type", "missing", "distinct", "min", "mean", "max"], .. profile.Columns.Select(static column => new[]
         {
@@ -73,7 +76,7 @@ internal static class DataCommand
             $"{column.Min:G7}", $"{column.Mean:G7}", $"{column.Max:G7}",
         })];
         string files = table.Files.Count > 1 ? $" in {table.Files.Count} files" : "";
-        return parsed.Print(result,
+        return parsed.Print(Printing.WithDataVersion(result, version),
             [$"{table.Name}: {profile.Rows:N0} rows, {profile.Columns.Count:N0} columns{files}", "", .. Printing.Columns(rows)]);
     }
 
@@ -81,9 +84,10 @@ internal static class DataCommand
     {
         string output = parsed.GetRequiredValue(Output);
         TableWriter.CheckPath(output);
-        (Table table, TableProfile profile) = Open(parsed);
+        (Table table, TableProfile profile, long? version) = Open(parsed);
         long rows = TableWriter.Convert(table, profile, output);
-        return parsed.Print(new { rows, profile.SkippedRows, output }, [$"wrote {rows:N0} rows to {output}"]);
+        return parsed.Print(
+            Printing.WithDataVersion(new { rows, profile.SkippedRows, output }, version), [$"wrote {rows:N0} rows to {output}"]);
     }
 
     private static JsonNode ToJson(ColumnProfile column)

@@ -19,7 +19,8 @@ internal static class ExportCommand
 
     private static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(10);
 
-    private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory or model folder; may be on s3://" };
+    private static readonly Argument<string> Model =
+        new("MODEL") { Description = "Run directory or model folder; may be on s3:// or az://" };
     private static readonly Option<string> Output =
         new("--output") { HelpName = "FILE", Description = "The .onnx file to write, or the folder of another --format", Required = true };
     private static readonly Option<string?> Format = NewOption.Text(

@@ -26,7 +26,7 @@ internal static class ServerCommand
     private static readonly Option<bool> ChangeBudget = NewOption.Flag(
         "--change-budget", "Replace the privacy budget stored in --state with this --target-epsilon, or remove it if there is none");
     private static readonly Option<string?> Updates = NewOption.Text(
-        "--updates", "DIR", "Storage for models and updates: a directory or s3://BUCKET/PREFIX [default: in the state directory]");
+        "--updates", "DIR", "Storage for models and updates: a directory or URL (s3://, az://) [default: in the state directory]");
     private static readonly Option<string> Listen = NewOption.WithDefault(
         "--listen", "ADDRESS:PORT", "Address that devices connect to; port 0 picks a free port",
         $"127.0.0.1:{FederatedServerOptions.DefaultPort}");

@@ -13,7 +13,7 @@ internal static class LaunchCheckpointSyntax
         "--checkpoint-every", "K", "Make the program's Trainer save every K steps and on SIGTERM, unless it has its own CheckpointOptions");
 
     private static readonly Option<string?> Directory = NewOption.Text(
-        "--checkpoint-dir", "DIR", "Directory that all nodes share, or s3://BUCKET/PREFIX [default: checkpoints/ in the run directory]");
+        "--checkpoint-dir", "DIR", "Directory that all nodes share, or URL (s3://, az://) [default: checkpoints/ in the run directory]");
 
     private static readonly Option<int?> Keep = NewOption.Number<int?>("--keep", "N", "Keep only the latest N checkpoints [default: all]");
 

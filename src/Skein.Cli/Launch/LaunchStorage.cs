@@ -6,7 +6,7 @@ using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Cli.Launch;
 
-/// <summary>Gives <c>skein launch</c> a run directory on <c>s3://</c>.</summary>
+/// <summary>Gives <c>skein launch</c> a run directory in a bucket.</summary>
 internal static class LaunchStorage
 {
     private const string EndpointVariable = "AWS_ENDPOINT_URL_S3";
@@ -28,7 +28,7 @@ internal static class LaunchStorage
     public static Dictionary<string, string> Variables(ParseResult parsed) =>
         EndpointOf(parsed) is { } endpoint ? new() { [EndpointVariable] = endpoint } : [];
 
-    /// <summary>Calls <paramref name="launch"/>, with a staging directory in place of a run directory on <c>s3://</c>.</summary>
+    /// <summary>Calls <paramref name="launch"/>, with a staging directory in place of a run directory in a bucket.</summary>
     public static Task<int> RunAsync(LaunchOptions options, Func<LaunchOptions, Task<int>> launch)
     {
         if (RunUrl.Of(options.RunDirectory) is not { } url) return launch(options);

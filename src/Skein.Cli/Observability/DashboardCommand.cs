@@ -14,7 +14,7 @@ internal static class DashboardCommand
 
     private static readonly Argument<string[]> Directories = new("RUN_DIR")
     {
-        Description = $"Run directories, or directories or s3:// prefixes that contain them [default: {UsualFolder}]",
+        Description = $"Run directories, or directories or URLs (s3://, az://) that contain them [default: {UsualFolder}]",
         Arity = ArgumentArity.ZeroOrMore,
     };
 

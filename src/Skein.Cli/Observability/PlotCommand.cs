@@ -11,7 +11,7 @@ internal static class PlotCommand
 {
     private static readonly Argument<string[]> Directories = new("RUN_DIR")
     {
-        Description = "Run directories or s3:// URLs; each is drawn as one curve",
+        Description = "Run directories or URLs (s3://, az://); each is drawn as one curve",
         Arity = ArgumentArity.OneOrMore,
     };
 

@@ -7,13 +7,14 @@ namespace Skein.Cli.Observability;
 /// <summary>The run that a command looks at.</summary>
 internal static class RunArgument
 {
-    public static Argument<string> Run { get; } = new("RUN_DIR") { Description = "Directory or s3:// URL of a live or finished run" };
+    public static Argument<string> Run { get; } =
+        new("RUN_DIR") { Description = "Directory or URL (s3://, az://) of a live or finished run" };
 
     /// <summary>Returns the folder that was named.</summary>
     /// <exception cref="UsageException">There is none.</exception>
     public static string Read(ParseResult parsed) => Open(parsed, parsed.GetRequiredValue(Run));
 
-    /// <summary>Returns the directory, or a local copy of one on <c>s3://</c>.</summary>
+    /// <summary>Returns the directory, or a local copy of one in a bucket.</summary>
     /// <param name="parsed">The command line.</param>
     /// <param name="run">A path or URL.</param>
     /// <param name="follows">Whether a copy is kept up to date.</param>

@@ -13,7 +13,7 @@ internal static class TopCommand
 
     private static readonly Argument<string?> Job = new("RUN_DIR")
     {
-        Description = $"Run directory, s3:// URL, or the name of a run in {Runs}/ [default: the most recently updated run there]",
+        Description = $"Run directory, URL (s3://, az://), or the name of a run in {Runs}/ [default: the most recently updated run there]",
         Arity = ArgumentArity.ZeroOrOne,
     };
 

@@ -10,7 +10,8 @@ internal static class TraceCommand
     private const int ModulesShown = 10;
     private const int PartsShown = 6;
 
-    private static readonly Argument<string> Other = new("OTHER") { Description = "Run directory or s3:// URL to compare against" };
+    private static readonly Argument<string> Other =
+        new("OTHER") { Description = "Run directory or URL (s3://, az://) to compare against" };
 
     public static Command Create() => new("trace", "Summarize and compare runs recorded with --trace")
     {

@@ -24,8 +24,9 @@ internal static class PredictCommands
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2), InterruptGrace = TimeSpan.FromSeconds(10);
 
     private static readonly Argument<string> Model =
-        new("MODEL") { Description = "Run directory, model folder or exported .onnx file; may be on s3://" };
-    private static readonly Argument<string> Data = new("DATA") { Description = "Data file, folder, glob, s3:// URL or workload name" };
+        new("MODEL") { Description = "Run directory, model folder or exported .onnx file; may be on s3:// or az://" };
+    private static readonly Argument<string> Data =
+        new("DATA") { Description = "Data file, folder, glob, URL (s3://, az://) or workload name" };
     private static readonly Option<string> Output = NewOption.Required<string>(
         "--output", "FILE", "File for the predictions: .csv, .parquet or .jsonl; under a launcher, a folder of parts");
 
@@ -198,8 +199,11 @@ internal static class PredictCommands
         {
             options = PredictionRanks.Divided(options, group);
             PredictionRanks.CheckModel(options.Group, path);
-            (object json, string text) = run(model, parsed.GetRequiredValue(Data), options);
-            return speaks ? parsed.PrintWithNotices(json, text) : ExitCodes.Done;
+            string data = parsed.GetRequiredValue(Data);
+            LakeTables.BeginJob();
+            long? version = workload is null ? LakeTables.Pin(data, options.Group) : null;
+            (object json, string text) = run(model, data, options);
+            return speaks ? parsed.PrintWithNotices(Printing.WithDataVersion(json, version), text) : ExitCodes.Done;
         }
         catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
         {

@@ -14,7 +14,7 @@ internal static class TrainSyntax
 
     private static readonly Argument<string> WorkloadName = new("DATA")
     {
-        Description = "Data file, folder, glob or s3:// URL to train on, or a workload: "
+        Description = "Data file, folder, glob or URL (s3://, az://) to train on, or a workload: "
             + string.Join(", ", Workload.All.Select(static workload => workload.Name)),
         Arity = ArgumentArity.ZeroOrOne,
         DefaultValueFactory = static _ => WorkloadChoice.Default,

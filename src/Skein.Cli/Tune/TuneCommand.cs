@@ -41,7 +41,8 @@ internal static class TuneCommand
         "--submit", "OPTIONS", "Run the trials on a cluster, with the options of skein submit, as in \"slurm --partition gpu --nodes 2\"");
 
     private static readonly Option<string?> TrialDirectory = NewOption.Text(
-        "--trial-dir", "DIR", "Folder or s3:// prefix for the trials' run directories, as the nodes see it [default: the run directory]");
+        "--trial-dir", "DIR",
+        "Folder or URL (s3://, az://) for the trials' run directories, as the nodes see it [default: the run directory]");
 
     /// <summary>The options that the help lists.</summary>
     public static IReadOnlyList<Option> Options { get; } =

@@ -9,21 +9,21 @@ internal sealed class RemoteFiles
     private const int FirstPage = 1000;
 
     private readonly ObjectStore store;
-    private readonly string[] pattern = ["**"];
+    private readonly string[] pattern;
     private readonly Dictionary<string, StoredObject> objects;
+    private ILookup<string, StoredObject>? byFolder;
 
     private RemoteFiles(ObjectStore store, string url)
     {
-        (this.store, Root) = (store, url);
+        (this.store, (Root, pattern)) = (store, LocalFiles.SplitPattern(url));
         int wildcard = url.AsSpan().IndexOfAny('*', '?');
-        if (wildcard < 0 && !url.EndsWith('/') && store.List(url).Take(FirstPage).FirstOrDefault(found => found.Url == url) is { } single)
+        if (wildcard < 0 && !url.EndsWith('/') && Find(url) is { } single)
         {
             objects = new() { [""] = single };
             return;
         }
 
-        string folder = wildcard < 0 ? $"{url.TrimEnd('/')}/" : Root = url[..(url.LastIndexOf('/', wildcard) + 1)];
-        if (wildcard >= 0) pattern = url[folder.Length..].Replace("**.", "**/*.").Split('/');
+        string folder = $"{Root.TrimEnd('/')}/";
         // Some programs create an empty object for each folder.
         objects = store.List(wildcard < 0 ? folder : url[..wildcard]).Where(static found => !found.Url.EndsWith('/'))
             .ToDictionary(found => found.Url[folder.Length..]);
@@ -45,19 +45,26 @@ internal sealed class RemoteFiles
         objects.Keys.Where(name => name.Split('/', StringSplitOptions.RemoveEmptyEntries) is var parts
             && !parts.Any(isHidden) && Matches(pattern, parts))));
 
-    public bool HasFolder(string name) => objects.Keys.Any(key => key.StartsWith($"{name}/", StringComparison.Ordinal));
+    /// <summary>Returns the listed objects directly in a folder, given as a URL with a final slash.</summary>
+    public IEnumerable<StoredObject> In(string folder) =>
+        (byFolder ??= objects.Values.ToLookup(static found => FileListing.FolderOf(found.Url)))[folder[..^1]];
 
+    /// <summary>Returns an object, which may be newer than the listing.</summary>
+    /// <exception cref="FileNotFoundException">There is no such object.</exception>
     public DataFile Describe(string name)
     {
-        StoredObject source = objects[name];
-        return new(source.Url, source.Length, () => new ObjectStream(store, source), name[..Math.Max(0, name.LastIndexOf('/'))])
+        StoredObject source = objects.GetValueOrDefault(name) ?? Find($"{Root.TrimEnd('/')}/{name}")
+            ?? throw new FileNotFoundException($"{Root} has no {name}");
+        return new(source.Url, source.Length, () => new ObjectStream(store, source), FileListing.FolderOf(name))
         {
             Version = source.Version,
         };
     }
 
-    private static bool Matches(ReadOnlySpan<string> pattern, ReadOnlySpan<string> parts) =>
+    public static bool Matches(ReadOnlySpan<string> pattern, ReadOnlySpan<string> parts) =>
         pattern.IsEmpty || parts.IsEmpty ? pattern.IsEmpty && parts.IsEmpty
         : pattern[0] == "**" ? pattern.Length == 1 || Matches(pattern[1..], parts) || Matches(pattern, parts[1..])
         : FileSystemName.MatchesSimpleExpression(pattern[0], parts[0], ignoreCase: false) && Matches(pattern[1..], parts[1..]);
+
+    private StoredObject? Find(string url) => store.List(url).Take(FirstPage).FirstOrDefault(found => found.Url == url);
 }

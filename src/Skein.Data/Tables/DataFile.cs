@@ -1,6 +1,5 @@
 using System.IO.Enumeration;
 using System.Text.RegularExpressions;
-using Skein.Collectives.Files;
 
 namespace Skein.Data;
 
@@ -15,6 +14,9 @@ public sealed record DataFile(string Name, long Length, Func<Stream> Open, strin
 {
     /// <summary>Changes whenever the content does; empty if unknown.</summary>
     internal string Version { get; init; } = "";
+
+    /// <summary>The columns that a lake table declares, which replace those of <see cref="Folder"/>; or null.</summary>
+    internal LakeColumns? Lake { get; init; }
 }
 
 /// <summary>Expands a path, folder or pattern to table files, in natural order (part-2 before part-10).</summary>
@@ -25,18 +27,18 @@ internal static partial class LocalFiles
 
     public static IReadOnlyList<DataFile> Find(string path, List<Notice> notices)
     {
-        var remote = RemoteFiles.Of(path);
-        if (remote?.IsSingle ?? File.Exists(LocalPath.Checked(path, "the data"))) return [remote?.Describe("") ?? Describe(path, "")];
-        (string root, string[] all) = remote?.List(IsHidden) ?? List(path, IsHidden);
-        if (remote?.HasFolder("_delta_log") ?? Directory.Exists(Path.Join(root, "_delta_log")))
-        {
-            throw new InvalidDataException(
-                $"{path} is a Delta Lake table, whose files may include deleted rows; export it as plain Parquet");
-        }
+        var listing = new FileListing(path);
+        if (LakeTables.Find(listing, notices) is { } live) return live;
+        if (listing.IsSingle) return [listing.Describe("")];
+
+        // Hive and Athena write Parquet without an extension. One numbered part stands for all, since each look may be a download.
+        HashSet<string> parquet = [.. listing.Names.Where(static name => FileFormats.ExtensionOf(name) is "" or ['.', 'c', '0', _, _])
+            .GroupBy(static name => PartName().IsMatch(Path.GetFileName(name)) ? "" : name)
+            .Where(parts => parts.Select(listing.IsParquet).OfType<bool>().FirstOrDefault()).SelectMany(static parts => parts)];
 
         // Beside real tables, .txt and .json files are notes and metadata.
-        int best = all.Select(FileFormats.Likelihood).Append(root == path ? 1 : 0).Max();
-        ILookup<bool, string> isTable = all.ToLookup(name => FileFormats.Likelihood(name) == best);
+        int best = listing.Names.Select(Likelihood).Append(listing.Root == path ? 1 : 0).Max();
+        ILookup<bool, string> isTable = listing.Names.ToLookup(name => Likelihood(name) == best);
         if (!isTable[true].Any())
         {
             throw new FileNotFoundException($"{path} has no CSV, TSV, Parquet, Arrow, JSON Lines or xlsx files", path);
@@ -48,23 +50,36 @@ internal static partial class LocalFiles
                 NoticeCode.UnusedFile, $"ignored {isTable[false].Count()} other file(s) in {path}, such as {isTable[false].First()}");
         }
 
-        return [.. isTable[true].Select(name => remote?.Describe(name) ?? Describe(Join(root, name), FolderOf(name)))];
+        return [.. isTable[true].Select(listing.Describe)];
+
+        int Likelihood(string name) => parquet.Contains(name) ? 2 : FileFormats.Likelihood(name);
     }
 
     /// <summary>
     /// Lists the files below a folder, or those that match a pattern, relative to the folder that it starts with. Their names are joined by
     /// '/' on every system, so that labels, partitions and the order of the files do not depend on it.
     /// </summary>
-    public static (string Root, string[] Names) List(string path, Func<string, bool> isHidden)
+    public static (string Root, string[] Names) List(string path, Func<string, bool> isHidden) =>
+        (SplitPattern(path).Root, InNaturalOrder(Enumerate(path, isHidden)));
+
+    /// <summary>Returns the names of <see cref="List"/> lazily, in no particular order.</summary>
+    public static IEnumerable<string> Enumerate(string path, Func<string, bool> isHidden)
+    {
+        (string root, string[] pattern) = SplitPattern(path);
+        string folder = root == "" ? "." : root;
+        return Directory.Exists(folder)
+            ? Match(folder, "", pattern, isHidden, 0).Distinct()
+            : throw new FileNotFoundException($"{path} does not exist", path);
+    }
+
+    /// <summary>Separates a path or URL into the folder before its first wildcard, and the parts of the pattern below that.</summary>
+    public static (string Root, string[] Pattern) SplitPattern(string path)
     {
         // The root may have a question mark of its own, as in \\?\C:\data, and need not end with a separator, as in C:*.csv.
         string slashed = path.Replace(Path.DirectorySeparatorChar, '/');
-        int start = Path.GetPathRoot(path.AsSpan()).Length, wildcard = Directory.Exists(path) ? -1 : path.IndexOfAny(['*', '?'], start);
+        int start = Path.GetPathRoot(path.AsSpan()).Length, wildcard = Path.Exists(path) ? -1 : path.IndexOfAny(['*', '?'], start);
         string root = wildcard < 0 ? path : path[..Math.Max(start, slashed.LastIndexOf('/', wildcard) + 1)];
-        string folder = root == "" ? "." : root;
-        if (!Directory.Exists(folder)) throw new FileNotFoundException($"{path} does not exist", path);
-        string[] pattern = wildcard < 0 ? ["**", "*"] : slashed[root.Length..].Replace("**.", "**/*.").Split('/');
-        return (root, InNaturalOrder(Match(folder, "", pattern, isHidden, 0).Distinct()));
+        return (root, wildcard < 0 ? ["**"] : slashed[root.Length..].Replace("**.", "**/*.").Split('/'));
     }
 
     /// <summary>Returns the path of a name from <see cref="List"/>, with this system's separators.</summary>
@@ -75,36 +90,31 @@ internal static partial class LocalFiles
 
     public static string NaturalKey(string name) => Digits().Replace(name, static run => run.Value.PadLeft(20, '0'));
 
-    private static string FolderOf(string name) => name[..Math.Max(0, name.LastIndexOf('/'))];
-
-    private static bool IsHidden(string name) => name is ['.', ..] or ['~', '$', ..] || (name[0] == '_' && !name.Contains('='));
-
-    private static List<string> Match(string root, string relative, string[] pattern, Func<string, bool> isHidden, int depth)
+    private static IEnumerable<string> Match(string root, string relative, string[] pattern, Func<string, bool> isHidden, int depth)
     {
         if (depth > 32) throw new InvalidDataException($"{Path.Join(root, relative)} is over 32 folders deep; look for a loop of links");
-        if (pattern is ["**"]) pattern = ["**", "*"];
-        List<string> found = pattern[0] == "**" ? Match(root, relative, pattern[1..], isHidden, depth) : [];
-        foreach (FileSystemInfo entry in new DirectoryInfo(Join(root, relative)).GetFileSystemInfos())
+        if (pattern is ["**", _, ..])
         {
-            string name = entry.Name, child = relative == "" ? name : $"{relative}/{name}";
-            if (isHidden(name) || !FileSystemName.MatchesSimpleExpression(pattern[0], name, ignoreCase: false)) continue;
-            if (entry is FileInfo && pattern.Length == 1) found.Add(child);
-            if (entry is FileInfo || pattern.Length == 1 || SystemFolders.Contains(name)) continue;
-            found.AddRange(Match(root, child, pattern[0] == "**" ? pattern : pattern[1..], isHidden, depth + 1));
+            foreach (string found in Match(root, relative, pattern[1..], isHidden, depth)) yield return found;
         }
 
-        return found;
+        // Unlike a FileInfo, a name needs no system call of its own.
+        var entries = new FileSystemEnumerable<(string, bool)>(
+            Join(root, relative), static (ref entry) => (entry.FileName.ToString(), entry.IsDirectory),
+            new() { AttributesToSkip = 0, IgnoreInaccessible = false });
+        string[] below = pattern[0] == "**" ? pattern : pattern[1..];
+        foreach ((string name, bool isFolder) in entries)
+        {
+            string child = relative == "" ? name : $"{relative}/{name}";
+            if (isHidden(name) || !FileSystemName.MatchesSimpleExpression(pattern[0], name, ignoreCase: false)) continue;
+            if (!isFolder && pattern.Length == 1) yield return child;
+            if (!isFolder || below is [] || SystemFolders.Contains(name)) continue;
+            foreach (string found in Match(root, child, below, isHidden, depth + 1)) yield return found;
+        }
     }
 
-    private static DataFile Describe(string path, string folder)
-    {
-        using FileStream file = Open();
-        return file.CanSeek
-            ? new(path, file.Length, Open, folder) { Version = DataVersion.Of(file) }
-            : throw new InvalidDataException($"{path} is a pipe, but a table is read more than once; save it to a file first");
-
-        FileStream Open() => new(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);
-    }
+    [GeneratedRegex("^(part-|[0-9]{6,8}_)[0-9]")]
+    private static partial Regex PartName();
 
     [GeneratedRegex("[0-9]+")]
     private static partial Regex Digits();

@@ -16,7 +16,7 @@ internal sealed class TableSchema
 
         // JSON writers leave out null values, so a JSON Lines file may lack some columns.
         FileLayout widest = files.All(static file => file.Kinds is []) ? files.MaxBy(static file => ColumnsOf(file).Length)! : First;
-        Lookup = new(Names = ColumnsOf(widest));
+        Lookup = new(Names = First.Declared ?? ColumnsOf(widest));
         if (Names.Count is 0 or > TableHeader.MaxColumns)
         {
             throw new InvalidDataException($"{First.Name} has {Names.Count} columns; a table has 1 to {TableHeader.MaxColumns}");

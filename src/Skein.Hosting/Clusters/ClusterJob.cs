@@ -38,7 +38,7 @@ public sealed partial record ClusterJob
     public ElasticSize? Elastic { get; init; }
 
     /// <summary>
-    /// The run directory as the nodes see it: a path, or <c>s3://BUCKET/PREFIX</c>. Null uses the <c>--run-dir</c> of <c>skein train</c>.
+    /// The run directory as the nodes see it: a path, or a bucket's URL. Null uses the <c>--run-dir</c> of <c>skein train</c>.
     /// Without one, the job has no checkpoints and a restart begins at step 0.
     /// </summary>
     public string? RunDirectory { get; init; }

@@ -43,7 +43,7 @@ public sealed class TableModel : IDisposable
     public TrainSummary? Summary { get; }
 
     /// <summary>Loads a model that a program or <c>skein train</c> has trained.</summary>
-    /// <param name="path">A run directory or its <c>model</c> folder, local or on <c>s3://</c>.</param>
+    /// <param name="path">A run directory or its <c>model</c> folder, local or in a bucket.</param>
     /// <exception cref="UsageException">There is no such model, or it is damaged.</exception>
     public static TableModel Load(string path)
     {

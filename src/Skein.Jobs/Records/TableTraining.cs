@@ -66,7 +66,7 @@ public static class TableTraining
         return runner.TrainAsync(ReadAsync(rows, cancellationToken), spec, cancellationToken);
     }
 
-    /// <summary>Trains on a table in a file, a folder, a pattern or an <c>s3://</c> URL.</summary>
+    /// <summary>Trains on a table in a file, a folder, a pattern or a bucket's URL.</summary>
     /// <inheritdoc cref="TrainAsync{TRow}(JobRunner, IAsyncEnumerable{TRow}, JobSpec, CancellationToken)"
     ///     path="/*[self::returns or self::exception]"/>
     public static Task<TableModel> TrainAsync(

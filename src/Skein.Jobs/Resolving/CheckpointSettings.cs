@@ -63,6 +63,21 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             $"{run} has the checkpoints of an earlier run, up to step {last}: continue it with --resume, or choose another --run-dir");
     }
 
+    /// <summary>Returns the index of the checkpoint that a job resumes; null if there is none that can be read.</summary>
+    public CheckpointIndex? FindResumed(string? runDirectory)
+    {
+        try
+        {
+            return (Resume ? new CheckpointFolder(StorageOf(RunOf(runDirectory) ?? "")).Latest(static _ => { }) : null)
+                ?? ResumeFrom?.Open().Index;
+        }
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        {
+            // Resuming reports what is wrong with the checkpoint.
+            return null;
+        }
+    }
+
     public CheckpointStorage StorageOf(string runDirectory) =>
         Storage ?? InRemoteRun?.Value ?? new FolderStorage(Path.Combine(runDirectory, RunFiles.CheckpointFolder));
 
@@ -86,6 +101,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
                 options.Strategy.Name, TrainConfiguration.Of(options).Mesh)
             {
                 DataRules = DataRules.Of(options.Spec),
+                DataVersion = options.Data?.Options.DataVersion,
             },
             Warned = static text => Messages.Warn(NoticeCode.Checkpoint, text),
             // A resume is progress; finding nothing may be a mistake.

@@ -1,4 +1,3 @@
-using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
@@ -16,19 +15,7 @@ internal static class DataRules
     public static int? OfResumed(TrainOptions options)
     {
         if (options.Spec.DataRules is not null || !DataChoice.NamesData(options.Spec)) return null;
-        CheckpointSettings settings = options.Checkpoints;
-        try
-        {
-            CheckpointIndex? latest = settings.Resume
-                ? new CheckpointFolder(settings.StorageOf(options.RunDirectory ?? RunFiles.LauncherDirectory ?? "")).Latest(static _ => { })
-                : null;
-            latest ??= settings.ResumeFrom?.Open().Index;
-            return latest is { DataRules: null or < Current } ? latest.DataRules ?? First : null;
-        }
-        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
-        {
-            // Resuming reports what is wrong with the checkpoint.
-            return null;
-        }
+        CheckpointIndex? latest = options.Checkpoints.FindResumed(options.RunDirectory);
+        return latest is { DataRules: null or < Current } ? latest.DataRules ?? First : null;
     }
 }

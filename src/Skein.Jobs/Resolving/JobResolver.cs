@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
+using Skein.Data;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -77,7 +78,7 @@ internal static class JobResolver
             TaskOptions options = job.Spec.ToTaskOptions(HostData.GroupOf(group, job.Spec.LocalData, job.Runner.Ranks?.Rows));
             options = options with { NeedsAllRows = fold is null && !job.Strategy.DividesRows };
             if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
-            return FillDefaults(job with { Data = job.Task.Prepare(options) });
+            return FillDefaults(job with { Data = job.Task.Prepare(Pinned(options, job)) });
         });
     }
 
@@ -88,6 +89,14 @@ internal static class JobResolver
     /// <summary>Recomputes only what depends on the world size: the elastic batch size and learning rate, and the strategy.</summary>
     public static TrainOptions Resize(TrainOptions job, int worldSize) =>
         worldSize == job.WorldSize ? job : Usage.Of(() => Sized(Unsized(job), worldSize));
+
+    private static TaskOptions Pinned(TaskOptions options, TrainOptions job)
+    {
+        if (options.Data.Length == 0) return options;
+        long? version = LakeTables.Pin(options.Data, options.Group, () => job.Checkpoints.FindResumed(job.RunDirectory)?.DataVersion);
+        if (options.TestData is { } test) LakeTables.Pin(test, options.Group);
+        return options with { DataVersion = version };
+    }
 
     private static TrainOptions WithDefaults(TrainOptions job, Workload? workload)
     {

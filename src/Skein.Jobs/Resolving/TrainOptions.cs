@@ -109,7 +109,7 @@ internal sealed record TrainOptions
     /// <summary>The folder of the run's files. Null: <c>SKEIN_RUN_DIR</c>, else <c>runs/WORKLOAD-TIME</c>.</summary>
     public required string? RunDirectory { get; init; }
 
-    /// <summary>The run directory's <c>s3://</c> URL, if it has one. <see cref="RunDirectory"/> then becomes a staging directory.</summary>
+    /// <summary>The run directory's URL, if it has one. <see cref="RunDirectory"/> then becomes a staging directory.</summary>
     public string? RunUrl => RemoteRuns.RunUrl.OfJob(Spec.RunDirectory);
 
     /// <summary>Whether the job trains on the user's own data, from which Skein chooses the default hyperparameters.</summary>

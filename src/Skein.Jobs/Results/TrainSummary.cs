@@ -24,6 +24,9 @@ public sealed record TrainSummary
     /// <summary>The workload's name.</summary>
     public required string Workload { get; init; }
 
+    /// <summary>The version of the Delta Lake table that was trained on; null for other data.</summary>
+    public long? DataVersion { get; init; }
+
     /// <summary>The model's name.</summary>
     public required string Model { get; init; }
 

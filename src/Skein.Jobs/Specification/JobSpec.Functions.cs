@@ -9,9 +9,9 @@ public sealed partial record JobSpec
         IsRecorded = false)]
     public string? Functions { get; init; }
 
-    /// <summary>A folder or <c>s3://</c> prefix that the driver and the functions share.</summary>
+    /// <summary>A folder or bucket URL that the driver and the functions share.</summary>
     [JobOption(
-        HelpGroup.Functions, "--storage", "DIR", "Folder or s3://BUCKET/PREFIX through which functions exchange models",
+        HelpGroup.Functions, "--storage", "DIR", "Folder or URL (s3://, az://) through which functions exchange models",
         Needs = "--functions URL", IsPath = true, IsRecorded = false)]
     public string? Storage { get; init; }
 

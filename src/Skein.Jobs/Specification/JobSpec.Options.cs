@@ -57,7 +57,7 @@ public sealed partial record JobSpec
         + "torchvision's ResNet weights [default: the first]", For = Strategies.All)]
     public string? Model { get; init; }
 
-    /// <summary>Directory or <c>s3://</c> prefix for results and logs.</summary>
+    /// <summary>Directory or bucket URL for results and logs.</summary>
     [JobOption(
         HelpGroup.Common, "--run-dir", "DIR", "Directory for results and logs [default: runs/<workload>-<time>]", For = Strategies.All,
         IsPath = true, IsRecorded = false)]
@@ -165,17 +165,18 @@ public sealed partial record JobSpec
     [JobOption(HelpGroup.Language, "--packing", "Fill each row of a batch with several whole examples, which do not see each other")]
     public bool Packing { get; init; }
 
-    /// <summary>Checkpoint location: a directory or s3://BUCKET/PREFIX.</summary>
+    /// <summary>Checkpoint location: a directory or URL (s3://, az://).</summary>
     [JobOption(
         HelpGroup.Checkpoints, "--checkpoint-dir", "DIR",
-        "Checkpoint location: a directory or s3://BUCKET/PREFIX [default: checkpoints/ in the run directory]", IsPath = true,
+        "Checkpoint location: a directory or URL (s3://, az://) [default: checkpoints/ in the run directory]", IsPath = true,
         IsRecorded = false)]
     public string? CheckpointDirectory { get; init; }
 
     /// <summary>Resume from this checkpoint: a step-N directory, or a run or checkpoint directory for its latest.</summary>
     [JobOption(
         HelpGroup.Checkpoints, "--resume-from", "CHECKPOINT",
-        "Resume from this checkpoint: a step-N directory, or a run or checkpoint directory for its latest; may be on s3://", IsPath = true)]
+        "Resume from this checkpoint: a step-N directory, or a run or checkpoint directory for its latest; may be on s3:// or az://",
+        IsPath = true)]
     public string? ResumeFrom { get; init; }
 
     /// <summary>Keep only the latest N checkpoints.</summary>

@@ -33,7 +33,7 @@ public sealed record JobTuner
     public ClusterJob ClusterJob { get; init; } = new() { Program = "skein", Arguments = ["train"] };
 
     /// <summary>
-    /// The folder or <c>s3://</c> prefix of the trials' run directories, as the trials see it. Studies can share it: each gets its own
+    /// The folder or bucket URL of the trials' run directories, as the trials see it. Studies can share it: each gets its own
     /// subfolder, <c>study-ID</c>. Default: the study's directory.
     /// </summary>
     public string? TrialDirectory { get; init; }
@@ -130,7 +130,7 @@ public sealed record JobTuner
             if (Cluster is null || folder is null || LocalPath.SchemeOf(folder) is not null) continue;
             if (Cluster.Backend.KeepsFiles(Path.GetFullPath(folder))) continue;
             return $"the trials would write to {Path.GetFullPath(folder)} inside their pods, and lose their checkpoints and models: pass "
-                + $"{option} with an s3:// prefix, or with a folder on a --volume of --submit";
+                + $"{option} with an s3:// or az:// prefix, or with a folder on a --volume of --submit";
         }
 
         return null;

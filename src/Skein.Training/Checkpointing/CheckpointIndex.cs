@@ -82,6 +82,12 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal int? DataRules { get; init; }
 
+    /// <summary>The <see cref="CheckpointNote.DataVersion"/>.</summary>
+    [JsonInclude]
+    [JsonPropertyName("data_version")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal long? DataVersion { get; init; }
+
     /// <summary>Returns the index of one rank's checkpoint at a position, without files and tensors.</summary>
     internal static CheckpointIndex Empty(TrainingPosition position, string strategy, string? mesh = null) => new()
     {

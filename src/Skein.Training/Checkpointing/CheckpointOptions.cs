@@ -108,4 +108,7 @@ public sealed record CheckpointNote(
 {
     /// <summary>The version of the rules by which a job split and preprocessed the user's data; null for other data.</summary>
     internal int? DataRules { get; init; }
+
+    /// <summary>The version of the Delta Lake table that a job reads; null for other data.</summary>
+    internal long? DataVersion { get; init; }
 }

@@ -202,6 +202,7 @@ public sealed class TrainingCheckpoints : IDisposable
         Model = options.Note.Model,
         Command = options.Note.Command,
         DataRules = options.Note.DataRules,
+        DataVersion = options.Note.DataVersion,
         Order = Order,
     };
 

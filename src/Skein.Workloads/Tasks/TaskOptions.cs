@@ -80,6 +80,9 @@ internal sealed record TaskOptions
     /// <summary>The fold of <c>--folds</c> that is the test data, from 0. Null for the job itself.</summary>
     public int? Fold { get; init; }
 
+    /// <summary>The version at which <see cref="Data"/> is pinned, if it is a Delta Lake table.</summary>
+    public long? DataVersion { get; init; }
+
     /// <summary>The absolute path of the pretrained model that <c>--model</c> names, or null.</summary>
     public string? Pretrained { get; init; }
 

@@ -108,7 +108,7 @@ public sealed class ObjectStoreTests : TableTest
         return store;
     }
 
-    private sealed class FolderStore(string root, string folder) : ObjectStore
+    internal sealed class FolderStore(string root, string folder) : ObjectStore
     {
         public int Downloads { get; private set; }
 

@@ -23,6 +23,7 @@ internal static class ArrowColumns
         NumberType or Decimal32Type or Decimal64Type or Decimal128Type or Decimal256Type or DurationType or TimeType => ColumnKind.Number,
         TimestampType or DateType => ColumnKind.DateTime,
         ListType or LargeListType or FixedSizeListType when ((NestedType)type).Fields[0].DataType is NumberType => ColumnKind.Vector,
+        StructType fields when SparkVectors.Is(fields) => ColumnKind.Vector,
         _ => ColumnKind.Text,
     };
 
@@ -97,8 +98,10 @@ internal static class ArrowColumns
             $"column '{name}' has the unsupported type {array.Data.DataType.Name}; leave it out (--ignore)"),
     };
 
-    private static bool IsIndex(Field field) =>
-        field.Name is "Unnamed: 0" or "__null_dask_index__" || field.Name.StartsWith("__index_level_", StringComparison.Ordinal);
+    public static bool IsIndex(string name) =>
+        name is "Unnamed: 0" or "__null_dask_index__" || name.StartsWith("__index_level_", StringComparison.Ordinal);
+
+    private static bool IsIndex(Field field) => IsIndex(field.Name);
 
     private static double Seconds(long value, TimeUnit unit) => unit switch
     {
@@ -185,6 +188,11 @@ internal static class ArrowColumns
     private static Column Structs(string name, StructArray array)
     {
         Column[] fields = [.. array.Fields.Select((field, at) => ToColumn(((StructType)array.Data.DataType).Fields[at].Name, field))];
+        if (SparkVectors.Is((StructType)array.Data.DataType))
+        {
+            return Column.FromVectors(name, Map(array, row => SparkVectors.Read(name, fields, row)));
+        }
+
         return Column.FromTexts(name, Map(array, row =>
             $"{{{string.Join(", ", fields.Select((field, at) => Member(field, array.Fields[at], row)))}}}"));
 

@@ -15,6 +15,8 @@ internal static class FileFormats
         _ => Path.GetFileName(path).StartsWith("part-", StringComparison.Ordinal) ? 1 : 0,
     };
 
+    public static bool IsParquet(DataFile file) => IsParquet(HeadOf(file));
+
     /// <summary>Whether a file has no content, even once decompressed. Spark writes such files for partitions without rows.</summary>
     public static bool IsEmpty(DataFile file)
     {
@@ -25,11 +27,11 @@ internal static class FileFormats
 
     public static FileReader Open(DataFile file, TableOptions options)
     {
-        var head = new byte[8];
-        using (Stream stream = file.Open()) stream.ReadAtLeast(head, head.Length, throwOnEndOfStream: false);
+        byte[] head = HeadOf(file);
         return (head, ExtensionOf(file.Name)) switch
         {
-            ([0x50, 0x41, 0x52, 0x31, < 0x20, ..], _) or (_, ".parquet" or ".pq") => new ParquetFile(file, options),
+            (_, var extension) when IsParquet(head) || extension is ".parquet" or ".pq" =>
+                new ParquetFile(file, options) { Lake = file.Lake },
             ([0x41, 0x52, 0x52, 0x4F, 0x57, 0x31, 0, 0], _) => new ArrowFile(file, options, isStream: false),
             ([0xFF, 0xFF, 0xFF, 0xFF, ..], _) or (_, ".arrow" or ".arrows" or ".feather" or ".ipc") =>
                 new ArrowFile(file, options, isStream: true),
@@ -37,6 +39,16 @@ internal static class FileFormats
             ([0x7B, 0x22, ..], _) or (_, ".jsonl" or ".ndjson" or ".json") => new JsonLinesFile(file, WithTrainedEncoding(file, options)),
             _ => new CsvFile(file, WithTrainedEncoding(file, options)),
         };
+    }
+
+    private static bool IsParquet(byte[] head) => head is [0x50, 0x41, 0x52, 0x31, < 0x20, ..];
+
+    private static byte[] HeadOf(DataFile file)
+    {
+        var head = new byte[8];
+        using Stream stream = file.Open();
+        stream.ReadAtLeast(head, head.Length, throwOnEndOfStream: false);
+        return head;
     }
 
     // The encoding of a model's training data applies to a file that is not Unicode.

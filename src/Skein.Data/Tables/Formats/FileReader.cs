@@ -15,6 +15,9 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 
     public string Folder => folder;
 
+    /// <inheritdoc cref="DataFile.Lake"/>
+    public LakeColumns? Lake { get; init; }
+
     public IReadOnlyList<string> Names { get; protected set; } = [];
 
     public IReadOnlyList<Notice> Notices { get; protected init; } = [];

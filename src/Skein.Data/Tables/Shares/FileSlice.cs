@@ -11,9 +11,12 @@ internal sealed class FileSlice
     public FileSlice(FileReader reader, RowRange rows)
     {
         (Reader, Rows, stored) = (reader, rows, new(reader.Names));
-        constants = [.. reader.Folder.Split('/').Select(static folder => Array.ConvertAll(folder.Split('=', 2), Uri.UnescapeDataString))
-            .Where(pair => pair is [not "", _] && stored.IndexOf(pair[0]) < 0)
-            .Select(static pair => (pair[0], pair[1] is "__HIVE_DEFAULT_PARTITION__" or "NULL" ? null : pair[1]))];
+        IEnumerable<(string Name, string? Value)> declared = reader.Lake is { } lake
+            ? lake.Names.Select(name => (name, lake.Partition.GetValueOrDefault(name)))
+            : reader.Folder.Split('/').Select(static folder => Array.ConvertAll(folder.Split('=', 2), Uri.UnescapeDataString))
+                .Where(static pair => pair is [not "", _])
+                .Select(static pair => (pair[0], pair[1] is "__HIVE_DEFAULT_PARTITION__" or "NULL" ? null : pair[1]));
+        constants = [.. declared.Where(column => stored.IndexOf(column.Name) < 0)];
     }
 
     public FileReader Reader { get; }
@@ -23,8 +26,8 @@ internal sealed class FileSlice
     /// <summary>Describes the columns, with <paramref name="place"/> after the file's name.</summary>
     public FileLayout Describe(string place) => new(
         Reader.Name + place, Reader.Names, [.. constants.Select(static constant => constant.Name)], Reader.Kinds,
-        [.. Reader.Names.Select((_, column) => Reader.StoresText(column))], Reader.NestedColumns, Reader.IndexColumn, Reader.UnnamedFields,
-        Reader.Notices);
+        [.. Reader.Names.Select((_, column) => Reader.StoresText(column)), .. constants.Select(IsAddedLater)],
+        Reader.NestedColumns, Reader.IndexColumn, Reader.UnnamedFields, Reader.Notices, Reader.Lake?.Names);
 
     /// <summary>Reads columns, of which those that the file lacks have only missing values.</summary>
     public IEnumerable<RawBatch> Read(string[] columns, MissingValues? missing, RowRange rows)
@@ -40,12 +43,15 @@ internal sealed class FileSlice
                 .Select(cells => missing is null ? cells : cells.Without(missing, batch.Count))],
         });
     }
+
+    // The files that have such a column decide whether it is stored as text.
+    private bool IsAddedLater((string Name, string? Value) column) => Reader.Lake?.Partition.ContainsKey(column.Name) == false;
 }
 
 /// <summary>The columns of a <see cref="FileReader"/> and its folders, for ranks that do not open the file.</summary>
 internal sealed record FileLayout(
     string Name, IReadOnlyList<string> Stored, string[] Constants, IReadOnlyList<ColumnKind?>? Kinds, bool[] StoresText,
-    IReadOnlyList<string> NestedColumns, string? IndexColumn, int? UnnamedFields, IReadOnlyList<Notice> Notices)
+    IReadOnlyList<string> NestedColumns, string? IndexColumn, int? UnnamedFields, IReadOnlyList<Notice> Notices, string[]? Declared)
 {
     /// <summary>Keeps the first of all files with the same columns.</summary>
     public static FileLayout[] Distinct(IEnumerable<FileLayout> files) => [.. files.DistinctBy(static file => (

@@ -1,0 +1,90 @@
+using Skein.Collectives.Files;
+
+namespace Skein.Data;
+
+/// <summary>The files that a table's path, pattern or URL names. Nothing is listed before it is needed. Not thread-safe.</summary>
+internal sealed class FileListing
+{
+    // Iceberg's first metadata file sorts before most of its manifests, or with a "v" after them.
+    private const int FirstPage = 1000;
+
+    private readonly ObjectStore? store;
+    private readonly string[] pattern;
+    private readonly Lazy<RemoteFiles?> remote;
+
+    public FileListing(string path)
+    {
+        (Path, store, remote) = (path, ObjectStore.Of(path), new(() => RemoteFiles.Of(path)));
+        (Root, pattern) = LocalFiles.SplitPattern(store is null ? LocalPath.Checked(path, "the data") : path);
+    }
+
+    public string Path { get; }
+
+    /// <summary>The file or folder that names are relative to.</summary>
+    public string Root { get; }
+
+    /// <summary>The root in the form of <see cref="PlaceOf"/>.</summary>
+    public string Place => field ??= PlaceOf("");
+
+    /// <summary>Whether the path names one file, whose relative name is empty.</summary>
+    public bool IsSingle => remote.Value?.IsSingle ?? File.Exists(Path);
+
+    /// <summary>The names in natural order, without hidden files.</summary>
+    /// <exception cref="FileNotFoundException">The root does not exist.</exception>
+    public string[] Names => field ??= IsSingle ? [""] : (remote.Value?.List(IsHidden) ?? LocalFiles.List(Path, IsHidden)).Names;
+
+    public static string FolderOf(string name) => name[..Math.Max(0, name.LastIndexOf('/'))];
+
+    /// <summary>Returns a name's URL, or its absolute path after following links, with '/' between its parts only.</summary>
+    public string PlaceOf(string name) => (store is null
+        ? LocalPath.Resolve(LocalFiles.Join(Root == "" ? "." : Root, name)).Replace(System.IO.Path.DirectorySeparatorChar, '/')
+        : $"{Root.TrimEnd('/')}/{name}").TrimEnd('/');
+
+    /// <summary>Whether the pattern matches a name, which need not exist.</summary>
+    public bool Matches(string name) => RemoteFiles.Matches(pattern, name.Split('/'));
+
+    /// <summary>Whether a folder, given as a place with a final slash, lies wholly within the path.</summary>
+    public bool Covers(string folder) =>
+        folder.StartsWith($"{Place}/", StringComparison.Ordinal) && (Root == Path || folder.Length > Place.Length + 1);
+
+    /// <summary>Whether a folder, given as a place with a final slash, has a file with a text in its name.</summary>
+    public bool HasFile(string folder, string mark)
+    {
+        if (store is null) return Directory.Exists(folder) && (mark == "" || Directory.EnumerateFiles(folder, $"*{mark}*").Any());
+        if (remote.IsValueCreated && Covers($"{FolderOf(folder[..^1])}/")) return remote.Value!.In(folder).Any(IsMarked);
+        StoredObject[] first = [.. store.List(folder).Take(FirstPage)];
+        return first.Any(IsMarked) || (first.Length == FirstPage && store.List($"{folder}v").Take(FirstPage).Any(IsMarked));
+
+        bool IsMarked(StoredObject file) => !file.Url.EndsWith('/') && file.Url.Contains(mark, StringComparison.Ordinal);
+    }
+
+    /// <exception cref="FileNotFoundException">There is no such file.</exception>
+    public DataFile Describe(string name) => remote.Value?.Describe(name) ?? DescribeLocal(LocalFiles.Join(Root, name), FolderOf(name));
+
+    /// <summary>Whether a file starts as Parquet does; null if it is empty.</summary>
+    public bool? IsParquet(string name)
+    {
+        // Opening a pipe would block.
+        if ((remote.Value?.Describe(name).Length ?? new FileInfo(LocalFiles.Join(Root, name)).Length) == 0) return null;
+        try
+        {
+            return FileFormats.IsParquet(Describe(name));
+        }
+        catch (Exception error) when (error is UnauthorizedAccessException or FileNotFoundException)
+        {
+            return false;
+        }
+    }
+
+    private static bool IsHidden(string name) => name is ['.', ..] or ['~', '$', ..] || (name[0] == '_' && !name.Contains('='));
+
+    private static DataFile DescribeLocal(string path, string folder)
+    {
+        using FileStream file = Open();
+        return file.CanSeek
+            ? new(path, file.Length, Open, folder) { Version = DataVersion.Of(file) }
+            : throw new InvalidDataException($"{path} is a pipe, but a table is read more than once; save it to a file first");
+
+        FileStream Open() => new(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);
+    }
+}
