@@ -1,3 +1,4 @@
+using System.Numerics;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 
@@ -16,6 +17,15 @@ internal sealed record AnnotatedImage(ImageEntry Entry, (int Height, int Width) 
     public ScannedImage? Scanned { get; private init; }
 
     public static bool HasObjects(AnnotatedImage[] images) => images.Any(static image => image.Boxes.Any(static box => !box.IsCrowd));
+
+    /// <summary>Describes the annotations, for ranks to compare.</summary>
+    public static string Describe(AnnotatedImage[] images)
+    {
+        uint checksum = images.SelectMany(static image => image.Boxes)
+            .SelectMany(static box => $"{box.Label} {box.Left} {box.Top} {box.Right} {box.Bottom}")
+            .Aggregate(0u, static (sum, letter) => BitOperations.Crc32C(sum, letter));
+        return $"{images.Length:N0} images with the boxes' checksum {checksum:x8}";
+    }
 
     /// <summary>Returns the images that a scan can decode, each with its result.</summary>
     public static AnnotatedImage[] Scan(AnnotatedImage[] images, ImageScan scan, List<Notice> notices)

@@ -20,7 +20,11 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         .. new[] { "score", "x", "y", "width", "height" }.Select(static name => new ColumnSpec(name, ColumnKind.Number)),
     ];
 
+    internal override bool DividesRows => true;
+
     private ImageShape Shape => spec.Input.Shape;
+
+    private int ChunkImages => Math.Clamp(ChunkBytes / Shape.Length, 1, MostChunkImages);
 
     /// <summary>Returns the pixels of images, [n, height, width, 3], in batches that suit the model.</summary>
     public IEnumerable<byte[]> Decode(IEnumerable<AnnotatedImage> images) => Chunks(images).Select(Pixels);
@@ -34,8 +38,8 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     {
         // Whole chunks, so that an image is in the same batch on any number of processes.
         var share = (peers ??= ReadingGroup.Alone).ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
-        Box[][] found =
-            Merge([.. Run(share, options, chunk => detect(Pixels(chunk), options.Threshold)).SelectMany(static boxes => boxes)], peers);
+        IEnumerable<Box[][]> chunks = Run(share, options, chunk => detect(Pixels(chunk), options.Threshold));
+        Box[][] found = Merge(peers.Together(() => chunks.SelectMany(static boxes => boxes).ToArray()), peers);
         AveragePrecision own = new(), baseline = new();
         foreach ((AnnotatedImage image, Box[] boxes) in images.Zip(found))
         {
@@ -69,23 +73,31 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
     {
         BoxSelection.LogitOf(options.Threshold);
-        IReadOnlyList<ImageEntry> images = ImageSet.Open(data);
-        if (DeepRange.Compare(images, Shape, data) is { } unlike) options.Notify(unlike);
-        return new([.. images.Select(static image => image.File).Distinct()], Columns, Batches());
+        (ReadingGroup group, int empty) = (options.Group, 0);
+        IReadOnlyList<ImageEntry> listed = group.Together(() => ImageSet.Open(data));
+        ImageEntry[] images = ImageShares.ShareOf(listed, ChunkImages, data, group);
+        if (group.Rank == 0 && DeepRange.Compare(listed, Shape, data, ReadingGroup.Alone) is { } unlike) options.Notify(unlike);
+        return new([.. listed.Select(static image => image.File).Distinct()], Columns, Batches())
+        {
+            Conclude = group.Size > 1 ? NoteEmpty : null,
+        };
 
         IEnumerable<IReadOnlyList<Column>> Batches()
         {
-            int empty = 0;
             foreach (AnnotatedImage[] chunk in Run(images, options, Find))
             {
                 empty += chunk.Count(static image => image.Boxes.Length == 0);
                 yield return ColumnsOf(chunk);
             }
 
-            if (empty > 0)
-            {
-                options.Notify(NoticeCode.FewResults, $"nothing was found in {empty:N0} of {images.Count:N0} image(s), which have no rows");
-            }
+            if (group.Size == 1) NoteEmpty();
+        }
+
+        void NoteEmpty()
+        {
+            (int none, int all) = (group.Concat(empty).Sum(), group.Concat(images.Length).Sum());
+            if (none == 0) return;
+            options.Notify(NoticeCode.FewResults, $"nothing was found in {none:N0} of {all:N0} image(s), which have no rows");
         }
 
         AnnotatedImage[] Find(ImageEntry[] entries)
@@ -99,13 +111,15 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     {
         BoxSelection.LogitOf(options.Threshold);
         List<Notice> notices = [];
-        bool skipBad = options.Table.SkipBadRows;
-        AnnotatedImage[] images = AnnotatedImages.OpenHeldOut(data, skipBad, notices.Add);
-        if (skipBad) images = AnnotatedImage.Scan(images, new(Shape, keep: false, skipBad, ReadingGroup.Alone), notices);
-        if (DeepRange.Compare([.. images.Select(static image => image.Entry)], Shape, data) is { } unlike) notices.Add(unlike);
+        (ReadingGroup group, bool skipBad) = (options.Group, options.Table.SkipBadRows);
+        if (group.HasLocalData) throw new ArgumentException("a detector cannot be scored with --local-data: give every host all images");
+        AnnotatedImage[] images = AnnotatedImages.OpenHeldOut(data, skipBad, notices.Add, group);
+        group.CheckSame(data, AnnotatedImage.Describe(images));
+        if (skipBad) images = AnnotatedImage.Scan(images, new(Shape, keep: false, skipBad, group), notices);
+        if (DeepRange.Compare([.. images.Select(static image => image.Entry)], Shape, data, group) is { } unlike) notices.Add(unlike);
         foreach (Notice notice in notices) options.Notify(notice);
         return images.SelectMany(static image => image.Boxes).Select(static box => box.Label).Intersect(spec.Labels).Any()
-            ? Score(images, options)
+            ? Score(images, options, peers: group)
             : throw new InvalidDataException(
                 $"{data} has no box of a class that the model knows, such as '{spec.Labels[0]}': name the classes as in the training data");
     }
@@ -138,7 +152,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         return Array.ConvertAll(peers.Concat(Array.ConvertAll(own, static image => image.Length)), count => all[end..(end += count)]);
     }
 
-    private IEnumerable<T[]> Chunks<T>(IEnumerable<T> images) => images.Chunk(Math.Clamp(ChunkBytes / Shape.Length, 1, MostChunkImages));
+    private IEnumerable<T[]> Chunks<T>(IEnumerable<T> images) => images.Chunk(ChunkImages);
 
     private IEnumerable<TResult> Run<T, TResult>(IEnumerable<T> images, PredictionOptions options, Func<T[], TResult> work) =>
         InOrder(Chunks(images).Select(chunk => (Func<(int, TResult)>)(() => (chunk.Length, work(chunk)))), options);

@@ -21,10 +21,10 @@ internal sealed class PreparedDetection
     {
         Name = path;
         AnnotatedImage[][] listed = List(task);
+        task.Group.CheckSame(path, string.Join(" and ", listed.Where(static part => part.Length > 0).Select(Describe)));
         if (!HasObjects(listed[0])) throw new InvalidDataException($"{path} has no training image with a box: add annotations");
-        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task.CheckSize()));
+        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task.CheckSize(), task.Group));
         bool keep = listed.Sum(static images => (long)images.Length) * input.Shape.Length <= task.CacheBytes;
-        task.Group.CheckSame(path, $"{string.Join(" + ", listed.Select(static part => part.Length))} images of {input.Shape}");
         var scan = new ImageScan(input.Shape, keep, task.SkipBadImages, task.Group);
         AnnotatedImage[][] parts = Array.ConvertAll(listed, images => Scan(images, scan, notices));
 
@@ -77,10 +77,10 @@ internal sealed class PreparedDetection
     /// <summary>Returns the training, the validation and the test images.</summary>
     private AnnotatedImage[][] List(ImageTask task)
     {
-        ILookup<RowRole, AnnotatedImage> parts = AnnotatedImages.Open(Name, task.SkipBadImages, notices.Add)
+        ILookup<RowRole, AnnotatedImage> parts = AnnotatedImages.Open(Name, task.SkipBadImages, notices.Add, task.Group)
             .ToLookup(static image => image.Split ?? RowRole.Training);
         AnnotatedImage[] test = HeldOut(RowRole.Test, task.TestData is null ? null : "--test-data was given");
-        if (task.TestData is { } other) test = AnnotatedImages.OpenHeldOut(other, task.SkipBadImages, notices.Add);
+        if (task.TestData is { } other) test = AnnotatedImages.OpenHeldOut(other, task.SkipBadImages, notices.Add, task.Group);
         return
         [
             [.. parts.Count == 1 ? parts.Single() : parts[RowRole.Training]],
@@ -137,7 +137,7 @@ internal sealed class PreparedDetection
         double StratumOf(AnnotatedImage[] group) => group[0].Boxes.Select(box => rarity[box.Label]).Append(rarity.Count).Min();
     }
 
-    private ImageShape ChooseShape(AnnotatedImage[] images, int? requested)
+    private ImageShape ChooseShape(AnnotatedImage[] images, int? requested, ReadingGroup group)
     {
         double aspect = Median(images.Select(static image => (double)image.Size.Width / image.Size.Height));
         double original = Median(images.Select(static image => (double)Math.Max(image.Size.Height, image.Size.Width)));
@@ -156,7 +156,7 @@ internal sealed class PreparedDetection
                 $"a usual '{label}' has only {size * side:0.#} pixels at that size, so many will be missed: raise --image-size");
         }
 
-        return DeepRange.Fit(Array.ConvertAll(images, static image => image.Entry), shape, notices);
+        return DeepRange.Fit(Array.ConvertAll(images, static image => image.Entry), shape, notices, group);
 
         static int Round(double pixels) => DetectorSpec.SideStep * Math.Max(1, (int)Math.Round(pixels / DetectorSpec.SideStep));
     }

@@ -2,7 +2,7 @@ using System.Numerics;
 
 namespace Skein.Data.Images;
 
-/// <summary>Measures how much of their range 16-bit images use, from an even sample of them.</summary>
+/// <summary>Measures how much of their range 16-bit images use, from an even sample of them. Collective.</summary>
 internal static class DeepRange
 {
     // Scaled by a white that is this many times too bright, an image has at most 16 shades.
@@ -13,10 +13,10 @@ internal static class DeepRange
     /// Returns the brightest value, without the few hot pixels or overexposed images that would turn the rest black. Null if no sampled
     /// image has 16 bits.
     /// </summary>
-    public static int? FindBrightest(IReadOnlyList<ImageEntry> images, int sampled)
+    public static int? FindBrightest(IReadOnlyList<ImageEntry> images, int sampled, ReadingGroup group)
     {
-        var found = ImageEntry.Sample<(int Most, int Usual)>(
-            images, sampled, static image => image.ReadDeep() is { } samples ? (samples.Max(), WithoutOutliers(samples)) : null);
+        List<(int Most, int Usual)> found = ImageShares.Sample(
+            images, sampled, group, static image => image.ReadDeep() is { } samples ? (samples.Max(), WithoutOutliers(samples)) : null);
         if (found.Count == 0) return null;
         int most = found.Max(static image => image.Most);
         int usual = found.Select(static image => image.Usual).Order().ElementAt(found.Count * 95 / 100);
@@ -24,9 +24,9 @@ internal static class DeepRange
     }
 
     /// <summary>Returns the shape with the white level that suits the images, and adds a notice if they need one.</summary>
-    public static ImageShape Fit(IReadOnlyList<ImageEntry> images, ImageShape shape, List<Notice> notices)
+    public static ImageShape Fit(IReadOnlyList<ImageEntry> images, ImageShape shape, List<Notice> notices, ReadingGroup group)
     {
-        if (FindBrightest(images, FittedImages) is not (> 0 and <= short.MaxValue and var brightest)) return shape;
+        if (FindBrightest(images, FittedImages, group) is not (> 0 and <= short.MaxValue and var brightest)) return shape;
         int white = (int)BitOperations.RoundUpToPowerOf2((uint)brightest + 1) - 1;
         notices.Add(NoticeCode.AdjustedImages,
             $"the 16-bit images have usual values up to {brightest}, so {white} counts as white (white_level in model.json)");
@@ -34,10 +34,10 @@ internal static class DeepRange
     }
 
     /// <summary>Returns a warning if a model would see the 16-bit images clipped or nearly black; otherwise null.</summary>
-    public static Notice? Compare(IReadOnlyList<ImageEntry> images, ImageShape model, string name)
+    public static Notice? Compare(IReadOnlyList<ImageEntry> images, ImageShape model, string name, ReadingGroup group)
     {
         int white = model.WhiteLevel > 0 ? model.WhiteLevel : ushort.MaxValue;
-        return FindBrightest(images, ComparedImages) is { } brightest && (brightest > white || brightest * TooDark <= white)
+        return FindBrightest(images, ComparedImages, group) is { } brightest && (brightest > white || brightest * TooDark <= white)
             ? new(NoticeCode.ImageRange,
                 $"the 16-bit images of {name} have values up to {brightest}, but the model takes {white} for white, so they are "
                 + $"{(brightest > white ? "clipped" : "nearly black")}: scale them like the training images")

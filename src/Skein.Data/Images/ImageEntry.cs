@@ -11,13 +11,22 @@ public sealed class ImageEntry
     internal ImageEntry(string path, string? label, Func<byte[]>? read = null) =>
         (Path, File, Label, this.read) = (path, path, label, read);
 
-    internal ImageEntry(DataFile file, string? label) : this(file.Name, label, Reader(file.Open, 0, file.Length)) { }
+    internal ImageEntry(DataFile file, string? label) : this(file.Name, label, Reader(file.Open, 0, file.Length)) => Stored = file;
 
     /// <summary>The file; for a shard, its path followed by the member's name.</summary>
     public string Path { get; }
 
     /// <summary>The file that holds the image.</summary>
     internal string File { get; init; }
+
+    /// <summary>That file, if it is in an object store.</summary>
+    internal DataFile? Stored { get; set; }
+
+    /// <summary>The rank that checks the image.</summary>
+    internal int Owner { get; set; }
+
+    /// <summary>Orders the images of a host by owner, whatever the number of its ranks.</summary>
+    internal ulong Place { get; set; }
 
     /// <summary>Null if its set has no splits, and <see cref="RowRole.LeftOut"/> if it lies beside them.</summary>
     internal RowRole? Split { get; set; }
@@ -53,23 +62,13 @@ public sealed class ImageEntry
     /// <summary>Returns the EXIF orientation of an image that has been measured, from 1 to 8.</summary>
     internal int ReadOrientation() => ImageDecoder.OrientationOf(ReadBytes());
 
-    /// <summary>Reads about <paramref name="count"/> evenly spaced images, and leaves out the bad ones.</summary>
-    internal static List<T> Sample<T>(IReadOnlyList<ImageEntry> images, int count, Func<ImageEntry, T?> read) where T : struct
+    /// <summary>Describes its file without opening it. A missing one counts as empty, since decoding reports it.</summary>
+    internal DataFile DescribeFile()
     {
-        List<T> found = [];
-        for (int i = 0; i < images.Count; i += Math.Max(1, images.Count / count))
-        {
-            try
-            {
-                if (read(images[i]) is { } value) found.Add(value);
-            }
-            catch (InvalidDataException)
-            {
-                // Decoding refuses or counts it.
-            }
-        }
-
-        return found;
+        if (Stored is not null) return Stored;
+        var file = new FileInfo(File);
+        if (file.Exists && file.Attributes.HasFlag(FileAttributes.ReparsePoint)) file = new(LocalPath.Resolve(File));
+        return new(File, file.Exists ? file.Length : 0, file.OpenRead) { Version = $"{file.FullName} {file.LastWriteTimeUtc.Ticks}" };
     }
 
     /// <summary>Returns a function that reads an image's bytes from a range of a file.</summary>

@@ -21,6 +21,8 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
     /// <inheritdoc/>
     public override Target Target => target;
 
+    internal override bool DividesRows => true;
+
     /// <inheritdoc cref="ImagePreprocessing.Reading"/>
     internal TableReading? Reading { get; init; }
 
@@ -39,24 +41,25 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
     {
         ArgumentNullException.ThrowIfNull(options);
         if (options.CopyColumns.Count > 0) throw new ArgumentException("images have no columns to copy; the output has each one's path");
-        IReadOnlyList<ImageEntry> images = ImageTable.IsOne(data)
+        (ReadingGroup group, int chunkImages) = (options.Group, Math.Clamp(ChunkBytes / shape.Length, 1, MostChunkImages));
+        IReadOnlyList<ImageEntry> listed = group.Together(() => ImageTable.IsOne(data)
             ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, Reading, options.Notify).Images
-            : ImageSet.Open(data);
-        if (withTarget) images = ImageSet.Of(images, RowRole.Test, options.Notify);
-        if (options.Table.SkipBadRows)
-        {
-            int listed = images.Count;
-            images = [.. images.AsParallel().AsOrdered().Where(image => (!withTarget || image.Label is not null) && Decodes(image))];
-            if (images.Count < listed) options.Notify(NoticeCode.BadRows, $"skipped {listed - images.Count} bad image(s) of {data}");
-        }
-
-        if (withTarget && images.FirstOrDefault(static image => image.Label is null) is { } unlabeled) throw unlabeled.Unlabeled();
-        if (DeepRange.Compare(images, shape, data) is { } unlike) options.Notify(unlike);
+            : ImageSet.Open(data));
+        if (withTarget) listed = ImageSet.Of(listed, RowRole.Test, options.Notify);
+        ImageEntry[] share = ImageShares.ShareOf(listed, chunkImages, data, group), images = group.Together(() => Usable(share));
+        int skipped = group.Concat(share.Length - images.Length).Sum();
+        if (skipped > 0) options.Notify(NoticeCode.BadRows, $"skipped {skipped} bad image(s) of {data}");
+        if (group.Rank == 0 && DeepRange.Compare(listed, shape, data, ReadingGroup.Alone) is { } unlike) options.Notify(unlike);
         TargetReader? labels = withTarget ? new(target) : null;
         return new(
-            [.. images.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],
-            images.Chunk(Math.Clamp(ChunkBytes / shape.Length, 1, MostChunkImages))
-                .Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels))));
+            [.. listed.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],
+            images.Chunk(chunkImages).Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels))));
+
+        ImageEntry[] Usable(ImageEntry[] all) => options.Table.SkipBadRows
+            ? [.. all.AsParallel().AsOrdered().Where(image => !LacksLabel(image) && Decodes(image))]
+            : Array.Find(all, LacksLabel) is { } unlabeled ? throw unlabeled.Unlabeled() : all;
+
+        bool LacksLabel(ImageEntry image) => withTarget && image.Label is null;
     }
 
     private static bool Decodes(ImageEntry image)

@@ -1,61 +1,69 @@
+using System.Collections.Concurrent;
+
 namespace Skein.Data.Images;
 
-/// <summary>Decodes every image of a list once, on all cores of all processes of a group.</summary>
+/// <summary>Decodes every image of a list once, on the cores of its owner. All ranks get the statistics of all images.</summary>
 /// <param name="shape">The size to decode to, in color.</param>
-/// <param name="keep">Whether to keep the pixels, which the processes then exchange.</param>
+/// <param name="keep">Whether to keep the pixels.</param>
 /// <param name="skipBad">Whether to skip images that cannot be decoded or have no label.</param>
-/// <param name="group">The processes.</param>
-internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, ReadingGroup group)
+/// <param name="group">The ranks.</param>
+/// <param name="isDivided">Whether only its owner will use an image. Otherwise the ranks exchange the pixels that they keep.</param>
+internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, ReadingGroup group, bool isDivided = false)
 {
-    // Short rounds bound the messages, and the time for which one process waits for another.
-    private const int RoundBytes = 16 << 20, MostImagesPerProcess = 512;
+    private const int RoundBytes = 4 << 20;
 
-    /// <summary>Returns the good images in order, and adds a notice if any were skipped.</summary>
+    /// <summary>Returns the good images in order, and adds a notice if any were skipped. Collective.</summary>
     /// <exception cref="InvalidDataException">An image is bad, and bad images are not to be skipped.</exception>
     public ScannedImage[] Run(IReadOnlyList<ImageEntry> images, List<Notice> notices)
     {
-        int perProcess = Math.Clamp(keep ? RoundBytes / group.Size / shape.Length : int.MaxValue, 1, MostImagesPerProcess);
-        var scanned = new List<ScannedImage>(images.Count);
-        ImageEntry? firstBad = null;
-        foreach (ImageEntry[] round in images.Chunk(group.Size == 1 ? int.MaxValue : perProcess * group.Size))
+        var pixels = new byte[]?[images.Count];
+        var errors = new ConcurrentDictionary<int, InvalidDataException>();
+        int last = int.MaxValue;
+        ImageStatistics[] all = ImageShares.Map(images, group, Decode);
+        int[] good = [.. Enumerable.Range(0, all.Length).Where(at => all[at].Channels > 0)];
+        if (Array.FindIndex(all, static image => image.Channels == 0) is >= 0 and var bad)
         {
-            IEnumerable<Decoded?> results = group.Run(() => Decode(group.ShareOf(round))).SelectMany(static share => share);
-            foreach ((ImageEntry image, Decoded? result) in round.Zip(results))
+            group.Together(() =>
             {
-                if (result is null) firstBad ??= image;
-                else scanned.Add(new(image, result.Pixels, result.Sums, result.IsGray, result.Hash));
-            }
+                if (!skipBad && errors.TryGetValue(bad, out InvalidDataException? error)) throw error;
+            });
+            notices.Add(NoticeCode.BadRows, $"skipped {all.Length - good.Length} bad image(s), such as {images[bad].Path}");
         }
 
-        if (firstBad is not null)
+        if (keep && !isDivided && group.Size > 1)
         {
-            notices.Add(NoticeCode.BadRows, $"skipped {images.Count - scanned.Count} bad image(s), such as {firstBad.Path}");
+            foreach (int[] round in good.Chunk(Math.Max(group.Size, RoundBytes / shape.Length))) Exchange(round);
         }
 
-        return [.. scanned];
-    }
+        return Array.ConvertAll(good, at => new ScannedImage(images[at], pixels[at], all[at]));
 
-    private Decoded?[] Decode(ImageEntry[] images)
-    {
-        var decoded = new Decoded?[images.Length];
-        var errors = new InvalidDataException?[images.Length];
-        // A group's heartbeats need the thread pool too.
-        var cores = new ParallelOptions { MaxDegreeOfParallelism = group.Size == 1 ? -1 : Environment.ProcessorCount };
-        Parallel.For(0, images.Length, cores, (i, loop) =>
+        ImageStatistics Decode(int at)
         {
             try
             {
-                ScannedImage image = ScannedImage.Of(images[i], shape, keep);
-                decoded[i] = new(image.Pixels, image.Sums, image.IsGray, image.Hash);
+                if (at > last) return default;
+                (_, pixels[at], ImageStatistics statistics) = ScannedImage.Of(images[at], shape, keep);
+                return statistics;
             }
             catch (InvalidDataException error)
             {
-                errors[i] = error;
-                if (!skipBad) loop.Break();
+                errors[at] = error;
+                if (!skipBad) last = at;
+                return default;
             }
-        });
-        return !skipBad && errors.OfType<InvalidDataException>().FirstOrDefault() is { } first ? throw first : decoded;
-    }
+        }
 
-    private sealed record Decoded(byte[]? Pixels, long[] Sums, bool IsGray, long Hash);
+        void Exchange(int[] round)
+        {
+            using var own = new MemoryStream();
+            foreach (int at in round) own.Write(pixels[at]);
+            ReadOnlySpan<byte> received = group.ConcatBytes(own.GetBuffer().AsSpan(0, (int)own.Length));
+            foreach (int at in round.OrderBy(at => images[at].Owner))
+            {
+                int length = shape.Height * shape.Width * all[at].Channels;
+                pixels[at] ??= received[..length].ToArray();
+                received = received[length..];
+            }
+        }
+    }
 }

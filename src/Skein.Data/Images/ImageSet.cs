@@ -7,7 +7,7 @@ namespace Skein.Data.Images;
 /// <summary>Lists images with their labels: in a folder of class folders, or in WebDataset tar shards. Nothing is decoded.</summary>
 public static partial class ImageSet
 {
-    private const int MaxShards = 1_000_000;
+    private const int MaxShards = 1_000_000, ClearLead = 500;
 
     // Formats that cannot be decoded are listed too, so that they are refused instead of silently left out.
     private static readonly HashSet<string> Extensions = new(StringComparer.OrdinalIgnoreCase)
@@ -21,11 +21,15 @@ public static partial class ImageSet
     {
         ArgumentNullException.ThrowIfNull(path);
         if (!Directory.Exists(path) && IsListed(path)) return true;
-        var remote = RemoteFiles.Of(path);
-        if (remote is null && (File.Exists(path) || !(Directory.Exists(path) || path.AsSpan().ContainsAny('*', '?')))) return false;
-        string[] names = (remote?.List(IsHidden) ?? LocalFiles.List(path, IsHidden)).Names;
-        return names.Count(IsListed) is > 0 and var images
-            && images >= names.Count(static name => FileFormats.Likelihood(name) > 1);
+        if (ObjectStore.Of(path) is { } store)
+        {
+            return (!path.AsSpan().ContainsAny('*', '?')
+                    && store.List($"{path.TrimEnd('/')}/").Take(ClearLead).Count(static file => IsListed(file.Url)) == ClearLead)
+                || AreImages(RemoteFiles.Of(path)!.List(IsHidden).Names);
+        }
+
+        return !File.Exists(path) && (Directory.Exists(path) || path.AsSpan().ContainsAny('*', '?'))
+            && AreImages(LocalFiles.Enumerate(path, IsHidden));
     }
 
     /// <summary>
@@ -53,7 +57,7 @@ public static partial class ImageSet
                 List<ImageEntry> found = TarShard.IsShard(file)
                     ? TarShard.Read(file, stored?.Open ?? (() => File.OpenRead(file)), ref unpacked)
                     : [stored is null ? new(file, label) : new(stored, label)];
-                foreach (ImageEntry image in found) (image.Split, image.SplitFolder) = (split, folder);
+                foreach (ImageEntry image in found) (image.Split, image.SplitFolder, image.Stored) = (split, folder, stored);
                 images.AddRange(found);
             }
         }
@@ -111,6 +115,19 @@ public static partial class ImageSet
     internal static bool IsListed(string name) => IsImage(name) || TarShard.IsShard(name);
 
     internal static bool IsHidden(string name) => name is ['.', ..] or "__MACOSX" or "@eaDir";
+
+    // Stops early, because every process that validates a job asks.
+    private static bool AreImages(IEnumerable<string> names)
+    {
+        (int images, int tables) = (0, 0);
+        foreach (string name in names)
+        {
+            if (IsListed(name) && ++images >= tables + ClearLead) break;
+            if (FileFormats.Likelihood(name) > 1) tables++;
+        }
+
+        return images >= Math.Max(1, tables);
+    }
 
     private static (RemoteFiles? Remote, string Root, string[] Names) List(string path)
     {

@@ -73,13 +73,21 @@ internal sealed partial class ImageSplits
     /// <summary>How the table of training images was read; null if there has been none.</summary>
     public TableReading? Reading { get; }
 
-    public ImageEntry[] Training { get; }
+    public ImageEntry[] Training { get; private set; }
 
     /// <summary>Empty if the validation images are to be drawn from the training images.</summary>
-    public ImageEntry[] Validation { get; }
+    public ImageEntry[] Validation { get; private set; }
 
     /// <summary>Empty if there are none.</summary>
-    public ImageEntry[] Test { get; }
+    public ImageEntry[] Test { get; private set; }
+
+    /// <inheritdoc cref="ImageShares.Assign"/>
+    public void Assign(ImageTask task)
+    {
+        Training = ImageShares.Assign(Training, Name, task.Group);
+        Validation = ImageShares.Assign(Validation, "the validation split", task.Group);
+        Test = ImageShares.Assign(Test, task.TestData ?? "the test split", task.Group);
+    }
 
     /// <summary>Returns a warning if the classes seem to be splits, or null.</summary>
     public string? WarnOfClasses()

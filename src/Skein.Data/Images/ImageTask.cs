@@ -43,6 +43,12 @@ public sealed record ImageTask
     [EditorBrowsable(EditorBrowsableState.Never)]
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 
+    /// <summary>Whether every rank must be able to read every image. Otherwise the ranks divide a large set.</summary>
+    internal bool NeedsAllImages { get; init; } = true;
+
+    /// <summary>The number of images and the bytes of their pixels from which a set is large; null if no set is.</summary>
+    internal (int Images, long Bytes)? Large { get; init; }
+
     /// <summary>How a table lists the images; null if they are in folders or shards.</summary>
     internal ImageTable? Table { get; init; }
 

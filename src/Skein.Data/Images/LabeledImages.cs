@@ -1,3 +1,5 @@
+using System.Buffers;
+using System.Runtime.CompilerServices;
 using System.Security.Cryptography;
 
 namespace Skein.Data.Images;
@@ -14,37 +16,66 @@ public sealed class LabeledImages
     /// <summary>The index of each image's class.</summary>
     public IReadOnlyList<int> Classes { get; }
 
+    internal IReadOnlyList<ScannedImage> Scanned => images;
+
     /// <summary>Writes one image's pixels [height, width, channels], from memory or by decoding its file.</summary>
     /// <exception cref="InvalidDataException">The file has been damaged or removed since it was checked.</exception>
     public void Read(int index, Span<byte> pixels) => images[index].Read(shape, pixels);
 }
 
-/// <summary>One decoded image's statistics.</summary>
-/// <param name="Entry">The image.</param>
-/// <param name="Pixels">Its pixels, with one channel if it is gray; null if they were not kept.</param>
-/// <param name="Sums">The sums of the red, green and blue values, then those of their squares.</param>
-/// <param name="IsGray">Whether the channels are equal in every pixel.</param>
+/// <summary>The statistics of a decoded image; the default for a bad one.</summary>
+/// <param name="Sums">The sums of the red, green and blue values.</param>
+/// <param name="Squares">The sums of their squares.</param>
+/// <param name="Channels">1 if the channels are equal in every pixel, and otherwise 3.</param>
 /// <param name="Hash">Equal for images that the model cannot tell apart.</param>
-internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, long[] Sums, bool IsGray, long Hash)
+internal readonly record struct ImageStatistics((long, long, long) Sums, (long, long, long) Squares, int Channels, long Hash);
+
+/// <summary>A decoded image.</summary>
+/// <param name="Entry">The image.</param>
+/// <param name="Pixels">Its pixels, with one channel if it is gray; null if this rank has not kept them.</param>
+/// <param name="Statistics">Their statistics.</param>
+internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, ImageStatistics Statistics)
 {
+    public long Hash => Statistics.Hash;
+
     /// <exception cref="InvalidDataException">The image has no label, or cannot be decoded.</exception>
+    // A rank may finish its images before tiered compilation would reach these loops.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public static ScannedImage Of(ImageEntry image, ImageShape color, bool keep)
     {
         if (image.Label is null) throw image.Unlabeled();
         var pixels = new byte[color.Length];
         image.Decode(color, pixels);
-        var sums = new long[6];
+        (long Red, long Green, long Blue) sums = default, squares = default;
         bool isGray = true;
         for (int i = 0; i < pixels.Length; i += 3)
         {
             (int red, int green, int blue) = (pixels[i], pixels[i + 1], pixels[i + 2]);
-            (sums[0], sums[1], sums[2]) = (sums[0] + red, sums[1] + green, sums[2] + blue);
-            (sums[3], sums[4], sums[5]) = (sums[3] + (red * red), sums[4] + (green * green), sums[5] + (blue * blue));
+            sums = (sums.Red + red, sums.Green + green, sums.Blue + blue);
+            squares = (squares.Red + (red * red), squares.Green + (green * green), squares.Blue + (blue * blue));
             isGray &= red == green && green == blue;
         }
 
-        long hash = BitConverter.ToInt64(SHA256.HashData(pixels));
-        return new(image, !keep ? null : isGray ? [.. pixels.Where(static (_, i) => i % 3 == 0)] : pixels, sums, isGray, hash);
+        var statistics = new ImageStatistics(sums, squares, isGray ? 1 : 3, BitConverter.ToInt64(SHA256.HashData(pixels)));
+        if (!keep || !isGray) return new(image, keep ? pixels : null, statistics);
+        var gray = new byte[pixels.Length / 3];
+        for (int i = 0; i < gray.Length; i++) gray[i] = pixels[3 * i];
+        return new(image, gray, statistics);
+    }
+
+    /// <summary>Writes the pixels of a batch, one image after another. Those that are not in memory are decoded on all cores.</summary>
+    public static void Read(ScannedImage[] images, ImageShape shape, Span<byte> batch)
+    {
+        if (images.All(static image => image.Pixels is not null))
+        {
+            for (int i = 0; i < images.Length; i++) images[i].Read(shape, batch.Slice(i * shape.Length, shape.Length));
+            return;
+        }
+
+        byte[] decoded = ArrayPool<byte>.Shared.Rent(batch.Length);
+        ImageShares.InParallel(images.Length, i => images[i].Read(shape, decoded.AsSpan(i * shape.Length, shape.Length)));
+        decoded.AsSpan(0, batch.Length).CopyTo(batch);
+        ArrayPool<byte>.Shared.Return(decoded);
     }
 
     /// <summary>Writes its pixels at the size of the scan, from memory or by decoding its file.</summary>

@@ -23,17 +23,18 @@ public sealed class PreparedImages
     {
         task ??= new();
         task.CheckSize();
-        var splits = new ImageSplits(path, task, notices);
-        (Name, ImageEntry[][] listed) = (splits.Name, new[] { splits.Training, splits.Validation, splits.Test });
+        ReadingGroup group = task.Group;
+        ImageSplits splits = group.Together(() => new ImageSplits(path, task, notices));
+        splits.Assign(task);
+        (Name, ImageEntry[] listed) = (splits.Name, [.. splits.Training, .. splits.Validation, .. splits.Test]);
         if (splits.WarnOfClasses() is { } warning) notices.Add(NoticeCode.SuspectLabels, warning);
         ImagePreprocessing? kept = task.Initial?.Preprocessing;
         ImageShape shape = kept is not null ? kept.Shape with { Channels = 3 } : ChooseShape(splits.Training, task);
-        if (kept is not null && DeepRange.Compare(splits.Training, shape, Name) is { } unlikeInitial) notices.Add(unlikeInitial);
-        if (task.TestData is { } other && DeepRange.Compare(splits.Test, shape, other) is { } unlikeTraining) notices.Add(unlikeTraining);
-        bool keep = listed.Sum(static images => (long)images.Length) * shape.Length <= task.CacheBytes;
-        task.Group.CheckSame(
-            path, $"{string.Join(" + ", listed.Select(static part => part.Length).Where(static count => count > 0))} images of {shape}");
-        var scan = new ImageScan(shape, keep, task.SkipBadImages, task.Group);
+        if (kept is not null && DeepRange.Compare(splits.Training, shape, Name, group) is { } changed) notices.Add(changed);
+        if (task.TestData is { } other && DeepRange.Compare(splits.Test, shape, other, group) is { } unlike) notices.Add(unlike);
+        IsLarge = listed.Length >= task.Large?.Images && (long)listed.Length * shape.Length >= task.Large?.Bytes;
+        Owners = IsLarge && !task.NeedsAllImages && group.Size > 1 ? group : null;
+        ImageScan scan = ScanOf(listed, shape, task);
         ScannedImage[] all = scan.Run(splits.Training, notices);
 
         (string Label, long Rows)[] classes = TargetFit.Classes(all.CountBy(static image => image.Entry.Label!).ToDictionary(
@@ -65,12 +66,15 @@ public sealed class PreparedImages
 
         kept ??= task.MatchesImageNet ? ImagePreprocessing.ForImageNet(shape) : Fit(training, shape);
         Preprocessing = kept with { Reading = splits.Reading };
-        Training = new(training, Preprocessing.Shape, classOf);
+        Training = Labeled(training);
         HasValidationFiles = splits.Validation.Length > 0;
-        Validation = new(validation, Preprocessing.Shape, classOf);
-        Test = test.Length == 0 ? null : new(test, Preprocessing.Shape, classOf);
+        Validation = Labeled(validation);
+        Test = test.Length == 0 ? null : Labeled(test);
         long[] counts = ValidationSplit.CountClasses(Training.Classes.Select(static label => (double)label), target.Width);
         Target = target with { Shares = [.. counts.Select(count => (double)count / training.Length)] };
+
+        LabeledImages Labeled(ScannedImage[] images) => new(
+            IsLarge ? [.. images.OrderBy(static image => (image.Entry.Owner, image.Entry.Place))] : images, Preprocessing.Shape, classOf);
 
         ScannedImage[] HeldOut(ImageEntry[] images)
         {
@@ -106,17 +110,38 @@ public sealed class PreparedImages
     /// <summary>Decisions that the user should be shown, such as skipped images.</summary>
     public IReadOnlyList<string> Notices => notices.Texts(NoticeLevel.Note);
 
+    /// <summary>Whether each split is ordered so that every range of it mixes the classes, and a rank can own one.</summary>
+    internal bool IsLarge { get; }
+
+    /// <summary>The ranks, if each is to use only the images that it owns; otherwise null.</summary>
+    internal ReadingGroup? Owners { get; }
+
     internal IReadOnlyList<Notice> Findings => notices;
 
     private static ImagePreprocessing Fit(ScannedImage[] images, ImageShape shape)
     {
-        shape = shape with { Channels = images.All(static image => image.IsGray) ? 1 : 3 };
+        shape = shape with { Channels = images.All(static image => image.Statistics.Channels == 1) ? 1 : 3 };
         double pixels = (double)images.Length * shape.Height * shape.Width;
-        double[] mean = [.. Enumerable.Range(0, shape.Channels).Select(channel => Mean(channel) / 255)];
-        IEnumerable<double> variances = mean.Select((value, channel) => (Mean(3 + channel) / (255 * 255)) - (value * value));
+        double[] mean = [.. Enumerable.Range(0, shape.Channels).Select(channel => Mean(static one => one.Sums, channel) / 255)];
+        IEnumerable<double> variances =
+            mean.Select((value, channel) => (Mean(static one => one.Squares, channel) / (255 * 255)) - (value * value));
         return new(shape, mean, [.. variances.Select(static variance => Math.Sqrt(Math.Max(variance, 1e-4)))]);
 
-        double Mean(int sum) => images.Sum(image => image.Sums[sum]) / pixels;
+        double Mean(Func<ImageStatistics, (long Red, long Green, long Blue)> sums, int channel) => images
+            .Select(image => sums(image.Statistics)).Sum(sum => channel switch { 0 => sum.Red, 1 => sum.Green, _ => sum.Blue }) / pixels;
+    }
+
+    private ImageScan ScanOf(ImageEntry[] images, ImageShape shape, ImageTask task)
+    {
+        long bytes = images.LongCount(image => Owners is null || image.Owner == Owners.Rank) * shape.Length;
+        if (bytes > task.CacheBytes && Owners is null && task.Group.HasLocalData && task.Group.Peers.Count < task.Group.Size)
+        {
+            throw new InvalidDataException(
+                $"with --local-data, every rank of this job needs all {bytes >> 20:N0} MiB of decoded images, and the limit is "
+                + $"{task.CacheBytes >> 20:N0}: lower --image-size{(IsLarge ? ", or use --strategy ddp without compression" : "")}");
+        }
+
+        return new(shape, bytes <= task.CacheBytes, task.SkipBadImages, task.Group, isDivided: Owners is not null);
     }
 
     /// <summary>
@@ -152,7 +177,7 @@ public sealed class PreparedImages
     private ImageShape ChooseShape(ImageEntry[] images, ImageTask task)
     {
         (int? side, bool matchesImageNet) = (task.Size, task.MatchesImageNet);
-        var sizes = ImageEntry.Sample<(int Height, int Width)>(images, MeasuredImages, static image => image.Measure());
+        List<(int Height, int Width)> sizes = ImageShares.Sample(images, MeasuredImages, task.Group, static image => image.Measure());
         (int height, int width) =
             sizes.Count == 0 ? (1, 1) : sizes.OrderBy(static size => (double)size.Width / size.Height).ToArray()[sizes.Count / 2];
         int median = sizes.Select(static size => Math.Max(size.Height, size.Width)).Order().ElementAtOrDefault(sizes.Count / 2);
@@ -165,6 +190,6 @@ public sealed class PreparedImages
                 $"images are resized to {shape.Width}×{shape.Height}{(side is null ? "; --image-size changes that" : "")}");
         }
 
-        return task.HasFirstRules ? shape : DeepRange.Fit(images, shape, notices);
+        return task.HasFirstRules ? shape : DeepRange.Fit(images, shape, notices, task.Group);
     }
 }

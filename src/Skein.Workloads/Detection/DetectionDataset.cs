@@ -34,11 +34,11 @@ internal sealed class DetectionDataset(
         using var scope = NewDisposeScope();
         Tensor pixels = empty([count, shape.Height, shape.Width, shape.Channels], uint8);
         Tensor targets = empty([count, rows * columns, DetectionLoss.Targets], float32);
+        ScannedImage.Read(Array.ConvertAll(samples.ToArray(), sample => images[sample].Scanned!), shape, pixels.bytes);
         var changes = new Change[count];
         for (int i = 0, length = rows * columns * DetectionLoss.Targets; i < count; i++)
         {
             AnnotatedImage image = images[samples[i]];
-            image.Read(shape, pixels.bytes.Slice(i * shape.Length, shape.Length));
             Box[] boxes = epochSeed is { } seed ? (changes[i] = Draw(new(seed, samples[i]))).Apply(image.Boxes) : image.Boxes;
             loss.Assign(boxes, rows, columns, MemoryMarshal.Cast<byte, float>(targets.bytes).Slice(i * length, length));
         }

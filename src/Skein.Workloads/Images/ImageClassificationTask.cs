@@ -16,12 +16,15 @@ internal sealed class ImageClassificationTask : LearningTask
     // Pixels have a known range, so a federation scales them by constants and pools no statistics.
     private const double FederatedMean = 0.5, FederatedDeviation = 0.25;
 
+    // Smaller sets cost little on every rank, and each of many ranks would have too few images.
+    private const int LargeImages = 2000, LargeBytes = 64 << 20;
+
     private static readonly string[] OfTables = ["--target", "--ignore", .. TableOptions.Flags];
 
     public override TaskTraits Traits { get; } = new(ImageWorkload.Name, "its images are labeled by their class folders or shards")
     {
         Goals = [ModelTasks.Classification],
-        Options = [.. TaskOptions.OfTables.Except(["--column"]), "--image-size", "--augment", "--image-column"],
+        Options = [.. TaskOptions.OfTables.Except(["--column"]), "--image-size", "--augment", "--image-column", "--local-data"],
         Partition = "images",
         PreprocessingKind = ImagePreprocessing.Kind,
         ExportedInput = ExportedInput.Image,
@@ -41,6 +44,8 @@ internal sealed class ImageClassificationTask : LearningTask
         Initial = options.Initial?.Description is { } kept ? (ImagePreprocessing.FromJson(kept.Preprocessing), kept.ReadTarget()) : null,
         Table = TableOf(options),
         HasFirstRules = options.HasFirstRules,
+        NeedsAllImages = options.NeedsAllRows,
+        Large = options.HasEarlierRules ? null : (LargeImages, LargeBytes),
     };
 
     // A target implies a table, so that validating a job needs no request to its storage.

@@ -2,6 +2,7 @@ using System.Buffers;
 using Skein.Data.Images;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Workloads.Tables;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
@@ -10,13 +11,16 @@ namespace Skein.Workloads.Images;
 /// Labeled images as standardized batches [n, channels, height, width]. The pixels come from memory, or are decoded for each batch.
 /// Augmentation depends only on the seed, the epoch and the sample, so it is the same for any number of workers and after a resume.
 /// </summary>
-internal sealed class ImageDataset(
-    LabeledImages images, ImagePreprocessing preprocessing, ImageAugmentation augmentation, long? epochSeed = null)
+internal sealed class ImageDataset(PreparedImages all, LabeledImages images, ImageAugmentation augmentation, long? epochSeed = null)
     : Dataset<(Tensor Features, Tensor Labels)>
 {
     private const int SidePerShift = 12;
 
+    private readonly ImageShape shape = all.Preprocessing.Shape;
+
     public override int Count => images.Classes.Count;
+
+    internal override Division? Division { get; } = all.Owners is { } ranks ? new(StartsOf(images, ranks.Size), ranks.Rank) : null;
 
     /// <summary>Turns bytes [n, height, width, channels] into the model's input, in channels-last memory format.</summary>
     public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing)
@@ -28,32 +32,48 @@ internal sealed class ImageDataset(
 
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {
-        ImageShape shape = preprocessing.Shape;
         using Tensor pixels = empty([samples.Length, shape.Height, shape.Width, shape.Channels], uint8);
         Span<byte> batch = pixels.bytes;
+        // A rank without images still takes part in the passes of a sharded model, whose results it discards.
+        long[] owned = Owned.Count == 0 ? [] : samples.ToArray();
+        if (owned.Length == 0) batch.Clear();
+        ScannedImage.Read(Array.ConvertAll(owned, sample => images.Scanned[(int)sample]), shape, batch);
         byte[] original = ArrayPool<byte>.Shared.Rent(shape.Length);
         var labels = new long[samples.Length];
-        for (int i = 0; i < samples.Length; i++)
+        for (int i = 0; i < owned.Length; i++)
         {
+            labels[i] = images.Classes[(int)owned[i]];
+            if (epochSeed is not { } seed) continue;
             Span<byte> image = batch.Slice(i * shape.Length, shape.Length);
-            images.Read((int)samples[i], epochSeed is null ? image : original.AsSpan(0, shape.Length));
-            if (epochSeed is { } seed) Augment(original, new SplitMix64(seed, samples[i]), image);
-            labels[i] = images.Classes[(int)samples[i]];
+            image.CopyTo(original);
+            Augment(original, new SplitMix64(seed, owned[i]), image);
         }
 
         ArrayPool<byte>.Shared.Return(original);
-        return (Standardize(pixels.to(device), preprocessing), tensor(labels, device: device));
+        return (Standardize(pixels.to(device), all.Preprocessing), tensor(labels, device: device));
     }
 
     protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>
         augmentation == ImageAugmentation.None
         ? this
-        : new ImageDataset(images, preprocessing, augmentation, new SplitMix64(seed, ~epoch).Next(int.MaxValue));
+        : new ImageDataset(all, images, augmentation, new SplitMix64(seed, ~epoch).Next(int.MaxValue));
+
+    // Blocks of one image, since images are read at random anyway.
+    protected internal override EpochOrder? Shuffle(long seed, int epoch) =>
+        all.IsLarge ? BlockShuffle.Even(Count, rowBytes: int.MaxValue, seed, epoch) : null;
+
+    private static long[] StartsOf(LabeledImages images, int ranks)
+    {
+        var starts = new long[ranks + 1];
+        foreach (ScannedImage image in images.Scanned) starts[image.Entry.Owner + 1]++;
+        for (int rank = 0; rank < ranks; rank++) starts[rank + 1] += starts[rank];
+        return starts;
+    }
 
     // Shifts by up to a twelfth of each side, repeating the border.
     private void Augment(ReadOnlySpan<byte> source, SplitMix64 random, Span<byte> target)
     {
-        (int height, int width, int channels) = preprocessing.Shape;
+        (int height, int width, int channels) = shape;
         int down = Shift(ref random, height), right = Shift(ref random, width);
         bool flips = augmentation == ImageAugmentation.Flip && random.Next(2) == 1;
         for (int y = 0, written = 0; y < height; y++)

@@ -100,9 +100,9 @@ public static class ImageWorkload
         };
         return workload.WithData(DataReport.Of(images), _ =>
         {
-            var validation = new ImageDataset(images.Validation, preprocessing, ImageAugmentation.None);
-            ImageDataset test = images.Test is null ? validation : new(images.Test, preprocessing, ImageAugmentation.None);
-            return new(new ImageDataset(images.Training, preprocessing, augmentation), test)
+            var validation = new ImageDataset(images, images.Validation, ImageAugmentation.None);
+            ImageDataset test = images.Test is null ? validation : new(images, images.Test, ImageAugmentation.None);
+            return new(new ImageDataset(images, images.Training, augmentation), test)
             {
                 Validation = new(validation) { Patience = 3 + (epochs / 3), KeepBest = true },
                 HasValidationFiles = images.HasValidationFiles,

@@ -14,9 +14,10 @@ internal static class AnnotatedImages
     /// <param name="path">As for <see cref="AnnotatedFolder"/>.</param>
     /// <param name="skipBad">Whether to skip and count bad boxes, bad annotation files, and missing or bad images.</param>
     /// <param name="notice">Takes what the user should be told.</param>
+    /// <param name="group">The ranks that divide the images, and must all make this call; null for this one alone.</param>
     /// <exception cref="FileNotFoundException">The path does not exist.</exception>
     /// <exception cref="InvalidDataException">There are no annotations, or one is bad; the message names its file.</exception>
-    public static AnnotatedImage[] Open(string path, bool skipBad, Action<Notice> notice)
+    public static AnnotatedImage[] Open(string path, bool skipBad, Action<Notice> notice, ReadingGroup? group = null)
     {
         var findings = new AnnotationFindings(skipBad);
         var folder = new AnnotatedFolder(path, findings);
@@ -46,7 +47,7 @@ internal static class AnnotatedImages
                 $"{bare:N0} of {chosen.Length:N0} images have no annotation file, and count as empty: remove those not labeled yet");
         }
 
-        AnnotatedImage[] images = [.. Check(folder, chosen)];
+        AnnotatedImage[] images = [.. Check(folder, chosen, path, group ?? ReadingGroup.Alone)];
         foreach (Notice found in findings.Notices) notice(found);
         return images;
 
@@ -64,9 +65,9 @@ internal static class AnnotatedImages
 
     /// <summary>Returns the images to evaluate on: the test split, or else the validation split, or else all.</summary>
     /// <inheritdoc cref="Open"/>
-    public static AnnotatedImage[] OpenHeldOut(string path, bool skipBad, Action<Notice> notice)
+    public static AnnotatedImage[] OpenHeldOut(string path, bool skipBad, Action<Notice> notice, ReadingGroup? group = null)
     {
-        AnnotatedImage[] all = Open(path, skipBad, notice);
+        AnnotatedImage[] all = Open(path, skipBad, notice, group);
         ILookup<RowRole?, AnnotatedImage> parts = all.ToLookup(static image => image.Split);
         AnnotatedImage[][] choices = [[.. parts[RowRole.Test]], [.. parts[RowRole.Validation]], all];
         AnnotatedImage[] chosen = Array.Find(choices, AnnotatedImage.HasObjects)
@@ -106,24 +107,27 @@ internal static class AnnotatedImages
         }
     }
 
-    private static IEnumerable<AnnotatedImage> Check(AnnotatedFolder folder, Annotation[] annotations)
+    private static IEnumerable<AnnotatedImage> Check(AnnotatedFolder folder, Annotation[] annotations, string name, ReadingGroup group)
     {
-        var measured = annotations.AsParallel().AsOrdered().Select(each => Measure(folder.EntryOf(each.Image))).ToArray();
-        foreach ((Annotation one, (ImageEntry entry, var size, InvalidDataException? error)) in annotations.Zip(measured))
+        ImageEntry[] entries = ImageShares.Assign(Array.ConvertAll(annotations, one => folder.EntryOf(one.Image)), name, group);
+        (int, int)?[] sizes = ImageShares.Read(entries, group, static entry => entry.Measure());
+        foreach ((Annotation one, ImageEntry entry, (int, int)? measured) in annotations.Zip(entries, sizes))
         {
-            if (error is not null) folder.Findings.BadImage(entry.Path, error);
-            else if (ReadBoxes(folder, one, entry, size) is { } boxes) yield return new(entry, size, boxes) { Split = one.Split };
+            // Every rank reads a bad image again, for its error.
+            if ((measured ?? Measure(entry)) is not { } size || ReadBoxes(folder, one, entry, size) is not { } boxes) continue;
+            yield return new(entry, size, boxes) { Split = one.Split };
         }
 
-        static (ImageEntry, (int Height, int Width), InvalidDataException?) Measure(ImageEntry entry)
+        (int, int)? Measure(ImageEntry entry)
         {
             try
             {
-                return (entry, entry.Measure(), null);
+                return entry.Measure();
             }
             catch (InvalidDataException error)
             {
-                return (entry, default, error);
+                folder.Findings.BadImage(entry.Path, error);
+                return null;
             }
         }
     }
