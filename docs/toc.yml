@@ -42,6 +42,7 @@
     - href: how-to/run-on-a-cluster.md
     - href: how-to/run-on-kubernetes.md
     - href: how-to/use-s3.md
+    - href: how-to/use-azure.md
     - href: how-to/train-on-functions.md
     - href: how-to/compress-gradients.md
     - href: how-to/checkpoint-and-resume.md
