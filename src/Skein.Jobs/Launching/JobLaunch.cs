@@ -31,6 +31,7 @@ internal static class JobLaunch
             Environment = new Dictionary<string, string>(runner.WorkerEnvironment)
             {
                 [JobSpec.Variable] = options.Spec.ToJson(),
+                [JobResolver.DataVersionVariable] = $"{options.Data?.Options.DataVersion}",
                 [RunUrl.Variable] = options.RunUrl ?? "",
                 [LauncherNotices.Variable] = notices.FilePath,
             },

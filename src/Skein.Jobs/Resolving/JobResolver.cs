@@ -15,6 +15,9 @@ namespace Skein.Jobs;
 /// </summary>
 internal static class JobResolver
 {
+    /// <summary>The version of a Delta Lake table that the launcher has read, for workers that have no group to agree in.</summary>
+    public const string DataVersionVariable = "SKEIN_DATA_VERSION";
+
     private const double DefaultBucketMib = 25;
 
     /// <summary>Validates the job for the world size of this process's launcher, or else for the requested number of workers.</summary>
@@ -93,7 +96,10 @@ internal static class JobResolver
     private static TaskOptions Pinned(TaskOptions options, TrainOptions job)
     {
         if (options.Data.Length == 0) return options;
-        long? version = LakeTables.Pin(options.Data, options.Group, () => job.Checkpoints.FindResumed(job.RunDirectory)?.DataVersion);
+        long? version = LakeTables.Pin(options.Data, options.Group, () =>
+            long.TryParse(Environment.GetEnvironmentVariable(DataVersionVariable), out long launched)
+                ? launched
+                : job.Checkpoints.FindResumed(job.RunDirectory)?.DataVersion);
         if (options.TestData is { } test) LakeTables.Pin(test, options.Group);
         return options with { DataVersion = version };
     }

@@ -26,6 +26,7 @@ internal sealed class DetectionTask : LearningTask
         Options = ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment"],
         Metrics = [new(AveragePrecision.Map50, Maximizes: true), new(AveragePrecision.Map50To95, Maximizes: true)],
         Partition = "images",
+        DividesData = true,
         PreprocessingKind = ImagePreprocessing.Kind,
     };
 

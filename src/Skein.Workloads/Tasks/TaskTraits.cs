@@ -24,7 +24,7 @@ internal sealed record TaskTraits(string Name, string Summary)
     public string Partition { get; init; } = "rows";
 
     /// <summary>Whether each rank reads only its share of the data. Only such a task can train on each host's own files.</summary>
-    public bool DividesData => Options.Contains("--local-data");
+    public bool DividesData { get => field || Options.Contains("--local-data"); init; }
 
     /// <summary>The <c>--model</c> that its <see cref="ILearner"/> fits, and what its steps are called; null for a network.</summary>
     public (string Model, string Steps)? Learner { get; private init; }

@@ -1,11 +1,10 @@
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 using Skein.Data.Tests.Images;
-using SkiaSharp;
 
 namespace Skein.Data.Tests;
 
-/// <summary>To show what a rank reads, some tests give it a copy of the data that is spoiled outside its share.</summary>
+/// <summary>Ranks that prepare data together, against one process.</summary>
 public sealed class SharedReadingTests : TableTest
 {
     [Theory]
@@ -49,34 +48,20 @@ public sealed class SharedReadingTests : TableTest
     [Fact]
     public async Task A_rank_decodes_only_its_own_images_and_receives_the_others()
     {
-        var task = new ImageTask { SkipBadImages = true };
-        var alone = new PreparedImages(Copy(-1), task);
+        var reads = new int[2];
 
-        foreach (PreparedImages images in await RunAsync(2, (rank, group) => new PreparedImages(Copy(rank), task with { Group = group })))
+        ScannedImage[][] ranks = await RunAsync(2, (rank, group) =>
         {
-            Assert.Equal(alone.Preprocessing.ToJson().ToJsonString(), images.Preprocessing.ToJson().ToJsonString());
-            Assert.Equal(alone.Training.Classes, images.Training.Classes);
-            Assert.Equal(Pixels(alone.Training), Pixels(images.Training));
-            Assert.Contains("skipped 1 ", Assert.Single(images.Notices), StringComparison.Ordinal);
-        }
-
-        string Copy(int rank)
-        {
-            for (int image = 0; image < 20; image++)
+            ImageEntry[] listed = [.. Enumerable.Range(0, 20).Select(shade => new ImageEntry($"{Folder}/{shade}.png", "a", () =>
             {
-                byte[] content = TestImages.Encode(4, 4, (y, x) => new SKColor((byte)(10 * image), (byte)(50 * y), (byte)(50 * x)));
-                Write(image == 13 || image / 10 == 1 - rank ? [1, 2, 3] : content, $"{rank}/class{image / 10}/{image}.png");
-            }
-
-            return Path.Join(Folder, $"{rank}");
-        }
-
-        static IEnumerable<byte> Pixels(LabeledImages images) => Enumerable.Range(0, images.Classes.Count).SelectMany(index =>
-        {
-            var pixels = new byte[4 * 4 * 3];
-            images.Read(index, pixels);
-            return pixels;
+                Interlocked.Increment(ref reads[rank]);
+                return TestImages.Encode(1, 1, (_, _) => TestImages.Gray(shade));
+            }))];
+            return new ImageScan(new(1, 1, 3), keep: true, skipBad: false, group).Run(ImageShares.Assign(listed, Folder, group), []);
         });
+
+        Assert.Equal([10, 10], reads);
+        Assert.All(ranks, static images => Assert.Equal(Enumerable.Range(0, 20), images.Select(static image => (int)image.Pixels![0])));
     }
 
     private static Task<T[]> RunAsync<T>(int ranks, Func<int, ReadingGroup, T> body) =>
