@@ -59,6 +59,14 @@ public sealed class StreamedDataTests(TrainingRuns runs) : IDisposable
         Assert.Equal(Rows, File.ReadLines(PathOf("copy.csv")).Skip(1));
         Assert.Equal(Rows.Length + 1, File.ReadLines(PathOf("scores.csv")).Count());
         Assert.Equal(2, proxy.Requests.Count(static request => request.Range?.StartsWith("bytes=0-", StringComparison.Ordinal) == true));
+        bucket.Write("out.csv", "part-00002.csv", new MemoryStream("stale"u8.ToArray()));
+        await using var ranks = SkeinProcess.Start(
+            [.. S3Server.Credentials], "launch", "-n", "2", "--", "dotnet", SkeinProcess.Program, "predict", PathOf("run"), url, endpoint,
+            "--output", $"s3://{S3Server.Bucket}/out.csv");
+        Assert.Equal(0, await ranks.ExitAsync());
+        Assert.Equal(["_SUCCESS", "part-00000.csv", "part-00001.csv"], bucket.Files("out.csv").Keys.Order(StringComparer.Ordinal));
+        await RunAsync(["data", "convert", $"s3://{S3Server.Bucket}/out.csv/", PathOf("parts.csv"), endpoint]);
+        Assert.Equal(Rows.Length + 1, File.ReadLines(PathOf("parts.csv")).Count());
         Assert.Contains("s3://absent", (await RunAsync(["data", "inspect", "s3://absent/t", endpoint], exitCode: 2)).Errors);
         proxy.Fault = static _ => S3Fault.Denied;
         Assert.Contains("AWS_ACCESS_KEY_ID", (await RunAsync(["data", "inspect", url, endpoint], exitCode: 1)).Errors);

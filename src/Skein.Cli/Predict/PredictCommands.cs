@@ -8,6 +8,7 @@ using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Export;
+using Skein.Jobs.RemoteRuns;
 using Skein.Workloads;
 using Skein.Workloads.Anomalies;
 using Skein.Workloads.FineTuning;
@@ -28,7 +29,7 @@ internal static class PredictCommands
     private static readonly Argument<string> Data =
         new("DATA") { Description = "Data file, folder, glob, URL (s3://, az://) or workload name" };
     private static readonly Option<string> Output = NewOption.Required<string>(
-        "--output", "FILE", "File for the predictions: .csv, .parquet or .jsonl; under a launcher, a folder of parts");
+        "--output", "FILE", "File, s3:// or az:// URL that ends in .csv, .parquet or .jsonl; under a launcher, a folder of parts");
 
     private static readonly Option<int?> Workers = NewOption.Number<int?>(
         "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
@@ -59,8 +60,11 @@ internal static class PredictCommands
             string[] copied =
                 parsed.GetValue(Copy)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) ?? [];
             options = options with { CopyColumns = copied, Explain = parsed.GetValue(Explain), Top = parsed.GetValue(Top) };
-            long rows = PredictionRanks.IsRank ? predictor.PredictParts(data, output, options) : predictor.Predict(data, output, options);
-            return (new { Rows = rows, Output = Path.GetFullPath(output) }, $"wrote {rows:N0} predictions to {output}");
+            (string? url, bool isRank) = (RunUrl.Of(output), PredictionRanks.IsRank);
+            long rows = url is not null
+                ? RemotePredictions.Write(predictor, data, url, parsed.GetValue(CheckpointPlace.Endpoint), options, asParts: isRank)
+                : isRank ? predictor.PredictParts(data, output, options) : predictor.Predict(data, output, options);
+            return (new { Rows = rows, Output = url ?? Path.GetFullPath(output) }, $"wrote {rows:N0} predictions to {output}");
         }));
 
     public static Command CreateEvaluate() => NewCommand.Of(

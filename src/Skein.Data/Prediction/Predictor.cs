@@ -92,9 +92,15 @@ public abstract class Predictor : IDisposable
     internal long PredictParts(string data, string folder, PredictionOptions options)
     {
         PartFolder.Check(folder);
-        PredictionTable table = PredictTable(data, ForRanks(options)).CheckedFor(folder);
+        return PredictShare(data, folder, options, write => PartFolder.Write(folder, options.Group, write, options.Notify));
+    }
+
+    /// <summary>Gives <paramref name="store"/> the function that writes this rank's predictions to a file. Collective.</summary>
+    internal long PredictShare(string data, string output, PredictionOptions options, Func<Func<string, long>, long> store)
+    {
+        PredictionTable table = PredictTable(data, ForRanks(options)).CheckedFor(output);
         IEnumerable<IReadOnlyList<Column>> own = DividesRows || options.Group.Rank == 0 ? table.Batches : [];
-        long rows = PartFolder.Write(folder, options.Group, part => TableWriter.Write(part, table.Columns, own), options.Notify);
+        long rows = store(file => TableWriter.Write(file, table.Columns, own));
         table.Conclude?.Invoke();
         return rows;
     }

@@ -3,6 +3,7 @@ using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Jobs.RemoteRuns;
 using Skein.Workloads;
 
 namespace Skein.Jobs;
@@ -17,7 +18,7 @@ public static class PredictionRanks
     /// <param name="group">The ranks.</param>
     /// <param name="predictor">The model.</param>
     /// <param name="data">A file, a folder or a pattern, with the same content on every host.</param>
-    /// <param name="output">A folder such as <c>scores.csv</c>, for <c>part-00000.csv</c> and so on. Earlier parts are replaced.</param>
+    /// <param name="output">A folder or URL such as <c>scores.csv</c>, whose <c>part-00000.csv</c> and so on are replaced.</param>
     /// <param name="options">Null for the defaults.</param>
     /// <returns>The number of rows of all parts.</returns>
     /// <exception cref="InvalidDataException">The data is bad, or differs between hosts. Nothing was written.</exception>
@@ -25,7 +26,10 @@ public static class PredictionRanks
     public static long Predict(this ProcessGroup group, Predictor predictor, string data, string output, PredictionOptions? options = null)
     {
         ArgumentNullException.ThrowIfNull(predictor);
-        return predictor.PredictParts(data, output, Divided(options ?? new(), group));
+        options = Divided(options ?? new(), group);
+        return RunUrl.Of(output) is { } url
+            ? RemotePredictions.Write(predictor, data, url, null, options, asParts: true)
+            : predictor.PredictParts(data, output, options);
     }
 
     /// <summary>Scores this rank's share of the data, and returns the score of all rows. All ranks must call it.</summary>

@@ -35,8 +35,15 @@ internal abstract class RowTask : LearningTask
 
         float[] Predict(IReadOnlyList<Column> columns)
         {
-            using Tensor features = tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]);
-            return ModelScoring.Predict(module, features, preprocessor.Target);
+            // Kernels round the last rows of a ragged batch differently, so the digits would depend on where ranks cut the data. A
+            // single row is a request that must be quick.
+            const int KernelRows = 32;
+            int rows = columns[0].Length, padded = rows == 1 ? 1 : (rows + KernelRows - 1) / KernelRows * KernelRows;
+            float[] encoded = preprocessor.Encode(columns);
+            Array.Resize(ref encoded, padded * preprocessor.Width);
+            using Tensor features = tensor(encoded, [padded, preprocessor.Width]);
+            float[] outputs = ModelScoring.Predict(module, features, preprocessor.Target);
+            return padded == rows ? outputs : outputs[..(outputs.Length / padded * rows)];
         }
     }
 

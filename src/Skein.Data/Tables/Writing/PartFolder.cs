@@ -11,26 +11,29 @@ namespace Skein.Data;
 internal static partial class PartFolder
 {
     /// <exception cref="ArgumentException">The name has no known format, or is that of a folder with other content.</exception>
-    public static void Check(string folder)
+    public static void Check(string folder) => Check(folder, Directory.Exists(folder)
+        ? new DirectoryInfo(folder).EnumerateFileSystemInfos().Select(static entry => entry is FileInfo ? entry.Name : $"{entry.Name}/")
+        : []);
+
+    /// <inheritdoc cref="Check(string)"/>
+    public static void Check(string folder, IEnumerable<string> entries)
     {
         TableWriter.CheckFormat(folder);
-        if (Directory.Exists(folder) && new DirectoryInfo(folder).EnumerateFileSystemInfos()
-            .FirstOrDefault(static entry => entry is DirectoryInfo || !PartName().IsMatch(entry.Name)) is { } other)
-        {
-            throw new ArgumentException($"the output {folder} would be replaced, but it contains {other.Name}: choose another name");
-        }
+        if (entries.FirstOrDefault(static entry => !PartName().IsMatch(entry)) is not { } other) return;
+        throw new ArgumentException($"the output {folder} would be replaced, but it contains {other}: choose another name");
     }
 
+    public static string NameOf(string folder, int rank) =>
+        $"part-{rank:D5}{FileFormats.ExtensionOf(folder)}{(TableWriter.IsCompressed(folder) ? ".gz" : "")}";
+
     /// <summary>Returns the number of rows of all ranks. Collective.</summary>
-    /// <param name="folder">Its extension is that of the parts.</param>
+    /// <param name="name">The folder, whose extension is that of the parts.</param>
     /// <param name="group">The ranks.</param>
     /// <param name="write">Writes this rank's file, and returns its number of rows. It makes no collective call.</param>
     /// <param name="notify">Takes a note if the parts are on several disks.</param>
-    public static long Write(string folder, ReadingGroup group, Func<string, long> write, Action<Notice> notify)
+    public static long Write(string name, ReadingGroup group, Func<string, long> write, Action<Notice> notify)
     {
-        folder = LocalPath.Resolve(folder);
-        string parent = Path.GetDirectoryName(folder)!;
-        string extension = FileFormats.ExtensionOf(folder) + (TableWriter.IsCompressed(folder) ? ".gz" : "");
+        string folder = LocalPath.Resolve(name), parent = Path.GetDirectoryName(folder)!;
         string staging = Path.Combine(parent, $".{Path.GetFileName(folder)}.{group.AllGather(Guid.NewGuid())[0]:N}");
         long? rows = null;
         try
@@ -53,7 +56,7 @@ internal static partial class PartFolder
             throw;
         }
 
-        string PartOf(int rank) => Path.Combine(staging, $"part-{rank:D5}{extension}");
+        string PartOf(int rank) => Path.Combine(staging, NameOf(name, rank));
     }
 
     private static void Publish(string staging, string folder)
