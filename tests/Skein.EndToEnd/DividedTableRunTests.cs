@@ -42,7 +42,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
 
         // The best possible is 0.875.
         Assert.InRange(Auc(result), 0.85, 0.89);
-        Assert.Contains("holds all rows", result.GetProperty("notices").GetRawText());
+        Assert.Contains("undivided-rows", result.GetProperty("notices").GetRawText());
     }
 
     private static double Auc(JsonElement result) => result.GetProperty("test_metrics").GetProperty("auc").GetDouble();

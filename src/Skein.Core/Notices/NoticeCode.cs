@@ -8,7 +8,7 @@ internal enum NoticeCode
 {
     // Notes on reading.
     TableLayout, RenamedColumn, ColumnType, AmbiguousValues, MissingValues, BadRows, UnusedFile, UnusedColumn, UnusedRows, AdjustedImages,
-    AdjustedAnnotations, AdjustedExamples, Streaming,
+    AdjustedAnnotations, AdjustedExamples, Streaming, UndividedRows,
 
     // Notes on the split and the model.
     HeldOutRows, Duplicates, InferredTarget, ChangedVocabulary, ModelChoice, OptionEffect, NotReproducible, TokenizerDifference,

@@ -29,7 +29,7 @@ internal sealed record RowSource(
         {
             RowKeys[] moved = [.. splits.Select((rows, split) => rows.Move(table.Keys.Of((RowRole)split), group))];
             keys = new(role => moved[Math.Min((int)role, moved.Length - 1)]);
-            if (table.IsLarge && !streaming.MayDivide) report = report.With([new(NoticeCode.Streaming, Undivided)]);
+            if (table.IsLarge && !streaming.MayDivide) report = report.With([new(NoticeCode.UndividedRows, Undivided)]);
         }
 
         return new(table.Preprocessor, splits, table.IsLarge, report, keys, (sink, cancellationToken) =>
