@@ -28,6 +28,21 @@ internal static class ByKey
         return counts;
     }
 
+    /// <summary>Returns the most frequent values of all ranks, in that order; of equally frequent ones, the least comes first.</summary>
+    public static T[] MostFrequent<T>(
+        ReadingGroup group, IEnumerable<T> values, Func<T, ulong> keyOf, int count, IComparer<T>? comparer = null)
+        where T : notnull
+    {
+        KeyValuePair<T, int>[] own = group.Together(() => values.CountBy(static value => value).ToArray());
+        int[] totals = Array.ConvertAll(own, static one => one.Value);
+        Sum(group, Array.ConvertAll(own, one => keyOf(one.Key)), totals);
+        KeyValuePair<T, int>[][] best = group.AllGather(Best(own.Select((one, at) => KeyValuePair.Create(one.Key, totals[at]))));
+        return Array.ConvertAll(Best(best.SelectMany(static rank => rank).DistinctBy(static one => one.Key)), static one => one.Key);
+
+        KeyValuePair<T, int>[] Best(IEnumerable<KeyValuePair<T, int>> all) =>
+            [.. all.OrderByDescending(static one => one.Value).ThenBy(static one => one.Key, comparer).Take(count)];
+    }
+
     /// <summary>Returns the global index of the first row with each row's key.</summary>
     public static int[] First(ReadingGroup group, ulong[] keys)
     {

@@ -50,17 +50,18 @@ internal sealed record HoldOut(double Share, long Seed = 0)
     }
 
     /// <summary>Returns the first held-out time of sorted times; null if they are all equal.</summary>
-    public double? Latest(double[] times) => times.Length == 0 ? null : Inside(times, Quantile(times));
+    public double? Latest(double[] times) => times.Length == 0 ? null : Inside(times, times[FirstHeldOut(times.Length)]);
 
     /// <summary>
     /// Returns the first held-out time of the sorted times of series; NaN if there are none. It holds out at least
     /// <paramref name="steps"/> different times, up to a third of them, and keeps two for training.
     /// </summary>
-    public double LatestSteps(double[] times, int steps)
+    public double LatestSteps(SortedValues times, int steps)
     {
-        if (times.Length == 0) return double.NaN;
-        double[] all = [.. times.Distinct()];
-        return Math.Max(all[Math.Min(2, all.Length - 1)], Math.Min(Quantile(times), all[^Math.Clamp(all.Length / 3, 1, steps)]));
+        if (times.Count == 0) return double.NaN;
+        double[] ends = times.Ends(3 * steps);
+        double cut = Math.Min(times[FirstHeldOut(times.Count)], ends[^Math.Clamp(ends.Length / 3, 1, steps)]);
+        return Math.Max(ends[Math.Min(2, ends.Length - 1)], cut);
     }
 
     /// <summary>Returns the position of the first held-out token of a text. It holds out <paramref name="least"/>, if it can.</summary>
@@ -97,5 +98,5 @@ internal sealed record HoldOut(double Share, long Seed = 0)
     private static double? Inside(double[] keys, double cut) =>
         keys is [var first, .., var last] && first < last ? Math.Clamp(cut, Array.Find(keys, key => key > first), last) : null;
 
-    private double Quantile(double[] keys) => keys[Math.Clamp((int)Math.Round(keys.Length * (1 - Share)), 0, keys.Length - 1)];
+    private long FirstHeldOut(long count) => Math.Clamp((long)Math.Round(count * (1 - Share)), 0, count - 1);
 }

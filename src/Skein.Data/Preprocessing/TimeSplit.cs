@@ -1,3 +1,5 @@
+using static Skein.Data.Preprocessing.SortedValues;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>Splits rows by their times. Each rank sorts its own, and all search for the exact cuts together. Collective.</summary>
@@ -7,14 +9,13 @@ internal sealed class TimeSplit
 
     private readonly RowKeys keys;
     private readonly ReadingGroup group;
-    private readonly ulong[] sorted;
+    private readonly SortedValues sorted;
     private readonly long rows;
 
     public TimeSplit(RowKeys keys)
     {
-        (this.keys, group, rows) = (keys, keys.Group, keys.Group.Total(keys.Count));
-        sorted = Array.ConvertAll(keys.Times!, OrderedBits);
-        group.Together(() => Array.Sort(sorted));
+        (this.keys, group, sorted) = (keys, keys.Group, new(keys.Group, keys.Times!));
+        rows = sorted.Count;
     }
 
     /// <summary>Holds out about a share of the rows: the latest.</summary>
@@ -36,8 +37,8 @@ internal sealed class TimeSplit
         var blocks = new byte[keys.Count];
         for (int block = 1; block < count && ((block * rows) + count - 1) / count is var position && position < rows; block++)
         {
-            (ulong cut, long start, _) = At(position);
-            long tie = start + group.Starts(OwnBefore(cut + 1) - OwnBefore(cut))[group.Rank];
+            (ulong cut, long start, _) = sorted.At(position);
+            long tie = start + group.Starts(sorted.OwnBefore(cut + 1) - sorted.OwnBefore(cut))[group.Rank];
             for (int row = 0; row < blocks.Length; row++)
             {
                 ulong time = OrderedBits(keys.Times![row]);
@@ -48,41 +49,6 @@ internal sealed class TimeSplit
         return blocks;
     }
 
-    // Adding 0 turns -0 into 0.
-    private static ulong OrderedBits(double time)
-    {
-        long bits = BitConverter.DoubleToInt64Bits(time + 0);
-        return (ulong)(bits ^ ((bits >> 63) | long.MinValue));
-    }
-
-    private int OwnBefore(ulong time)
-    {
-        (int low, int high) = (0, sorted.Length);
-        while (low < high)
-        {
-            int middle = (low + high) >>> 1;
-            (low, high) = sorted[middle] < time ? (middle + 1, high) : (low, middle);
-        }
-
-        return low;
-    }
-
-    /// <summary>Finds the time at a position among all sorted rows, one byte per round, and the positions that have it.</summary>
-    private (ulong Time, long Start, long End) At(long position)
-    {
-        (ulong time, long start, long end) = (0, 0, rows);
-        var before = new long[256];
-        for (int shift = 56; shift >= 0; shift -= 8)
-        {
-            for (int next = 0; next < before.Length; next++) before[next] = OwnBefore(time | ((ulong)(uint)next << shift));
-            group.Sum(before);
-            int digit = Array.FindLastIndex(before, count => count <= position);
-            (time, start, end) = (time | ((ulong)(uint)digit << shift), before[digit], digit + 1 < before.Length ? before[digit + 1] : end);
-        }
-
-        return (time, start, end);
-    }
-
     /// <summary>Returns, for each number of rows, the time that has most nearly so many rows before it. The times all differ.</summary>
     private ulong[] Cuts(long[] earlierRows)
     {
@@ -90,18 +56,18 @@ internal sealed class TimeSplit
         long[] latest = [.. earlierRows, rows];
         for (int cut = earlierRows.Length - 1; cut >= 0; cut--)
         {
-            if (rows > 0 && (latest[cut] = At(latest[cut + 1] - 1).Start) > 0) continue;
+            if (rows > 0 && (latest[cut] = sorted.At(latest[cut + 1] - 1).Start) > 0) continue;
             throw new InvalidDataException(
                 $"--time-column has {earlierRows.Length - cut} different time(s), but the split needs {earlierRows.Length + 1}: "
                 + (earlierRows.Length > 1 ? "lower --folds" : "choose another column"));
         }
 
         var cuts = new ulong[earlierRows.Length];
-        long earliest = At(0).End;
+        long earliest = sorted.At(0).End;
         foreach ((int cut, long wanted) in earlierRows.Index())
         {
-            (_, long start, long end) = At(wanted);
-            (cuts[cut], _, earliest) = At(Math.Clamp(end - wanted < wanted - start ? end : start, earliest, latest[cut]));
+            (_, long start, long end) = sorted.At(wanted);
+            (cuts[cut], _, earliest) = sorted.At(Math.Clamp(end - wanted < wanted - start ? end : start, earliest, latest[cut]));
         }
 
         return cuts;

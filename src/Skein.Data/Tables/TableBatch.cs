@@ -32,8 +32,8 @@ public sealed class TableBatch
     /// <summary>Returns the same rows with other columns.</summary>
     internal TableBatch With(Column[] columns) => new(columns, RowCount, places, SkippedRows);
 
-    /// <summary>Returns a batch that only locates its rows, and so can be kept.</summary>
-    internal TableBatch WithoutColumns() => new([], RowCount, places, SkippedRows);
+    /// <summary>Returns where some of the rows are stored.</summary>
+    internal RowPlaces PlacesOf(int[] rows) => places.Take(rows);
 }
 
 /// <summary>

@@ -1,5 +1,7 @@
 using Skein.Collectives;
+using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Training.Data;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
@@ -13,6 +15,7 @@ namespace Skein.Workloads.Blending;
 internal sealed class BlendLearner : ILearner
 {
     private readonly LearnerContext context;
+    private readonly ReadingGroup peers;
     private readonly BlendModel blend;
     private readonly TablePreprocessor preprocessor;
     private readonly Candidate[] candidates;
@@ -26,10 +29,10 @@ internal sealed class BlendLearner : ILearner
     /// <exception cref="InvalidDataException">The saved state is of other data.</exception>
     public BlendLearner(LearnerContext context)
     {
-        (this.context, blend) = (context, (BlendModel)context.Model);
+        (this.context, peers, blend) = (context, SharedReading.Of(context.Group), (BlendModel)context.Model);
         (preprocessor, budget) = (blend.Preprocessor, blend.Budget.Take(BlendModel.FittingShare));
         candidates = [.. Candidate.All.Where(candidate => candidate.WhyNot(preprocessor) is null)];
-        splits = new(context.Splits, preprocessor.Width, context.Options.Seed, context.Options.ValidationMetrics);
+        splits = new(context.Splits, preprocessor.Width, context.Options.Seed, context.Options.ValidationMetrics, peers);
         try
         {
             if (context.Options.Initial is { } earlier) initial = BlendFiles.Read(earlier.Folder, earlier.Description);
@@ -99,13 +102,18 @@ internal sealed class BlendLearner : ILearner
         // Empty members keep the candidate's place in a checkpoint, which may be resumed on other machines.
         if (candidate is TreeCandidate && IsAny(!LightGbm.IsAvailable)) return [.. splits.All.Select(static _ => Array.Empty<byte>())];
         BlendPart? earlier = initial?.Parts.FirstOrDefault(part => part.Candidate == candidate);
-        if (splits.All.Count > 1 || !candidate.IsDistributed)
+        int? sampled = candidate.SampleRows(preprocessor);
+        using InMemoryDataset? trainingSample = SampleOf(splits.All[0].Training), validationSample = SampleOf(splits.All[0].Validation);
+        if (splits.All.Count > 1 || sampled is not null)
         {
             return SharedWork.Run(context.Group, splits.All.Count, time, (split, own, token) => FitOne(split, null, own, token), stopping);
         }
 
         byte[] member = FitOne(0, context.Group, time, stopping);
         return IsAny(stopping.IsCancellationRequested) ? null : [member];
+
+        InMemoryDataset? SampleOf(TreeRows rows) =>
+            sampled is { } most && rows.Data.Division is not null ? rows.Collect(peers, most) : null;
 
         byte[] FitOne(int split, ProcessGroup? group, TimeBudget own, CancellationToken token)
         {
@@ -116,8 +124,13 @@ internal sealed class BlendLearner : ILearner
                 candidate.Inherit(model, preprocessor, earlier.Members[split % earlier.Members.Count], context.Options.Initial!.Table!);
             }
 
-            var (training, validation) = splits.All[split];
-            candidate.Fit(model, new(preprocessor, training, validation, seed, group, own, token) { IsContinued = earlier is not null });
+            TreeRows training = trainingSample is null ? splits.All[split].Training : new(trainingSample);
+            TreeRows validation = validationSample is null ? splits.All[split].Validation : new(validationSample);
+            candidate.Fit(model, new(preprocessor, training, validation, seed, group, own, token)
+            {
+                IsContinued = earlier is not null,
+                IsLarge = splits.IsLarge,
+            });
             return BlendFiles.Pack(model);
         }
     }
@@ -139,7 +152,7 @@ internal sealed class BlendLearner : ILearner
         fitted.Add(new(outputs, splits.Recall(members, outputs)));
         BlendPart[] parts = [.. blend.Parts, new(candidate, 0, members) { ValidationMetrics = splits.Evaluate(outputs).Metrics() }];
 
-        double[] weights = BlendWeights.Choose([.. fitted.Select(static one => one.Recalled)], splits.Labels, preprocessor.Target);
+        double[] weights = BlendWeights.Choose([.. fitted.Select(static one => one.Recalled)], splits.Labels, preprocessor.Target, peers);
         float[] mixed = BlendWeights.Mix([.. fitted.Select(static one => one.Outputs)], weights);
         blend.Parts = [.. parts.Zip(weights, static (part, weight) => part with { Weight = weight })];
         (blend.Validation, loss) = (splits.Evaluate(mixed), BlendWeights.Loss(mixed, splits.Labels, preprocessor.Target));

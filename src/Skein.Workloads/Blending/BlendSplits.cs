@@ -1,6 +1,8 @@
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 
@@ -8,7 +10,8 @@ namespace Skein.Workloads.Blending;
 
 /// <summary>
 /// The splits on which all candidates are fitted and compared: five folds of a small table, and one split of a large or time-ordered one.
-/// They keep groups and duplicates together, and never include a row that gives the run's score.
+/// They keep groups and duplicates together, and never include a row that gives the run's score. Each rank reads only the rows that
+/// it owns, and all make the same calls.
 /// </summary>
 internal sealed class BlendSplits : IDisposable
 {
@@ -19,6 +22,7 @@ internal sealed class BlendSplits : IDisposable
     private const double FewestRepeats = 0.05, LeastAgreement = 0.95;
 
     private readonly Target target;
+    private readonly ReadingGroup peers;
     private readonly InMemoryDataset? pooled;
 
     // For each split, the validation rows that choose the blend.
@@ -31,21 +35,22 @@ internal sealed class BlendSplits : IDisposable
     /// <param name="width">The number of features in a row.</param>
     /// <param name="seed">Draws the splits.</param>
     /// <param name="keepsValidation">Whether the job reports on its validation rows, so that no model may be trained on them.</param>
-    public BlendSplits(TrainingData data, int width, long seed, bool keepsValidation)
+    /// <param name="peers">The ranks.</param>
+    public BlendSplits(TrainingData data, int width, long seed, bool keepsValidation, ReadingGroup peers)
     {
-        target = data.Target!;
+        (target, this.peers) = (data.Target!, peers);
         var spare = data.Validation?.Data == data.Test || keepsValidation ? null : data.Validation?.Data;
         int count = data.Train.Count + (spare?.Count ?? 0);
-        RowKeys keys = spare is null ? data.Split!.TrainingKeys() : data.Split!.PooledKeys();
-        if (count <= Math.Min(MostFoldedRows, MostFoldedValues / width) && keys.Times is null
-            && Math.Min(keys.Units?.Distinct().Count() ?? count, Folds) is > 1 and var parts)
+        RowKeys keys = data.Split!.TrainingKeys();
+        if (count <= Math.Min(MostFoldedRows, MostFoldedValues / width) && keys.Times is null && GatherKeys() is var all
+            && Math.Min(all.Units?.Distinct().Count() ?? count, Folds) is > 1 and var parts)
         {
             pooled = Join(spare is null ? [data.Train] : [data.Train, spare]);
-            int[] folds = keys.Folds(parts, seed);
+            int[] folds = all.Folds(parts, seed);
             All = [.. Enumerable.Range(0, parts).Select(fold => Divide(pooled, row => folds[row] == fold))];
             scored = [.. All.Select(static split => split.Validation)];
             Labels = Read(static (_, _, labels) => labels);
-            if (keys is { Units: { } units, HasGroups: false }) repeats = FindRepeats(units);
+            if (all is { Units: { } units, HasGroups: false }) repeats = FindRepeats(units);
             return;
         }
 
@@ -61,9 +66,14 @@ internal sealed class BlendSplits : IDisposable
 
         TreeRows held = All[0].Validation;
         IEnumerable<long> sample = held.Spread(Math.Min(held.Count, Math.Min(MostScoredRows, MostScoredOutputs / target.Width)));
-        scored = [held with { Indices = [.. sample.Select(position => held.Indices?[position] ?? position)] }];
-        Labels = Read(static (_, _, labels) => labels);
+        scored = [held.Keep([.. sample.Where(held.Owns)], peers)];
+        (Labels, IsLarge) = (Read(static (_, _, labels) => labels), keys.IsLarge);
+
+        RowKeys GatherKeys() => spare is null ? keys.Gathered() : new SplitKeys(role => data.Split.Of(role).Gathered()).PooledKeys();
     }
+
+    /// <summary>Whether several ranks would divide the rows of the split.</summary>
+    public bool IsLarge { get; }
 
     public IReadOnlyList<(TreeRows Training, TreeRows Validation)> All { get; }
 
@@ -100,20 +110,20 @@ internal sealed class BlendSplits : IDisposable
 
     public void Dispose() => pooled?.Dispose();
 
-    private static InMemoryDataset Join(Dataset<(Tensor Features, Tensor Labels)>[] parts)
+    private InMemoryDataset Join(Dataset<(Tensor Features, Tensor Labels)>[] parts)
     {
         using var scope = NewDisposeScope();
         (Tensor Features, Tensor Labels)[] rows =
-            Array.ConvertAll(parts, static part => part.Gather([.. Enumerable.Sequence(0L, part.Count - 1, 1)], CPU));
+            Array.ConvertAll(parts, part => part.Collect([.. Enumerable.Sequence(0L, part.Count - 1, 1)], peers));
         return new(cat([.. rows.Select(static part => part.Features)], 0), cat([.. rows.Select(static part => part.Labels)], 0));
     }
 
-    private (TreeRows Training, TreeRows Validation) Divide(Dataset<(Tensor Features, Tensor Labels)> data, Func<long, bool> isHeldOut)
+    private (TreeRows Training, TreeRows Validation) Divide(Dataset<(Tensor Features, Tensor Labels)> data, Func<int, bool> isHeldOut)
     {
-        ILookup<bool, long> rows = Enumerable.Sequence(0L, data.Count - 1, 1).ToLookup(isHeldOut);
         var all = new TreeRows(Clamped(data));
+        TreeRows training = all.Where(row => !isHeldOut(row), peers), validation = all.Where(isHeldOut, peers);
         // A table of one or two different rows has none to spare.
-        return rows.Count < 2 ? (all, all) : (all with { Indices = [.. rows[false]] }, all with { Indices = [.. rows[true]] });
+        return training.Count == 0 || validation.Count == 0 ? (all, all) : (training, validation);
     }
 
     // For the linear model and the weights, which gather the labels themselves.
@@ -147,6 +157,6 @@ internal sealed class BlendSplits : IDisposable
             }
         }
 
-        return [.. values];
+        return scored[0].Data.OwnersAmong(peers).Concat(values.ToArray());
     }
 }

@@ -1,4 +1,5 @@
 using System.Numerics.Tensors;
+using Skein.Data;
 using Skein.Data.Prediction;
 
 namespace Skein.Workloads.Blending;
@@ -18,25 +19,26 @@ internal static class BlendWeights
     /// <param name="outputs">Each model's logits or standardized numbers for the same rows.</param>
     /// <param name="labels">The rows' classes or standardized numbers.</param>
     /// <param name="target">What the models predict.</param>
-    public static double[] Choose(IReadOnlyList<float[]> outputs, float[] labels, Target target)
+    /// <param name="peers">The ranks, which divide the moves of the search.</param>
+    public static double[] Choose(IReadOnlyList<float[]> outputs, float[] labels, Target target, ReadingGroup peers)
     {
         int count = outputs.Count;
         int[] units = [.. Enumerable.Range(0, count).Select(model => (Units + model) / count)];
-        for (double least = Cost(units); ;)
+        for (double least = Costs([units])[0]; ;)
         {
-            (double Cost, int[] Units)[] moves =
+            int[][] moves =
             [
                 .. from giver in Enumerable.Range(0, count)
                    from taker in Enumerable.Range(0, count)
                    where giver != taker && units[giver] > 0
-                   let moved = units.Select((own, model) => own + (model == taker ? 1 : model == giver ? -1 : 0)).ToArray()
-                   select (Cost(moved), moved) into move
-                   where move.Item1 < least
-                   select move,
+                   select units.Select((own, model) => own + (model == taker ? 1 : model == giver ? -1 : 0)).ToArray(),
             ];
-            if (moves.Length == 0) return WeightsOf(units);
-            (least, units) = moves.MinBy(static move => move.Cost);
+            (double Cost, int[] Units)[] better = [.. Costs(moves).Zip(moves).Where(move => move.First < least)];
+            if (better.Length == 0) return WeightsOf(units);
+            (least, units) = better.MinBy(static move => move.Cost);
         }
+
+        double[] Costs(int[][] all) => peers.Concat(Array.ConvertAll(peers.ShareOf(all), Cost));
 
         // The first term is the negative log-likelihood of normal errors of unknown variance.
         double Cost(int[] shares)

@@ -18,15 +18,15 @@ internal abstract class Candidate(string name, int cost)
 
     public int Cost => cost;
 
-    /// <summary>Whether several ranks can fit one model together.</summary>
-    public virtual bool IsDistributed => true;
-
     /// <exception cref="ArgumentException">There is no such candidate.</exception>
     public static Candidate Named(string name) => All.FirstOrDefault(candidate => candidate.Name == name)
         ?? throw new ArgumentException($"its candidate '{name}' is unknown to this version of Skein");
 
     /// <summary>Returns the reason for leaving it out of a table's blend; null if there is none.</summary>
     public virtual string? WhyNot(TablePreprocessor preprocessor) => null;
+
+    /// <summary>Returns the most rows that it reads, if one rank fits it to a sample; null if the ranks fit one model together.</summary>
+    public virtual int? SampleRows(TablePreprocessor preprocessor) => null;
 
     /// <summary>Builds an unfitted model, with any parameters drawn from LibTorch's generator.</summary>
     public abstract nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor);
@@ -52,6 +52,9 @@ internal sealed record MemberFit(
 {
     /// <summary>Whether the model has inherited from an earlier one.</summary>
     public bool IsContinued { get; init; }
+
+    /// <inheritdoc cref="BlendSplits.IsLarge"/>
+    public bool IsLarge { get; init; }
 
     /// <summary>Returns the share of the time that has passed on any rank; 1 or more if the fit must end. Collective.</summary>
     public double TimeUsed()

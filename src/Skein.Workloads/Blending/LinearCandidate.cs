@@ -18,7 +18,7 @@ internal sealed class LinearCandidate() : Candidate("linear", cost: 1)
     private const int Penalties = 14, PenaltyFactor = 4;
     private const double LeastImprovement = 1e-4;
 
-    public override bool IsDistributed => false;
+    public override int? SampleRows(TablePreprocessor preprocessor) => Math.Clamp(MostValues / preprocessor.Width, FewestRows, MostRows);
 
     public override nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor) => new RidgeModel(preprocessor);
 
@@ -30,7 +30,7 @@ internal sealed class LinearCandidate() : Candidate("linear", cost: 1)
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
         var ridge = (RidgeModel)model;
-        int most = Math.Clamp(MostValues / fit.Preprocessor.Width, FewestRows, MostRows);
+        int most = SampleRows(fit.Preprocessor)!.Value;
         (Tensor Features, Tensor Labels) rows = Sample(fit.Training);
         if (!fit.IsContinued) ridge.Standardize(rows.Features);
 

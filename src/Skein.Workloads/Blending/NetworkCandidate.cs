@@ -1,3 +1,4 @@
+using Skein.Collectives;
 using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Data;
@@ -32,8 +33,10 @@ internal sealed class NetworkCandidate() : Candidate("mlp", cost: 4)
         using var optimizer = new DistributedAdam(model.parameters(), weightDecay: defaults.WeightDecay!.Value);
         using DataParallel? strategy = fit.Group is { WorldSize: > 1 } group ? new(group) : null;
         strategy?.Attach(model, optimizer);
-        var sampler =
-            new DistributedSampler(fit.Training.Count, defaults.BatchSize, fit.Group?.Rank ?? 0, fit.Group?.WorldSize ?? 1, fit.Seed);
+        // Of divided rows, each rank draws the whole batch and takes those that it owns.
+        ProcessGroup? slicing = fit.Training.Data.Division is null ? fit.Group : null;
+        var sampler = new DistributedSampler(fit.Training.Count, defaults.BatchSize, slicing?.Rank ?? 0, slicing?.WorldSize ?? 1, fit.Seed);
+        (int rowBytes, (int first, int owned)) = (RowFile.RowBytes(fit.Preprocessor.Width), fit.Training.Owned);
         long step = 0, steps = (long)defaults.Epochs * sampler.BatchesPerEpoch;
         double least = fit.IsContinued ? Validate(model, fit, loss) : double.PositiveInfinity, progress = 0;
 
@@ -43,12 +46,15 @@ internal sealed class NetworkCandidate() : Candidate("mlp", cost: 4)
         for (int epoch = 0, bestEpoch = 0; progress < 1 && epoch - bestEpoch <= TableWorkload.Patience(defaults); epoch++)
         {
             sampler.SetEpoch(epoch);
-            EpochOrder? blocks = BlockShuffle.For(fit.Training.Count, RowFile.RowBytes(fit.Preprocessor.Width), fit.Seed, epoch);
+            EpochOrder? blocks = fit.IsLarge
+                ? BlockShuffle.Even(fit.Training.Count, rowBytes, fit.Seed, epoch)
+                : BlockShuffle.For(fit.Training.Count, rowBytes, fit.Seed, epoch);
             for (int batch = 0; batch < sampler.BatchesPerEpoch && progress < 1; batch++)
             {
                 (int start, int count) = sampler.LocalSlice(batch);
                 long[] rows = blocks is null ? sampler.LocalIndices(batch).ToArray() : new long[count];
                 blocks?.Invoke(start, rows);
+                if (owned < fit.Training.Count) rows = Array.FindAll(rows, row => row >= first && row < first + owned);
                 Step(rows, defaults.LearningRateAt(step, defaults.LearningRate) * TableWorkload.CosineDecay(progress));
                 progress = Math.Max((double)++step / steps, fit.TimeUsed());
             }

@@ -3,6 +3,7 @@ using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Series;
+using Skein.Training.Data;
 
 namespace Skein.Workloads.Forecasting;
 
@@ -15,22 +16,25 @@ internal sealed class Backtest
     private readonly ForecastPlan plan;
 
     /// <param name="plan">The plan.</param>
-    /// <param name="series">The series.</param>
+    /// <param name="series">This rank's series.</param>
+    /// <param name="owners">The ranks that divide the series in order. All of them call this.</param>
     /// <param name="from">The first instant that may be forecast. No origin is earlier than the step before it.</param>
     /// <param name="until">The first instant that may not.</param>
-    public Backtest(ForecastPlan plan, TimeSeries[] series, double from, double until = double.PositiveInfinity)
+    public Backtest(ForecastPlan plan, TimeSeries[] series, ReadingGroup owners, double from, double until = double.PositiveInfinity)
     {
         (this.plan, Series) = (plan, series);
         (int First, int End)[] spans =
             Array.ConvertAll(series, one => (Math.Max(Math.Max(StepsBefore(one, from), plan.WarmUp), 1) - 1, StepsBefore(one, until)));
         int[] origins = Array.ConvertAll(spans, static span => Math.Max(0, span.End - span.First - 1));
-        double all = origins.Sum(count => (double)count * Math.Min(plan.Horizon, count));
-        double share = Math.Max(MostForecasts, origins.Sum(static count => (double)count)) / all;
+        long all = owners.Total(origins.Sum(count => (long)count * Math.Min(plan.Horizon, count)));
+        double allOrigins = owners.Total(origins.Sum(static count => (long)count)), share = Math.Max(MostForecasts, allOrigins) / all;
+        int first = (int)owners.Starts(series.Length)[owners.Rank];
         ulong known = plan.Columns.Select(static (one, at) => one.Use == ColumnUse.Known ? 1UL << at : 0)
             .Aggregate(0UL, static (a, b) => a | b);
         Forecasts = [.. series.Select((one, at) => Array.ConvertAll(
-            Cases(one.Values, spans[at].First, spans[at].End, plan.Horizon, share, at), forecast => forecast with { Ahead = known }))];
-        (Count, Horizons) = (Forecasts.Sum(static own => own.Length), origins.Sum(static count => (double)count) / plan.Horizon);
+            Cases(one.Values, spans[at].First, spans[at].End, plan.Horizon, share, first + at), own => own with { Ahead = known }))];
+        long[] starts = owners.Starts(Forecasts.Sum(static own => own.Length));
+        (Count, Horizons, Division) = (starts[^1], allOrigins / plan.Horizon, owners.Size > 1 ? new(starts, owners.Rank) : null);
     }
 
     public TimeSeries[] Series { get; }
@@ -38,7 +42,11 @@ internal sealed class Backtest
     /// <summary>The forecasts of each series, by origin. They read only the columns that are known in advance at their own time.</summary>
     public ForecastCase[][] Forecasts { get; }
 
-    public int Count { get; }
+    /// <summary>The number of forecasts on all ranks.</summary>
+    public long Count { get; }
+
+    /// <summary>The forecasts that each rank has; null if this one has all.</summary>
+    public Division? Division { get; }
 
     /// <summary>The number of whole horizons in all series: about how many of the forecasts are independent.</summary>
     public double Horizons { get; }
@@ -72,7 +80,7 @@ internal sealed class Backtest
 
     /// <summary>Returns this rank's share of the series that have forecasts.</summary>
     public (TimeSeries Series, ForecastCase[] Cases)[] ShareOf(ReadingGroup peers) =>
-        peers.ShareOf([.. Series.Zip(Forecasts).Where(static one => one.Second.Length > 0)]);
+        (Division is null ? peers : ReadingGroup.Alone).ShareOf([.. Series.Zip(Forecasts).Where(static one => one.Second.Length > 0)]);
 
     /// <summary>Measures a model and the seasonal naive forecast.</summary>
     /// <param name="forecaster">The model.</param>
@@ -82,31 +90,13 @@ internal sealed class Backtest
     public TaskScore Score(
         Forecaster forecaster, IEnumerable<Notice> warnings, ReadingGroup peers, CancellationToken cancellationToken = default)
     {
-        int season = plan.Smoothing.Season, span = Forecasts.Max(static own => own is [] ? 0 : own[^1].Origin - own[0].Origin + 1);
+        int season = plan.Smoothing.Season;
+        int span = peers.Concat(Forecasts.Select(static own => own is [] ? 0 : own[^1].Origin - own[0].Origin + 1).Append(0).Max()).Max();
         // Forecasts less than a horizon apart have related errors.
         Errors[] blocks =
             [.. Enumerable.Range(0, Math.Min(span, Math.Clamp(span / plan.Horizon, 2, MostBlocks))).Select(static _ => new Errors())];
         Errors all = new(), naive = new();
-        foreach ((TimeSeries series, ForecastCase[] cases) in ShareOf(peers))
-        {
-            cancellationToken.ThrowIfCancellationRequested();
-            // MASE divides by the baseline's error before the backtest (Hyndman and Koehler 2006).
-            double[] earlier = series.Values[..(cases[0].Origin + 1)];
-            double unit = NaiveError(earlier, season) is > 0 and var usual ? usual : NaiveError(earlier, 1);
-            foreach (((int origin, int step, _), ForecastValue value) in cases.Zip(forecaster.Predict(new(plan, series), cases)))
-            {
-                double actual = series.Values[origin + step];
-                bool isCovered = actual >= value.Lower && actual <= value.Upper;
-                all.Add(value.Prediction - actual, unit, isCovered);
-                naive.Add(SmoothedSeries.SeasonalNaive(series.Values, origin, step, season) - actual, unit, false);
-                long own = (origin - cases[0].Origin) * (long)blocks.Length / (cases[^1].Origin - cases[0].Origin + 1);
-                for (int block = 0; block < blocks.Length; block++)
-                {
-                    if (block != own) blocks[block].Add(value.Prediction - actual, unit, isCovered);
-                }
-            }
-        }
-
+        peers.Together(() => Array.ForEach(ShareOf(peers), one => Add(one.Series, one.Cases)));
         foreach (Errors errors in (Errors[])[all, naive, .. blocks]) errors.Merge(peers);
         OrderedDictionary<string, double> metrics = all.Metrics(), baseline = naive.Metrics();
         baseline.Remove("coverage");
@@ -128,14 +118,34 @@ internal sealed class Backtest
             BaselineMetrics = baseline,
             Intervals = MetricIntervals.Jackknife(metrics, Array.ConvertAll(blocks, static block => block.Metrics()), "coverage"),
             Doubts = [.. warnings, .. doubts.OfType<Notice>()],
-            Charts = new() { ["forecast"] = Chart(forecaster) },
+            Charts = new() { ["forecast"] = peers.AllGather(Chart(forecaster)).First(static chart => chart is not null) },
         };
+
+        void Add(TimeSeries series, ForecastCase[] cases)
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            // MASE divides by the baseline's error before the backtest (Hyndman and Koehler 2006).
+            double[] earlier = series.Values[..(cases[0].Origin + 1)];
+            double unit = NaiveError(earlier, season) is > 0 and var usual ? usual : NaiveError(earlier, 1);
+            foreach (((int origin, int step, _), ForecastValue value) in cases.Zip(forecaster.Predict(new(plan, series), cases)))
+            {
+                double actual = series.Values[origin + step];
+                bool isCovered = actual >= value.Lower && actual <= value.Upper;
+                all.Add(value.Prediction - actual, unit, isCovered);
+                naive.Add(SmoothedSeries.SeasonalNaive(series.Values, origin, step, season) - actual, unit, false);
+                long own = (origin - cases[0].Origin) * (long)blocks.Length / (cases[^1].Origin - cases[0].Origin + 1);
+                for (int block = 0; block < blocks.Length; block++)
+                {
+                    if (block != own) blocks[block].Add(value.Prediction - actual, unit, isCovered);
+                }
+            }
+        }
     }
 
-    // The last forecast of a whole horizon in the first series, after some of its history.
-    private JsonObject Chart(Forecaster forecaster)
+    // The last forecast of a whole horizon in the first series, after some of its history; null if this rank has no forecast.
+    private JsonObject? Chart(Forecaster forecaster)
     {
-        (TimeSeries series, ForecastCase[] scored) = Series.Zip(Forecasts).First(static one => one.Second.Length > 0);
+        if (ShareOf(ReadingGroup.Alone) is not [var (series, scored), ..]) return null;
         int origin = scored.Select(static one => one.Origin)
             .LastOrDefault(at => at + plan.Horizon < series.Values.Length, scored[0].Origin);
         int steps = Math.Min(plan.Horizon, series.Values.Length - 1 - origin), start = Math.Max(0, origin + 1 - Math.Max(3 * steps, 24));

@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Data.Preprocessing;
 using Skein.Data.Series;
 
 namespace Skein.Workloads.Forecasting;
@@ -29,24 +30,25 @@ internal static class Calibrator
     public static ForecastCalibration Run(ForecastData data, Backtest stopping, Forecaster forecaster, ReadingGroup peers)
     {
         ForecastPlan plan = data.Plan;
-        double[] widths = WidthsOf(plan, new(plan, data.Series, double.NegativeInfinity, data.TestFrom), peers);
+        ReadingGroup owners = stopping.Division is null ? ReadingGroup.Alone : peers;
+        double[] widths = WidthsOf(plan, new(plan, data.Series, owners, double.NegativeInfinity, data.TestFrom), peers);
         TreeEffect plain = Fit(ahead: 0);
         return new(data.TestFrom, widths, plain, plan.Columns.Any(static one => one.Use != ColumnUse.Past) ? Fit(ulong.MaxValue) : plain);
 
+        IEnumerable<(double, double, double)> RowsOf(TimeSeries series, ForecastCase[] own, ulong ahead)
+        {
+            var features = new ForecastFeatures(plan, series);
+            ForecastCase[] cases =
+                [.. from forecast in own where features.Smoothed.HasErrors(forecast.Origin) select forecast with { Ahead = ahead }];
+            return cases.Zip(forecaster.Correct(features, cases), (forecast, correction) => (
+                ForecastRows.ErrorOf(features.Smoothed, forecast), (double)correction,
+                (widths[forecast.Step - 1] * SpreadOf(features.Smoothed, forecast)) + 1e-9));
+        }
+
         TreeEffect Fit(ulong ahead)
         {
-            List<(double Error, double Correction, double Width)> rows = [];
-            foreach ((TimeSeries series, ForecastCase[] own) in stopping.ShareOf(peers))
-            {
-                var features = new ForecastFeatures(plan, series);
-                ForecastCase[] cases =
-                    [.. from forecast in own where features.Smoothed.HasErrors(forecast.Origin) select forecast with { Ahead = ahead }];
-                rows.AddRange(cases.Zip(forecaster.Correct(features, cases), (forecast, correction) => (
-                    ForecastRows.ErrorOf(features.Smoothed, forecast), (double)correction,
-                    (widths[forecast.Step - 1] * SpreadOf(features.Smoothed, forecast)) + 1e-9)));
-            }
-
-            rows = [.. peers.Concat(rows.ToArray())];
+            (double Error, double Correction, double Width)[] rows =
+                peers.Together(() => stopping.ShareOf(peers).SelectMany(one => RowsOf(one.Series, one.Cases, ahead)).ToArray());
             double best = Weights.MinBy(ErrorWith);
             if (ErrorWith(best) >= (1 - (LeastGain / stopping.Horizons)) * ErrorWith(0)) return new(0, 1);
             // The more the trees explain, the less the smoothing's errors say about theirs, and the more their own quantile counts.
@@ -54,10 +56,20 @@ internal static class Calibrator
             double factor = ratio * Math.Pow(before, Math.Clamp(1 - ratio, 0, 1));
             return new(best, Math.Min(Math.Max(1, factor), factor * (1 + (1 / stopping.Horizons))));
 
-            double ErrorWith(double share) => rows.Sum(row =>
-                Math.Abs(Math.Clamp(row.Error, -ForecastRows.LargestError, ForecastRows.LargestError) - (share * row.Correction)));
+            double ErrorWith(double share)
+            {
+                var sum = new ExactSum();
+                foreach ((double error, double correction, _) in rows)
+                {
+                    sum.Add(Math.Abs(Math.Clamp(error, -ForecastRows.LargestError, ForecastRows.LargestError) - (share * correction)));
+                }
 
-            double WidthWith(double share) => Quantile([.. rows.Select(row => Math.Abs(row.Error - (share * row.Correction)) / row.Width)]);
+                peers.Sum(sum.Limbs);
+                return sum.Value;
+            }
+
+            double WidthWith(double share) =>
+                Quantile(new(peers, Array.ConvertAll(rows, row => Math.Abs(row.Error - (share * row.Correction)) / row.Width)));
         }
     }
 
@@ -67,32 +79,27 @@ internal static class Calibrator
 
     private static double[] WidthsOf(ForecastPlan plan, Backtest backtest, ReadingGroup peers)
     {
-        List<(int Step, double Error)> own = [];
-        foreach ((TimeSeries series, ForecastCase[] cases) in backtest.ShareOf(peers))
+        List<double>[] own = [.. Enumerable.Range(0, plan.Horizon).Select(static _ => new List<double>())];
+        peers.Together(() => Array.ForEach(backtest.ShareOf(peers), series =>
         {
-            var smoothed = new SmoothedSeries(series.Values, plan.Smoothing);
-            foreach (ForecastCase forecast in cases.Where(one => smoothed.HasErrors(one.Origin)))
+            var smoothed = new SmoothedSeries(series.Series.Values, plan.Smoothing);
+            foreach (ForecastCase forecast in series.Cases.Where(one => smoothed.HasErrors(one.Origin)))
             {
-                own.Add((forecast.Step, Math.Abs(ForecastRows.ErrorOf(smoothed, forecast)) / SpreadOf(smoothed, forecast)));
+                own[forecast.Step - 1].Add(Math.Abs(ForecastRows.ErrorOf(smoothed, forecast)) / SpreadOf(smoothed, forecast));
             }
-        }
-
-        List<double>[] errors = [.. Enumerable.Range(0, plan.Horizon).Select(static _ => new List<double>())];
-        foreach ((int step, double error) in peers.Concat(own.ToArray())) errors[step - 1].Add(error);
+        }));
         var widths = new double[plan.Horizon];
         for (int at = 0; at < widths.Length; at++)
         {
+            var errors = new SortedValues(peers, [.. own[at]]);
             // Beyond the backtest's reach, the width grows like that of a random walk.
-            widths[at] = at == 0 || errors[at].Count >= FewestErrors ? Quantile(errors[at]) : widths[at - 1] * Math.Sqrt((at + 1.0) / at);
+            widths[at] = at == 0 || errors.Count >= FewestErrors ? Quantile(errors) : widths[at - 1] * Math.Sqrt((at + 1.0) / at);
         }
 
         return Array.ConvertAll(widths, width => width * (1 + (1 / Math.Max(1, backtest.Horizons))));
     }
 
     // The conformal quantile, which allows for the size of the sample.
-    private static double Quantile(List<double> errors)
-    {
-        errors.Sort();
-        return errors.Count == 0 ? NormalWidth : errors[Math.Min(errors.Count, (int)Math.Ceiling((errors.Count + 1) * Coverage)) - 1];
-    }
+    private static double Quantile(SortedValues errors) =>
+        errors.Count == 0 ? NormalWidth : errors[Math.Min(errors.Count, (long)Math.Ceiling((errors.Count + 1) * Coverage)) - 1];
 }

@@ -1,16 +1,19 @@
+using System.Numerics;
 using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Series;
+using Skein.Training.Checkpointing;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Forecasting;
 
 /// <summary>
 /// A job's series and their plan. Two instants cut all series: the trees are trained before the first, stopped and calibrated up to the
-/// second, and scored after it. Nothing in the plan depends on a target after the second. Immutable.
+/// second, and scored after it. Nothing in the plan depends on a target after the second. The ranks build it together, and each keeps
+/// its own series. Immutable.
 /// </summary>
 internal sealed class ForecastData
 {
@@ -28,10 +31,10 @@ internal sealed class ForecastData
     {
         this.options = options;
         reading = TableReading.Of(options.Initial?.Description.Preprocessing);
-        TableOptions opening = options.Reading with { Trained = reading };
-        table = Table.Open(options.Data, opening with { Progress = options.Progress });
-        Table[] tables = options.TestData is { } test ? [table, Table.Open(test, opening)] : [table];
-        SeriesRows rows;
+        TableOptions opening = options.Reading with { Trained = reading, DefersOpening = true };
+        table = Table.Open(options.Data, opening with { Progress = options.Progress }).ShareOf(Group);
+        Table[] tables = options.TestData is { } test ? [table, Table.Open(test, opening).ShareOf(Group, keepsColumns: false)] : [table];
+        OwnedSeries rows;
         if (options.Initial is { } initial)
         {
             Plan = ForecastPlan.Of(initial.Description.Preprocessing);
@@ -43,25 +46,34 @@ internal sealed class ForecastData
             (Plan, rows, reading) = Outline(tables);
         }
 
+        table.Release();
         Series = [.. SeriesFiles.Divide(Plan, rows, notices.Add).OrderBy(static series => series.Name, StringComparer.Ordinal)];
+        Checksum = Group.Concat(OwnChecksum()).Aggregate(0u, static (sum, own) => Crc32C.Join(sum, own.Sum, own.Bytes));
         if (options.Initial is not null) return;
         double[][] fitted = [.. Series.Select(series => series.Values[..Backtest.StepsBefore(series, TestFrom)])];
-        int[] lengths = [.. Series.Select(series => Backtest.StepsBefore(series, StoppingFrom)).Where(static steps => steps > 0).Order()];
-        int usual = lengths[lengths.Length / 2];
-        Smoothing smoothing = SmoothingSearch.Run(fitted, Plan.Frequency, Plan.Horizon);
+        var lengths =
+            new SortedValues(Group, [.. Series.Select(one => Backtest.StepsBefore(one, StoppingFrom)).Where(static steps => steps > 0)]);
+        int usual = (int)lengths[lengths.Count / 2];
+        Smoothing smoothing = SmoothingSearch.Run(fitted, Plan.Frequency, Plan.Horizon, Group);
         Plan = Plan with
         {
             Smoothing = smoothing,
             Cycles = [.. Plan.Frequency.Cycles().Where(steps => 2 * steps <= usual).Append(smoothing.Season).Except([1]).Order()],
             Calendar = [.. Plan.Frequency.Calendar(usual)],
             WarmUp = Math.Clamp(usual / 2, 1, Math.Max(2 * smoothing.Season, FewestWarmUp)),
-            IsNeverNegative = !fitted.Any(static values => values.Any(static value => value < 0)),
+            IsNeverNegative = !Any(fitted, static values => values.Any(static value => value < 0)),
         };
     }
 
     public ForecastPlan Plan { get; }
 
-    /// <summary>The series, by name, so that the order of the rows does not matter.</summary>
+    /// <summary>The ranks that divide the series.</summary>
+    public ReadingGroup Group => options.Group;
+
+    /// <summary>Identifies the values of all ranks' series.</summary>
+    public uint Checksum { get; }
+
+    /// <summary>This rank's series, by name, so that the order of the rows does not matter.</summary>
     public TimeSeries[] Series { get; }
 
     public double StoppingFrom { get; private set; }
@@ -81,22 +93,37 @@ internal sealed class ForecastData
         return json;
     }
 
-    /// <summary>Describes the data for the user.</summary>
+    /// <summary>Describes the data for the user. Collective.</summary>
     public DataReport Report(IEnumerable<Notice> notes)
     {
         string season = Plan.Smoothing.Season == 1 ? "no season" : $"a season of {Plan.Smoothing.Season:N0} steps";
         IEnumerable<string> columns = Plan.Columns.GroupBy(static column => column.Use).OrderBy(static use => use.Key).Select(static use =>
             $"  {(use.Key == ColumnUse.Known ? "in advance" : "past values"),-11} {string.Join(", ", use.Select(static one => one.Name))}");
+        int longest = Group.Concat(Series.Select(static series => series.Values.Length).DefaultIfEmpty().Max()).Max();
         return new(
         [
-            $"{table.Name}: {Series.Length:N0} series of up to {Series.Max(static series => series.Values.Length):N0} steps",
+            $"{table.Name}: {Group.Total(Series.Length):N0} series of up to {longest:N0} steps",
             $"  {"target",-11} {Plan.Target} (forecast of {Plan.Horizon:N0} step(s))",
             $"  {"time",-11} {Plan.Time.Name} (steps of {Plan.Frequency}; {season})",
             .. columns,
         ], notices.Concat(notes));
     }
 
-    private (ForecastPlan Plan, SeriesRows Rows, TableReading Reading) Outline(Table[] tables)
+    private bool Any<T>(IEnumerable<T> own, Func<T, bool> holds) => Group.Run(() => own.Any(holds)).Contains(true);
+
+    private (uint Sum, long Bytes) OwnChecksum()
+    {
+        (uint sum, long bytes) = (0, 0);
+        foreach (double[] values in Series.SelectMany(static series => series.Columns.Prepend(series.Values)))
+        {
+            foreach (double x in values) sum = BitOperations.Crc32C(sum, double.IsNaN(x) ? 1 : BitConverter.DoubleToUInt64Bits(x));
+            bytes += (long)values.Length * sizeof(double);
+        }
+
+        return (sum, bytes);
+    }
+
+    private (ForecastPlan Plan, OwnedSeries Rows, TableReading Reading) Outline(Table[] tables)
     {
         var task = new TableTask(options.Target!)
         {
@@ -122,12 +149,13 @@ internal sealed class ForecastData
                orderby column.Name.ToUpperInvariant()
                select new ForecastColumn(column.Name, ColumnUse.Past, column.Type == ColumnType.Number ? null : []),
         ];
-        var rows = new SeriesRows(tables, group, time, SeriesFiles.SpecsOf(target, read));
+        var rows = new OwnedSeries(tables, group, time, SeriesFiles.SpecsOf(target, read));
         if (rows.Skipped > profile.SkippedRows) notices.Add(NoticeCode.BadRows, $"skipped {rows.Skipped:N0} bad row(s) in all");
-        int[][] series = rows.Order();
+        int[][] series = Group.Together(() => time.Order(rows.Names, rows.Times, rows.Locate));
         int horizon = options.Horizon!.Value;
         PlanBacktest(rows, horizon);
-        Frequency frequency = Frequency.Infer([.. series.Select(own => Array.ConvertAll(own, row => rows.Times[row]))], time.AreDates)
+        Frequency frequency =
+            FrequencyInference.Run([.. series.Select(own => Array.ConvertAll(own, row => rows.Times[row]))], time.AreDates, Group)
             ?? throw new InvalidDataException($"no series of {table.Name} has two rows: check --group-column");
         ForecastColumn[] columns = ChooseColumns(read, rows, series, frequency, horizon);
         string[] used = [target, .. columns.Select(static column => column.Name)];
@@ -146,7 +174,7 @@ internal sealed class ForecastData
         return (plan, rows, profile.Reading.Of(used.Skip(1), target));
     }
 
-    private ForecastColumn[] ChooseColumns(ForecastColumn[] read, SeriesRows rows, int[][] series, Frequency frequency, int horizon)
+    private ForecastColumn[] ChooseColumns(ForecastColumn[] read, OwnedSeries rows, int[][] series, Frequency frequency, int horizon)
     {
         string[] declared = [.. TaskOptions.ColumnsIn(options.KnownColumns, table).Select(table.GetColumn)];
         if (declared.Except(read.Select(static column => column.Name)).FirstOrDefault() is { } other)
@@ -155,23 +183,23 @@ internal sealed class ForecastData
         }
 
         // A few rows without a target may be an outage. Rows that reach a whole horizon beyond all targets are a plan.
-        int[] known = [.. Enumerable.Range(0, rows.Times.Count).Where(row => !rows.Columns[0].IsMissing(row))];
-        SeriesTime end = known.Select(row => rows.Times[row]).MaxBy(static time => time.Instant);
-        int[] planned = [.. series.Select(static own => own[^1]).Where(row => frequency.Steps(end, rows.Times[row]) >= horizon)];
+        int[] known = [.. Enumerable.Range(0, rows.Times.Length).Where(row => !rows.Columns[0].IsMissing(row))];
+        SeriesTime end = Latest(Group.Concat(Latest(known.Select(row => rows.Times[row]))))[0];
+        bool hasPlan = Any(series, own => frequency.Steps(end, rows.Times[own[^1]]) >= horizon);
         List<ForecastColumn> columns = [];
         foreach ((ForecastColumn column, Column cells) in read.Zip(rows.Columns.Skip(1)))
         {
             int[] earlier =
                 [.. known.Where(row => rows.Times[row].Instant < TestFrom && (column.Categories is not null || !cells.IsMissing(row)))];
-            if (!Varies(earlier)) continue;
-            bool isStatic = !earlier.GroupBy(row => rows.Series[row]).Any(Varies);
-            bool isPlanned = planned.Length > 0 && series.SelectMany(own => own.TakeLast(horizon))
-                .Any(row => rows.Times[row].Instant > end.Instant && !cells.IsMissing(row));
+            if (Group.Concat(Differing(earlier)).Distinct().Count() < 2) continue;
+            bool isStatic = !Any(earlier.GroupBy(row => rows.Names[row]), own => Differing(own).Length > 1);
+            bool isPlanned = hasPlan && Any(
+                series.SelectMany(own => own.TakeLast(horizon)), row => rows.Times[row].Instant > end.Instant && !cells.IsMissing(row));
             columns.Add(new(
                 column.Name, isStatic ? ColumnUse.Past : isPlanned || declared.Contains(column.Name) ? ColumnUse.Known : ColumnUse.Optional,
                 column.Categories is null ? null : Frequent(earlier.Select(row => cells.Texts[row] ?? ""))));
 
-            bool Varies(IEnumerable<int> some) => some.DistinctBy(row => RowScan.HashOf(cells, row)).Skip(1).Any();
+            ulong[] Differing(IEnumerable<int> some) => [.. some.Select(row => RowScan.HashOf(cells, row)).Distinct().Take(2)];
         }
 
         if (columns.Count > ForecastFeatures.MostColumns)
@@ -194,39 +222,42 @@ internal sealed class ForecastData
 
         return [.. columns];
 
-        static string[] Frequent(IEnumerable<string> values) =>
-        [
-            .. values.CountBy(static value => value).OrderByDescending(static one => one.Value)
-                .ThenBy(static one => one.Key, StringComparer.Ordinal).Take(MostCategories).Select(static one => one.Key),
-        ];
+        string[] Frequent(IEnumerable<string> values) =>
+            ByKey.MostFrequent(Group, values, static value => Identifier.Of(value).Hash, MostCategories, StringComparer.Ordinal);
+
+        static SeriesTime[] Latest(IEnumerable<SeriesTime> times) =>
+            times.Any() ? [times.MaxBy(static time => (time.Instant, time.Clock))] : [];
     }
 
-    private void PlanBacktest(SeriesRows rows, int horizon)
+    private void PlanBacktest(OwnedSeries rows, int horizon)
     {
-        int[] known = [.. Enumerable.Range(0, rows.Times.Count).Where(row => !rows.Columns[0].IsMissing(row))];
-        double[] all = [.. known.Select(row => rows.Times[row].Instant).Order()], times = [.. all.Distinct()];
+        int[] known = [.. Enumerable.Range(0, rows.Times.Length).Where(row => !rows.Columns[0].IsMissing(row))];
+        double[] own = Array.ConvertAll(known, row => rows.Times[row].Instant);
+        var all = new SortedValues(Group, own);
         if (options.TestData is null)
         {
             TestFrom = HoldOut.Of(options.ValidationSplit).LatestSteps(all, options.ValidationSplit is null ? horizon : 1);
         }
         else
         {
-            int[] later = [.. known.Where(row => row >= rows.FirstOfLastTable)];
-            TestFrom = later.Select(row => rows.Times[row].Instant).DefaultIfEmpty(double.NegativeInfinity).Min();
-            if (all.Count(time => time >= TestFrom) != later.Length)
+            var later = new SortedValues(Group, [.. known.Where(rows.IsOfLastTable).Select(row => rows.Times[row].Instant)]);
+            TestFrom = later.Count == 0 ? double.NegativeInfinity : later[0];
+            if (Group.Total(own.Count(time => time >= TestFrom)) != later.Count)
             {
                 throw new InvalidDataException($"the test data {options.TestData} must continue the series: it needs targets, all of them "
                     + $"later than those of {table.Name}");
             }
         }
 
-        if (times.Length < FewestTimes || Array.BinarySearch(times, TestFrom) < FewestTimes / 2)
+        double[] times = all.Ends(FewestTimes);
+        if (times.Length < FewestTimes || times.Count(time => time < TestFrom) < FewestTimes / 2)
         {
+            ByKey.Count(Group, Array.ConvertAll(own, SortedValues.OrderedBits), out long count);
             throw new InvalidDataException(
-                $"{table.Name} has {times.Length} time(s) with a value of '{rows.Columns[0].Name}', too few for a backtest: it needs "
+                $"{table.Name} has {count} time(s) with a value of '{rows.Columns[0].Name}', too few for a backtest: it needs "
                 + $"{FewestTimes}, of which {FewestTimes / 2} are not held out");
         }
 
-        StoppingFrom = HoldOut.Of(StoppingShare).LatestSteps([.. all.TakeWhile(time => time < TestFrom)], horizon);
+        StoppingFrom = HoldOut.Of(StoppingShare).LatestSteps(new(Group, Array.FindAll(own, time => time < TestFrom)), horizon);
     }
 }

@@ -19,17 +19,20 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
 
     public Forecaster Forecaster { get; } = Forecaster.Of(description.Preprocessing, description.Architecture.Options, trees);
 
+    internal override bool DividesRows => true;
+
     private ForecastPlan Plan => Forecaster.Plan;
 
     /// <summary>Returns the forecasts of a table that the model was not fitted to, or else all, with a warning.</summary>
     /// <exception cref="InvalidDataException">The table is bad or too short.</exception>
     public (Backtest Backtest, Notice[] Warnings) BacktestOf(string[] data, PredictionOptions options)
     {
-        TimeSeries[] series = [.. Read(data, options).Series.OrderBy(static one => one.Name, StringComparer.Ordinal)];
+        OwnedSeries rows = Read(data, options).Rows;
+        TimeSeries[] series = [.. SeriesFiles.Divide(Plan, rows, options.Notify).OrderBy(static one => one.Name, StringComparer.Ordinal)];
         double from = Forecaster.Calibration.HeldOutFrom;
-        if (new Backtest(Plan, series, from) is { Count: > 0 } later)
+        if (new Backtest(Plan, series, options.Group, from) is { Count: > 0 } later)
         {
-            if (series.Any(one => one.Times[0].Instant < from))
+            if (options.Group.Total(series.Count(one => one.Times[0].Instant < from)) > 0)
             {
                 options.Notify(NoticeCode.HeldOutRows,
                     $"the rows before {Plan.Time.Format(new(from))} are only history: the model was fitted to them");
@@ -38,7 +41,7 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
             return (later, []);
         }
 
-        return new Backtest(Plan, series, double.NegativeInfinity) is { Count: > 0 } all
+        return new Backtest(Plan, series, options.Group, double.NegativeInfinity) is { Count: > 0 } all
             ? (all, [new(NoticeCode.AlreadyTrained,
                 $"{data[0]} ends before the model's held-out span: if it was trained on these series, the metrics are too good")])
             : throw new InvalidDataException($"{data[0]} is too short for a backtest: a series needs more than {Plan.WarmUp} steps");
@@ -47,14 +50,19 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
     protected override TaskScore Measure(string data, PredictionOptions options)
     {
         (Backtest backtest, Notice[] warnings) = BacktestOf([data], options);
-        return backtest.Score(Forecaster, warnings, ReadingGroup.Alone, options.CancellationToken);
+        return backtest.Score(Forecaster, warnings, options.Group, options.CancellationToken);
     }
 
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
     {
-        (Table table, TimeSeries[] all) = Read([data], options);
-        foreach (Notice notice in Forecaster.Notices(all)) options.Notify(notice);
-        SeriesTime[] times = [.. all.SelectMany(static series => series.Times.TakeLast(series.Times.Length - series.Values.Length + 1))];
+        (Table table, OwnedSeries rows) = Read([data], options);
+        rows.DivideByFirstRow();
+        Dictionary<string, long> firstRows = rows.FirstRows();
+        TimeSeries[] all = [.. SeriesFiles.Divide(Plan, rows, options.Notify).OrderBy(series => firstRows[series.Name])];
+        foreach (Notice notice in Forecaster.Notices(all, options.Group.Total)) options.Notify(notice);
+        // One time of each kind, from all ranks, decides how the column is written.
+        SeriesTime[] times = options.Group.Concat(all.SelectMany(static series => series.Times.Skip(series.Values.Length - 1))
+            .DistinctBy(static one => (one.Offset, one.Clock % SeriesTime.Day != 0)).ToArray());
         ColumnSpec time = Plan.Time.Notation switch
         {
             TimeNotation.Number => new(Plan.Time.Name, ColumnKind.Number),
@@ -76,11 +84,11 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
         Func<(int, IReadOnlyList<Column>)> Chunk(TimeSeries[] some) => () => (some.Length * Plan.Horizon, ColumnsOf(some, time));
     }
 
-    private (Table Table, TimeSeries[] Series) Read(string[] data, PredictionOptions options)
+    private (Table Table, OwnedSeries Rows) Read(string[] data, PredictionOptions options)
     {
         TableOptions reading = options.Table with { Trained = TableReading.Of(description.Preprocessing) };
-        Table[] tables = Array.ConvertAll(data, path => Table.Open(path, reading));
-        return (tables[0], SeriesFiles.Divide(Plan, SeriesFiles.ReadRows(Plan, tables, options.Notify), options.Notify));
+        Table[] tables = Array.ConvertAll(data, path => options.OpenShare(path, reading));
+        return (tables[0], SeriesFiles.ReadRows(Plan, tables, options.Notify));
     }
 
     private List<Column> ColumnsOf(TimeSeries[] all, ColumnSpec time)

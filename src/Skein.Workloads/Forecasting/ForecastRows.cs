@@ -1,4 +1,3 @@
-using System.Numerics;
 using Skein.Data.Preprocessing;
 using Skein.Data.Series;
 using Skein.Training.Data;
@@ -26,17 +25,18 @@ internal sealed class ForecastRows : Dataset<(Tensor Features, Tensor Labels)>
     {
         (Data, Backtest, width) = (data, backtest, ForecastFeatures.Describe(data.Plan).Count());
         hasKnown = data.Plan.Columns.Any(static column => column.Use == ColumnUse.Known);
-        int end = 0;
+        int end = Owned.First;
         ends = Array.ConvertAll(backtest.Forecasts, own => end += own.Length);
-        Checksum = data.Series.SelectMany(static series => series.Columns.Prepend(series.Values)).SelectMany(static values => values)
-            .Select(static value => double.IsNaN(value) ? 1 : BitConverter.DoubleToUInt64Bits(value)).Aggregate(0u, BitOperations.Crc32C);
+        Checksum = data.Checksum;
     }
 
     public ForecastData Data { get; }
 
     public Backtest Backtest { get; }
 
-    public override int Count => Backtest.Count;
+    public override int Count => (int)Backtest.Count;
+
+    internal override Division? Division => Backtest.Division;
 
     /// <summary>Returns the error of the smoothed forecast, in units of the usual one.</summary>
     public static double ErrorOf(SmoothedSeries series, ForecastCase forecast) =>

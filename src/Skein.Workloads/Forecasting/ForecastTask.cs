@@ -82,11 +82,15 @@ internal sealed class ForecastTask : LearningTask
         var splits = new TrainingData(training, Rows(data.TestFrom, double.PositiveInfinity)) { Validation = new(stopping) };
         return new Backtests(this, options, description, splits) { Report = report };
 
-        ForecastRows Rows(double from, double until) => new Backtest(data.Plan, data.Series, from, until) is { Count: > 0 } backtest
-            ? new(data, backtest)
-            : throw new InvalidDataException(
+        ForecastRows Rows(double from, double until) => new Backtest(data.Plan, data.Series, data.Group, from, until) switch
+        {
+            { Count: 0 } => throw new InvalidDataException(
                 $"{options.Data} is too short for a backtest: its training, early-stopping and test spans each need a series with "
-                + $"two known values in them, after {data.Plan.WarmUp} step(s) of history");
+                + $"two known values in them, after {data.Plan.WarmUp} step(s) of history"),
+            { Count: > int.MaxValue and var count } => throw new InvalidDataException(
+                $"{options.Data} gives {count:N0} forecasts in one span, and the limit is {int.MaxValue:N0}: remove its earliest rows"),
+            var backtest => new(data, backtest),
+        };
     }
 
     public override ILearner Fit(LearnerContext context) =>

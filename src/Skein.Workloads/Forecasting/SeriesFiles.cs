@@ -4,7 +4,7 @@ using Skein.Data.Series;
 
 namespace Skein.Workloads.Forecasting;
 
-/// <summary>Reads the series of a <see cref="ForecastPlan"/> from tables.</summary>
+/// <summary>Reads the series of a <see cref="ForecastPlan"/> from the shares of tables. Collective.</summary>
 internal static class SeriesFiles
 {
     /// <summary>Returns the request for the target, followed by those for the further columns.</summary>
@@ -16,12 +16,12 @@ internal static class SeriesFiles
 
     /// <summary>Reads a plan's columns, and names the others.</summary>
     /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
-    public static SeriesRows ReadRows(ForecastPlan plan, Table[] tables, Action<Notice>? notice)
+    public static OwnedSeries ReadRows(ForecastPlan plan, Table[] tables, Action<Notice>? notice)
     {
         string[] needed = plan.ReadColumns();
         foreach (Table table in tables) TablePredictor.CheckColumns(table, needed, null, new());
-        var rows = new SeriesRows(tables, plan.Group, plan.Time, SpecsOf(plan.Target, plan.Columns));
-        foreach (Notice found in tables.SelectMany(static table => table.Findings)) notice?.Invoke(found);
+        var rows = new OwnedSeries(tables, plan.Group, plan.Time, SpecsOf(plan.Target, plan.Columns));
+        foreach (Notice found in tables.SelectMany(static table => table.GatherFindings())) notice?.Invoke(found);
         if (rows.Skipped > 0) notice?.Invoke(NoticeCode.BadRows, $"skipped {rows.Skipped:N0} bad row(s) of {tables[0].Name}");
         if (tables[0].ColumnNames.Except(needed.Select(tables[0].GetColumn)).ToArray() is [_, ..] unused)
         {
@@ -31,16 +31,17 @@ internal static class SeriesFiles
         return rows;
     }
 
-    /// <summary>Returns the series of rows that start with the target and have the plan's columns.</summary>
+    /// <summary>Returns this rank's series, from rows that start with the target and have the plan's columns.</summary>
     /// <exception cref="InvalidDataException">A time is repeated or irregular, or a target is infinite.</exception>
-    public static TimeSeries[] Divide(ForecastPlan plan, SeriesRows rows, Action<Notice>? notice)
+    public static TimeSeries[] Divide(ForecastPlan plan, OwnedSeries rows, Action<Notice>? notice)
     {
-        double[][] columns =
-        [
-            .. from column in plan.Columns
-               let cells = rows.Columns.First(one => one.Name == column.Name)
-               select column.Categories is null ? cells.Numbers.ToArray() : column.IdsOf(cells.Texts.ToArray()),
-        ];
-        return TimeSeries.Of(plan, new(rows.Series, rows.Times, rows.Columns[0].Numbers.ToArray(), columns, rows.Locate), notice);
+        IEnumerable<double[]> columns =
+            from column in plan.Columns
+            let cells = rows.Columns.First(one => one.Name == column.Name)
+            select column.Categories is null ? cells.Numbers.ToArray() : column.IdsOf(cells.Texts.ToArray());
+        (TimeSeries[] series, SeriesCounts counts) = rows.Group.Together(() =>
+            TimeSeries.Divide(plan, new(rows.Names, rows.Times, rows.Columns[0].Numbers.ToArray(), [.. columns], rows.Locate)));
+        SeriesCounts.Report(plan, rows.Group.AllGather(counts), notice);
+        return series;
     }
 }

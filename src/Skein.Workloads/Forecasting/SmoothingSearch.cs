@@ -1,4 +1,5 @@
 using System.Numerics.Tensors;
+using Skein.Data;
 using Skein.Data.Series;
 
 namespace Skein.Workloads.Forecasting;
@@ -18,40 +19,48 @@ internal static class SmoothingSearch
     private static readonly double[] NaiveShares = [0.5, 0.4, 0.3, 0.2, 0.1];
     private static readonly (double Beta, double Damping)[] Trends = [(0, 0), (0, 1), (0.02, 1), (0.05, 0.95), (0.2, 0.8)];
 
-    /// <param name="all">The values of each series that the model may be fitted to, with NaN for gaps.</param>
+    /// <param name="all">The values of each of this rank's series that the model may be fitted to, with NaN for gaps.</param>
     /// <param name="frequency">Suggests the seasons.</param>
     /// <param name="horizon">The number of steps to forecast.</param>
-    public static Smoothing Run(double[][] all, Frequency frequency, int horizon)
+    /// <param name="group">The ranks, which pool a bounded sample of their series and divide the smoothings to try.</param>
+    public static Smoothing Run(double[][] all, Frequency frequency, int horizon, ReadingGroup group)
     {
-        double least = all.SelectMany(static values => values).Where(static value => !double.IsNaN(value)).Min();
+        IEnumerable<double> known = all.SelectMany(static values => values).Where(static value => !double.IsNaN(value));
+        double least = group.Concat(known.DefaultIfEmpty(double.MaxValue).Min()).Min();
         double[] logScales = least > 0 ? [0, least / 4] : [0];
         int[] cycles = [.. frequency.Cycles()];
-        double[][] sample = Sample(all, Math.Max(MostValues / 2, 4 * cycles.LastOrDefault()));
+        double[][] sample = Sample(all, Math.Max(MostValues / 2, 4 * cycles.LastOrDefault()), group);
         int usual = sample.Select(static values => values.Length).Order().ElementAt(sample.Length / 2);
-        int found = FindCycle(sample, Math.Min(usual / 2, LongestLag));
+        // Rank 0 decides, here and at the end, because processors may round differently.
+        int found = group.Concat(FindCycle(sample, Math.Min(usual / 2, LongestLag)))[0];
         bool isOfCalendar = cycles.Any(steps => Math.Abs(Math.IEEERemainder(found, steps)) <= 0.03 * found && 2 * found > steps);
 
         var chosen = new Trial(sample, 1, horizon);
-        Smoothing best = chosen.Best(logScales);
+        Smoothing best = chosen.Best(logScales, group);
         foreach (int season in cycles.Concat(isOfCalendar || found < 2 ? [] : [found]).Where(steps => 3 * steps <= 2 * usual))
         {
             var trial = new Trial(sample, season, horizon);
-            Smoothing seasonal = trial.Best(logScales);
+            Smoothing seasonal = trial.Best(logScales, group);
             double gain = cycles.Length == 0 || cycles.Contains(season) ? CalendarGain : OtherGain;
             if (trial.ErrorOf(seasonal).All < (1 - gain) * trial.ErrorOf(best).All) (best, chosen) = (seasonal, trial);
         }
 
         double limit = (1 + HedgeCost) * chosen.ErrorOf(best).All;
-        return NaiveShares.Select(share => best with { NaiveShare = share }).FirstOrDefault(one => chosen.ErrorOf(one).All <= limit, best);
+        best = NaiveShares.Select(share => best with { NaiveShare = share }).FirstOrDefault(one => chosen.ErrorOf(one).All <= limit, best);
+        return group.AllGather(best)[0];
     }
 
     // The latest steps of series from all over the list.
-    private static double[][] Sample(double[][] all, int longest)
+    private static double[][] Sample(double[][] all, int longest, ReadingGroup group)
     {
         double[][] tails =
             [.. all.Select(values => values.TakeLast(longest).SkipWhile(double.IsNaN).ToArray()).Where(static values => values.Length > 0)];
-        long every = 1 + (tails.Sum(static values => (long)values.Length) / Math.Max(MostValues, longest + 1));
-        return [.. tails.Where((_, at) => at % every == 0)];
+        long every = 1 + (group.Total(tails.Sum(static values => (long)values.Length)) / Math.Max(MostValues, longest + 1));
+        long first = group.Starts(tails.Length)[group.Rank];
+        double[][] own = [.. tails.Where((_, at) => (first + at) % every == 0)];
+        (double[] pooled, int end) = (group.Concat(own.SelectMany(static values => values).ToArray()), 0);
+        int[] lengths = group.Concat(Array.ConvertAll(own, static values => values.Length));
+        return Array.ConvertAll(lengths, length => pooled[end..(end += length)]);
     }
 
     /// <summary>Returns the lag of the first high peak in the autocorrelation of the detrended series; 0 if there is none.</summary>
@@ -109,17 +118,18 @@ internal static class SmoothingSearch
         }
 
         /// <summary>Returns the best of a grid. The errors of single steps are many, and steady the choice among few horizons.</summary>
-        public Smoothing Best(double[] logScales)
+        public Smoothing Best(double[] logScales, ReadingGroup group)
         {
-            (Smoothing Smoothing, (double All, double First) Error)[] grid =
+            Smoothing[] tried =
             [
                 .. from scale in logScales
                    from trend in Trends
                    from gamma in season == 1 ? [0] : Gammas
                    from alpha in Alphas
-                   let smoothing = new Smoothing(season, alpha, trend.Beta, gamma, trend.Damping, scale)
-                   select (smoothing, ErrorOf(smoothing)),
+                   select new Smoothing(season, alpha, trend.Beta, gamma, trend.Damping, scale),
             ];
+            (Smoothing Smoothing, (double All, double First) Error)[] grid =
+                [.. tried.Zip(group.Concat(Array.ConvertAll(group.ShareOf(tried), ErrorOf)))];
             (double all, double first) = (grid.Min(static one => one.Error.All), grid.Min(static one => one.Error.First));
             // A trend has to earn its place.
             return grid.MinBy(one =>

@@ -1,3 +1,5 @@
+using Skein.Data;
+
 namespace Skein.Workloads.Trees;
 
 /// <summary>What all ranks' boosters are made from.</summary>
@@ -8,6 +10,9 @@ namespace Skein.Workloads.Trees;
 /// <param name="Threads">The number of threads of one booster.</param>
 internal sealed record BoosterPlan(TreeModel Model, TreeRows Training, TreeRows? Stopping, TreeSettings Settings, int Threads)
 {
+    /// <summary>The workers that share the rows.</summary>
+    public required ReadingGroup Peers { get; init; }
+
     /// <summary>Returns LightGBM's parameter string. Its first value of a parameter wins.</summary>
     public string Parameters(string first = "") => $"{first} num_threads={Threads} verbosity=-1 "
         + string.Join(' ', Settings.Parameters(Model, Training.Count).Select(static one => $"{one.Key}={one.Value}"));
@@ -74,12 +79,14 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
 
     private void Read(Share share, TreeRows rows, nint bins)
     {
-        IEnumerable<long> own = rows.ShareOf(network.Rank, network.Size);
+        // LightGBM needs rows on every rank. Its own objectives and its sampling also take each rank's rows for typical ones.
+        bool isDealt = share == training && rows.Data.Division is not null && !(rows.IsBalanced && plan.Settings.IsInvariant);
+        IEnumerable<long> own = isDealt ? rows.StretchesOf(network.Rank, network.Size) : rows.ShareOf(network.Rank, network.Size);
         (TreeModel model, int count, int done) = (plan.Model, own.Count(), 0);
         if (count == 0) return;
         (share.Labels, share.Scores) = (new float[count], new double[checked(count * model.Scores)]);
         LightGbm.Check(LightGbm.CreateDataset(bins, count, out share.Dataset));
-        foreach ((ReadOnlyMemory<float> features, float[] labels) in rows.Read(own, model))
+        foreach ((ReadOnlyMemory<float> features, float[] labels) in isDealt ? rows.Deal(plan.Peers, model) : rows.Read(own, model))
         {
             LightGbm.Check(LightGbm.PushRows(share.Dataset, features.Span, LightGbm.Float32, labels.Length, model.Features.Count, done));
             if (!isNew) model.AddScores(features.Span, share.Scores.AsSpan(done), count);

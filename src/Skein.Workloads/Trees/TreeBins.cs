@@ -11,39 +11,63 @@ internal static unsafe class TreeBins
     // LightGBM takes only the values beyond this, and NaN. It counts the others as zeros.
     private const float LargestZero = 1e-35f;
 
-    /// <summary>Returns a dataset that has the bins, but no rows. The caller frees it.</summary>
-    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    /// <summary>Returns a dataset that has the bins, but no rows. The caller frees it. Collective.</summary>
     public static nint Derive(BoosterPlan plan)
     {
-        int count = plan.Model.Features.Count, row = 0;
+        int count = plan.Model.Features.Count;
         int wanted = plan.Settings.SampleRows ?? Math.Clamp(MostSampleValues / count, FewestSampleRows, MostSampleRows);
         int rows = Math.Min(plan.Training.Count, wanted);
+        IEnumerable<long> sample = plan.Training.Spread(rows);
+        long[] own = plan.Training.Data.Division is null ? plan.Peers.ShareOf([.. sample]) : [.. sample.Where(plan.Training.Owns)];
+        var filled = new int[count];
+        float[] read = plan.Peers.Together(() => ReadColumns(plan, own, filled));
 
-        // Each feature's values and their rows, [count, rows]. The pages that a sparse feature leaves untouched take no memory.
+        // [count, rows]. The pages that a sparse feature leaves untouched take no memory.
         double[] values = GC.AllocateUninitializedArray<double>(checked(rows * count));
-        int[] places = GC.AllocateUninitializedArray<int>(values.Length), filled = new int[count];
-        foreach ((ReadOnlyMemory<float> batch, _) in plan.Training.Read(plan.Training.Spread(rows), plan.Model))
+        for (int feature = 0; feature < count; feature++)
         {
-            for (ReadOnlySpan<float> rest = batch.Span; !rest.IsEmpty; rest = rest[count..], row++)
+            Span<float> column = read.AsSpan(feature * own.Length, filled[feature]);
+            if (plan.Peers.Size > 1)
             {
-                for (int feature = 0; feature < count; feature++)
-                {
-                    if (Math.Abs(rest[feature]) <= LargestZero) continue;
-                    int at = (feature * rows) + filled[feature]++;
-                    (values[at], places[at]) = (rest[feature], row);
-                }
+                // Every rank runs LightGBM's merge sort on all values, which is several times as fast if they come in sorted runs.
+                column.Sort();
+                column = plan.Peers.Concat(column.ToArray());
             }
+
+            filled[feature] = column.Length;
+            for (int at = 0; at < column.Length; at++) values[(feature * rows) + at] = column[at];
         }
 
+        // Only the bundling of features, which is off, asks for the rows of the values.
+        int[] places = [.. Enumerable.Range(0, rows)];
         fixed (double* firstValue = values)
         fixed (int* firstPlace = places)
         {
             LightGbm.Check(LightGbm.CreateDataset(
-                Starts((nint)firstValue, sizeof(double)), Starts((nint)firstPlace, sizeof(int)), count, filled, rows, rows, rows,
-                plan.Parameters(), out nint bins));
+                Starts((nint)firstValue, sizeof(double)), Starts((nint)firstPlace, 0), count, filled, rows, rows, rows, plan.Parameters(),
+                out nint bins));
             return bins;
         }
 
         nint[] Starts(nint first, int size) => [.. Enumerable.Range(0, count).Select(feature => first + ((nint)feature * rows * size))];
+    }
+
+    // Returns the values of each feature but its zeros, [count, rows], and sets their numbers.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private static float[] ReadColumns(BoosterPlan plan, long[] rows, int[] filled)
+    {
+        float[] values = GC.AllocateUninitializedArray<float>(checked(rows.Length * filled.Length));
+        foreach ((ReadOnlyMemory<float> batch, _) in plan.Training.Read(rows, plan.Model))
+        {
+            for (ReadOnlySpan<float> rest = batch.Span; !rest.IsEmpty; rest = rest[filled.Length..])
+            {
+                for (int feature = 0; feature < filled.Length; feature++)
+                {
+                    if (!(Math.Abs(rest[feature]) <= LargestZero)) values[(feature * rows.Length) + filled[feature]++] = rest[feature];
+                }
+            }
+        }
+
+        return values;
     }
 }

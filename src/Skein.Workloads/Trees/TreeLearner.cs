@@ -1,6 +1,8 @@
 using System.Text.Json;
 using Skein.Collectives;
 using Skein.Collectives.Memory;
+using Skein.Data;
+using Skein.Training.Data;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -59,6 +61,9 @@ internal sealed class TreeLearner : ILearner
 
         // A rank cannot be without rows, so each one fits a tiny table by itself.
         bool isShared = group is { WorldSize: > 1 } && training.Count >= group.WorldSize;
+        ReadingGroup peers = SharedReading.Of(group);
+        using InMemoryDataset? allTraining = CollectIfTiny(training), allStopping = CollectIfTiny(stopping);
+        (training, stopping) = (allTraining is null ? training : new(allTraining), allStopping is null ? stopping : new(allStopping));
         int threads = settings.Threads ?? get_num_threads();
         try
         {
@@ -68,7 +73,7 @@ internal sealed class TreeLearner : ILearner
                 (turn, threads) = (threads == 1 ? new(1) : null, (threads + 1) / 2);
             }
 
-            var plan = new BoosterPlan(model, training, stopping, settings, threads);
+            var plan = new BoosterPlan(model, training, stopping, settings, threads) { Peers = peers };
             IEnumerable<ProcessGroup?> ranks = pair.Length > 0 ? [.. pair] : [isShared ? group : null];
             boosters = [.. ranks.Select(rank => new Booster(plan, new(rank, turn)))];
             if (!IsFinished) Load(plan);
@@ -80,6 +85,8 @@ internal sealed class TreeLearner : ILearner
         }
 
         Publish();
+
+        InMemoryDataset? CollectIfTiny(TreeRows? rows) => isShared || rows?.Data.Division is null ? null : rows.Collect(peers);
     }
 
     public bool IsFinished => progress.IsExhausted || Rounds - progress.Inherited >= mostRounds

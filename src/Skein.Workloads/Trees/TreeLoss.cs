@@ -1,3 +1,4 @@
+using System.Numerics;
 using System.Runtime.CompilerServices;
 
 namespace Skein.Workloads.Trees;
@@ -9,7 +10,7 @@ namespace Skein.Workloads.Trees;
 /// </summary>
 internal sealed class TreeLoss
 {
-    private const int ChunkRows = 1 << 15;
+    private const int ChunkRows = 1 << 15, BlockRows = 256;
 
     private readonly int classes, threads;
     private readonly double grid;
@@ -90,17 +91,50 @@ internal sealed class TreeLoss
     private double Logistic(Rows rows)
     {
         var loss = new LogSum();
-        for (int row = rows.First; row < rows.First + rows.Count; row++)
+        Span<double> margins = stackalloc double[BlockRows], odds = stackalloc double[BlockRows];
+        Span<float> signs = stackalloc float[BlockRows], gradients = stackalloc float[BlockRows], hessians = stackalloc float[BlockRows];
+        (float step, float steps) = ((float)grid, (float)(1 / grid));
+        for (int first = rows.First, end = first + rows.Count; first < end; first += BlockRows)
         {
-            double sign = (2 * rows.Labels[row]) - 1, margin = sign * rows.Scores[row], odds = Math.Exp(-Math.Abs(margin));
-            // A factor instead of a branch, which the processor could not predict.
-            int isWrong = margin > 0 ? 0 : 1;
-            double wrong = ((odds * (1 - isWrong)) + isWrong) / (1 + odds);
-            loss.Add(-margin * isWrong, 1 + odds);
-            if (rows.Gradients is not null) (rows.Gradients[row], rows.Hessians![row]) = (Round(-sign * wrong), Round(wrong * (1 - wrong)));
+            int count = Math.Min(BlockRows, end - first);
+            Odds(rows.Scores.AsSpan(first, count), odds);
+            for (int at = 0; at < count; at++)
+            {
+                double margin = margins[at] = (signs[at] = (2 * rows.Labels[first + at]) - 1) * rows.Scores[first + at];
+                loss.Add((Math.Abs(margin) - margin) / 2, 1 + odds[at]);
+            }
+
+            if (rows.Gradients is null) continue;
+            for (int at = 0; at < count; at += Vector<float>.Count)
+            {
+                Vector<double> low = Wrong(margins, odds, at), high = Wrong(margins, odds, at + Vector<double>.Count);
+                Vector<float> gradient = Vector.Narrow(low, high) * -new Vector<float>(signs[at..]);
+                var hessian = Vector.Narrow(low * (Vector<double>.One - low), high * (Vector<double>.One - high));
+                // The grid is a power of two, so this has the bits of Round.
+                (Vector.Round(gradient * steps) * step).CopyTo(gradients[at..]);
+                (Vector.Round(hessian * steps) * step).CopyTo(hessians[at..]);
+            }
+
+            gradients[..count].CopyTo(rows.Gradients.AsSpan(first));
+            hessians[..count].CopyTo(rows.Hessians.AsSpan(first));
         }
 
         return loss.Total;
+
+        // A vectorized exponential would round otherwise, and change the trees of stored runs.
+        [MethodImpl(MethodImplOptions.AggressiveOptimization | MethodImplOptions.NoInlining)]
+        static void Odds(ReadOnlySpan<double> scores, Span<double> odds)
+        {
+            for (int at = 0; at < scores.Length; at++) odds[at] = Math.Exp(-Math.Abs(scores[at]));
+        }
+
+        // The probability of the wrong class.
+        [MethodImpl(MethodImplOptions.AggressiveInlining)]
+        static Vector<double> Wrong(Span<double> margins, Span<double> odds, int at)
+        {
+            Vector<double> margin = new(margins[at..]), lesser = new(odds[at..]), one = Vector<double>.One;
+            return Vector.ConditionalSelect(Vector.GreaterThan(margin, Vector<double>.Zero), lesser, one) / (one + lesser);
+        }
     }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
@@ -138,6 +172,7 @@ internal sealed class TreeLoss
 
         public readonly double Total => sum + Math.Log(product);
 
+        [MethodImpl(MethodImplOptions.AggressiveInlining)]
         public void Add(double plain, double inLogarithm)
         {
             (sum, product) = (sum + plain, product * inLogarithm);

@@ -35,7 +35,15 @@ internal sealed class TreeTask : TableLearnerTask
         (TreeSettings settings, EncodedTable table) = (SettingsOf(options), Opening(options, NumberFeatures.Raw)());
         IEnumerable<Notice> notes = settings.Check(table.Preprocessor.Target, new(table.Preprocessor));
         string objective = settings.ObjectiveOf(table.Preprocessor.Target);
-        if (TreeSettings.IsExponential(objective)) options.PreparingTable((data, task) => CheckAmounts(data, task.Target, objective))();
+        if (TreeSettings.IsExponential(objective))
+        {
+            options.PreparingTable((data, task) =>
+            {
+                Table share = data.ShareOf(options.Group, keepsColumns: false);
+                return options.Group.Together(() => CheckAmounts(share, task.Target, objective));
+            })();
+        }
+
         return DataOf(options, table, notes);
     }
 
@@ -71,7 +79,7 @@ internal sealed class TreeTask : TableLearnerTask
     {
         TreeSettings settings = SettingsOf(context.Options);
         TrainingData data = context.Splits;
-        (TreeRows training, TreeRows? stopping) = Divide(data, settings, context.Options.Seed);
+        (TreeRows training, TreeRows? stopping) = Divide(data, settings, context.Options.Seed, SharedReading.Of(context.Group));
         // After --folds, early stopping in the folds has chosen the number of steps.
         if (data.Validation is null && settings.Patience > 0) settings = settings.WithRounds(settings.MostRounds(stopsEarly: true));
         var model = (TreeModel)context.Model;
@@ -115,7 +123,7 @@ internal sealed class TreeTask : TableLearnerTask
     }
 
     // The rows that report the score must not choose the number of trees.
-    private static (TreeRows Training, TreeRows? Stopping) Divide(TrainingData data, TreeSettings settings, long seed)
+    private static (TreeRows Training, TreeRows? Stopping) Divide(TrainingData data, TreeSettings settings, long seed, ReadingGroup peers)
     {
         var all = new TreeRows(data.Train);
         if (settings.Patience == 0 || data.Validation?.Data is not { } validation) return (all, null);
@@ -125,6 +133,6 @@ internal sealed class TreeTask : TableLearnerTask
         RowRole[] roles = data.Split!.TrainingKeys().HoldOutForStopping(seed);
         return (With(RowRole.Training), With(RowRole.Validation) is { Count: > 0 } stopping ? stopping : null);
 
-        TreeRows With(RowRole role) => all with { Indices = [.. all.ShareOf(0, 1).Where(row => roles[row] == role)] };
+        TreeRows With(RowRole role) => all.Where(row => roles[row] == role, peers);
     }
 }

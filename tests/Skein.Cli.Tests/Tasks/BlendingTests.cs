@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training.Data;
@@ -18,7 +19,7 @@ public sealed class BlendingTests
         var random = new Random(1);
         float[] labels = [.. Enumerable.Range(0, 20_000).Select(_ => random.NextSingle() * 10)];
 
-        double[] weights = BlendWeights.Choose([Noisy(1), Noisy(2), new float[labels.Length]], labels, Number);
+        double[] weights = BlendWeights.Choose([Noisy(1), Noisy(2), new float[labels.Length]], labels, Number, ReadingGroup.Alone);
 
         Assert.Equal([0.8, 0.2, 0], weights);
 
@@ -31,7 +32,7 @@ public sealed class BlendingTests
     public void A_small_advantage_counts_only_if_many_rows_show_it(int rows, double expected)
     {
         float[][] outputs = [[.. Enumerable.Repeat(1f, rows)], [.. Enumerable.Repeat(1.02f, rows)]];
-        Assert.Equal(expected, BlendWeights.Choose(outputs, new float[rows], Number)[0]);
+        Assert.Equal(expected, BlendWeights.Choose(outputs, new float[rows], Number, ReadingGroup.Alone)[0]);
     }
 
     [Theory]
@@ -78,7 +79,7 @@ public sealed class BlendingTests
         RowKeys keys = isByTime ? new(new short[100], Times: times) : new(new short[100], groups, HasGroups: true);
         var data = new Workloads.TrainingData(rows, test) { Validation = new(test), Target = Number, Split = new(_ => keys) };
 
-        using var splits = new BlendSplits(data, width: 1, seed: 0, keepsValidation: false);
+        using var splits = new BlendSplits(data, width: 1, seed: 0, keepsValidation: false, ReadingGroup.Alone);
 
         Assert.Equal((isByTime ? 1 : 5, isByTime ? 10 : 100), (splits.All.Count, splits.Labels.Length));
         foreach ((TreeRows training, TreeRows validation) in splits.All)

@@ -48,7 +48,8 @@ public sealed class HoldOutTests
     [InlineData(0.25, 20, 16)]
     [InlineData(0.99, 1, 2)]
     public void Two_series_of_24_steps_hold_out_a_horizon_up_to_a_third(double share, int horizon, double first) =>
-        Assert.Equal(first, new HoldOut(share).LatestSteps([.. Enumerable.Range(0, 48).Select(static row => row / 2)], horizon));
+        Assert.Equal([first, first, first], ThreadGroup.Run(3, group => new HoldOut(share).LatestSteps(
+            new(group, group.ShareOf<double>([.. Enumerable.Range(0, 48).Select(static row => row / 2)])), horizon)));
 
     [Theory]
     [InlineData(39, 0, 36)]

@@ -126,7 +126,7 @@ public sealed class SeriesTests
         string[] cells = history.Split(' ');
         TimeColumn time = TimeColumn.OfPeriod("t", cells[0]) ?? Dates;
         SeriesTime[] times = [.. cells.Select(cell => time.Parse(cell.TrimStart('?'))!.Value)];
-        Frequency frequency = Frequency.Infer([times], areDates: true)!;
+        Frequency frequency = FrequencyInference.Run([times], areDates: true, ReadingGroup.Alone)!;
 
         TimeSeries[] series =
             TimeSeries.Of(Plan(time, frequency, 3), HistoryOf(times, [.. cells.Select(static c => c[0] == '?' ? double.NaN : 1)]), null);

@@ -81,9 +81,12 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
     }
 
     /// <summary>Says what the forecasts of some series lack, and which of their later values are not read.</summary>
-    public IEnumerable<Notice> Notices(TimeSeries[] all)
+    /// <param name="all">The series.</param>
+    /// <param name="total">Adds up a count over the ranks that divide the series; null if these are all.</param>
+    public IEnumerable<Notice> Notices(TimeSeries[] all, Func<long, long>? total = null)
     {
-        if (all.Count(series => series.Values.Length < plan.WarmUp) is > 0 and var few)
+        total ??= static count => count;
+        if (total(all.Count(series => series.Values.Length < plan.WarmUp)) is > 0 and var few)
         {
             yield return new(NoticeCode.ShortHistory,
                 $"{few:N0} series have fewer than {plan.WarmUp} steps of history, so their forecasts and intervals are rough");
@@ -91,17 +94,17 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
 
         foreach ((int at, ForecastColumn column) in plan.Columns.Index())
         {
-            int given =
-                all.Sum(series => series.Future().Count(one => !double.IsNaN(series.Columns[at][series.Values.Length - 1 + one.Step])));
-            bool isRepeated = all.All(series => series.Columns[at].Where(static value => !double.IsNaN(value)).Distinct().Count() <= 1);
+            long given = total(all.Sum(series =>
+                series.Future().LongCount(one => !double.IsNaN(series.Columns[at][series.Values.Length - 1 + one.Step]))));
+            bool varies = all.Any(series => series.Columns[at].Where(static value => !double.IsNaN(value)).Distinct().Count() > 1);
             string name = CellText.Quote(column.Name);
-            if (column.Use == ColumnUse.Known && (long)all.Length * plan.Horizon - given is > 0 and var absent)
+            if (column.Use == ColumnUse.Known && (total(all.Length) * plan.Horizon) - given is > 0 and var absent)
             {
                 yield return new(NoticeCode.MissingValues,
                     $"{absent:N0} forecast(s) lack a usable value of {name}, which the model knows in advance, and are less "
                     + $"exact: add rows with their times and an empty '{plan.Target}'");
             }
-            else if (column.Use == ColumnUse.Past && given > 0 && !isRepeated)
+            else if (column.Use == ColumnUse.Past && given > 0 && total(varies ? 1 : 0) > 0)
             {
                 yield return new(NoticeCode.UnusedColumn,
                     $"the model reads only past values of {name}: to use its later ones, train with --known-columns");

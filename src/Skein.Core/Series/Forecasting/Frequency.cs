@@ -32,33 +32,6 @@ internal sealed record Frequency(double Step, StepUnit Unit)
     [JsonIgnore]
     public double Length => Unit switch { StepUnit.Month => Step * Year / 12, StepUnit.BusinessDay => Week / 5, _ => Step };
 
-    /// <summary>Returns the most frequent distance between neighbouring times; null if no series has two times.</summary>
-    /// <param name="series">The times of each series, in order.</param>
-    /// <param name="areDates">False for plain numbers.</param>
-    public static Frequency? Infer(IReadOnlyList<SeriesTime[]> series, bool areDates)
-    {
-        if (MostFrequent(static time => time.Clock) is not { } step) return null;
-        var local = new Frequency(step, areDates ? StepUnit.Second : StepUnit.Number);
-        if (!areDates) return local;
-        // Four weeks and 30 days look like months, but move through them.
-        bool movesThroughMonths = series.Any(times => times.Select(static time => Math.Min(time.Date.Day, 28)).Distinct().Count() > 1)
-            && series.All(times => times.All(time => Math.Abs(Math.IEEERemainder(time.Clock - times[0].Clock, step)) <= Hour));
-        if (step > 27 * Day && !movesThroughMonths) return new(MostFrequent(MonthOf) ?? 1, StepUnit.Month);
-        var business = new Frequency(1, StepUnit.BusinessDay);
-        if (step == Day && series.Any(static times => times[^1].Clock - times[0].Clock > Week) && Fits(business)) return business;
-        return !Fits(local) && MostFrequent(static time => time.Instant) is { } utc && Fits(new(utc, StepUnit.UtcSecond))
-            ? new(utc, StepUnit.UtcSecond)
-            : local;
-
-        bool Fits(Frequency frequency) => series.All(times => times.All(time => frequency.Steps(times[0], time) is not null));
-
-        double? MostFrequent(Func<SeriesTime, double> place) => series
-            .SelectMany(times => times.Zip(times.Skip(1), (before, time) => Math.Round(place(time) - place(before), 6)))
-            .Where(static distance => distance > 0).CountBy(static distance => distance)
-            .OrderByDescending(static one => one.Value).ThenBy(static one => one.Key)
-            .Select(static one => (double?)one.Key).FirstOrDefault();
-    }
-
     /// <summary>Returns the number of steps between two times; null if it is not a whole number.</summary>
     public double? Steps(SeriesTime from, SeriesTime to)
     {
@@ -120,7 +93,8 @@ internal sealed record Frequency(double Step, StepUnit Unit)
     /// <summary>Returns the day of the week, from 0 for Monday.</summary>
     public static double WeekdayOf(double clock) => (((Math.Floor(clock / Day) + 3) % 7) + 7) % 7;
 
-    private static double MonthOf(SeriesTime time) => (12 * time.Date.Year) + time.Date.Month;
+    /// <summary>Returns the number of months since the year 0.</summary>
+    public static double MonthOf(SeriesTime time) => (12 * time.Date.Year) + time.Date.Month;
 
     private double PlaceOf(SeriesTime time) => Unit switch
     {

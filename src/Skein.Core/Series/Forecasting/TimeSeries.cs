@@ -24,7 +24,7 @@ internal sealed class TimeSeries
     private readonly SeriesTime last;
     private readonly Dictionary<double, int?> laterOffsets = [];
 
-    private TimeSeries(ForecastPlan plan, History history, int[] rows, Counts counts)
+    private TimeSeries(ForecastPlan plan, History history, int[] rows, SeriesCounts counts)
     {
         (Name, frequency) = (history.Series[rows[0]], plan.Frequency);
         int lastKnown = Array.FindLastIndex(rows, row => double.IsFinite(history.Targets[row]));
@@ -96,40 +96,26 @@ internal sealed class TimeSeries
     /// <exception cref="InvalidDataException">A time is repeated or does not fit the frequency, or no target is known.</exception>
     public static TimeSeries[] Of(ForecastPlan plan, History history, Action<Notice>? notice)
     {
+        (TimeSeries[] series, SeriesCounts counts) = Divide(plan, history);
+        SeriesCounts.Report(plan, [counts], notice);
+        return series;
+    }
+
+    /// <summary>Like <see cref="Of"/>, for some of a table's series. The caller reports the counts of all.</summary>
+    public static (TimeSeries[] Series, SeriesCounts Counts) Divide(ForecastPlan plan, History history)
+    {
         if (Array.FindIndex(history.Targets, static value => float.IsInfinity((float)value)) is >= 0 and var huge)
         {
             throw new InvalidDataException($"{history.Locate(huge)}: the target '{plan.Target}' is out of range: correct the cell");
         }
 
-        var counts = new Counts();
+        var counts = new SeriesCounts();
         int[][] all = plan.Time.Order(history.Series, history.Times, history.Locate);
         int[][] known = Array.ConvertAll(all, rows => rows.SkipWhile(row => !double.IsFinite(history.Targets[row])).ToArray());
         TimeSeries[] series = [.. known.Where(static rows => rows.Length > 0).Select(rows => new TimeSeries(plan, history, rows, counts))];
-        if (series.Length == 0) throw new InvalidDataException($"no row has a value of '{plan.Target}': a forecast needs the past values");
-        string[] empty = [.. all.Where((_, at) => known[at].Length == 0).Select(rows => history.Series[rows[0]])];
-        if (empty.Length > 0)
-        {
-            notice?.Invoke(NoticeCode.UnusedRows, $"left out the series {NameLookup.List(empty)}, which have no value of '{plan.Target}'");
-        }
-
-        if (counts.Gaps > 0)
-        {
-            notice?.Invoke(
-                NoticeCode.MissingValues, $"{counts.Gaps:N0} step(s) of {plan.Frequency} have no '{plan.Target}', and count as gaps");
-        }
-
-        if (counts.Beyond > 0)
-        {
-            notice?.Invoke(NoticeCode.UnusedRows, $"left out {counts.Beyond:N0} row(s) beyond the horizon of {plan.Horizon} step(s)");
-        }
-
-        if (counts.Repeated > 0)
-        {
-            notice?.Invoke(NoticeCode.UnusedRows,
-                $"{counts.Repeated:N0} local time(s) are repeated where daylight saving time ends, and the later row counts");
-        }
-
-        return series;
+        IEnumerable<string> empty = all.Where((_, at) => known[at].Length == 0).Select(rows => history.Series[rows[0]]);
+        (counts.Series, counts.Empty) = (series.Length, [.. empty.Order(StringComparer.Ordinal).Take(SeriesCounts.MostNames)]);
+        return (series, counts);
     }
 
     /// <summary>Returns the times after the last known target, and for each the number of steps on the series' clock.</summary>
@@ -151,9 +137,53 @@ internal sealed class TimeSeries
             yield return (time, (int)Math.Clamp(frequency.Steps(Times[Values.Length - 1], time) ?? step, 1, horizon));
         }
     }
+}
 
-    private sealed class Counts
+/// <summary>Counts the series of a <see cref="History"/>, their gaps, and the rows that they leave out.</summary>
+internal sealed class SeriesCounts
+{
+    /// <summary>More than a notice lists.</summary>
+    public const int MostNames = 100;
+
+    public int Series { get; set; }
+
+    /// <summary>The first names of the series that have no target.</summary>
+    public string[] Empty { get; set; } = [];
+
+    public long Gaps { get; set; }
+
+    public long Beyond { get; set; }
+
+    public long Repeated { get; set; }
+
+    /// <summary>Raises the notices about all parts of a table.</summary>
+    /// <exception cref="InvalidDataException">No target is known.</exception>
+    public static void Report(ForecastPlan plan, SeriesCounts[] parts, Action<Notice>? notice)
     {
-        public long Gaps, Beyond, Repeated;
+        if (parts.All(static part => part.Series == 0))
+        {
+            throw new InvalidDataException($"no row has a value of '{plan.Target}': a forecast needs the past values");
+        }
+
+        if (parts.SelectMany(static part => part.Empty).Order(StringComparer.Ordinal).ToArray() is [_, ..] empty)
+        {
+            notice?.Invoke(NoticeCode.UnusedRows, $"left out the series {NameLookup.List(empty)}, which have no value of '{plan.Target}'");
+        }
+
+        if (parts.Sum(static part => part.Gaps) is > 0 and var gaps)
+        {
+            notice?.Invoke(NoticeCode.MissingValues, $"{gaps:N0} step(s) of {plan.Frequency} have no '{plan.Target}', and count as gaps");
+        }
+
+        if (parts.Sum(static part => part.Beyond) is > 0 and var beyond)
+        {
+            notice?.Invoke(NoticeCode.UnusedRows, $"left out {beyond:N0} row(s) beyond the horizon of {plan.Horizon} step(s)");
+        }
+
+        if (parts.Sum(static part => part.Repeated) is > 0 and var repeated)
+        {
+            notice?.Invoke(NoticeCode.UnusedRows,
+                $"{repeated:N0} local time(s) are repeated where daylight saving time ends, and the later row counts");
+        }
     }
 }

@@ -6,7 +6,7 @@ namespace Skein.Data;
 /// <summary>The rows of one or more tables in memory, each with its series and its time.</summary>
 internal sealed class SeriesRows
 {
-    private readonly List<(int First, TableBatch Batch, int[] Rows)> places = [];
+    private readonly List<(int First, RowPlaces Rows)> places = [];
     private readonly TimeColumn? time;
 
     /// <summary>Reads the tables, one after the other.</summary>
@@ -51,7 +51,7 @@ internal sealed class SeriesRows
                 }
 
                 int[] rows = [.. kept];
-                places.Add((first, batch.WithoutColumns(), rows));
+                places.Add((first, batch.PlacesOf(rows)));
                 for (int at = 0; at < parts.Length; at++) parts[at].Add(batch[at].Take(rows));
                 (Count, Skipped) = (checked(Count + raw.Count), Skipped + raw.Skipped + raw.Count - rows.Length);
             }
@@ -78,6 +78,9 @@ internal sealed class SeriesRows
     public int Skipped { get; }
 
     public int FirstOfLastTable { get; }
+
+    /// <summary>Where the rows are stored, batch by batch.</summary>
+    public IEnumerable<RowPlaces> Places => places.Select(static batch => batch.Rows);
 
     /// <summary>Infers how a column of times is written. Collective on a share.</summary>
     /// <exception cref="InvalidDataException">The column is absent, or holds no times.</exception>
@@ -113,8 +116,8 @@ internal sealed class SeriesRows
     /// <summary>Describes where a row is stored.</summary>
     public string Locate(int row)
     {
-        (int first, TableBatch batch, int[] rows) = places.FindLast(place => place.First <= row);
-        return batch.Locate(rows[row - first]);
+        (int first, RowPlaces rows) = places.FindLast(place => place.First <= row);
+        return rows.Describe(row - first);
     }
 
     /// <inheritdoc cref="TimeColumn.Order"/>
