@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Training;
 using Skein.Training.Elastic;
@@ -87,6 +88,16 @@ internal sealed class ElasticLearner(ProcessGroupOptions place) : IAsyncDisposab
         Log.Meet(group, loss?.Message);
         long[] steps = group.GatherObjects(Kept?.Step ?? -1);
         int furthest = Array.IndexOf(steps, steps.Max());
-        if (steps.Min() < steps.Max()) Kept = group.GatherObjects(group.Rank == furthest ? Kept : null)[furthest];
+        if (steps.Min() < steps.Max()) Kept = new(Broadcast(Kept?.State), steps[furthest], Broadcast(Kept?.Losses));
+
+        // A model may exceed the limit of GatherObjects. New arrays leave the kept state whole if a rank fails meanwhile.
+        T[] Broadcast<T>(T[]? own)
+            where T : unmanaged
+        {
+            int length = next.GatherObjects(own?.Length ?? 0)[furthest];
+            T[] values = next.Rank == furthest ? own! : new T[length];
+            if (length > 0) next.Broadcast(MemoryMarshal.AsBytes(values.AsSpan()), furthest);
+            return values;
+        }
     }
 }

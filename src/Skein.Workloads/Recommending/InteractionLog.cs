@@ -5,38 +5,38 @@ using Skein.Data.Preprocessing;
 namespace Skein.Workloads.Recommending;
 
 /// <summary>
-/// Checked interactions with numbered users and items, and the rule that splits them. It holds no rows: <see cref="InteractionShard"/>
-/// reads them again. A pair's side of a random split depends only on its identifiers and the seed, so it stays held out next month.
+/// Checked interactions, divided among the ranks by user, and the rule that splits them. All but the <see cref="Shard"/> is the same on all
+/// ranks. A pair's side of a random split depends only on its identifiers and the seed, so it stays held out next month.
 /// </summary>
 internal sealed class InteractionLog
 {
+    private static readonly string[] MissingWords = ["NA", "NULL", "NaN", "nan", "null"];
+
+    private readonly Notice[] findings;
+    private readonly string? missingWord;
     private readonly HoldOut? holdOut;
     private readonly double cutoff = double.PositiveInfinity;
 
+    /// <summary>Reads the tables. Collective.</summary>
     /// <param name="data">The interactions.</param>
     /// <param name="test">Separate interactions to find, or null.</param>
     /// <param name="holdOut">The part of <paramref name="data"/> to hold out, or null.</param>
-    /// <param name="group">The processes that divide the reading.</param>
     /// <param name="knownItems">Items that belong to the catalog even if the data lacks them.</param>
-    /// <param name="identity">The key under which the first pass over <paramref name="data"/> is cached, or null.</param>
     /// <param name="learnedUntil">The latest time that a model has learned. If any pairs are later, no others are held out.</param>
     /// <exception cref="InvalidDataException">A row is bad, or there are too few to split.</exception>
     public InteractionLog(
-        InteractionTable data, InteractionTable? test, HoldOut? holdOut, ReadingGroup group, IEnumerable<string> knownItems,
-        string? identity = null, double? learnedUntil = null)
+        InteractionTable data, InteractionTable? test, HoldOut? holdOut, IEnumerable<string> knownItems, double? learnedUntil = null)
     {
         (Data, Test, this.holdOut) = (data, test, holdOut);
-        InteractionCensus own = InteractionCensus.Of(data, group, identity);
-        InteractionCensus[] all = test is null ? [own] : [own, InteractionCensus.Of(test, group)];
-        IEnumerable<KeyValuePair<string, int>> sizes = all.SelectMany(static census => census.Users.Zip(census.Sizes))
-            .AggregateBy(static user => user.First, 0, static (rows, user) => rows + user.Second);
-        // Predictions keep the order of the file. The sums of training must not depend on it.
-        KeyValuePair<string, int>[] users = [.. IsSplit ? sizes.OrderBy(static user => user.Key, StringComparer.Ordinal) : sizes];
-        (Users, Sizes) = ([.. users.Select(static user => user.Key)], [.. users.Select(static user => user.Value)]);
-        Catalog = [.. own.Items.Union(knownItems).Order(StringComparer.Ordinal)];
-        Items = [.. Catalog, .. all[^1].Items.Except(Catalog).Order(StringComparer.Ordinal)];
-        (Rows, TestRows) = (own.Sizes.Sum(static size => (long)size), test is null ? 0 : all[1].Sizes.Sum(static size => (long)size));
-        (Skipped, Checksum) = (all.Sum(static census => census.Skipped), own.Checksum);
+        ReadingGroup group = data.Table.Group;
+        var exchange = new InteractionExchange(group, namesUsers: holdOut is null && test is null);
+        (InteractionCensus own, string[] items) = exchange.Read(data, isTest: false);
+        (InteractionCensus separate, string[] testItems) = test is null ? (new(), []) : exchange.Read(test, isTest: true);
+        Catalog = [.. items.Union(knownItems).Order(StringComparer.Ordinal)];
+        Items = [.. Catalog, .. testItems.Except(Catalog).Order(StringComparer.Ordinal)];
+        (Rows, TestRows, Skipped, Checksum) = (own.Rows, separate.Rows, own.Skipped + separate.Skipped, own.Checksum);
+        findings = [.. data.Table.GatherFindings(), .. test?.Table.GatherFindings() ?? []];
+        missingWord = Array.Find(MissingWords, exchange.Has);
         Latest = data.Columns.Time is null ? null : own.Latest;
         if (holdOut is not null)
         {
@@ -53,20 +53,24 @@ internal sealed class InteractionLog
             .. from pair in own.Sample where pair.Weight > 0 && KeyOf(pair.Hash, pair.Time) < cutoff orderby pair.Weight select pair.Weight,
         ];
         TypicalWeight = weights.Length > 0 ? weights[weights.Length / 2] : 1;
+        Shard = group.Together(() => exchange.Finish(this));
+        UsersByRank = group.Concat((long)Shard.Users.Length);
     }
 
     public InteractionTable Data { get; }
 
     public InteractionTable? Test { get; }
 
-    /// <summary>Whether any interactions are held out, or separate.</summary>
-    public bool IsSplit => holdOut is not null || Test is not null;
+    /// <summary>This rank's users of both tables.</summary>
+    public InteractionShard Shard { get; }
 
-    /// <summary>The users of both tables.</summary>
-    public string[] Users { get; }
+    public long[] UsersByRank { get; }
 
-    /// <summary>The number of rows of each user in both tables.</summary>
-    public int[] Sizes { get; }
+    /// <summary>
+    /// Whether a model learns the held-out pairs after it is scored. The latest interactions say most about the next ones, and are the only
+    /// ones of new items, whereas a random tenth is hardly missed.
+    /// </summary>
+    public bool LearnsHeldOut => Test is null && Data.Columns.Time is not null;
 
     /// <summary>The items that can be recommended, in ordinal order.</summary>
     public string[] Catalog { get; }
@@ -97,12 +101,12 @@ internal sealed class InteractionLog
     public float TypicalWeight { get; }
 
     /// <summary>Returns whether a row of <see cref="Data"/> is held out. Its pair is held out only if all its rows are.</summary>
-    public bool IsHeldOut(in Interaction row) => holdOut is not null && KeyOf(row.Pair, row.Time) >= cutoff;
+    public bool IsHeldOut(ulong pair, double time) => holdOut is not null && KeyOf(pair, time) >= cutoff;
 
     /// <summary>Returns the notes that tell the user what reading has decided or left out.</summary>
     public IEnumerable<Notice> Notices()
     {
-        foreach (Notice notice in Data.Table.Findings.Concat(Test?.Table.Findings ?? [])) yield return notice;
+        foreach (Notice notice in findings) yield return notice;
         if (IsShareReduced)
         {
             yield return new(
@@ -115,7 +119,7 @@ internal sealed class InteractionLog
         }
 
         if (Skipped > 0) yield return new(NoticeCode.BadRows, $"skipped {Skipped:N0} bad row(s)");
-        if (Users.Concat(Items).FirstOrDefault(static name => name is "NA" or "NULL" or "null" or "NaN" or "nan") is { } word)
+        if (missingWord is { } word)
         {
             yield return new(
                 NoticeCode.AmbiguousValues, $"'{word}' is read as an identifier; if it stands for a missing value, pass --missing {word}");

@@ -1,86 +1,41 @@
 using System.Runtime.CompilerServices;
-using Skein.Collectives;
+using System.Runtime.InteropServices;
+using Skein.Data;
 
 namespace Skein.Workloads.Recommending;
 
+/// <summary>A user's name, and a number that orders the users as their first rows are ordered in the whole table.</summary>
+internal readonly record struct NamedUser(string Name, long FirstRow);
+
 /// <summary>The interactions of one rank's users, with one cell for each pair of a user and an item.</summary>
+/// <param name="Users">The users, sorted. Higher ranks have the later ones.</param>
 /// <param name="Training">The pairs to learn from. Repeated rows add their weights.</param>
 /// <param name="HeldOut">The pairs that the log's rule holds out.</param>
 /// <param name="Test">The pairs that only the test data has.</param>
-/// <param name="Shares">The number of users on each rank.</param>
-internal sealed record InteractionShard(SparseRows Training, SparseRows HeldOut, SparseRows Test, int[] Shares)
+/// <param name="Unsplit">All pairs, if the model learns them after it is scored; otherwise null.</param>
+internal sealed record InteractionShard(Identifier[] Users, SparseRows Training, SparseRows HeldOut, SparseRows Test, SparseRows? Unsplit)
 {
-    // Until the rows are merged, a cell's index holds the item and, in its low bits, the side of the split.
-    private const int SideBits = 2, TrainingSide = 0, HeldOutSide = 1, TestSide = 2, CellsPerRound = 1 << 17;
+    private const int SideBits = 2, TrainingSide = 0, HeldOutSide = 1, TestSide = 2;
 
-    /// <summary>Reads the rows, with each rank converting a share of them and sending them to their owners. All ranks call it.</summary>
-    /// <param name="log">The interactions.</param>
-    /// <param name="group">The ranks; null for one process alone.</param>
-    /// <param name="rowCost">The work that a user takes beside that of their interactions, counted in interactions.</param>
-    /// <param name="holdsOut">False to train on the pairs that the log holds out, too.</param>
-    /// <exception cref="InvalidDataException">The data has changed.</exception>
-    public static InteractionShard Read(InteractionLog log, ProcessGroup? group = null, int rowCost = 0, bool holdsOut = true)
+    /// <summary>The names of the <see cref="Users"/> for predictions; otherwise empty.</summary>
+    public NamedUser[] Names { get; init; } = [];
+
+    /// <summary>Returns the index of a cell for <see cref="Of"/>: the item and, in the low bits, the side of the split.</summary>
+    public static int Mark(int item, bool isTest, bool isHeldOut) =>
+        (item << SideBits) | (isTest ? TestSide : isHeldOut ? HeldOutSide : TrainingSide);
+
+    /// <summary>Merges rows in place. A pair belongs to the first side on which it has a row, so none is learned and scored.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public static InteractionShard Of(Identifier[] users, SparseRows rows, bool keepsUnsplit)
     {
-        string name = log.Data.Table.Name;
-        var exchange = new RowExchange(group, log.Sizes, rowCost, name);
-        (IdentifierIndex users, IdentifierIndex items) = (IdentifierIndex.Of(log.Users), IdentifierIndex.Of(log.Items));
-        (int rank, int ranks) = (group?.Rank ?? 0, group?.WorldSize ?? 1);
-        (int User, int Item)[] found = [];
-        log.Data.Read(rank, ranks, (rows, _, _) => Add(rows, isTest: false), exchange.Flush);
-        log.Test?.Read(rank, ranks, (rows, _, _) => Add(rows, isTest: true), exchange.Flush);
-        return Merge(exchange.Finish(), exchange.Shares);
-
-        // Short loops let the processor wait for several cache misses at once.
-        [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-        void Add(ReadOnlySpan<Interaction> rows, bool isTest)
-        {
-            if (found.Length < rows.Length) found = new (int, int)[2 * rows.Length];
-            for (int at = 0; at < rows.Length; at++) found[at] = (users.Find(rows[at].User), items.Find(rows[at].Item));
-            for (int at = 0; at < rows.Length; at++)
-            {
-                if (found[at] is (-1, _) or (_, -1)) throw RowExchange.Changed(name);
-                int side = isTest ? TestSide : holdsOut && log.IsHeldOut(rows[at]) ? HeldOutSide : TrainingSide;
-                found[at].Item = (found[at].Item << SideBits) | side;
-            }
-
-            for (int at = 0; at < rows.Length; at++) exchange.Add(found[at].User, new(rows[at].Weight, found[at].Item));
-        }
-    }
-
-    /// <summary>Shards the training pairs of positive weight by item. All ranks call it.</summary>
-    /// <returns>This rank's items, the number of items on each rank, and the number of users of every item.</returns>
-    public (SparseRows Items, int[] Shares, int[] Popularity) Transpose(InteractionLog log, ProcessGroup group, int rowCost)
-    {
-        var popularity = new int[log.Catalog.Length];
-        foreach (Cell cell in Training.Cells.AsSpan(0, Training.CellCount)) popularity[cell.Index] += cell.Weight > 0 ? 1 : 0;
-        group.AllReduce(popularity.AsSpan());
-        var exchange = new RowExchange(group, popularity, rowCost, log.Data.Table.Name);
-        long rounds = 1 + (log.Rows / group.WorldSize / CellsPerRound);
-        for (int round = 1, user = Training.First; round <= rounds; round++)
-        {
-            for (; user < Training.First + ((Training.End - Training.First) * (long)round / rounds); user++)
-            {
-                foreach (Cell cell in Training[user])
-                {
-                    if (cell.Weight > 0) exchange.Add(cell.Index, cell with { Index = user });
-                }
-            }
-
-            exchange.Flush();
-        }
-
-        return (exchange.Finish(), exchange.Shares, popularity);
-    }
-
-    // A pair belongs to the first side on which it has a row, so none is both learned from and scored.
-    private static InteractionShard Merge(SparseRows rows, int[] shares)
-    {
+        SparseRows? unsplit = keepsUnsplit ? Of(users, new(rows.Starts, Array.ConvertAll(rows.Cells, Trained)), false).Training : null;
         int[][] starts = [new int[rows.Starts.Length], new int[rows.Starts.Length], new int[rows.Starts.Length]];
         List<Cell> heldOut = [], test = [];
         int kept = 0;
-        for (int user = rows.First; user < rows.End; user++)
+        for (int user = 0; user < rows.Count; user++)
         {
             Span<Cell> cells = rows[user];
+            MemoryMarshal.Cast<Cell, long>(cells).Sort();
             for (int at = 0; at < cells.Length;)
             {
                 (int first, double weight) = (cells[at].Index, 0);
@@ -95,12 +50,38 @@ internal sealed record InteractionShard(SparseRows Training, SparseRows HeldOut,
                 else if (weight > 0) (side == HeldOutSide ? heldOut : test).Add(merged);
             }
 
-            int next = user - rows.First + 1;
-            (starts[TrainingSide][next], starts[HeldOutSide][next], starts[TestSide][next]) = (kept, heldOut.Count, test.Count);
+            (starts[TrainingSide][user + 1], starts[HeldOutSide][user + 1], starts[TestSide][user + 1]) = (kept, heldOut.Count, test.Count);
         }
 
         return new(
-            rows with { Starts = starts[TrainingSide] }, new(rows.First, starts[HeldOutSide], [.. heldOut]),
-            new(rows.First, starts[TestSide], [.. test]), shares);
+            users, new(starts[TrainingSide], rows.Cells), new(starts[HeldOutSide], [.. heldOut]), new(starts[TestSide], [.. test]),
+            unsplit);
+
+        static Cell Trained(Cell cell) => cell with { Index = Mark(cell.Index >> SideBits, isTest: false, isHeldOut: false) };
+    }
+
+    /// <summary>Returns a rank's own users. Workers that are threads of one process start from a shard of all users.</summary>
+    public InteractionShard ShareOf(ReadingGroup group)
+    {
+        (int first, int end) = (UsersBefore(group.Rank), UsersBefore(group.Rank + 1));
+        return end - first == Users.Length
+            ? this
+            : new(Users[first..end], Slice(Training), Slice(HeldOut), Slice(Test), Unsplit is null ? null : Slice(Unsplit));
+
+        int UsersBefore(int rank) => Users.Count(user => group.OwnerOf(user.Place) < rank);
+
+        SparseRows Slice(SparseRows rows) => rows with { Starts = rows.Starts[first..(end + 1)] };
+    }
+
+    /// <summary>Divides the users again, into consecutive shares in the order of their first rows. Collective.</summary>
+    /// <returns>This rank's users in that order, each with their row of the histories.</returns>
+    public ((string Name, int Row)[] Users, SparseRows Histories) InTableOrder(ReadingGroup group)
+    {
+        long[] firstRows = Array.ConvertAll(Names, static user => user.FirstRow);
+        int[] sizes = Training.Sizes();
+        var route = Route.ByRange(group, firstRows);
+        (string, int)[] users = [.. route.Send(Array.ConvertAll(Names, static user => user.Name)).Select(static (name, at) => (name, at))];
+        Array.Sort(route.Send(firstRows), users);
+        return (users, SparseRows.Of(route.Send(sizes), route.Repeat(sizes).Send(Training.Cells[..Training.Starts[^1]])));
     }
 }

@@ -12,19 +12,20 @@ internal sealed record InteractionColumns(string User, string Item, string? Weig
 /// <summary>One row of an <see cref="InteractionTable"/>, with its position in its batch. Its time is 0 if the table has none.</summary>
 internal readonly record struct Interaction(Identifier User, Identifier Item, double Time, float Weight, int Position)
 {
-    /// <summary>A hash of the user and the item.</summary>
-    public ulong Pair => ValidationSplit.Mix((3 * User.Hash) + Item.Hash);
+    /// <summary>A hash of a user and an item.</summary>
+    public static ulong PairOf(Identifier user, Identifier item) => ValidationSplit.Mix((3 * user.Hash) + item.Hash);
 }
 
 /// <summary>Takes the good rows of a batch, and the cells that spell their users and items. They are valid only during the call.</summary>
 internal delegate void InteractionSink(ReadOnlySpan<Interaction> rows, Cells users, Cells items);
 
-/// <summary>A table whose rows say that a user has interacted with an item.</summary>
+/// <summary>A rank's share of a table whose rows say that a user has interacted with an item.</summary>
 internal sealed class InteractionTable
 {
     // The weight and the time, where there are any.
     private readonly ColumnSpec[] converted;
 
+    /// <summary>Finds the columns, and the notation of the time. Collective.</summary>
     /// <exception cref="InvalidDataException">A column is absent.</exception>
     /// <exception cref="ArgumentException">A column has two roles.</exception>
     public InteractionTable(Table table, InteractionColumns columns)
@@ -63,31 +64,19 @@ internal sealed class InteractionTable
     /// <summary>Returns options under which words such as NA and null are identifiers like any other.</summary>
     public static TableOptions Verbatim(TableOptions options) => options with { Missing = [.. options.Missing.Union([""])] };
 
-    /// <summary>Reads one rank's share: every <paramref name="ranks"/>th batch. Returns the number of bad rows that it skipped.</summary>
-    /// <param name="rank">This rank.</param>
-    /// <param name="ranks">The number of ranks.</param>
-    /// <param name="add">Takes the rows.</param>
-    /// <param name="endRound">Called whenever each rank has had a batch, and at the end, so equally often on all ranks.</param>
+    /// <summary>Passes one batch to <paramref name="add"/> for each element, which is the batch's number of skipped rows.</summary>
     /// <exception cref="InvalidDataException">A row is bad.</exception>
-    public long Read(int rank, int ranks, InteractionSink add, Action? endRound = null)
+    public IEnumerable<int> Read(InteractionSink add)
     {
         BatchConverter converter = Table.ConverterFor(converted);
-        long batches = 0, skipped = 0;
         List<Interaction> rows = [];
         foreach (RawBatch raw in Table.ReadRaw(Array.ConvertAll(Used, Table.IndexOf)))
         {
-            if (batches % ranks == rank)
-            {
-                rows.Clear();
-                skipped += Read(raw, converter, rows);
-                add(CollectionsMarshal.AsSpan(rows), raw.Columns[^2], raw.Columns[^1]);
-            }
-
-            if (++batches % ranks == 0) endRound?.Invoke();
+            rows.Clear();
+            int skipped = Read(raw, converter, rows);
+            add(CollectionsMarshal.AsSpan(rows), raw.Columns[^2], raw.Columns[^1]);
+            yield return skipped;
         }
-
-        endRound?.Invoke();
-        return skipped;
     }
 
     // The identifiers are not converted, which would allocate two strings for each row.

@@ -1,4 +1,4 @@
-using Skein.Collectives;
+using Skein.Data;
 using Skein.Data.Prediction;
 
 namespace Skein.Workloads.Recommending;
@@ -33,19 +33,19 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
 
     /// <summary>Returns this rank's users that are scored, and the number of users with hidden pairs. All ranks call it.</summary>
     /// <exception cref="InvalidDataException">No user has any.</exception>
-    public (int[] Users, int Candidates) Choose(ProcessGroup? group)
+    public (int[] Users, long Candidates) Choose(ReadingGroup group)
     {
-        int[] own = [.. Enumerable.Range(Hidden.First, Hidden.End - Hidden.First).Where(user => !Hidden[user].IsEmpty)], all = [own.Length];
-        group?.AllReduce(all.AsSpan());
-        if (all[0] == 0)
+        int[] own = [.. Enumerable.Range(0, Hidden.Count).Where(user => !Hidden[user].IsEmpty)];
+        long all = group.Concat((long)own.Length).Sum();
+        if (all == 0)
         {
             throw new InvalidDataException(isTest
                 ? $"{log.Test!.Table.Name} has no interaction of positive weight that {log.Data.Table.Name} lacks: pass other interactions"
                 : $"no held-out interaction of {log.Data.Table.Name} is new to its user and has a positive weight: add interactions");
         }
 
-        double share = (double)MostUsers / all[0];
-        return ([.. own.Where(user => (Identifier.Of(log.Users[user]).Hash >> 32) < share * (1L << 32))], all[0]);
+        double share = (double)MostUsers / all;
+        return ([.. own.Where(user => (shard.Users[user].Hash >> 32) < share * (1L << 32))], all);
     }
 
     /// <summary>Returns a user's history in a model's numbering, given the result of <see cref="Ranker.Locate"/>.</summary>
@@ -54,9 +54,9 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
 
     /// <summary>Measures a model beside recommending the popular items. All ranks call it.</summary>
     /// <exception cref="InvalidDataException">There is nothing to find.</exception>
-    public TaskScore Of(Ranker ranker, PredictionOptions options, ProcessGroup? group = null)
+    public TaskScore Of(Ranker ranker, PredictionOptions options)
     {
-        (int[] users, int candidates) = Choose(group);
+        (int[] users, long candidates) = Choose(options.Group);
         int[] located = ranker.Locate(log.Items);
         var sums = new double[Blocks * Sums.Length];
         IEnumerable<Func<(int, (int Block, Sums Values)[])>> chunks = users.Chunk(UsersPerChunk).Select(
@@ -66,7 +66,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
             values.AddTo(sums.AsSpan(block * Sums.Length));
         }
 
-        group?.AllReduce(sums.AsSpan());
+        options.Group.Sum(sums);
         double[][] blocks = [.. sums.Chunk(Sums.Length).Where(static block => block[0] > 0)];
         Sums total = Sums.Of(blocks);
         IReadOnlyDictionary<string, double>[] partial = [.. blocks.Select(block => Sums.Of(blocks.Except([block])).Metrics())];
@@ -99,7 +99,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         // Without weights, a history only excludes its items.
         (double popularGain, double popularFound) =
             Judge(Popular ?? ranker, Array.ConvertAll(history, static cell => cell with { Weight = 0 }));
-        int block = (int)(Identifier.Of(log.Users[user]).Hash % Blocks);
+        int block = (int)(shard.Users[user].Hash % Blocks);
         return (block, new(1, pairs, Ranker.SaysNothing(history) ? 1 : 0, gain, found, popularGain, popularFound));
 
         (double Gain, double Found) Judge(Ranker judged, Cell[] given)

@@ -5,7 +5,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Recommending;
 
-/// <summary>A job's interactions, of which each rank's learner reads the share of its users.</summary>
+/// <summary>A job's interactions, of which each rank holds those of its own users.</summary>
 internal sealed class RecommendData(
     RecommendTask task, TaskOptions options, InteractionLog log, ModelDescription description, int factors, string digest)
     : TaskData(task, options)

@@ -3,7 +3,7 @@ using Skein.Data.Prediction;
 
 namespace Skein.Workloads.Recommending;
 
-/// <summary>Writes the best items for each user of a table of histories, or measures them. It holds the whole table in memory.</summary>
+/// <summary>Writes the best items for each user of a table of histories, or measures them. A rank holds its users' rows.</summary>
 /// <param name="description">The model's description.</param>
 /// <param name="ranker">The model or its export.</param>
 /// <param name="model">Disposed with this predictor.</param>
@@ -17,17 +17,19 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
     private readonly RecommenderInput input = RecommenderInput.Of(description);
     private readonly float typicalWeight = (float)RecommenderOptions.Of(description).Constants.TypicalWeight;
 
+    internal override bool DividesRows => true;
+
     /// <summary>Reads the interactions to find, and the histories: another table, or the rest of the same one.</summary>
     public InteractionLog OpenSplit(string data, PredictionOptions options)
     {
         if (options.History is { } history)
         {
             InteractionTable hidden = Open(data, options with { Notice = null, NoticeRaised = null }, time: null);
-            return Noted(new(Open(history, options, time: null), hidden, null, ReadingGroup.Alone, []), options);
+            return Noted(new(Open(history, options, time: null), hidden, null, []), options);
         }
 
         InteractionTable table = Open(data, options, input.Columns.Time);
-        return Noted(new(table, null, input.HoldOut, ReadingGroup.Alone, [], learnedUntil: input.LearnedUntilIn(table)), options);
+        return Noted(new(table, null, input.HoldOut, [], input.LearnedUntilIn(table)), options);
     }
 
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
@@ -35,13 +37,13 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         int top = options.Top ?? RankingScore.Top;
         if (top < 1) throw new ArgumentException($"--top is {top}: it must be at least 1");
         if (options.History is not null) throw new ArgumentException("predictions take the histories as their data: remove --history");
-        InteractionLog log = Noted(new(Open(data, options, time: null, allowsNoItem: true), null, null, ReadingGroup.Alone, []), options);
+        InteractionLog log = Noted(new(Open(data, options, time: null, allowsNoItem: true), null, null, []), options);
         ColumnSpec[] specs =
         [
             new(input.Columns.User, ColumnKind.Text), new(RankColumn, ColumnKind.WholeNumber), new(input.Columns.Item, ColumnKind.Text),
             new(ScoreColumn, ColumnKind.Number),
         ];
-        return new(log.Data.Table.Files, specs, Recommend(log, specs, top, options));
+        return Recommend(log, specs, top, options);
     }
 
     protected override TaskScore Measure(string data, PredictionOptions options)
@@ -60,7 +62,7 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
             ? [new(NoticeCode.AlreadyTrained,
                 "the model has learned all of its training data, so the metrics are too good if any of it is hidden now: use newer data")]
             : [];
-        return new RankingScore(log, InteractionShard.Read(log), isTest: log.Test is not null) { Warnings = warnings }.Of(ranker, options);
+        return new RankingScore(log, log.Shard, isTest: log.Test is not null) { Warnings = warnings }.Of(ranker, options);
     }
 
     private static InteractionLog Noted(InteractionLog log, PredictionOptions options)
@@ -71,7 +73,7 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
 
     private InteractionTable Open(string data, PredictionOptions options, string? time, bool allowsNoItem = false)
     {
-        var table = Table.Open(data, input.Follow(options.Table));
+        Table table = options.OpenShare(data, input.Follow(options.Table));
         InteractionColumns columns = input.Columns with
         {
             Weight = Optional(input.Columns.Weight, $"so every row has the typical weight, {typicalWeight:G5}"),
@@ -87,37 +89,45 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         }
     }
 
-    private IEnumerable<IReadOnlyList<Column>> Recommend(InteractionLog log, ColumnSpec[] specs, int top, PredictionOptions options)
+    private PredictionTable Recommend(InteractionLog log, ColumnSpec[] specs, int top, PredictionOptions options)
     {
-        SparseRows histories = InteractionShard.Read(log).Training;
+        ((string Name, int Row)[] own, SparseRows histories) = log.Shard.InTableOrder(options.Group);
         int[] located = ranker.Locate(log.Items);
-        (int strangers, int exhausted) = (0, 0);
-        IEnumerable<Func<(int, Column[])>> chunks = Enumerable.Range(0, log.Users.Length).Chunk(Math.Max(1, RowsPerChunk / top))
-            .Select(users => (Func<(int, Column[])>)(() => (users.Length, Rank(users))));
-        foreach (Column[] batch in InOrder(chunks, options)) yield return batch;
-
         int unknown = log.Items.Where((item, at) => item.Length > 0 && located[at] < 0).Count();
-        if (unknown > 0)
+        (long strangers, long exhausted) = (0, 0);
+        return new(log.Data.Table.Files, specs, Batches()) { Conclude = options.Group.Size > 1 ? Conclude : null };
+
+        IEnumerable<IReadOnlyList<Column>> Batches()
         {
-            options.Notify(NoticeCode.UnseenValues, $"{unknown:N0} item(s) are unknown to the model, and were left out of the histories");
+            IEnumerable<Func<(int, Column[])>> chunks = own.Chunk(Math.Max(1, RowsPerChunk / top))
+                .Select(users => (Func<(int, Column[])>)(() => (users.Length, Rank(users))));
+            foreach (Column[] batch in InOrder(chunks, options)) yield return batch;
+            if (options.Group.Size == 1) Conclude();
         }
 
-        if (strangers > 0) options.Notify(NoticeCode.ShortHistory, $"{strangers:N0} user(s) have no known item, and get the popular ones");
-        if (exhausted > 0)
+        void Conclude()
         {
-            options.Notify(NoticeCode.FewResults, $"{exhausted:N0} user(s) get fewer than {top} rows, because no other items are left");
+            Note(NoticeCode.UnseenValues, unknown, "item(s) are unknown to the model, and were left out of the histories");
+            Note(NoticeCode.ShortHistory, options.Group.Concat(strangers).Sum(), "user(s) have no known item, and get the popular ones");
+            Note(NoticeCode.FewResults, options.Group.Concat(exhausted).Sum(),
+                $"user(s) get fewer than {top} rows, because no other items are left");
         }
 
-        Column[] Rank(int[] users)
+        void Note(NoticeCode code, long count, string text)
+        {
+            if (count > 0) options.Notify(code, $"{count:N0} {text}");
+        }
+
+        Column[] Rank((string Name, int Row)[] users)
         {
             List<(string User, int Rank, RankedItem Item)> rows = [];
-            foreach (int user in users)
+            foreach ((string name, int user) in users)
             {
                 Cell[] history = Ranker.Translate(histories[user], located);
                 RankedItem[] best = ranker.Rank(history, top);
                 if (Ranker.SaysNothing(history)) Interlocked.Increment(ref strangers);
                 if (best.Length < top) Interlocked.Increment(ref exhausted);
-                rows.AddRange(best.Select((item, place) => (log.Users[user], place + 1, item)));
+                rows.AddRange(best.Select((item, place) => (name, place + 1, item)));
             }
 
             return

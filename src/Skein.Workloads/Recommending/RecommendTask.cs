@@ -19,7 +19,7 @@ internal sealed class RecommendTask : LearningTask
         Goals = [ModelTasks.Recommend],
         Options =
         [
-            UserOption, ItemOption, "--target", "--time-column", "--test-data", "--validation-split", "--skip-bad-rows",
+            UserOption, ItemOption, "--target", "--time-column", "--test-data", "--validation-split", "--skip-bad-rows", "--local-data",
             .. TableOptions.Flags, "--factors", "--iterations", "--confidence", "--regularization",
         ],
         Metrics = [new(RankingScore.Ndcg, Maximizes: true), new(RankingScore.Recall, Maximizes: true)],
@@ -36,18 +36,14 @@ internal sealed class RecommendTask : LearningTask
         InteractionColumns columns = ColumnsOf(options);
         HoldOut holdOut = HoldOutOf(options);
         (Table table, TableTask files) = SplitFiles.Open(
-            options.Data, options.TestData, reading with { Progress = options.Progress },
-            new(columns.Item) { ValidationSplit = holdOut.Share });
-        InteractionTable? test = files.TestData is not { } separate
+            options.Data, options.TestData, reading with { Progress = options.Progress, DefersOpening = true },
+            new(columns.Item) { ValidationSplit = holdOut.Share, Group = options.Group });
+        var data = new InteractionTable(table.ShareOf(options.Group, keepsColumns: false), columns);
+        InteractionTable? test = files.TestData?.ShareOf(options.Group, keepsColumns: false) is not { } separate
             ? null
             : new(separate, columns with { Weight = columns.Weight is null ? null : separate.FindColumn(columns.Weight), Time = null });
         bool holdsOut = test is null || options.ValidationMetrics;
-        string? identity = options.Workers.Total == 1
-            ? null
-            : JsonSerializer.Serialize<object?[]>([DataVersion.Of(options.Data), table.Files, columns, options.ReadingKey]);
-        var data = new InteractionTable(table, columns);
-        var log = new InteractionLog(
-            data, test, holdsOut ? holdOut : null, options.Group, initial?.Items ?? [], identity, initial?.LearnedUntilIn(data));
+        var log = new InteractionLog(data, test, holdsOut ? holdOut : null, initial?.Items ?? [], initial?.LearnedUntilIn(data));
         return (log, files.Notices);
     }
 
@@ -75,8 +71,13 @@ internal sealed class RecommendTask : LearningTask
         }
 
         double? learnedBefore = options.Initial is { } initial ? RecommenderInput.Of(initial.Description).LearnedUntilIn(log.Data) : null;
-        RecommenderModel.CheckSize(log.Users.Length, width, "users");
-        RecommenderModel.CheckSize(log.Items.Length, width, "items");
+        if (log.UsersByRank.Max() * width > Array.MaxLength)
+        {
+            throw new InvalidDataException(
+                $"a worker's {log.UsersByRank.Max():N0} users with {width} factors each exceed 8 GiB: add workers, or lower --factors");
+        }
+
+        RecommenderModel.CheckSize(log.Items.Length, width);
         var input = new RecommenderInput(log.Data.Columns, HoldOutOf(options), log.Catalog)
         {
             Reading = log.Data.Table.RecordReading([]).ToJson(),
@@ -143,7 +144,7 @@ internal sealed class RecommendTask : LearningTask
     private static IEnumerable<string> Describe(InteractionLog log)
     {
         (InteractionColumns columns, string name) = (log.Data.Columns, log.Data.Table.Name);
-        yield return $"{name}: {log.Rows:N0} interactions of {log.Users.Length:N0} users with {log.Catalog.Length:N0} items"
+        yield return $"{name}: {log.Rows:N0} interactions of {log.UsersByRank.Sum():N0} users with {log.Catalog.Length:N0} items"
             + (log.Test is null ? "" : $"; {log.Test.Table.Name}: {log.TestRows:N0} test interactions");
         if (columns.Weight is not null) yield return $"  {"weight",-11} {columns.Weight} (median {log.TypicalWeight:G5})";
     }

@@ -66,17 +66,17 @@ internal sealed class RecommenderModel : nn.Module<Tensor, Tensor>
     public RecommenderModel(int items, int width)
         : base(nameof(RecommenderModel))
     {
-        CheckSize(items, width, "items");
+        CheckSize(items, width);
         factors = nn.Parameter(zeros(items, width), requires_grad: false);
         popularity = nn.Parameter(zeros(items), requires_grad: false);
         RegisterComponents();
     }
 
     /// <exception cref="InvalidDataException">The vectors do not fit into one checkpoint.</exception>
-    public static void CheckSize(int count, int width, string what)
+    public static void CheckSize(int count, int width)
     {
         if ((long)count * width * sizeof(float) <= Array.MaxLength) return;
-        throw new InvalidDataException($"{count:N0} {what} with {width} factors each exceed 2 GiB: lower --factors, or drop rare {what}");
+        throw new InvalidDataException($"{count:N0} items with {width} factors each exceed 2 GiB: lower --factors, or drop rare items");
     }
 
     /// <summary>Reads a part of <c>model.json</c>.</summary>

@@ -206,6 +206,18 @@ public sealed class RecommendTests : IDisposable
     }
 
     [Fact]
+    public async Task Ranks_predict_even_shares_of_the_users_in_the_order_of_the_file_and_merge_their_scores()
+    {
+        await TrainAsync(Early, "run", "--target", "count", "--factors", "4");
+        Purchase[] rows = [.. Purchases.OrderBy(static row => row.Day), new("é", "", 1, 0), new("b", "x", 1, 0), new("c", "y", 1, 0)];
+
+        Assert.All(DividedPredictions.AssertSameRows(PathOf("run"), Write("all.csv", rows)), static part => Assert.InRange(part, 300, 310));
+        Assert.Equal([0, 0, 10], DividedPredictions.AssertSameRows(PathOf("run"), Write("one.csv", rows[..1])).Order());
+        DividedPredictions.AssertSameScore(PathOf("run"), PathOf("run.csv"), new());
+        DividedPredictions.AssertSameScore(PathOf("run"), Write("late.csv", Late), new() { History = PathOf("run.csv") });
+    }
+
+    [Fact]
     public async Task Retraining_learns_new_users_and_items_and_keeps_the_absent_items()
     {
         await TrainAsync(Purchases, "run", "--factors", "8");
