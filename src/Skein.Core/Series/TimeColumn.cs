@@ -107,19 +107,23 @@ internal sealed partial record TimeColumn(
             for (int at = 1; at < rows.Length; at++)
             {
                 SeriesTime time = times[rows[at]];
-                if (time.Instant != times[rows[at - 1]].Instant) continue;
-                // In a series of hours or less, the row before a repeated one is near.
-                if (MayRepeat(time) && at > 1 && time.Instant - times[rows[at - 2]].Instant is > 0 and <= SeriesTime.Hour) continue;
-                string name = series[rows[at]];
-                throw new InvalidDataException(
-                    $"{locate(rows[at])}: '{Name}' has the duplicate time {Format(time)}"
-                    + $"{(name is "" ? "" : $" in the series {CellText.Quote(name)}")}, as in {locate(rows[at - 1])}; keep one row for "
-                    + $"each time{(name is "" ? ", or pass --group-column if the rows belong to several series" : "")}");
+                if (!IsDuplicate(time, times[rows[at - 1]], at > 1 ? times[rows[at - 2]] : null)) continue;
+                throw Duplicate(time, series[rows[at]], locate(rows[at]), locate(rows[at - 1]));
             }
         }
 
         return all;
     }
+
+    /// <summary>Returns whether a time wrongly repeats the previous one. A series of hours or less may repeat an autumn hour.</summary>
+    public bool IsDuplicate(SeriesTime time, SeriesTime previous, SeriesTime? beforeThat) =>
+        time.Instant == previous.Instant && !(MayRepeat(time) && time.Instant - beforeThat?.Instant is > 0 and <= SeriesTime.Hour);
+
+    /// <summary>Returns the error for two rows of a series that have the same time.</summary>
+    public InvalidDataException Duplicate(SeriesTime time, string series, string place, string earlierPlace) => new(
+        $"{place}: '{Name}' has the duplicate time {Format(time)}"
+        + $"{(series is "" ? "" : $" in the series {CellText.Quote(series)}")}, as in {earlierPlace}; keep one row for "
+        + $"each time{(series is "" ? ", or pass --group-column if the rows belong to several series" : "")}");
 
     // Local clocks repeat an hour when daylight saving time ends: in Europe, in North America, and in Australia and New Zealand.
     private bool MayRepeat(SeriesTime time) => Notation == TimeNotation.Date && time.Offset is null

@@ -5,7 +5,7 @@ namespace Skein.Data.Preprocessing;
 /// <summary>Applies <c>--window</c> to a job's tables.</summary>
 internal static class WindowedTable
 {
-    /// <summary>Returns the table and its task's test data with the statistics of every number input that varies.</summary>
+    /// <summary>Returns the table and its task's test data with the statistics of every number input that varies. Collective.</summary>
     /// <param name="table">The training data. If it was opened for an initial model, it has that model's windows already.</param>
     /// <param name="task">Names the target, the series and their order.</param>
     /// <param name="rows">The number of rows in a window.</param>
@@ -13,10 +13,11 @@ internal static class WindowedTable
     /// <exception cref="InvalidDataException">There is no such input, or a column is absent.</exception>
     public static (Table Table, TableTask Task) Of(Table table, TableTask task, int rows, IReadOnlyList<WindowStatistic> statistics)
     {
-        SeriesWindow window = table.Window ?? Choose(table, task.WithSplitColumns(table), rows, statistics);
+        Table share = table.ShareOf(task.Group);
+        SeriesWindow window = table.Window ?? Choose(share, task.WithSplitColumns(share), rows, statistics);
         task = task with { TestData = task.TestData?.With(window) };
         if (task is { GroupColumn: { } group, TimeColumn: { } time } && window.TimeColumn is { Notation: TimeNotation.Number }
-            && IsAge(new([table], group, new(time), [])))
+            && IsAge(task.Group, task.Group.Together(() => new SeriesRows([share], group, new(time), []))))
         {
             task = task with
             {
@@ -37,6 +38,7 @@ internal static class WindowedTable
             };
         }
 
+        share.Release();
         return (table.With(window), task);
     }
 
@@ -56,11 +58,22 @@ internal static class WindowedTable
     }
 
     // Series that start together and end apart have a clock each, such as an engine's cycles. A split by it would hold out old age.
-    private static bool IsAge(SeriesRows rows)
+    private static bool IsAge(ReadingGroup group, SeriesRows rows)
     {
-        (double First, double Last)[] spans =
-            [.. rows.Order().Select(series => (rows.Times[series[0]].Clock, rows.Times[series[^1]].Clock))];
-        double end = spans.Max(static span => span.Last);
-        return spans.All(span => span.First == spans[0].First) && 2 * spans.Count(span => span.Last == end) < spans.Length;
+        Lifetime[] spans = Join(rows.Series.Zip(rows.Times, static (name, at) => new Lifetime(Identifier.Of(name), at.Clock, at.Clock)));
+        spans = Join(new Route(group, Array.ConvertAll(spans, span => group.OwnerOf(span.Series.Place))).Send(spans));
+        if (group.Concat(spans.Select(static span => span.First).Distinct().Take(2).ToArray()).Distinct().Count() != 1) return false;
+        double end = group.Concat(spans.Select(static span => span.Last).Append(double.MinValue).Max()).Max();
+        return 2 * group.Total(spans.Count(span => span.Last == end)) < group.Total(spans.Length);
+
+        static Lifetime[] Join(IEnumerable<Lifetime> parts) =>
+        [
+            .. parts.AggregateBy(
+                static part => part.Series, new Lifetime(default, double.MaxValue, double.MinValue),
+                static (all, part) => new(part.Series, Math.Min(all.First, part.First), Math.Max(all.Last, part.Last)))
+                .Select(static series => series.Value),
+        ];
     }
+
+    private readonly record struct Lifetime(Identifier Series, double First, double Last);
 }

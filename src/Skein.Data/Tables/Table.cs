@@ -26,9 +26,8 @@ public sealed class Table
     private readonly Lazy<(TableSchema Schema, FileSlice[] Slices)> content;
     private readonly MissingValues? missing;
     private readonly ConcurrentDictionary<Notice, bool> conversionNotices = [];
+    private readonly WindowColumns? windows;
     private ParsedColumns? kept;
-    private WindowColumns? windows;
-    private long firstRow;
 
     private Table(Source source, TableOptions options, ReadingGroup? group = null, FileSlice[]? share = null)
     {
@@ -199,13 +198,7 @@ public sealed class Table
             share.kept = new(share.ColumnNames, share.missing, Options.KeptBytes ?? DataCache.ReadSize("SKEIN_DATA_MEMORY"), localRanks);
         }
 
-        if (Window is { } window && group.Size > 1)
-        {
-            long[] starts = group.Starts(group.Together(() => share.ReadRaw([]).Sum(static batch => (long)batch.Count)));
-            share.firstRow = starts[group.Rank] - starts[group.Rank - peers.Rank];
-            share.windows = new(this, window, notice => share.conversionNotices.TryAdd(notice, true));
-        }
-
+        share.windows?.Prepare();
         return share;
     }
 
@@ -268,7 +261,7 @@ public sealed class Table
         string[] names = NamesOf(columns);
         foreach (RawBatch batch in Slices.SelectMany(slice => kept?.Read(slice, names) ?? slice.Read(names, missing, slice.Rows)))
         {
-            yield return windows?.Fill(batch, columns, firstRow + rows) ?? batch;
+            yield return windows?.Fill(batch, columns, rows) ?? batch;
             rows += batch.Count;
             Options.Progress?.Invoke(rows);
         }

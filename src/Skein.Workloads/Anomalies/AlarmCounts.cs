@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Prediction;
 
 namespace Skein.Workloads.Anomalies;
@@ -20,6 +21,15 @@ internal sealed class AlarmCounts(float threshold)
         if (isAnomaly) anomalies++;
         if (score >= threshold && isAnomaly) found++;
         else if (score >= threshold) falseAlarms++;
+    }
+
+    /// <summary>Adds the rows of the other ranks. Collective.</summary>
+    public void Merge(ReadingGroup peers)
+    {
+        long[] sums = [Rows, anomalies, found, falseAlarms];
+        peers.Sum(sums);
+        (Rows, anomalies, found, falseAlarms) = (sums[0], sums[1], sums[2], sums[3]);
+        curve.Merge(peers);
     }
 
     /// <summary>Returns the metrics that the rows define.</summary>

@@ -9,22 +9,14 @@ internal static class AnomalyLabels
     private const int MostLabels = 1000;
 
     /// <summary>
-    /// Returns the spellings that mark anomalies: all but 0, false, no, normal, ok and benign, or else the rarer label of two.
+    /// Returns the spellings that mark anomalies: all but 0, false, no, normal, ok and benign, or else the rarer label of two. Collective.
     /// </summary>
     /// <exception cref="InvalidDataException">The column is absent, or does not say which rows are normal.</exception>
     public static HashSet<string> Find(Table table, string column)
     {
-        Dictionary<string, long> rows = [];
-        foreach (TableBatch batch in table.Read(new ColumnSpec(column, ColumnKind.Text)))
-        {
-            foreach (string? label in batch[0].Texts)
-            {
-                if (label is not null) rows[label] = rows.GetValueOrDefault(label) + 1;
-            }
-
-            if (rows.Count > MostLabels) throw Unclear($"has more than {MostLabels} labels");
-        }
-
+        var rows = table.Group.Run(() => Count(table, column)).SelectMany(static share => share)
+            .AggregateBy(static label => label.Key, 0L, static (sum, label) => sum + label.Value).ToDictionary();
+        if (rows.Count > MostLabels) throw Unclear($"has more than {MostLabels} labels");
         ILookup<string, string> meanings = rows.Keys.ToLookup(LabelLookup.MeaningOf);
         string[] normal = [.. meanings.Select(static same => same.Key).Intersect(["0", "normal", "ok", "benign"])];
         if (normal.Length == 0 && meanings.Count == 2)
@@ -38,5 +30,21 @@ internal static class AnomalyLabels
 
         InvalidDataException Unclear(string problem) =>
             new($"the target '{column}' of {table.Name} {problem}: mark the normal rows with 0, false or normal");
+    }
+
+    private static Dictionary<string, long> Count(Table table, string column)
+    {
+        Dictionary<string, long> rows = [];
+        foreach (TableBatch batch in table.Read(new ColumnSpec(column, ColumnKind.Text)))
+        {
+            foreach (string? label in batch[0].Texts)
+            {
+                if (label is not null) rows[label] = rows.GetValueOrDefault(label) + 1;
+            }
+
+            if (rows.Count > MostLabels) break;
+        }
+
+        return rows;
     }
 }

@@ -31,6 +31,8 @@ internal sealed class AnomalyPredictor : TaskPredictor
 
     internal override TablePreprocessor RowPreprocessor => preprocessor;
 
+    internal override bool DividesRows => true;
+
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
     {
         float least = ThresholdFor(options);
@@ -42,7 +44,8 @@ internal sealed class AnomalyPredictor : TaskPredictor
             .. rows.Columns, Column.FromNumbers(own[0].Name, Array.ConvertAll(rows.Predictions, Widen)),
             Column.FromTexts(own[1].Name, Array.ConvertAll<float, string?>(rows.Predictions, one => one >= least ? Anomaly : Normal)),
             .. explainer?.ColumnsOf(rows) ?? [],
-        ]));
+        ]))
+        { Conclude = input.Conclude };
     }
 
     protected override TaskScore Measure(string data, PredictionOptions options)
@@ -52,22 +55,11 @@ internal sealed class AnomalyPredictor : TaskPredictor
         HashSet<string> anomalies = target is null ? [] : FindLabels(data, target, options);
         PredictionInput input = Scores.OpenWithoutTarget(data, options with { CopyColumns = target is null ? [] : [target] });
         var limits = new ColumnLimits(preprocessor);
-        long unlabeled = 0;
-        foreach ((PredictedRows rows, float[] plain) in Apply(input, options, one => (one, limits.Score(preprocessor.Encode(one.Inputs)))))
-        {
-            for (int row = 0; row < plain.Length; row++)
-            {
-                if ((target is null ? Normal : rows.Columns[0].Texts[row]) is not { } label)
-                {
-                    unlabeled++;
-                    continue;
-                }
-
-                model.Add(rows.Predictions[row], anomalies.Contains(label));
-                baseline.Add(plain[row], anomalies.Contains(label));
-            }
-        }
-
+        long unlabeled = options.Group.Run(
+            () => Apply(input, options, one => (one, limits.Score(preprocessor.Encode(one.Inputs)))).Sum(Count)).Sum();
+        input.Conclude?.Invoke();
+        model.Merge(options.Group);
+        baseline.Merge(options.Group);
         if (model.Rows == 0) throw new InvalidDataException($"{data} has no rows to evaluate");
         return new(model.Rows, model.Metrics())
         {
@@ -78,6 +70,20 @@ internal sealed class AnomalyPredictor : TaskPredictor
                 : anomalies.Count == 0 ? $"'{target}' marks every row as normal"
                 : $"the anomalies are the rows whose '{target}' is {NameLookup.List([.. anomalies])}",
         };
+
+        // Returns the number of rows without a label.
+        long Count((PredictedRows Rows, float[] Baseline) chunk)
+        {
+            long before = model.Rows;
+            for (int row = 0; row < chunk.Baseline.Length; row++)
+            {
+                if ((target is null ? Normal : chunk.Rows.Columns[0].Texts[row]) is not { } label) continue;
+                model.Add(chunk.Rows.Predictions[row], anomalies.Contains(label));
+                baseline.Add(chunk.Baseline[row], anomalies.Contains(label));
+            }
+
+            return chunk.Baseline.Length - (model.Rows - before);
+        }
     }
 
     protected override void Dispose(bool disposing)
@@ -88,7 +94,9 @@ internal sealed class AnomalyPredictor : TaskPredictor
 
     private HashSet<string> FindLabels(string data, string target, PredictionOptions options)
     {
-        var table = Table.Open(data, options.Table with { Trained = preprocessor.Reading });
+        // A share would compute its windows at once.
+        TableReading? reading = preprocessor.Reading is { } trained ? trained with { Window = null } : null;
+        Table table = options.OpenShare(data, options.Table with { Trained = reading });
         string column = table.GetColumn(target);
         return preprocessor.Inputs.Any(input => table.FindColumn(input.Name) == column)
             ? throw new ArgumentException($"'{column}' is an input of the detector and cannot be --target: train with --ignore {column}")

@@ -50,7 +50,7 @@ internal sealed class AnomalyTask : RowTask
         {
             TrainingData data = table.Load(cancellationToken);
             double[]? times = data.Split!.Of(RowRole.Training).Times;
-            settings = settings with { Drift = initial?.Drift ?? Drift.Of(preprocessor, data.Train, times) };
+            settings = settings with { Drift = initial?.Drift ?? Drift.Of(preprocessor, data.Train, times, options.Group) };
             // The held-out rows set the threshold, so they must not also choose the model by early stopping.
             return data with { Target = null, Validation = new(data.Validation!.Data) };
         }));

@@ -1,6 +1,8 @@
+using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Data.Series;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;
@@ -16,19 +18,19 @@ internal static class Drift
     // The allowance of a pure trend, in its standard deviations, and the least share of the variance between the periods that counts.
     private const double Allowance = 10, LeastShare = 0.03;
 
-    /// <summary>Returns how far each drifting column may move, as a standard deviation in its spreads.</summary>
+    /// <summary>Returns how far each drifting column may move, as a standard deviation in its spreads. Collective.</summary>
     /// <param name="preprocessor">Has raw numbers.</param>
     /// <param name="rows">The training rows.</param>
-    /// <param name="times">Their times; null if they have none.</param>
+    /// <param name="times">The times of those that this rank owns; null if they have none.</param>
+    /// <param name="peers">The ranks.</param>
     public static OrderedDictionary<string, float> Of(
-        TablePreprocessor preprocessor, Dataset<(Tensor Features, Tensor Labels)> rows, double[]? times)
+        TablePreprocessor preprocessor, Dataset<(Tensor Features, Tensor Labels)> rows, double[]? times, ReadingGroup peers)
     {
-        if (times is not { Length: >= FewestRows }) return [];
+        if (times is null || rows.Count < FewestRows) return [];
         using var scope = NewDisposeScope();
-        long[] order = [.. Enumerable.Range(0, times.Length).OrderBy(row => times[row])];
-        int count = Math.Min(order.Length, MostRows);
-        long[] sample = [.. Enumerable.Range(0, count).Select(at => order[(long)at * order.Length / count])];
-        float[] values = rows.Gather(sample, CPU).Features.data<float>().ToArray();
+        int count = Math.Min(rows.Count, MostRows);
+        long[] sample = SampleByTime(times, rows.Owned.First, count, rows.OwnersAmong(peers));
+        float[] values = rows.Collect(sample, peers).Features.data<float>().ToArray();
         var numbers = AnomalyFeatures.Of(preprocessor).Where(static one => one.Column is NumberEncoder)
             .ToDictionary(static one => one.Column.Name, Measure);
 
@@ -56,5 +58,15 @@ internal static class Drift
             double between = series.Chunk((series.Length + Periods - 1) / Periods).Average(part => Math.Pow(part.Average() - mean, 2));
             return variance > 0 ? (between / variance, Math.Sqrt(variance)) : default;
         }
+    }
+
+    /// <summary>Returns evenly spaced rows in the order of their times. Each rank sorts one period.</summary>
+    private static long[] SampleByTime(double[] times, long firstRow, int count, ReadingGroup owners)
+    {
+        (double Time, long Row)[] keys = [.. times.Select((time, row) => (time, firstRow + row))];
+        Array.Sort(keys = Route.ByRange(owners, keys).Send(keys));
+        long[] starts = owners.Starts(keys.Length);
+        IEnumerable<long> places = Enumerable.Range(0, count).Select(at => (at * starts[^1] / count) - starts[owners.Rank]);
+        return owners.Concat(places.Where(place => place >= 0 && place < keys.Length).Select(place => keys[place].Row).ToArray());
     }
 }

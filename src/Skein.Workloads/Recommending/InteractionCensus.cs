@@ -47,7 +47,7 @@ internal sealed class InteractionCensus
     /// <summary>Completes the statistics with those of the other ranks. Collective.</summary>
     public void Merge(ReadingGroup group)
     {
-        (Rows, Skipped, Latest) = (group.Concat(Rows).Sum(), group.Concat(Skipped).Sum(), group.Concat(Latest).Max());
+        (Rows, Skipped, Latest) = (group.Total(Rows), group.Total(Skipped), group.Concat(Latest).Max());
         Checksum = group.Concat(Checksum).Aggregate(static (sum, share) => sum + share);
         Trim();
         // No two ranks have the same pair, so those up to this bound fill the sample.

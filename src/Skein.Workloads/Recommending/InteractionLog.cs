@@ -31,6 +31,7 @@ internal sealed class InteractionLog
         ReadingGroup group = data.Table.Group;
         var exchange = new InteractionExchange(group, namesUsers: holdOut is null && test is null);
         (InteractionCensus own, string[] items) = exchange.Read(data, isTest: false);
+        data.Table.Release();
         (InteractionCensus separate, string[] testItems) = test is null ? (new(), []) : exchange.Read(test, isTest: true);
         Catalog = [.. items.Union(knownItems).Order(StringComparer.Ordinal)];
         Items = [.. Catalog, .. testItems.Except(Catalog).Order(StringComparer.Ordinal)];

@@ -37,7 +37,7 @@ internal sealed class ItemSolver
         (this.group, ranks, this.users, this.threads, width) = (group, SharedReading.Of(group), users, threads, shape.Width);
         byItem = byUser.Transpose(shape.Items);
         active = [.. Enumerable.Range(0, byUser.Count).Where(user => !byUser[user].IsEmpty).Select(static user => new Cell(1, user))];
-        ActiveUsers = ranks.Concat((long)active.Length).Sum();
+        ActiveUsers = ranks.Total(active.Length);
         ranks.Sum(Popularity = Array.ConvertAll(byItem.Sizes(), static size => (long)size));
 
         // Factoring an item's matrix takes about as long as adding one vector for each factor.

@@ -36,7 +36,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
     public (int[] Users, long Candidates) Choose(ReadingGroup group)
     {
         int[] own = [.. Enumerable.Range(0, Hidden.Count).Where(user => !Hidden[user].IsEmpty)];
-        long all = group.Concat((long)own.Length).Sum();
+        long all = group.Total(own.Length);
         if (all == 0)
         {
             throw new InvalidDataException(isTest

@@ -108,8 +108,8 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         void Conclude()
         {
             Note(NoticeCode.UnseenValues, unknown, "item(s) are unknown to the model, and were left out of the histories");
-            Note(NoticeCode.ShortHistory, options.Group.Concat(strangers).Sum(), "user(s) have no known item, and get the popular ones");
-            Note(NoticeCode.FewResults, options.Group.Concat(exhausted).Sum(),
+            Note(NoticeCode.ShortHistory, options.Group.Total(strangers), "user(s) have no known item, and get the popular ones");
+            Note(NoticeCode.FewResults, options.Group.Total(exhausted),
                 $"user(s) get fewer than {top} rows, because no other items are left");
         }
 

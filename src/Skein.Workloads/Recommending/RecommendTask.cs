@@ -37,8 +37,10 @@ internal sealed class RecommendTask : LearningTask
         HoldOut holdOut = HoldOutOf(options);
         (Table table, TableTask files) = SplitFiles.Open(
             options.Data, options.TestData, reading with { Progress = options.Progress, DefersOpening = true },
-            new(columns.Item) { ValidationSplit = holdOut.Share, Group = options.Group });
-        var data = new InteractionTable(table.ShareOf(options.Group, keepsColumns: false), columns);
+            new(columns.Item) { ValidationSplit = holdOut.Share });
+        options.Group.CheckSame(table.Name, files.TestData is null ? "no test files" : "test files");
+        // Only the notation of a time needs a pass of its own.
+        var data = new InteractionTable(table.ShareOf(options.Group, keepsColumns: columns.Time is not null), columns);
         InteractionTable? test = files.TestData?.ShareOf(options.Group, keepsColumns: false) is not { } separate
             ? null
             : new(separate, columns with { Weight = columns.Weight is null ? null : separate.FindColumn(columns.Weight), Time = null });

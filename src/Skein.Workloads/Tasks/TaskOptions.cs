@@ -180,7 +180,7 @@ internal sealed record TaskOptions
         {
             (Table table, TableTask opened) = SplitFiles.Open(Data, TestData, reading with { Progress = Progress }, task);
             opened = opened with { Ignore = [.. ColumnsIn(Ignore, table)] };
-            if (Window is { } rows) (table, opened) = WindowedTable.Of(table, opened, rows, WindowStatistics);
+            if (Window is { } rows) (table, opened) = WindowedTable.Of(table, opened with { Group = Group }, rows, WindowStatistics);
             return prepare(table, opened);
         };
     }

@@ -1,8 +1,12 @@
 using System.Globalization;
 using System.Text.Json;
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Tests;
 using Skein.Edge;
 using Skein.Workloads;
 using Skein.Workloads.Anomalies;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests;
 
@@ -146,6 +150,56 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
         double[] alarms = Array.ConvertAll(await PredictAsync(run, all), static row => row["prediction"] == "true" ? 1.0 : 0);
         Assert.InRange(alarms[1000..1500].Average(), 0, 0.1);
         Assert.InRange(alarms[1510..].Average(), 0.9, 1);
+        Assert.DoesNotContain(0, DividedPredictions.AssertSameRows(run, all));
+    }
+
+    [Fact]
+    public async Task Ranks_evaluate_as_one_process_although_one_has_only_the_rare_label()
+    {
+        IEnumerable<string> rows = NormalRows(90, seed: 3).Select(static (row, at) => $"{row},{(at < 52 ? "a" : at < 88 ? "b" : "")}");
+        string data = detector.Write("sorted.csv", rows, $"{Header},state");
+
+        DividedPredictions.AssertSameScore(await detector.RunAsync(), data, new() { TargetColumn = "state" });
+    }
+
+    [Fact]
+    public void Divided_rows_give_the_drift_the_threshold_and_the_score_of_all_rows()
+    {
+        var random = new Random(5);
+        string[] rows = [.. Enumerable.Range(0, 900).Select(at => $"{at},{at + random.Next(99)}.5,{random.Next(99)}.5")];
+        random.Shuffle(rows);
+        string file = detector.Write("shuffled.csv", rows, "second,heat,flow");
+        var options = new TaskOptions { Data = file, Goal = "anomaly", TimeColumn = "second", Window = 5, MostSmallRows = 100 };
+        using TaskData all = Load(ReadingGroup.Alone);
+        using var model = all.CreateModel(AnomalyTask.Model);
+        model.eval();
+        (ModelDescription description, TaskScore whole) = Score(all);
+
+        int[] owned = ThreadGroup.Run(3, group =>
+        {
+            using TaskData share = Load(group);
+            (ModelDescription calibrated, TaskScore merged) = Score(share);
+            Assert.Equal(description.ToJson(), calibrated.ToJson());
+            Assert.Equal(whole.Metrics.Values, merged.Metrics.Values, static (a, b) => Math.Abs(a - b) < 1e-6);
+            return share.Splits!.Train.ShareOf(ReadingGroup.Alone).Count;
+        });
+
+        Assert.Equal([210, 210, 210], owned);
+        Assert.Contains("heat", AnomalySettings.Of(description).Drift.Keys);
+
+        TaskData Load(ReadingGroup group)
+        {
+            TaskData data = new AnomalyTask().Prepare(options with { Group = group });
+            Assert.True(data.LoadAsync(CancellationToken.None).AsTask().Wait(TimeSpan.FromMinutes(2)));
+            return data;
+        }
+
+        (ModelDescription, TaskScore) Score(TaskData data)
+        {
+            var context = new ScoreContext(data, data.Describe(AnomalyTask.Model), model, data.Options.Group);
+            context = context with { Description = data.Task.Calibrate(context) };
+            return (context.Description, data.Task.Score(context));
+        }
     }
 
     [Fact]

@@ -17,6 +17,12 @@ internal sealed class WindowColumns
     public WindowColumns(Table table, SeriesWindow window, Action<Notice> notify) =>
         (this.table, this.window, this.notify, added) = (table, window, notify, new(Compute));
 
+    /// <summary>Computes the columns of a share now, because that is collective and reading is not.</summary>
+    public void Prepare()
+    {
+        if (table.Group.Size > 1 && window.Columns.Count > 0) _ = added.Value;
+    }
+
     /// <summary>Puts the cells of the added columns into a batch.</summary>
     /// <param name="batch">The batch.</param>
     /// <param name="columns">The index of each of its columns in the table.</param>
@@ -41,36 +47,42 @@ internal sealed class WindowColumns
                 $"{table.Name} lacks {NameLookup.List(absent)}, which the model's windows of {window.Rows} rows need: add the column(s)");
         }
 
-        var rows = new SeriesRows(
-            [table], window.GroupColumn, window.TimeColumn, [.. window.Columns.Select(static n => new ColumnSpec(n, ColumnKind.Number))]);
-        int[][] all = rows.Order();
-        int partial = all.Sum(series => Math.Min(series.Length, window.Rows - 1));
-        if (2 * partial > rows.Times.Count)
+        ReadingGroup group = table.Group;
+        SeriesRows rows = group.Together(() => new SeriesRows(
+            [table], window.GroupColumn, window.TimeColumn, [.. window.Columns.Select(static n => new ColumnSpec(n, ColumnKind.Number))]));
+        long total = group.Total(rows.Times.Count);
+        if (total == 0) throw new InvalidDataException($"{table.Name} has no usable rows");
+        var sorted = new SeriesOrder(group, rows, window.TimeColumn, window.Rows - 1);
+        long partial = group.Total(sorted.Earlier.Skip(sorted.Copies).Count(earlier => earlier < window.Rows - 1));
+        if (2 * partial > total)
         {
             notify.Invoke(NoticeCode.ShortHistory,
-                $"{partial:N0} of the {rows.Times.Count:N0} rows of {table.Name} have a window of fewer than {window.Rows} rows, "
+                $"{partial:N0} of the {total:N0} rows of {table.Name} have a window of fewer than {window.Rows} rows, "
                 + "because their series start there: include the earlier rows if there are any");
         }
 
-        List<double[]> results = [];
-        double[] values = new double[all.Max(static series => series.Length)], statistics = new double[window.Statistics.Count];
-        foreach (Column column in rows.Columns)
-        {
-            double[][] own = Array.ConvertAll(statistics, _ => new double[rows.Count]);
-            foreach (double[] result in own) Array.Fill(result, double.NaN);
-            foreach (int[] series in all)
-            {
-                for (int at = 0; at < series.Length; at++)
-                {
-                    values[at] = column.Numbers[series[at]];
-                    window.Compute(values.AsSpan(0, at + 1), statistics);
-                    for (int i = 0; i < own.Length; i++) own[i][rows.Positions[series[at]]] = statistics[i];
-                }
-            }
+        double[][] results = [.. rows.Columns.SelectMany(column => StatisticsOf(column, sorted)).Select(sorted.Unsort).Select(WithSkipped)];
+        return [.. window.AddedColumns().Zip(results, Column.FromNumbers)];
 
-            results.AddRange(own);
+        double[] WithSkipped(double[] usable)
+        {
+            if (usable.Length == rows.Count) return usable;
+            double[] stored = [.. Enumerable.Repeat(double.NaN, rows.Count)];
+            for (int row = 0; row < usable.Length; row++) stored[rows.Positions[row]] = usable[row];
+            return stored;
+        }
+    }
+
+    private double[][] StatisticsOf(Column column, SeriesOrder sorted)
+    {
+        double[] values = sorted.Sort(column.Numbers.ToArray()), statistics = new double[window.Statistics.Count];
+        double[][] results = Array.ConvertAll(statistics, _ => new double[values.Length]);
+        for (int at = sorted.Copies; at < values.Length; at++)
+        {
+            window.Compute(values.AsSpan((at - sorted.Earlier[at])..(at + 1)), statistics);
+            for (int i = 0; i < results.Length; i++) results[i][at] = statistics[i];
         }
 
-        return [.. window.AddedColumns().Zip(results, Column.FromNumbers)];
+        return results;
     }
 }
