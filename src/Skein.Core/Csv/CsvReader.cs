@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.ComponentModel;
+using System.Runtime.CompilerServices;
 using System.Text;
 using nietras.SeparatedValues;
 
@@ -26,7 +27,7 @@ public sealed class CsvReader : IDisposable
     /// <summary>Prefers the separator of a model's training data to detection, if the first line has it.</summary>
     internal CsvReader(Stream stream, string name, char? separator, string? encoding, char? trained)
     {
-        Blocks = new(stream, name, encoding);
+        Blocks = new(stream, name, encoding, decodesLate: true);
         ReadOnlySpan<byte> head = separator is null ? Blocks.Peek() : default;
         bool hasTrained = trained is { } known && head.IndexOfAny((byte)known, (byte)'\n') is >= 0 and var at && head[at] == known;
         Separator = separator ?? (hasTrained ? trained!.Value : Detect(head));
@@ -92,7 +93,7 @@ public sealed class CsvReader : IDisposable
         Grow(ref text, Blocks.Bytes.Length, 0);
         int length = Blocks.Decode(text), at = 0, used = 0, ended = 0;
         long next = Blocks.Line;
-        bool hasUnclosed = Blocks.HasUnclosedQuote;
+        bool hasUnclosed = Blocks.HasUnclosedQuote, hasEscapes = Blocks.Bytes.Span.IndexOf("\"\""u8) >= 0 || Blocks.HasMasks;
         using SepReader reader = new Sep(Separator).Reader(static options =>
             options with { HasHeader = false, DisableColCountCheck = true })
             .From(new BlockReader(text.AsMemory(0, length)));
@@ -105,13 +106,14 @@ public sealed class CsvReader : IDisposable
             for (int field = 0; field < fields; field++)
             {
                 int size = row[field].Span.Length;
-                if ((cells[used + field] = isPlain ? (at, size) : Unquote(at, size)).Item2 > 0) filled = field + 1;
+                if ((cells[used + field] = isPlain ? (at, size) : Unquote(at, size, hasEscapes)).Item2 > 0) filled = field + 1;
                 at += size + 1;
             }
 
             if (at < length && text[at - 1] == '\r' && text[at] == '\n') at++;
             long line = next;
-            next += isPlain ? 1 : 1 + row.Span.Count('\n') + row.Span.Count('\r') - row.Span.Count("\r\n");
+            bool isOneLine = isPlain || !row.Span.ContainsAny('\n', '\r');
+            next += isOneLine ? 1 : 1 + row.Span.Count('\n') + row.Span.Count('\r') - row.Span.Count("\r\n");
             if (filled == 0 && row.Span is not "\"\"" && !(fields >= EmptyRowWidth)) continue;
             bool isBroken = hasUnclosed && row.Span.Contains(TextBlocks.UnclosedQuote);
             records.Add((used, isBroken ? 0 : fields, filled, line));
@@ -183,6 +185,16 @@ public sealed class CsvReader : IDisposable
         }
 
         return best.Separator;
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private (int Start, int Length) Unquote(int start, int length, bool hasEscapes)
+    {
+        if (length == 0 || hasEscapes) return Unquote(start, length);
+        (char first, char last) = (text[start], text[start + length - 1]);
+        return first is > '"' and not '\u00A0' && last is > '"' and not '\u00A0' ? (start, length)
+            : first == '"' && last == '"' ? (start + 1, length - 2)
+            : Unquote(start, length);
     }
 
     private (int Start, int Length) Unquote(int start, int length)

@@ -34,6 +34,8 @@ public static partial class DateText
         if ((cell = cell.Trim()).Length is < 6 or > 48) return (double.NaN, double.NaN);
         if (cell.EndsWith(" UTC")) cell = cell[..^4];
         if (ParseIso(cell) is { } exact) return (exact, exact);
+        // Only a time makes a date as long as a UUID.
+        if (cell.Length > 24 && !cell.Contains(':')) return (double.NaN, double.NaN);
         if (Numeric().IsMatch(cell))
         {
             return (Parse(cell, DayFirstCulture), cell[..3].Contains('.') ? Parse(cell, DayFirstCulture) : Parse(cell, null));

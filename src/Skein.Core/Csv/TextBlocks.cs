@@ -21,13 +21,23 @@ public sealed partial class TextBlocks : IDisposable
     private const int BlockBytes = 256 << 10, LeadBytes = 32 << 10;
     private readonly Stream stream;
     private readonly string name;
+    private readonly Encoding? late;
     private readonly List<(int At, char Mask)> masks = [];
     private byte[] buffer = ArrayPool<byte>.Shared.Rent(BlockBytes);
     private int filled, length;
 
     /// <summary>Takes ownership of <paramref name="stream"/>, which may be compressed with gzip or encoded in UTF-16.</summary>
-    public TextBlocks(Stream stream, string name, string? encoding) =>
-        (this.stream, this.name) = (TextInput.Open(stream, name, encoding), name);
+    public TextBlocks(Stream stream, string name, string? encoding) : this(stream, name, encoding, decodesLate: false)
+    {
+    }
+
+    /// <summary>Can leave UTF-8 and the single-byte extensions of ASCII to <see cref="Decode"/>, so that the file stays seekable.</summary>
+    internal TextBlocks(Stream stream, string name, string? encoding, bool decodesLate)
+    {
+        Encoding? named = decodesLate && encoding is not null ? FindEncoding(encoding) : null;
+        if (named is UTF8Encoding or { IsSingleByte: true } && named.GetString("\n\",;|\\"u8) == "\n\",;|\\") late = named;
+        (this.stream, this.name) = (TextInput.Open(stream, name, late is null ? encoding : null), name);
+    }
 
     /// <summary>Whether <see cref="Seek"/> is supported.</summary>
     public bool CanSeek => stream.CanSeek;
@@ -45,6 +55,8 @@ public sealed partial class TextBlocks : IDisposable
     internal long NextLine { get; private set; } = 1;
 
     internal long NextOffset => Offset + length;
+
+    internal bool HasMasks => masks.Count > 0;
 
     internal bool HasUnclosedQuote => masks.Exists(static mask => mask.Mask == UnclosedQuote);
 
@@ -104,6 +116,7 @@ public sealed partial class TextBlocks : IDisposable
     public int Decode(Span<char> text)
     {
         ReadOnlySpan<byte> bytes = Bytes.Span;
+        if (late is not null) return late.GetChars(bytes, text);
         OperationStatus status =
             System.Text.Unicode.Utf8.ToUtf16(bytes, text, out int valid, out int count, replaceInvalidSequences: false);
         if (status == OperationStatus.Done) return count;

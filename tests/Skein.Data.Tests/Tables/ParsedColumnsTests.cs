@@ -51,6 +51,19 @@ public sealed class ParsedColumnsTests : TableTest
     }
 
     [Theory]
+    [InlineData(3)]
+    [InlineData(900)]
+    [InlineData(1020)]
+    public void The_mean_is_exact_when_values_cancel(int exponents)
+    {
+        var random = new Random(2);
+        double[] half = [.. Enumerable.Range(0, 2047).Select(_ => Math.ScaleB(random.NextDouble(), random.Next(-exponents, exponents)))];
+        double[] values = [.. half, 0, 1e-320 * 4096, .. half.Select(static value => -value)];
+        random.Shuffle(values);
+        Assert.Equal(1e-320, TableProfile.Infer(Table.FromColumns(Column.FromNumbers("x", values))).Columns[0].Mean);
+    }
+
+    [Theory]
     [InlineData("2024-02-29", 1709164800)]
     [InlineData("2024-02-29 23:59:58", 1709251198)]
     [InlineData("1969-12-31T00:00:01Z", -86399)]

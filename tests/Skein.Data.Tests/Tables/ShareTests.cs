@@ -117,6 +117,32 @@ public sealed class ShareTests : TableTest
     }
 
     [Fact]
+    public void A_file_in_a_named_code_page_is_divided()
+    {
+        string path = Write(Csv.TextBlocks.FindEncoding("cp1251")!.GetBytes("a,b\n" + string.Concat(Enumerable.Repeat("1,Москва\n", 9))));
+        Assert.All(
+            AssertLikeWhole(path, Deferred with { Encoding = "cp1251" }, 3),
+            static rows => Assert.EndsWith("1|Москва", rows[0], StringComparison.Ordinal));
+    }
+
+    [Fact]
+    public void Large_copies_are_compared_by_a_sample()
+    {
+        var same = new byte[40 << 20];
+        byte[] stale = [.. same];
+        stale.AsSpan(17 << 20, 100 << 10).Fill(1);
+        Assert.InRange(BytesRead(same, same), 1, same.Length / 10);
+        Assert.Matches("other content", Assert.Throws<InvalidDataException>(() => BytesRead(same, stale)).Message);
+
+        static long BytesRead(params byte[][] copies) => ThreadGroup.Run(4, group =>
+        {
+            using var stream = new CountingStream(copies[group.Rank / 2]);
+            DataCopies.Check(group, "t", [new("t", stream.Length, () => stream) { Version = $"{group.Rank / 2}" }]);
+            return stream.Total;
+        }).Sum();
+    }
+
+    [Fact]
     public void A_rank_opens_only_its_own_files() => ThreadGroup.Run(3, static group =>
     {
         HashSet<int> opened = [];
@@ -193,5 +219,16 @@ public sealed class ShareTests : TableTest
             [.. table.Read([.. profile.Columns.Select(static column => column.ToSpec())]).SelectMany(
                 static batch => Enumerable.Range(0, batch.RowCount),
                 static (batch, row) => $"{batch.Locate(row)}: {string.Join('|', batch.Columns.Select(column => column.Format(row)))}")]);
+    }
+
+    private sealed class CountingStream(byte[] bytes) : MemoryStream(bytes)
+    {
+        public long Total { get; private set; }
+
+        public override int Read(Span<byte> buffer)
+        {
+            Total += buffer.Length;
+            return base.Read(buffer);
+        }
     }
 }

@@ -17,7 +17,7 @@ internal sealed class CellPacker
     private (int Start, int Length)[] places = [];
     private long[] codes = [];
 
-    // A hash table of the entries' indices, at most half full.
+    // A hash table of the entries' indices, at most a quarter full.
     private int[] slots = [];
     private bool hasMissingWords;
 
@@ -29,7 +29,7 @@ internal sealed class CellPacker
         if (codes.Length < count)
         {
             int size = (int)BitOperations.RoundUpToPowerOf2((uint)count);
-            (codes, places, slots) = (new long[size], new (int, int)[size], new int[2 * size]);
+            (codes, places, slots) = (new long[size], new (int, int)[size], new int[4 * size]);
         }
 
         if (characters.WrittenCount > 0) Array.Clear(slots);
@@ -72,7 +72,8 @@ internal sealed class CellPacker
         for (int row = 0; row < found.Length; row++)
         {
             (int start, int length) = block is null ? default : places[row];
-            long code = length > 0 && ShortDecimal.TryScan(block, start, length, mark, out long digits, out int decimals)
+            long code = length > 0 && block![start] <= '9'
+                && ShortDecimal.TryScan(block, start, length, mark, out long digits, out int decimals)
                 ? CodeOf(block.AsSpan(start, length), digits, decimals)
                 : -1;
             if (code < 0) code = Encode(cells, row, mark);
@@ -82,8 +83,7 @@ internal sealed class CellPacker
         int width = (BitOperations.Log2((ulong)bits) / 8) + 1, textAt = Unsafe.SizeOf<Header>() + (sizeof(int) * bounds.Count);
         int codesAt = textAt + (sizeof(char) * characters.WrittenCount);
         byte[] bytes = GC.AllocateUninitializedArray<byte>(codesAt + (width * found.Length) + sizeof(long));
-        bool hasDecimals = (kinds & ~(1 | (1 << Entry))) != 0;
-        MemoryMarshal.Write(bytes, new Header(found.Length, bounds.Count - 1, width, codesAt, hasDecimals ? mark : '\0', hasMissingWords));
+        MemoryMarshal.Write(bytes, new Header(found.Length, bounds.Count - 1, width, codesAt, kinds, mark, hasMissingWords));
         MemoryMarshal.AsBytes(CollectionsMarshal.AsSpan(bounds)).CopyTo(bytes.AsSpan(Unsafe.SizeOf<Header>()));
         MemoryMarshal.AsBytes(characters.WrittenSpan).CopyTo(bytes.AsSpan(textAt));
         for (int row = 0; row < found.Length; row++) MemoryMarshal.Write(bytes.AsSpan(codesAt + (row * width), sizeof(long)), found[row]);
@@ -101,15 +101,16 @@ internal sealed class CellPacker
 
     private long IndexOf(ReadOnlySpan<char> text)
     {
-        ulong hash = (ulong)text.Length;
-        foreach (ulong four in MemoryMarshal.Cast<char, ulong>(text)) hash = Training.SplitMix64.Hash(hash) + four;
-        foreach (char next in text[(text.Length & ~3)..]) hash = (hash * 65_599) + next;
+        uint hash = 0;
+        foreach (ulong four in MemoryMarshal.Cast<char, ulong>(text)) hash = BitOperations.Crc32C(hash, four);
+        foreach (char next in text[(text.Length & ~3)..]) hash = BitOperations.Crc32C(hash, next);
         for (int at = (int)Training.SplitMix64.Hash(hash); ; at++)
         {
             ref int index = ref slots[at & (slots.Length - 1)];
             if (index == 0)
             {
-                characters.Write(text);
+                text.CopyTo(characters.GetSpan(text.Length));
+                characters.Advance(text.Length);
                 bounds.Add(characters.WrittenCount);
                 return index = bounds.Count - 2;
             }

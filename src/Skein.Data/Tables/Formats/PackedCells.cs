@@ -15,11 +15,17 @@ internal sealed class PackedCells(byte[] bytes)
 {
     public const int Entry = 31, Flag = 32, Shift = 6, Missing = Entry | Flag;
 
+    // The signed power of ten for the low six bits of a code.
+    private static readonly double[] Divisors = [.. Enumerable.Range(0, 1 << Shift).Select(static low =>
+        (low & Entry) < ShortDecimal.Powers.Length ? ShortDecimal.Powers[low & Entry] * (low < Flag ? 1 : -1) : double.NaN)];
+
     private readonly Header header = MemoryMarshal.Read<Header>(bytes);
 
     public byte[] Bytes => bytes;
 
     public int Entries => header.Entries;
+
+    private bool HasEntries => (header.Kinds & (1 << Entry)) != 0;
 
     public Cells ToCells(NumberParser parser) => new(null, TextOf, parser)
     {
@@ -31,7 +37,7 @@ internal sealed class PackedCells(byte[] bytes)
     public bool IsNumber(int row) => (CodeAt(row) & Entry) != Entry;
 
     /// <summary>Whether a parser reads the plain numbers as they were packed.</summary>
-    public bool Suits(NumberParser parser) => header.Mark == 0 || header.Mark == parser.Mark;
+    public bool Suits(NumberParser parser) => (header.Kinds & ~(1 | (1 << Entry))) == 0 || header.Mark == parser.Mark;
 
     /// <summary>Returns the numbers of decimals that occur, as a set of bits.</summary>
     /// <param name="isSkipped">The rows to leave out, or null.</param>
@@ -40,13 +46,14 @@ internal sealed class PackedCells(byte[] bytes)
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public int Tally(bool[]? isSkipped, Span<double> numbers, Span<(int Row, int Times)> entries)
     {
+        Decode(numbers);
+        if (isSkipped is null && !HasEntries) return header.Kinds;
         int decimals = 0;
         for (int row = 0; row < numbers.Length; row++)
         {
             long code = CodeAt(row);
-            numbers[row] = double.NaN;
-            if (isSkipped is not null && isSkipped[row]) continue;
-            if ((code & Entry) != Entry) (numbers[row], decimals) = (ValueOf(code), decimals | (1 << (int)(code & Entry)));
+            if (isSkipped is not null && isSkipped[row]) numbers[row] = double.NaN;
+            else if ((code & Entry) != Entry) decimals |= 1 << (int)(code & Entry);
             else if (entries[IndexOf(code)].Times++ == 0) entries[IndexOf(code)].Row = row;
         }
 
@@ -80,14 +87,21 @@ internal sealed class PackedCells(byte[] bytes)
 
     private static int IndexOf(long code) => (code & Flag) == 0 ? (int)(code >> Shift) : 0;
 
-    [MethodImpl(MethodImplOptions.AggressiveInlining)]
-    private static double ValueOf(long code)
+    // Entries become NaN.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private void Decode(Span<double> numbers)
     {
-        long digits = code >> Shift;
-        double power = ShortDecimal.Powers[(int)(code & Entry)], rounded = digits, value = rounded / power;
-        // With its remainder, a quotient is within 2^-50 ulp; one of up to 20 decimals is a tie, or over 2^-48 ulp from one.
-        if (digits > 1L << 53) value += (Math.FusedMultiplyAdd(-value, power, rounded) + (digits - (long)rounded)) / power;
-        return BitConverter.Int64BitsToDouble(BitConverter.DoubleToInt64Bits(value) | ((code & Flag) << 58));
+        (int width, long mask) = (header.Width, -1L >>> (-8 * header.Width));
+        ref byte next = ref bytes.AsSpan(header.CodesAt, (numbers.Length * width) + sizeof(long))[0];
+        ref double divisors = ref Divisors[0];
+        for (int row = 0; row < numbers.Length; row++, next = ref Unsafe.Add(ref next, width))
+        {
+            long code = Unsafe.ReadUnaligned<long>(ref next) & mask, digits = code >> Shift;
+            double power = Unsafe.Add(ref divisors, (nint)(code & (Entry | Flag))), rounded = digits, value = rounded / power;
+            // With its remainder, a quotient is within 2^-50 ulp; one of up to 20 decimals is a tie, or over 2^-48 ulp from one.
+            if (digits > 1L << 53) value += (Math.FusedMultiplyAdd(-value, power, rounded) + (digits - (long)rounded)) / power;
+            numbers[row] = value;
+        }
     }
 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
@@ -120,15 +134,15 @@ internal sealed class PackedCells(byte[] bytes)
             if (CellConverter.ReadNumber(EntryAt(index), parser, out entries[index]) is not null) return false;
         }
 
-        for (int row = 0; row < values.Length; row++)
+        Decode(values);
+        for (int row = 0; HasEntries && row < values.Length; row++)
         {
-            long code = CodeAt(row);
-            values[row] = (code & Entry) == Entry ? entries[IndexOf(code)] : ValueOf(code);
+            if (double.IsNaN(values[row])) values[row] = entries[IndexOf(CodeAt(row))];
         }
 
         return true;
     }
 
-    /// <summary>The width and the offset of the codes are in bytes. The mark is 0 if no plain number has decimals.</summary>
-    internal readonly record struct Header(int Count, int Entries, int Width, int CodesAt, char Mark, bool HasMissingWords);
+    /// <summary>The width and the offset of the codes are in bytes. Kinds has a bit for each value of their low five bits.</summary>
+    internal readonly record struct Header(int Count, int Entries, int Width, int CodesAt, int Kinds, char Mark, bool HasMissingWords);
 }

@@ -7,15 +7,21 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>Counts what a column's cells could be read as, in constant memory. The statistics of shares merge exactly.</summary>
-internal sealed partial class ColumnStatistics(string name, int capacity, bool? dayFirst)
+internal sealed partial class ColumnStatistics(string name, int columns, bool? dayFirst)
 {
     private const string Currency =
         @"(?:[A-Z]{0,2}\p{Sc}|USD|EUR|GBP|JPY|CHF|CAD|AUD|NZD|CNY|HKD|SGD|INR|KRW|BRL|MXN|SEK|NOK|DKK|PLN|CZK|HUF|RUB|TRY|ZAR|kr\.?|zł)";
 
     private static readonly SearchValues<char> Bases = SearchValues.Create("ACGTUNacgtun"), Bonds = SearchValues.Create("(=#[123456789");
 
-    private readonly DistinctSample distinct = new(capacity);
+    private readonly DistinctSample distinct = new(CapacityFor(columns));
     private readonly ExactSum sum = new();
+
+    // Short texts that have been added once, with their later occurrences, which Finish adds together.
+    private readonly Dictionary<string, int>.AlternateLookup<ReadOnlySpan<char>> repeats =
+        new Dictionary<string, int>().GetAlternateLookup<ReadOnlySpan<char>>();
+
+    private readonly int remembered = (1 << 17) / Math.Max(32, columns);
     private Counts seen;
     private int minLength = int.MaxValue, maxLength, minVector = int.MaxValue, maxVector, minDecimals = int.MaxValue, maxDecimals;
     private string? firstAmount;
@@ -32,7 +38,7 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
     public long OtherNotation => seen.OtherNotation;
     public double Min { get; private set; } = double.PositiveInfinity;
     public double Max { get; private set; } = double.NegativeInfinity;
-    public Spellings Spellings { get; } = new(capacity / 16);
+    public Spellings Spellings { get; } = new(CapacityFor(columns) / 16);
     public NotationStatistics Notation { get; } = new();
 
     /// <summary>The place and text of the first cell that is not a number, date, boolean or vector, and the numbers before it.</summary>
@@ -101,6 +107,15 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
         }
     }
 
+    /// <summary>Completes the statistics after the last batch.</summary>
+    public void Finish()
+    {
+        foreach ((string text, int times) in repeats.Dictionary)
+        {
+            if (times > 0) AddText(text, times, new(), new(name, "", 0), 0);
+        }
+    }
+
     public void Write(BinaryWriter writer)
     {
         Array.ForEach([firstAmount ?? "", FirstOther?.Description ?? ""], writer.Write);
@@ -164,6 +179,8 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
         };
     }
 
+    private static int CapacityFor(int columns) => Math.Clamp((4 << 20) / columns, 64, 4096);
+
     // Has the effect of AddText for each row, but looks at each distinct text once, and at no text of a plain number.
     private void AddPacked(PackedCells packed, Cells cells, RawBatch batch, bool[]? isSkipped)
     {
@@ -175,7 +192,7 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
         foreach ((int row, int times) in entries)
         {
             bool hadOther = FirstOther is not null;
-            if (times > 0) AddText(cells.TextOf(row), times, cells.Numbers, batch.Places, row);
+            if (times > 0) AddEntry(cells.TextOf(row), times, cells.Numbers, batch.Places, row);
             if (!hadOther && FirstOther is var (other, _)) FirstOther = (other, before + Enumerable.Range(0, row).Count(IsNumber));
         }
 
@@ -191,6 +208,22 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
         ArrayPool<double>.Shared.Return(rented);
 
         bool IsNumber(int row) => isSkipped?[row] != true && cells.Numbers.TryParse(cells.TextOf(row), out _);
+    }
+
+    private void AddEntry(ReadOnlySpan<char> text, int times, NumberParser parser, RowPlaces places, int row)
+    {
+        bool isShort = text.Length <= 30;
+        ref int waiting = ref isShort ? ref CollectionsMarshal.GetValueRefOrNullRef(repeats, text) : ref Unsafe.NullRef<int>();
+        if (!Unsafe.IsNullRef(ref waiting) && waiting < 1 << 30)
+        {
+            waiting += times;
+            return;
+        }
+
+        long numbers = Numbers + OtherNotation;
+        AddText(text, times, parser, places, row);
+        // The value of a number depends on its file's decimal mark.
+        if (isShort && repeats.Dictionary.Count < remembered && numbers == Numbers + OtherNotation) repeats.TryAdd(text, 0);
     }
 
     // Adds a text that occurs some times, first in a row.
@@ -242,8 +275,10 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
         seen.Words += times * (text.Count(' ') + 1 + (text[0] >= '\u3040' ? text.Length / 2 : 0));
         seen.Characters += times * text.Length;
         seen.Bases += times * text.CountAny(Bases);
-        if (Amount().IsMatch(text)) (seen.Amounts, firstAmount) = (seen.Amounts + times, firstAmount ?? CellText.Quote(text));
-        if (!Smiles().IsMatch(text)) return;
+        // These tests spare identifiers the expressions: a currency has at most three letters, and a molecule starts with an atom.
+        bool isAmount = (text.Length < 8 || !text[4..^3].ContainsAnyInRange('A', 'z')) && Amount().IsMatch(text);
+        if (isAmount) (seen.Amounts, firstAmount) = (seen.Amounts + times, firstAmount ?? CellText.Quote(text));
+        if (char.IsAsciiDigit(text[0]) || !Smiles().IsMatch(text)) return;
         seen.Molecules += times;
         if (text.ContainsAny('(', '=', '[') || Ring().IsMatch(text)) seen.BranchedMolecules += times;
     }
@@ -259,31 +294,39 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
     private long AddNumbers(ReadOnlySpan<double> values)
     {
         long before = Numbers;
-        foreach (double value in values)
+        Span<double> buffer = stackalloc double[Math.Min(512, (values.Length + 63) & ~63)];
+        for (; !values.IsEmpty; values = values[Math.Min(values.Length, buffer.Length)..])
         {
-            if (!double.IsNaN(value)) AddNumber(value);
+            // Values within the known range, which are nearly all, are collected for tighter loops.
+            (int count, double low, double high) = (0, Min, Max);
+            foreach (double value in values[..Math.Min(values.Length, buffer.Length)])
+            {
+                if (value >= low && value <= high) buffer[count++] = value + 0.0;
+                else if (!double.IsNaN(value)) AddNumber(value);
+            }
+
+            if (count == 0) continue;
+            for (int at = 0; seen.Fractions == 0 && at < count; at++) seen.Fractions = double.IsInteger(buffer[at]) ? 0 : 1;
+            distinct.Add(MemoryMarshal.Cast<double, ulong>(buffer[..count]));
+            sum.Drain(buffer, Math.Max(-low, high));
+            seen.Numbers += count;
         }
 
         seen.Values += Numbers - before;
         return Numbers - before;
     }
 
-    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private void AddNumber(double value)
     {
         seen.Numbers += Count(value, 1);
-        if (seen.Fractions == 0 && !double.IsInteger(value)) seen.Fractions++;
-        if (!(value > Min && value < Max))
+        if (!double.IsInteger(value)) seen.Fractions++;
+        if (double.IsInfinity(value))
         {
-            if (double.IsInfinity(value))
-            {
-                seen.Infinite++;
-                return;
-            }
-
-            (Min, Max) = (Math.Min(Min, value), Math.Max(Max, value));
+            seen.Infinite++;
+            return;
         }
 
+        (Min, Max) = (Math.Min(Min, value + 0.0), Math.Max(Max, value + 0.0));
         sum.Add(value);
     }
 

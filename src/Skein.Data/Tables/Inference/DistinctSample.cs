@@ -26,6 +26,12 @@ internal sealed class DistinctSample(int capacity)
         if (IsSampled(hash) && repeats[(int)hash & (repeats.Length - 1)] != ~hash) Sample(hash, isRepeated);
     }
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public void Add(ReadOnlySpan<ulong> values)
+    {
+        foreach (ulong value in values) Add(value, isRepeated: false);
+    }
+
     public void Write(BinaryWriter writer)
     {
         writer.Write(level);

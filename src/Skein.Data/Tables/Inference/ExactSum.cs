@@ -1,5 +1,6 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
+using System.Runtime.InteropServices;
 
 namespace Skein.Data;
 
@@ -45,6 +46,27 @@ internal sealed class ExactSum
         limbs[(shift >> 5) + 1] += digits >> (LimbBits - (shift & 31));
         // A limb has room for 2,047 terms of 52 bits.
         if (++pending == 2000) Carry();
+    }
+
+    /// <summary>Adds up to 1,024 values of at most a size, in whole vectors, and leaves zeros in their place.</summary>
+    /// <remarks>Rounding all values to one coarse unit makes their floating-point sum exact; the remainders go round again.</remarks>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public void Drain(Span<double> values, double size)
+    {
+        while (size is > 0 and < 1e300)
+        {
+            Vector<double> shift = new(Math.ScaleB(1, Math.ILogB(size) + 12)), total = default, rest = default;
+            foreach (ref Vector<double> some in MemoryMarshal.Cast<double, Vector<double>>(values))
+            {
+                Vector<double> rounded = some + shift - shift;
+                (total, rest) = (total + rounded, rest + Vector.Abs(some -= rounded));
+            }
+
+            Add(Vector.Sum(total));
+            size = Vector.Sum(rest);
+        }
+
+        for (int at = 0; size > 0 && at < values.Length; values[at++] = 0) Add(values[at]);
     }
 
     public void Add(ExactSum other)

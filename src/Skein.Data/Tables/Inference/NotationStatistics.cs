@@ -25,7 +25,7 @@ internal sealed class NotationStatistics
     /// <summary>Adds a date with its offset from UTC in minutes, or null.</summary>
     public void AddDate(double seconds, int? offset)
     {
-        hasTimes |= seconds % Day != 0;
+        hasTimes |= Math.Floor(seconds / Day) * Day != seconds;
         if (offset is { } minutes) (minOffset, maxOffset) = (Math.Min(minOffset, minutes), Math.Max(maxOffset, minutes));
         else lacksOffsets = true;
     }

@@ -87,7 +87,6 @@ public sealed class TableProfile
     // For a share this is collective, and describes the whole table.
     private static (ColumnStatistics[] Columns, long Rows, long Skipped) Scan(Table table, int[] indices, BatchConverter? converter)
     {
-        int capacity = Math.Clamp((4 << 20) / table.ColumnNames.Count, 64, 4096);
         ReadingGroup group = table.Group;
         ColumnStatistics[] columns = Array.ConvertAll(indices, Empty);
         long[] rows = [0, 0];
@@ -102,6 +101,7 @@ public sealed class TableProfile
                 (rows[0], rows[1]) = (rows[0] + batch.Count - bad, rows[1] + batch.Skipped + bad);
             }
         });
+        foreach (ColumnStatistics column in columns) column.Finish();
         if (group.Size == 1) return (columns, rows[0], rows[1]);
 
         // Each rank merges some columns, so that none receives the samples of all columns from all ranks.
@@ -109,7 +109,7 @@ public sealed class TableProfile
         byte[][] shares = group.Exchange<byte>([.. Enumerable.Range(0, group.Size).Select(rank => Write(columns[ColumnsOf(rank)]))]);
         return (Merge(indices, [group.Concat(Write(Merge(indices[ColumnsOf(group.Rank)], shares)))]), rows[0], rows[1]);
 
-        ColumnStatistics Empty(int column) => new(table.ColumnNames[column], capacity, table.Options.DayFirst);
+        ColumnStatistics Empty(int column) => new(table.ColumnNames[column], table.ColumnNames.Count, table.Options.DayFirst);
 
         Range ColumnsOf(int rank) => (indices.Length * rank / group.Size)..(indices.Length * (rank + 1) / group.Size);
 
