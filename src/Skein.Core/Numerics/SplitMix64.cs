@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using System.Numerics;
 using System.Runtime.CompilerServices;
 
 namespace Skein.Training;
@@ -55,6 +56,16 @@ public struct SplitMix64
     /// <summary>Returns the output that follows a state: a bijection after which neighbouring values are far apart.</summary>
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     internal static ulong Hash(ulong value) => Mix(unchecked(value + GoldenGamma));
+
+    /// <summary>Hashes each element.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    internal static Vector<ulong> HashEach(Vector<ulong> values)
+    {
+        Vector<ulong> z = values + new Vector<ulong>(GoldenGamma);
+        z = (z ^ (z >>> 30)) * 0xBF58476D1CE4E5B9;
+        z = (z ^ (z >>> 27)) * 0x94D049BB133111EB;
+        return z ^ (z >>> 31);
+    }
 
     /// <summary>Draws a standard normal number (Box and Muller 1958).</summary>
     internal double NextNormal() => Math.Sqrt(-2 * Math.Log(1 - NextDouble())) * Math.Cos(Math.Tau * NextDouble());

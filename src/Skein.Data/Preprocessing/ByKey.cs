@@ -86,37 +86,16 @@ internal static class ByKey
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static void AskOwners(ReadingGroup group, Span<Entry> entries, Totals owned)
     {
-        var next = new int[group.Size];
-        foreach (Entry entry in entries) next[group.OwnerOf(entry.Hash)]++;
-        Entry[][] sent = Array.ConvertAll(next, static count => new Entry[count]);
-        Array.Clear(next);
-        foreach (Entry entry in entries)
-        {
-            int owner = group.OwnerOf(entry.Hash);
-            sent[owner][next[owner]++] = entry;
-        }
-
-        Entry[][] received = group.Exchange(sent);
-        int[][] answers = Array.ConvertAll(received, static part => new int[part.Length]);
-        owned.Clear(received.Sum(static part => part.Length));
-        for (int rank = 0; rank < received.Length; rank++)
-        {
-            for (int at = 0; at < received[rank].Length; at++) answers[rank][at] = owned.Add(received[rank][at]);
-        }
-
-        Span<Entry> totals = owned.Entries;
-        foreach (int[] part in answers)
-        {
-            foreach (ref int answer in part.AsSpan()) answer = totals[answer].Value;
-        }
-
-        answers = group.Exchange(answers);
-        Array.Clear(next);
-        foreach (ref Entry entry in entries)
-        {
-            int owner = group.OwnerOf(entry.Hash);
-            entry.Value = answers[owner][next[owner]++];
-        }
+        var owners = new int[entries.Length];
+        for (int at = 0; at < owners.Length; at++) owners[at] = group.OwnerOf(entries[at].Hash);
+        var route = new Route(group, owners);
+        Entry[] received = route.Send(entries.ToArray());
+        var answers = new int[received.Length];
+        owned.Clear(received.Length);
+        for (int at = 0; at < answers.Length; at++) answers[at] = owned.Add(received[at]);
+        foreach (ref int answer in answers.AsSpan()) answer = owned.Entries[answer].Value;
+        answers = route.Return(answers);
+        for (int at = 0; at < answers.Length; at++) entries[at].Value = answers[at];
     }
 
     [StructLayout(LayoutKind.Sequential, Pack = 4)]

@@ -86,6 +86,13 @@ public sealed class CategoryEncoder : ColumnEncoder
 
     internal override void Encode(Column column, Span<float> features, int stride)
     {
+        if (column.Coded is var (codes, distinct) && distinct.Length < codes.Length)
+        {
+            int[] known = Array.ConvertAll(distinct, IdOf);
+            for (int row = 0; row < codes.Length; row++) features[row * stride] = known[codes[row]];
+            return;
+        }
+
         ReadOnlySpan<string?> values = column.Texts;
         for (int row = 0; row < values.Length; row++) features[row * stride] = IdOf(values[row]);
     }

@@ -27,7 +27,7 @@ internal sealed class DateFit(ColumnProfile profile, bool hasFirstRules) : Encod
             sketch.Add((float)values[row]);
             if (double.IsNaN(values[row])) continue;
             (start, end) = (Math.Min(start, values[row]), Math.Max(end, values[row]));
-            hasTimes = hasTimes || values[row] % Day != 0;
+            hasTimes = hasTimes || Math.Round(values[row] / Day) * Day != values[row];
         }
     }
 

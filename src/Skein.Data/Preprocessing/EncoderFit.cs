@@ -124,8 +124,18 @@ internal abstract class EncoderFit
 
         public override void Add(Column column, ReadOnlySpan<int> rows)
         {
-            ReadOnlySpan<string?> values = column.Texts;
-            foreach (int row in rows) Counts!.Add(values[row]);
+            if (column.Coded is not var (codes, values))
+            {
+                foreach (int row in rows) Counts!.Add(column.Texts[row]);
+                return;
+            }
+
+            var counts = new int[values.Length];
+            foreach (int row in rows) counts[codes[row]]++;
+            for (int code = 0; code < counts.Length; code++)
+            {
+                if (counts[code] > 0) Counts!.Add(values[code], counts[code]);
+            }
         }
 
         // Rare values share the id of unseen ones, so that training sees that id.

@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using System.Text.Json.Serialization;
 
 namespace Skein.Data.Preprocessing;
@@ -49,6 +50,7 @@ public sealed class NumberEncoder : ColumnEncoder
     /// Returns <c>z / sqrt(1 + z * z / 9)</c> for <c>z = clamp((value - center) / spread, -Limit, Limit)</c>, computed in float32, or 0 for
     /// NaN. The result is within ±3, so an outlier cannot dominate a row.
     /// </summary>
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public static float Squash(float value, float center, float spread)
     {
         if (float.IsNaN(value)) return 0;
@@ -171,7 +173,7 @@ public sealed class DateTimeEncoder : ColumnEncoder
             if (HasTrend) features[at++] = (float)((Math.Clamp((values[row] - Start) / (End - Start), 0, 1) * 2) - 1);
             for (int i = 0; i < Periods.Count; i++)
             {
-                (double sine, double cosine) = Math.SinCos(Math.Tau * (values[row] % Periods[i]) / Periods[i]);
+                (double sine, double cosine) = Math.SinCos(Math.Tau * Remainder(values[row], Periods[i]) / Periods[i]);
                 features[at++] = (float)sine;
                 features[at++] = (float)cosine;
             }
@@ -181,4 +183,10 @@ public sealed class DateTimeEncoder : ColumnEncoder
     internal override bool IsValid() => Start < End && Periods.All(static period => period > 0);
 
     private protected override int CountFeatures() => (HasTrend ? 1 : 0) + (2 * Periods.Count) + (FlagsMissing ? 1 : 0);
+
+    // Gives exactly the result of %, whose library call is slow for large quotients.
+    private static double Remainder(double value, double period) =>
+        value > 0 && Math.FusedMultiplyAdd(-Math.Floor(value / period), period, value) is >= 0 and var rest && rest < period
+            ? rest
+            : value % period;
 }

@@ -79,13 +79,19 @@ public sealed class PreparedTable
         WarnOfClasses(classRows);
         if (!isFold && test is not null) ownRows[(int)RowRole.Test] = CountTestRows(test);
         TestRows = group.Total(OwnRows(RowRole.Test));
-        if (task.DividesRows) return;
+        if (!task.DividesRows)
+        {
+            table.Release();
+            test?.Release();
+            (Table, TestData, test) = (whole, task.TestData, test?.Whole);
+            if (group.Size > 1) (Split, Keys) = split.Gather(classRows);
+            group.Sum(ownRows);
+        }
 
-        table.Release();
-        test?.Release();
-        (Table, TestData, test) = (whole, task.TestData, test?.Whole);
-        if (group.Size > 1) (Split, Keys) = split.Gather(classRows);
-        group.Sum(ownRows);
+        // A test row with a bad cell in a column that the model does not read is scored, but was skipped when the keys were read.
+        (SplitKeys keys, int tested) = (Keys, OwnRows(RowRole.Test));
+        if (test is null || group.Total(Math.Abs(keys.Of(RowRole.Test).Count - tested)) == 0) return;
+        Keys = new(role => role == RowRole.Test ? new(new short[tested]) : keys.Of(role));
     }
 
     /// <summary>The data for training and validation.</summary>

@@ -1,6 +1,8 @@
 using System.Globalization;
+using System.Numerics;
 using System.Runtime.CompilerServices;
 using Skein.Data.Series;
+using Skein.Training;
 
 namespace Skein.Data.Preprocessing;
 
@@ -68,18 +70,11 @@ internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSp
     /// <summary>Returns a hash of a cell that is the same in every process and file format.</summary>
     public static ulong HashOf(Column column, int row)
     {
+        if (column.Kind == ColumnKind.Text) return HashOf(column.Texts[row]);
         if (column.IsMissing(row)) return Missing;
-        if (column.Kind is not (ColumnKind.Text or ColumnKind.Vector)) return HashOf(column.Numbers[row]);
+        if (column.Kind != ColumnKind.Vector) return HashOf(column.Numbers[row]);
         ulong hash = 1;
-        if (column.Kind == ColumnKind.Text)
-        {
-            foreach (char letter in column.Texts[row]!) hash = ValidationSplit.Mix(hash + letter);
-        }
-        else
-        {
-            foreach (double number in column.Vectors[row]!) hash = ValidationSplit.Mix(hash + HashOf(number));
-        }
-
+        foreach (double number in column.Vectors[row]!) hash = ValidationSplit.Mix(hash + HashOf(number));
         return hash;
     }
 
@@ -91,6 +86,14 @@ internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSp
     public static ulong PrintOf(Column[] columns, int row) =>
         columns.Aggregate(0UL, (print, column) => ValidationSplit.Mix(print + HashOf(column, row)));
 
+    private static ulong HashOf(string? text)
+    {
+        if (string.IsNullOrEmpty(text)) return Missing;
+        ulong hash = 1;
+        foreach (char letter in text) hash = ValidationSplit.Mix(hash + letter);
+        return hash;
+    }
+
     // Adding 0 turns -0 into 0.
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private static ulong HashOf(double number) =>
@@ -100,8 +103,23 @@ internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSp
     private static void AddHashes(Column column, int index, ulong[] prints)
     {
         ulong salt = ValidationSplit.Mix((ulong)index);
+        if (column.Coded is var (codes, values))
+        {
+            ulong[] hashes = Array.ConvertAll(values, HashOf);
+            for (int row = 0; row < prints.Length; row++) prints[row] += ValidationSplit.Mix(salt + hashes[codes[row]]);
+            return;
+        }
+
         ReadOnlySpan<double> numbers = column.Kind is ColumnKind.Text or ColumnKind.Vector ? [] : column.Numbers;
-        for (int row = 0; row < prints.Length; row++)
+        int done = 0;
+        for (; done + Vector<double>.Count <= numbers.Length; done += Vector<double>.Count)
+        {
+            Vector<double> cells = new Vector<double>(numbers[done..]) + Vector<double>.Zero;
+            var hashes = Vector.AndNot(SplitMix64.HashEach(Vector.AsVectorUInt64(cells)), Vector.AsVectorUInt64(Vector.IsNaN(cells)));
+            (new Vector<ulong>(prints, done) + SplitMix64.HashEach(hashes + new Vector<ulong>(salt))).CopyTo(prints, done);
+        }
+
+        for (int row = done; row < prints.Length; row++)
         {
             prints[row] += ValidationSplit.Mix(salt + (numbers.IsEmpty ? HashOf(column, row) : HashOf(numbers[row])));
         }

@@ -94,7 +94,8 @@ internal static partial class SplitCheck
         ReadingGroup group = table.Group;
         ColumnSpec[] specs = [.. suspects.Select(static suspect => suspect.Spec), targets.Spec];
         // The rows that are skipped depend on the columns, so no earlier pass has counted these.
-        long own = group.Size == 1 || interval == 1 ? 0 : group.Together(() => table.Read(specs).Sum(static batch => (long)batch.RowCount));
+        ColumnSpec[] counted = table.Options.SkipBadRows ? specs : [targets.Spec];
+        long own = group.Size == 1 || interval == 1 ? 0 : group.Together(() => table.Read(counted).Sum(static one => (long)one.RowCount));
         ulong seen = (ulong)group.Starts(own)[group.Rank];
         group.Together(() =>
         {

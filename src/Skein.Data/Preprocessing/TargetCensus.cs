@@ -48,6 +48,19 @@ internal sealed class TargetCensus
     {
         MissingWord ??= batch.MissingWord;
         Column column = batch.Columns[^1];
+        if (column.Coded is var (codes, distinct) && !distinct.Any(string.IsNullOrEmpty))
+        {
+            var counts = new int[distinct.Length];
+            foreach (int code in codes) counts[code]++;
+            foreach (int code in codes)
+            {
+                if (counts[code] > 0) Count(distinct[code]!, counts[code]);
+                counts[code] = 0;
+            }
+
+            return;
+        }
+
         ReadOnlySpan<string?> labels = column.Kind == ColumnKind.Text ? column.Texts : [];
         for (int row = 0; row < labels.Length; row++)
         {

@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using Skein.Data.Csv;
 using Skein.Data.Prediction;
 
@@ -29,18 +30,29 @@ public sealed class TargetReader
     public int ClassOf(string label) => labels.IndexOf(label);
 
     /// <summary>Returns each row's class index (-1 if unknown) or number. NaN marks a target that is missing or beyond float32.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public double[] Read(Column column)
     {
         ArgumentNullException.ThrowIfNull(column);
         var values = new double[column.Length];
-        for (int row = 0; row < values.Length; row++)
+        if (Spec.Kind != ColumnKind.Text)
         {
-            values[row] = column.IsMissing(row) ? double.NaN
-                : Spec.Kind == ColumnKind.Text ? ClassOf(column.Texts[row]!) : column.Numbers[row];
-            if (!float.IsFinite((float)values[row])) values[row] = double.NaN;
+            ReadOnlySpan<double> numbers = column.Numbers;
+            for (int row = 0; row < values.Length; row++) values[row] = float.IsFinite((float)numbers[row]) ? numbers[row] : double.NaN;
+        }
+        else if (column.Coded is var (codes, distinct))
+        {
+            double[] classes = Array.ConvertAll(distinct, ValueOf);
+            for (int row = 0; row < values.Length; row++) values[row] = classes[codes[row]];
+        }
+        else
+        {
+            for (int row = 0; row < values.Length; row++) values[row] = ValueOf(column.Texts[row]);
         }
 
         return values;
+
+        double ValueOf(string? label) => string.IsNullOrEmpty(label) ? double.NaN : ClassOf(label);
     }
 }
 

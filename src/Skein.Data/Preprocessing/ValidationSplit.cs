@@ -72,17 +72,7 @@ public sealed class ValidationSplit
     public bool IsHeldOut(int label, long earlier)
     {
         if (roles is not null) return roles[label][earlier] == RowRole.Validation;
-        long count = rows[label], blocks = heldOut[label];
-        if (blocks == 0) return false;
-        long block = Scale(earlier, blocks, 0, count), start = Start(block);
-        ulong random = Mix(Mix(Mix((ulong)seed) + (ulong)label) + (ulong)block);
-        return earlier - start == (long)(random % (ulong)(Start(block + 1) - start));
-
-        long Start(long index) => Scale(index, count, blocks - 1, blocks);
-
-        // Dividing an Int128 takes ten times as long.
-        long Scale(long value, long factor, long added, long divisor) =>
-            count <= int.MaxValue ? ((value * factor) + added) / divisor : (long)((((Int128)value * factor) + added) / divisor);
+        return BlockOf(label, earlier).HeldOut == earlier;
     }
 
     /// <summary>Returns the number of rows of each class, given their targets; one class stands for a regression.</summary>
@@ -100,12 +90,17 @@ public sealed class ValidationSplit
     {
         long[] seen = offsets is null ? new long[rows.Length] : [.. offsets];
         long[] ends = roles is null ? rows : Array.ConvertAll(roles, static own => own.LongLength);
+        var blocks = new (long HeldOut, long End)[rows.Length];
         return target => (rows.Length == 1 ? 0 : (int)target) is >= 0 and var label && label < rows.Length && seen[label] < ends[label]
             ? RoleOf(label, seen[label]++)
             : throw Changed(source);
 
-        RowRole RoleOf(int label, long earlier) =>
-            roles?[label][earlier] ?? (IsHeldOut(label, earlier) ? RowRole.Validation : RowRole.Training);
+        RowRole RoleOf(int label, long earlier)
+        {
+            if (roles is not null) return roles[label][earlier];
+            if (earlier >= blocks[label].End) blocks[label] = BlockOf(label, earlier);
+            return earlier == blocks[label].HeldOut ? RowRole.Validation : RowRole.Training;
+        }
     }
 
     internal static InvalidDataException Changed(string source) =>
@@ -118,4 +113,20 @@ public sealed class ValidationSplit
     internal static double Check(double fraction) => fraction is > 0 and < 1
         ? fraction
         : throw new ArgumentOutOfRangeException(nameof(fraction), $"the validation split is {fraction}: it must be above 0 and below 1");
+
+    /// <summary>Returns the held-out row of a row's block, or -1, and the block's end. Both count the rows of its class.</summary>
+    private (long HeldOut, long End) BlockOf(int label, long earlier)
+    {
+        long count = rows[label], blocks = heldOut[label];
+        if (blocks == 0) return (-1, count);
+        long block = Scale(earlier, blocks, 0, count), start = Start(block), end = Start(block + 1);
+        ulong random = Mix(Mix(Mix((ulong)seed) + (ulong)label) + (ulong)block);
+        return (start + (long)(random % (ulong)(end - start)), end);
+
+        long Start(long index) => Scale(index, count, blocks - 1, blocks);
+
+        // Dividing an Int128 takes ten times as long.
+        long Scale(long value, long factor, long added, long divisor) =>
+            count <= int.MaxValue ? ((value * factor) + added) / divisor : (long)((((Int128)value * factor) + added) / divisor);
+    }
 }

@@ -128,7 +128,7 @@ public sealed class Column
         if (count == Length) return this;
         var slice = Array.CreateInstanceFromArrayType(values.GetType(), count);
         Array.Copy(values, start, slice, 0, count);
-        return new(Name, Kind, slice);
+        return new(Name, Kind, slice) { Coded = Coded is var (codes, distinct) ? (codes[start..(start + count)], distinct) : null };
     }
 
     /// <summary>Selects rows; a negative index gives a missing cell.</summary>

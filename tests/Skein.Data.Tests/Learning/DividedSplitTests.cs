@@ -173,6 +173,30 @@ public sealed class DividedSplitTests : TableTest
         Assert.All(results, static own => Assert.Equal(60_000, own.distinct));
     }
 
+    [Fact]
+    public void A_row_has_the_same_hash_at_any_place_in_a_batch()
+    {
+        double[] values = [0.0, -0.0, double.NaN, 1.5, -7, double.PositiveInfinity, 3e200, 2];
+        var scan = new RowScan([new("x", ColumnKind.Number)], null, null, new(new(Table.NoTarget)));
+
+        Assert.Equal(values.SelectMany(value => PrintsOf(value)), PrintsOf(values));
+        Assert.Equal(7, PrintsOf(values).Distinct().Count());
+
+        ulong[] PrintsOf(params double[] cells) => scan.Read(Table.FromColumns(Column.FromNumbers("x", cells)), []).Prints!;
+    }
+
+    [Fact]
+    public void A_test_row_with_a_bad_cell_in_an_unused_column_has_a_key()
+    {
+        var options = new TableOptions { SkipBadRows = true };
+        string path = Write("x,same,y\n1.5,7,0.5\n2.5,7,1.5\n3.5,7,4.5\n4.5,7,3.5\n");
+        var test = Table.Open(Write("x,same,y\n8.5,7,1\n8.5,7,2\n9.5,oops,3\n", "other.csv"), options);
+
+        var table = new PreparedTable(Table.Open(path, options), new("y") { TestData = test });
+
+        Assert.Equal((3, 3), (table.TestRows, table.Keys.Of(RowRole.Test).Count));
+    }
+
     private static T[] Divided<T>(RowKeys keys, Func<RowKeys, T[]> split) => [.. ThreadGroup.Run(3, group => split(keys with
     {
         Labels = group.ShareOf(keys.Labels),

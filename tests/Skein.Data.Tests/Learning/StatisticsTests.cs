@@ -41,9 +41,10 @@ public sealed class StatisticsTests
     }
 
     [Theory]
-    [InlineData(1)]
-    [InlineData(2)]
-    public void Frequent_values_survive_a_flood_of_unique_ones_in_any_order(int seed)
+    [InlineData(1, 1)]
+    [InlineData(2, 1)]
+    [InlineData(3, 7)]
+    public void Frequent_values_survive_a_flood_of_unique_ones_in_any_order(int seed, int ranks)
     {
         string[] values =
         [
@@ -52,7 +53,14 @@ public sealed class StatisticsTests
         ];
         new Random(seed).Shuffle(values);
         var counts = new ValueCounts(capacity: 16);
-        foreach (string value in values) counts.Add(value);
+        foreach (string[] share in values.Chunk(values.Length / ranks))
+        {
+            var own = new ValueCounts(capacity: 16);
+            foreach (string value in share) own.Add(value);
+            using var written = new BinaryReader(new MemoryStream(TableStatistics.Pack(own.Write)));
+            counts.Merge(written);
+        }
+
         Assert.True(counts.NeedsRecount);
 
         counts = counts.Recount();
