@@ -35,8 +35,7 @@ public sealed class PreparedTable
         ArgumentNullException.ThrowIfNull(task);
         if (task.Initial is not null) table = table.ForRetraining(task.Initial.Reading, task.Initial.Inputs);
         (Table whole, ReadingGroup group, isFold) = (table, task.Group, task.Fold is not null);
-        group.CheckSame(table.Name,
-            $"{(task.TestData is null ? "no " : "")}test files and {(task.ValidationData is null ? "no " : "")}validation files");
+        CheckSplitFiles(table, task);
         Table = table = table.ShareOf(group);
         task = task.WithSplitColumns(table);
         if (!task.HasTarget) task = task with { ValidationSplit = task.ValidationSplit ?? SplitWithoutTarget };
@@ -158,6 +157,18 @@ public sealed class PreparedTable
         foreach ((string column, ColumnType type) in task.ColumnTypes) types[table.GetColumn(column)] = type;
         if (task is { HasTarget: true, IsClassification: { } classes }) types[target] = classes ? ColumnType.Category : ColumnType.Number;
         return TableProfile.Infer(table, types, task.Ignore);
+    }
+
+    private static void CheckSplitFiles(Table table, TableTask task)
+    {
+        string[] all =
+            task.Group.AllGather($"{(task.TestData is null ? "no " : "")}test and {(task.ValidationData is null ? "no " : "")}validation");
+        if (Array.FindIndex(all, files => files != all[0]) is >= 0 and var other)
+        {
+            throw new InvalidDataException(
+                $"the hosts' data differ: {table.Name} has {all[0]} files on rank 0, but {all[other]} files on rank {other}: give such "
+                + "files to every host, or to none");
+        }
     }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]

@@ -87,6 +87,43 @@ public sealed class DividedSplitTests : TableTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
+    public void The_samples_of_the_leakage_checks_span_all_shares()
+    {
+        // The target is constant within each share.
+        double[] rows = [.. Enumerable.Range(0, 60_000).Select(static row => row + 0.5)];
+        Column[] columns = [Column.FromNumbers("time", rows), Column.FromTexts("y", [.. rows.Select(row => $"k{(int)row / 20_000}")])];
+        var task = new TableTask("y") { MostSmallRows = TableTask.SmallTableRows, DividesRows = true };
+
+        PreparedTable[] shares = ThreadGroup.Run(3, group => new PreparedTable(Table.FromColumns(columns), task with { Group = group }));
+
+        Assert.Equal(SplitCases.DigestOf(new PreparedTable(Table.FromColumns(columns), task)), SplitCases.DigestOf(shares));
+        Assert.All(shares, static share => Assert.Collection(
+            share.Warnings, static text => Assert.Contains("drifts with 'time'", text, StringComparison.Ordinal),
+            static text => Assert.Contains("'time' alone predicts", text, StringComparison.Ordinal)));
+    }
+
+    [Fact]
+    public void Hosts_with_their_own_files_each_hold_out_their_validation_file()
+    {
+        for (int host = 0; host < 2; host++) SplitCases.Write("tested validated", Path.Join(Folder, $"{host}"), files: 1, seed: host);
+
+        PreparedTable[] shares = ThreadGroup.Run(4, PrepareHost, ranksPerHost: 2);
+
+        // Of the 55 rows of each validation file, 3 (rows 0, 297 and 594 of the table) are in the test file too.
+        Assert.Equal([0, 52, 0, 52], shares.Select(static share => share.OwnRows(RowRole.Validation)));
+        File.Delete(Path.Join(Folder, "1", "valid.csv"));
+        var error = Assert.Throws<InvalidDataException>(() => ThreadGroup.Run(4, PrepareHost, ranksPerHost: 2));
+        Assert.Contains("no validation files on rank 2", error.Message, StringComparison.Ordinal);
+
+        PreparedTable PrepareHost(ReadingGroup group)
+        {
+            (Table table, TableTask task) = SplitCases.Open("plain", Path.Join(Folder, $"{group.Rank / 2}"));
+            return new(table, task with { Group = group, DividesRows = true });
+        }
+    }
+
+    [Fact]
     public void Retraining_adds_the_categories_of_every_share()
     {
         SplitCases.Write("plain", Folder, files: 1, rows: 200);
