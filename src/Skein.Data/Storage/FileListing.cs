@@ -47,15 +47,17 @@ internal sealed class FileListing
     public bool Covers(string folder) =>
         folder.StartsWith($"{Place}/", StringComparison.Ordinal) && (Root == Path || folder.Length > Place.Length + 1);
 
-    /// <summary>Whether a folder, given as a place with a final slash, has a file with a text in its name.</summary>
-    public bool HasFile(string folder, string mark)
+    /// <summary>Whether a folder, given as a place with a final slash, has a file whose name fits; null accepts any.</summary>
+    public bool HasFile(string folder, Func<string, bool>? fits)
     {
-        if (store is null) return Directory.Exists(folder) && (mark == "" || Directory.EnumerateFiles(folder, $"*{mark}*").Any());
+        if (store is null) return Directory.Exists(folder) && (fits is null || Directory.EnumerateFiles(folder).Any(Fits));
         if (remote.IsValueCreated && Covers($"{FolderOf(folder[..^1])}/")) return remote.Value!.In(folder).Any(IsMarked);
         StoredObject[] first = [.. store.List(folder).Take(FirstPage)];
         return first.Any(IsMarked) || (first.Length == FirstPage && store.List($"{folder}v").Take(FirstPage).Any(IsMarked));
 
-        bool IsMarked(StoredObject file) => !file.Url.EndsWith('/') && file.Url.Contains(mark, StringComparison.Ordinal);
+        bool IsMarked(StoredObject file) => !file.Url.EndsWith('/') && Fits(file.Url);
+
+        bool Fits(string file) => fits?.Invoke(file[folder.Length..]) != false;
     }
 
     /// <exception cref="FileNotFoundException">There is no such file.</exception>

@@ -93,7 +93,7 @@ public sealed class LakeTableTests : TableTest
     public void Other_formats_are_refused_from_above_and_inside(string mark, string format)
     {
         Write(File.ReadAllBytes($"{Local}0.parquet"), "a/lake/t/data/0.parquet");
-        Write("notes", "a/lake/t/metadata/readme.md");
+        Write("{}", "a/lake/t/metadata/sales.metadata.json");
         string[] paths = ["lake", "lake/t", "lake/t/data", "lake/t/d*/*.parquet", "lake/*/data/*", "lake/t/data/0.parquet"];
         Assert.All(paths, path => Assert.Equal(Rows($"{Local}0.parquet"), Rows(url + path)));
         Write("{}", $"a/lake/t/{mark}");

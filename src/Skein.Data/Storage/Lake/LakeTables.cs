@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using System.Text.RegularExpressions;
 
 namespace Skein.Data;
 
@@ -6,12 +7,12 @@ namespace Skein.Data;
 /// Finds the Delta Lake, Iceberg or Hudi table that a path reaches into. Their folders keep the files of removed rows, so only a table's
 /// log can say which files to read.
 /// </summary>
-internal static class LakeTables
+internal static partial class LakeTables
 {
     private const string Delta = "Delta Lake";
 
-    private static readonly (string Format, string Folder, string Mark)[] Formats =
-        [(Delta, DeltaLog.Folder, ""), ("Iceberg", "metadata", ".metadata.json"), ("Hudi", ".hoodie", "")];
+    private static readonly Mark[] Formats =
+        [new(Delta, DeltaLog.Folder), new("Iceberg", "metadata", static name => IcebergVersion().IsMatch(name)), new("Hudi", ".hoodie")];
 
     private static readonly AsyncLocal<ConcurrentDictionary<string, DeltaSnapshot>?> Pinned = new();
 
@@ -21,7 +22,7 @@ internal static class LakeTables
     /// <summary>Chooses the version of a Delta Lake table for the rest of the job, while writers may keep committing. Collective.</summary>
     /// <param name="path">Any data.</param>
     /// <param name="group">The ranks, which take the version that one of them has pinned, or else the newest that one sees.</param>
-    /// <param name="resumed">Returns the version of the run that is resumed, or null.</param>
+    /// <param name="resumed">Returns the version with which the run began, or null.</param>
     /// <returns>Null for other data, and if the hosts' own tables have different versions.</returns>
     /// <exception cref="InvalidDataException">A rank cannot read that version.</exception>
     public static long? Pin(string path, ReadingGroup group, Func<long?>? resumed = null)
@@ -99,15 +100,15 @@ internal static class LakeTables
         Around(listing, Ancestors(listing.Place), Formats[..1], notices)?.Root;
 
     private static (string Format, string Root)? Around(
-        FileListing listing, IEnumerable<string> places, (string Format, string Folder, string Mark)[] formats, List<Notice> notices)
+        FileListing listing, IEnumerable<string> places, Mark[] formats, List<Notice> notices)
     {
         foreach (string place in places)
         {
             try
             {
-                foreach ((string format, string folder, string mark) in formats)
+                foreach (Mark mark in formats)
                 {
-                    if (listing.HasFile($"{place}/{folder}/", mark)) return (format, place);
+                    if (listing.HasFile($"{place}/{mark.Folder}/", mark.Fits)) return (mark.Format, place);
                 }
             }
             catch (Exception error) when (error is IOException or UnauthorizedAccessException && !listing.Covers($"{place}/"))
@@ -125,6 +126,12 @@ internal static class LakeTables
     {
         for (; place is not ("" or [.., '/']); place = FileListing.FolderOf(place)) yield return place;
     }
+
+    [GeneratedRegex(@"^v?[0-9].*\.metadata\.json")]
+    private static partial Regex IcebergVersion();
+
+    /// <summary>The folder by which a format's tables are recognized, and a test for the names of its files.</summary>
+    private sealed record Mark(string Format, string Folder, Func<string, bool>? Fits = null);
 
     private sealed record Offer(long? Kept, long? Latest);
 }
