@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing;
-
 namespace Skein.Data.Series;
 
 /// <summary>Finds the <see cref="Frequency"/> that the series of all ranks share.</summary>

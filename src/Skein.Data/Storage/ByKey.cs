@@ -1,8 +1,9 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Training;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data;
 
 /// <summary>
 /// An all-reduce over the rows that share a key. A rank sends each of its distinct keys to the key's owner (12 bytes) and receives the
@@ -59,7 +60,7 @@ internal static class ByKey
         int mask = group.Total(keys.Length) / group.Size > MostUnsliced ? Slices - 1 : 0;
         var slices = new byte[keys.Length];
         var sizes = new int[mask + 1];
-        for (int row = 0; row < keys.Length; row++) sizes[slices[row] = (byte)((int)(ValidationSplit.Mix(keys[row]) >> 32) & mask)]++;
+        for (int row = 0; row < keys.Length; row++) sizes[slices[row] = (byte)((int)(SplitMix64.Hash(keys[row]) >> 32) & mask)]++;
         int[] rows = new int[sizes.Max() + 1], places = new int[rows.Length];
         Totals own = new(isSum), owned = group.Size == 1 ? own : new(isSum);
         long distinct = 0;
@@ -73,7 +74,7 @@ internal static class ByKey
             }
 
             own.Clear(count);
-            for (int at = 0; at < count; at++) places[at] = own.Add(new(ValidationSplit.Mix(keys[rows[at]]), values[rows[at]]));
+            for (int at = 0; at < count; at++) places[at] = own.Add(new(SplitMix64.Hash(keys[rows[at]]), values[rows[at]]));
             Span<Entry> totals = own.Entries;
             if (group.Size > 1) AskOwners(group, totals, owned);
             for (int at = 0; at < count; at++) values[rows[at]] = totals[places[at]].Value;
