@@ -77,6 +77,9 @@ public sealed record JobRunner
     /// <summary>Ties this process to the other ranks, if each is a program with its own copy of the rows.</summary>
     internal ProgramRanks? Ranks { get; init; }
 
+    /// <summary>Describes the rows that this rank's program has passed, with a hash of their content; null for files.</summary>
+    internal string? Rows { get; init; }
+
     /// <summary>
     /// Runs a job to its end. If a launcher started this process, it joins as one rank. Otherwise a job of one worker runs in this process,
     /// and any other is launched with <see cref="Command"/>, except that the data-parallel workers of a workload that only this process has

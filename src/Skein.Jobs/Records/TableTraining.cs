@@ -76,7 +76,7 @@ public static class TableTraining
         ArgumentNullException.ThrowIfNull(path);
         ArgumentNullException.ThrowIfNull(spec);
         return spec.Workload is null
-            ? RunAsync(runner with { Ranks = new(null) }, spec with { Workload = path }, null, static text => text, cancellationToken)
+            ? RunAsync(runner with { Ranks = new() }, spec with { Workload = path }, null, static text => text, cancellationToken)
             : Task.FromException<TableModel>(new UsageException($"the data is {path}, but Workload is {spec.Workload}: remove Workload"));
     }
 
@@ -117,7 +117,11 @@ public static class TableTraining
             }
 
             if (writer.Count == 0) throw new UsageException("there are no rows to train on");
-            if (LauncherEnvironment.HasRank()) runner = runner with { Ranks = new($"{writer.Count} rows with the hash {file.Hash()}") };
+            if (LauncherEnvironment.HasRank())
+            {
+                runner = runner with { Ranks = new(), Rows = $"{writer.Count} rows with the hash {file.Hash()}" };
+            }
+
             isWriting = false;
             spec = spec with { Workload = file.FullPath, Header = "true", DecimalMark = "." };
             return await RunAsync(runner, spec, file, message => writer.Explain(message, file.FullPath), cancellationToken);

@@ -78,7 +78,7 @@ internal static class JobResolver
     {
         return Usage.Refusing(Usage.IsBadDataOrArgument, () =>
         {
-            TaskOptions options = job.Spec.ToTaskOptions(HostData.GroupOf(group, job.Spec.LocalData, job.Runner.Ranks?.Rows));
+            TaskOptions options = job.Spec.ToTaskOptions(HostData.GroupOf(group, job.Spec.LocalData, job.ProgramRows));
             options = options with { NeedsAllRows = fold is null && !job.Strategy.DividesRows };
             if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
             return FillDefaults(job with { Data = job.Task.Prepare(Pinned(options, job)) });

@@ -18,6 +18,9 @@ internal sealed record TrainOptions
 
     public JobRunner Runner { get; init; } = new();
 
+    /// <inheritdoc cref="JobRunner.Rows"/>
+    public string? ProgramRows => Runner.Rows;
+
     public required LearningTask Task { get; init; }
 
     /// <summary>The job's data in this process; null until they are prepared.</summary>

@@ -7,13 +7,10 @@ namespace Skein.Jobs;
 /// The ranks of a program that a launcher has started on one or more machines. Each reads the rows itself, and then uses the
 /// model.
 /// </summary>
-/// <param name="rows">Describes this rank's rows, with a hash of their content; null for files.</param>
-internal sealed class ProgramRanks(string? rows)
+internal sealed class ProgramRanks
 {
     /// <summary>Rank 0's summary, if this rank can read its run directory; null until the job has finished.</summary>
     public TrainSummary? Summary { get; private set; }
-
-    public string? Rows => rows;
 
     /// <summary>Waits until rank 0 has written the model. Collective.</summary>
     public void ShareResult(ProcessGroup group, TrainSummary? own)
