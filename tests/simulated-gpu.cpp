@@ -54,6 +54,7 @@ constexpr int MostDevices = 16;
 std::atomic<long> counts[MostDevices][Counters];
 std::atomic<long> fullAt[MostDevices];  // the number of the first allocation that fails; 0 for none
 std::atomic<void (*)(int)> beforeAccess;
+std::atomic<bool> keepsFreed;
 
 // Above 0 inside an operator, whose copies to and from the CPU are the simulation's own.
 thread_local int depth = 0;
@@ -88,7 +89,7 @@ struct Block {
     Access access(block->device);  // a free is ordered on the compute stream
     counts[block->device][BytesInUse] -= block->bytes;
     if (block->host != nullptr) std::memset(block->host, 0xFF, block->bytes);  // NaN, for whoever still reads it
-    c10::free_cpu(block->host);
+    if (!keepsFreed) c10::free_cpu(block->host);
   }
 };
 
@@ -316,6 +317,9 @@ long simulatedCount(int device, int counter) { return counts[device][counter]; }
 
 // Makes a device run out of memory after that many more allocations. A negative number lifts the limit.
 void simulatedFillAfter(int device, long allocations) { fullAt[device] = allocations < 0 ? 0 : counts[device][Allocations] + allocations + 1; }
+
+// Keeps freed memory from being reused, so that a test of a missing wait cannot corrupt the heap.
+void simulatedKeepFreed(bool keeps) { keepsFreed = keeps; }
 
 // For a simulated CUDA runtime: the host memory behind a device address, a hook that runs before every operator and copy, and a way to
 // count the runtime's own waits.

@@ -100,6 +100,17 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// </summary>
     public string TransportName => connections?.Transport.Name ?? "none";
 
+    /// <summary>The job's <see cref="ProcessGroupOptions.Backend"/>.</summary>
+    public CollectiveBackend Backend => job.Options.Backend;
+
+    /// <summary>Raised once when the group is disposed, before it leaves the job.</summary>
+    internal event Action? Disposing;
+
+    internal bool IsDisposed => disposed;
+
+    /// <summary>The job, whose failures a backend outside this assembly must observe and report.</summary>
+    internal Job Job => job;
+
     /// <summary>True when its ranks share their cores with others of the job, and so never spin.</summary>
     internal bool IsCrowded => connections?.IsCrowded ?? false;
 
@@ -217,6 +228,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     public async ValueTask DisposeAsync()
     {
         if (Interlocked.Exchange(ref disposed, true)) return;
+        Disposing?.Invoke();
         queue.Close();
         messages?.Dispose();
         if (ownsJob) await job.DisposeAsync().ConfigureAwait(false);
@@ -260,6 +272,11 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         }
 
         if (options.Timeout <= TimeSpan.Zero) throw new RendezvousException($"the timeout is {options.Timeout}, but must be positive");
+        if (options is { Backend: CollectiveBackend.Nccl } and ({ Encryption: true } or { Secret.Encrypts: true }))
+        {
+            throw new RendezvousException(
+                "the job is encrypted, but NCCL does not encrypt its traffic: use the host backend, or set SKEIN_ENCRYPTION=off");
+        }
     }
 
     private static async Task<ProcessGroup> CreateAsync(Job job, string context, int[] members, bool ownsJob)

@@ -13,7 +13,7 @@ public sealed class LayerTests
         "Adapters",
         "State Telemetry",
         "Optimizers Compression",
-        "Replicas",
+        "Replicas+Backends",
         "Data",
         "Strategies",
         "Callbacks Checkpointing Planning",

@@ -5,15 +5,19 @@ namespace Skein.Training.Tests;
 /// <summary>Runs a body on every rank of an in-process group, each on a thread of its own.</summary>
 internal static class RankThreads
 {
+    public static ProcessGroupOptions Defaults { get; } = new() { Timeout = TimeSpan.FromSeconds(60) };
+
     /// <param name="worldSize">How many ranks there are.</param>
     /// <param name="recorders">The folder for their flight recorders; null for none.</param>
     /// <param name="body">What each does.</param>
+    /// <param name="options">Their options; null for <see cref="Defaults"/>.</param>
     /// <returns>What each rank returned.</returns>
     /// <exception cref="AggregateException">What any ranks threw.</exception>
-    public static async Task<T[]> Run<T>(int worldSize, string? recorders, Func<ProcessGroup, Task<T>> body)
+    public static async Task<T[]> Run<T>(
+        int worldSize, string? recorders, Func<ProcessGroup, Task<T>> body, ProcessGroupOptions? options = null)
     {
         ProcessGroup[] groups = await ProcessGroup.CreateInProcessAsync(
-            worldSize, new ProcessGroupOptions { Timeout = TimeSpan.FromSeconds(60), FlightRecorderDirectory = recorders });
+            worldSize, (options ?? Defaults) with { FlightRecorderDirectory = recorders });
         try
         {
             Task<T>[] ranks = [.. groups.Select(group => Task.Factory.StartNew(
@@ -30,9 +34,9 @@ internal static class RankThreads
         }
     }
 
-    /// <inheritdoc cref="Run{T}(int, string, Func{ProcessGroup, Task{T}})"/>
+    /// <inheritdoc cref="Run{T}(int, string, Func{ProcessGroup, Task{T}}, ProcessGroupOptions)"/>
     public static Task<T[]> Run<T>(int worldSize, Func<ProcessGroup, Task<T>> body) => Run(worldSize, null, body);
 
-    /// <inheritdoc cref="Run{T}(int, string, Func{ProcessGroup, Task{T}})"/>
+    /// <inheritdoc cref="Run{T}(int, string, Func{ProcessGroup, Task{T}}, ProcessGroupOptions)"/>
     public static Task<T[]> Run<T>(int worldSize, Func<ProcessGroup, T> body) => Run(worldSize, group => Task.FromResult(body(group)));
 }

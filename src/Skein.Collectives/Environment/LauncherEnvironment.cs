@@ -124,6 +124,7 @@ public static class LauncherEnvironment
                 Timeout = ReadTimeout(read) ?? options.Timeout,
                 Transport = read("SKEIN_TRANSPORT") is { } transport ? OptionNames.ParseTransport(transport) : options.Transport,
                 Algorithm = read("SKEIN_ALGORITHM") is { } algorithm ? OptionNames.ParseAlgorithm(algorithm) : options.Algorithm,
+                Backend = read("SKEIN_BACKEND") is { } backend ? OptionNames.ParseBackend(backend) : options.Backend,
                 Emulation = NetworkEmulation.Parse(read("SKEIN_EMULATE_BANDWIDTH"), read("SKEIN_EMULATE_LATENCY")),
                 FlightRecorderDirectory = read("SKEIN_RUN_DIR") is { } run ? LocalPath.Checked(run, "SKEIN_RUN_DIR") : null,
                 Logger = CreateLogger(read),

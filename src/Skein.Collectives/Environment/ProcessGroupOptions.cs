@@ -84,6 +84,12 @@ public sealed record ProcessGroupOptions
     public AllReduceAlgorithm Algorithm { get; init; } = AllReduceAlgorithm.Auto;
 
     /// <summary>
+    /// How training strategies send GPU tensors; the group's own methods always use host memory. Must be the same on all ranks. Default
+    /// <see cref="CollectiveBackend.Host"/>.
+    /// </summary>
+    public CollectiveBackend Backend { get; init; }
+
+    /// <summary>
     /// Overrides the host identity: ranks with the same value communicate through shared memory. Null uses this machine's identity; set it
     /// to emulate several hosts on one machine.
     /// </summary>

@@ -38,6 +38,11 @@ public static class OptionNames
     /// <summary>The name of an algorithm, as the command line and JSON spell it.</summary>
     public static string Of(AllReduceAlgorithm algorithm) => Algorithms.First(known => known.Value == algorithm).Key;
 
+    /// <summary>The backend called <paramref name="name"/>: host or nccl.</summary>
+    /// <exception cref="FormatException">The name is unknown.</exception>
+    internal static CollectiveBackend ParseBackend(string name) =>
+        Parse<CollectiveBackend>(new() { ["host"] = CollectiveBackend.Host, ["nccl"] = CollectiveBackend.Nccl }, "backend", name);
+
     private static T Parse<T>(Dictionary<string, T> known, string what, string name) =>
         known.TryGetValue(name, out var value)
             ? value

@@ -66,6 +66,7 @@ internal static class JobResolver
             Telemetry = TelemetrySettings.Of(spec),
             RunDirectory = spec.RunDirectory,
         };
+        BackendSettings.Check(asked);
         PrecisionSettings.Check(asked, IsInLockstep(spec, strategy));
         return CheckpointSettings.Checked(PlannedPause.Checked(HostData.Checked(WithDefaults(asked, network))));
     });

@@ -40,6 +40,7 @@ internal sealed record TrainConfiguration
     public bool? ActivationCheckpointing { get; init; }
     public bool? OffloadOptimizer { get; init; }
     public string Device => asked.Device;
+    public string Backend => BackendSettings.Read(asked.Spec) == Collectives.CollectiveBackend.Nccl ? "nccl" : "host";
     public int BucketBytes => asked.BucketBytes;
     public long Seed => asked.Seed;
     public JobSettings? Servers { get; init; }

@@ -9,6 +9,13 @@ public sealed partial record JobSpec
         IsHint = true, For = Strategies.Grouped | Strategies.ParameterServer)]
     public string? Transport { get; init; }
 
+    /// <summary>How GPU tensors travel between workers: host (through host memory) or nccl (from GPU to GPU).</summary>
+    [JobOption(
+        HelpGroup.Communication, "--backend", "B",
+        "How GPU tensors travel between workers: host (through host memory) or nccl (from GPU to GPU) [default: host]",
+        Choices = ["host", "nccl"], Neutral = "host", For = Strategies.Single | Strategies.Ddp | Strategies.ModelParallel)]
+    public string? Backend { get; init; }
+
     /// <summary>All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical.</summary>
     [JobOption(
         HelpGroup.Communication, "--algorithm", "A",

@@ -39,6 +39,7 @@ internal static class StrategyTable
     public static void ReportUnused(JobSpec spec, StrategyKind strategy)
     {
         if (!LaunchSettings.SpeaksForJob) return;
+        BackendSettings.ReportUnused(spec, strategy);
         foreach (JobOption option in Unused(spec, strategy))
         {
             NoticeLog.Raise(NoticeCode.UnusedOption, $"{option.Name} has no effect with --strategy {strategy.Name}");

@@ -29,7 +29,7 @@ internal static class TrainWorker
         // Skein's launcher restores the files of a refused job itself; srun, mpirun and torchrun do not.
         bool isOnItsOwn = LauncherEnvironment.HasRank()
             && place.FlightRecorderDirectory is { } folder && !RunDirectoryLock.IsKeptByLauncher(folder);
-        place = place with { StagesFlightRecorder = isOnItsOwn };
+        place = place with { StagesFlightRecorder = isOnItsOwn, Backend = BackendSettings.Read(options.Spec) };
         place = place with { Transport = options.Transport ?? place.Transport, Algorithm = options.Algorithm ?? place.Algorithm };
         using TelemetryExport? export = options.Telemetry.Start(place);
         await options.Runner.InstallLibTorch();

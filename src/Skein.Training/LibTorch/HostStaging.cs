@@ -6,7 +6,7 @@ namespace Skein.Training;
 
 /// <summary>
 /// Moves tensors between their device and host memory, where collectives, parameter servers and checkpoints read and write them.
-/// <see cref="IsAddressable(Device)"/> alone decides whether a copy is needed. Every copy is complete when its method returns.
+/// <see cref="IsAddressable(Device)"/> alone decides whether a copy is needed. A copy to the host is complete on return.
 /// </summary>
 /// <remarks>The <c>site</c> parameters are filled in by the compiler, for <see cref="ForcedStaging"/>.</remarks>
 internal static class HostStaging
@@ -53,6 +53,17 @@ internal static class HostStaging
     public static void Upload(Tensor host, Tensor tensor, [CallerFilePath] string site = "")
     {
         tensor.copy_(host);
+        ForcedStaging.Current?.Count(site, toHost: false);
+    }
+
+    /// <summary>Returns uninitialized host memory of a tensor's shape and type, pinned for a GPU. The caller disposes it.</summary>
+    public static Tensor NewBuffer(Tensor like) =>
+        (like.device_type == DeviceType.CUDA ? PinnedMemory.EmptyLike(like) : empty(like.shape, like.dtype, CPU)).DetachFromDisposeScope();
+
+    /// <summary>Copies a <see cref="NewBuffer"/> to a device without waiting. The caller may dispose it, but not change it.</summary>
+    public static void UploadBuffer(Tensor buffer, Tensor tensor, string site)
+    {
+        tensor.copy_(buffer, tensor.device_type == DeviceType.CUDA);
         ForcedStaging.Current?.Count(site, toHost: false);
     }
 

@@ -64,11 +64,17 @@ public static class PinnedMemory
     }
 
     /// <summary>Copies a pageable tensor into pinned memory, or into pageable memory once the system has refused to pin more.</summary>
-    internal static Tensor Pin(Tensor host)
+    internal static Tensor Pin(Tensor host) => TryPin(host, static values => values.pin_memory()) ?? host.clone();
+
+    /// <summary>Like <see cref="Pin"/>, but only allocates: uninitialized host memory for a tensor of any device.</summary>
+    internal static Tensor EmptyLike(Tensor like) =>
+        TryPin(like, static tensor => (Tensor)ScriptedOperators.Call("pinned", tensor)) ?? empty(like.shape, like.dtype, CPU);
+
+    private static Tensor? TryPin(Tensor tensor, Func<Tensor, Tensor> pin)
     {
         try
         {
-            if (!isRefused) return host.pin_memory();
+            if (!isRefused) return pin(tensor);
         }
         catch (ExternalException)
         {
@@ -76,7 +82,7 @@ public static class PinnedMemory
             isRefused = true;
         }
 
-        return host.clone();
+        return null;
     }
 
     private static nint StorageOf(Tensor tensor) => BorrowedTensor.Address(tensor) - (nint)(tensor.storage_offset() * tensor.ElementSize);

@@ -38,6 +38,9 @@ internal static class ScriptedOperators
                 torch._fused_adam_(values, gradients, means, squares, [], steps.unbind(), lr=rate, weight_decay=decay, beta1=beta1,
                                    beta2=beta2, eps=eps, amsgrad=False, maximize=False)
 
+        def pinned(like: Tensor) -> Tensor:
+            return torch.empty(like.size(), dtype=like.dtype, pin_memory=True)
+
         def version(tensor: Tensor) -> int:
             return -1 if torch.is_inference(tensor) else torch._version(tensor)
 

@@ -20,10 +20,19 @@ internal sealed class StagedBuffer<T> : IDisposable where T : unmanaged
     /// <param name="device">The tensor's device.</param>
     public StagedBuffer(ProcessGroup group, int length, int more, ScalarType type, Device device)
     {
-        memory = group.AllocateShared<T>(length + more);
+        if (HostStaging.IsAddressable(device))
+        {
+            memory = group.AllocateShared<T>(length + more);
+            Tensor = host = BorrowedTensor.Create(memory.Pointer, length, type);
+        }
+        else
+        {
+            using Tensor whole = zeros(length + more, type, device), pinned = HostStaging.NewBuffer(whole);
+            memory = new SharedBuffer<T>(HostStaging.Address(pinned), length + more, null);
+            (Tensor, host) = (whole.narrow(0, 0, length).DetachFromDisposeScope(), pinned.narrow(0, 0, length).DetachFromDisposeScope());
+        }
+
         memory.GetSpan().Clear();
-        host = BorrowedTensor.Create(memory.Pointer, length, type);
-        Tensor = HostStaging.IsAddressable(device) ? host : zeros(length, type, device).DetachFromDisposeScope();
     }
 
     /// <summary>The elements that are averaged, flat, on the device.</summary>

@@ -1,5 +1,6 @@
 using System.Runtime.CompilerServices;
 using Skein.Training.LibTorch;
+using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -17,6 +18,9 @@ internal static class ParameterData
             for i in range(len(parameters)):
                 parameters[i].set_data(data[i])
 
+        def count_writes(parameters: List[Tensor]) -> int:
+            return sum([torch._version(parameter) for parameter in parameters])
+
         """));
 
     /// <summary>Gives each parameter the memory and shape of a tensor.</summary>
@@ -24,6 +28,13 @@ internal static class ParameterData
     {
         using var noGradient = no_grad();
         Script.Value.invoke("exchange", parameters, data);
+    }
+
+    /// <summary>Returns the number of in-place operations that autograd has seen on the parameters and their views.</summary>
+    public static long CountWrites(Tensor[] parameters)
+    {
+        using var count = (Scalar)Script.Value.invoke("count_writes", [(object)parameters]);
+        return count.ToInt64();
     }
 
     /// <summary>

@@ -7,12 +7,12 @@ internal static class Overlap
 {
     /// <summary>
     /// Returns the same decision on all ranks: yes as soon as one of them wants it. Where nothing is asked for, yes unless all ranks are on
-    /// one host and keep its cores busy, since there is nothing to gain then. Collective.
+    /// one host and keep its cores busy, since only NCCL gains anything then. Collective.
     /// </summary>
     public static bool Decide(ProcessGroup group, bool? wanted)
     {
         bool idleCores = Environment.ProcessorCount > group.LocalWorldSize;
         bool network = group.LocalWorldSize < group.WorldSize;
-        return !Agreement.All(group, !(wanted ?? (idleCores || network)));
+        return !Agreement.All(group, !(wanted ?? (idleCores || network || group.Backend == CollectiveBackend.Nccl)));
     }
 }

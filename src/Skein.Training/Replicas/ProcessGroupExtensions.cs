@@ -1,4 +1,3 @@
-using System.Runtime.InteropServices;
 using System.Text.Json;
 using Skein.Collectives;
 using TorchSharp;
@@ -18,7 +17,7 @@ public static class ProcessGroupExtensions
     {
         ArgumentNullException.ThrowIfNull(group);
         ArgumentNullException.ThrowIfNull(tensor);
-        Replicas.Overwrite(tensor, piece => Reduce(group, piece, operation));
+        Replicas.Overwrite(tensor, piece => new HostBackend(group).Run(TensorCall.AllReduce(piece, operation)));
     }
 
     /// <summary>Overwrites the tensor on every rank with that of rank <paramref name="root"/>.</summary>
@@ -47,25 +46,5 @@ public static class ProcessGroupExtensions
         ArgumentNullException.ThrowIfNull(group);
         byte[][] all = Replicas.Exchange(group, JsonSerializer.SerializeToUtf8Bytes(value), "values");
         return [.. all.Select(static json => JsonSerializer.Deserialize<T>(json)!)];
-    }
-
-    /// <summary>All-reduces contiguous memory of this machine.</summary>
-    internal static void Reduce(ProcessGroup group, Tensor memory, ReduceOperation operation)
-    {
-        Span<byte> bytes = memory.bytes;
-        switch (memory.dtype)
-        {
-            case ScalarType.Float32: group.AllReduce(MemoryMarshal.Cast<byte, float>(bytes), operation); break;
-            case ScalarType.Float64: group.AllReduce(MemoryMarshal.Cast<byte, double>(bytes), operation); break;
-            case ScalarType.Float16: group.AllReduce(MemoryMarshal.Cast<byte, Half>(bytes), operation); break;
-            case ScalarType.BFloat16: group.AllReduce(MemoryMarshal.Cast<byte, Collectives.BFloat16>(bytes), operation); break;
-            case ScalarType.Int32: group.AllReduce(MemoryMarshal.Cast<byte, int>(bytes), operation); break;
-            case ScalarType.Int64: group.AllReduce(MemoryMarshal.Cast<byte, long>(bytes), operation); break;
-            case ScalarType.Byte: group.AllReduce(bytes, operation); break;
-            default:
-                throw new NotSupportedException(
-                    $"cannot all-reduce tensors of type {memory.dtype}: convert them first, for example with "
-                    + "tensor.to(ScalarType.Float32)");
-        }
     }
 }

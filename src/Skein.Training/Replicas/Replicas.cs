@@ -170,7 +170,7 @@ internal static class Replicas
     }
 
     /// <summary>A span has fewer bytes than a tensor may.</summary>
-    public static IEnumerable<Tensor> Pieces(Tensor flat)
+    private static IEnumerable<Tensor> Pieces(Tensor flat)
     {
         for (long start = 0; start < flat.numel(); start += PieceElements)
         {

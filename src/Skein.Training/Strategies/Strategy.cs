@@ -112,6 +112,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
 
         CheckAdapters(model);
         CheckDevices(model);
+        ConnectNccl(model);
         if (!ReadsDeferredWeights) DeferredWeights.Load(model);
         Parameter[] trained = ModelParameters.Trainable(model);
         masters?.Of(trained);
@@ -247,6 +248,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <summary>Completes the training of a <see cref="Trainer"/>, which needs no check of its loop.</summary>
     internal void CompleteFit()
     {
+        ConfirmCollectives();
         Finish();
         SynchronizeBuffers();
     }
@@ -266,12 +268,14 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         // The passes of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : probe;
         step.Probe?.Begin();
+        if (statistics.Length > 0) Foreach.Copy(savedStatistics, statistics);
         try
         {
             return Step(step);
         }
         catch
         {
+            if (statistics.Length > 0 && !step.HasChanged) Foreach.Copy(statistics, savedStatistics);
             IsConsistent &= !step.HasChanged;
             BackwardFailure.Aborted?.Throw();
             throw;
@@ -364,6 +368,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <summary>Frees the strategy's memory.</summary>
     protected virtual void Dispose(bool disposing)
     {
-        if (disposing) masters?.Dispose();
+        if (!disposing) return;
+        masters?.Dispose();
+        foreach (Tensor saved in savedStatistics) saved.Dispose();
     }
 }

@@ -185,6 +185,7 @@ public class TrainingStep
 
         // If float16 gradients have overflowed, every rank skips the update.
         double? squaredNorm = scaler is null ? null : Owner.Layout.SquaredGradientNorm(static _ => 1);
+        if (scaler is not null) Owner.ConfirmCollectives();
         if (scaler?.Update(double.IsFinite(squaredNorm!.Value)) != false) Optimize(divisor > 0 ? 1 / divisor : 1, squaredNorm);
         batch?.Clock?.Enter(before);
         return agreed;
@@ -212,6 +213,8 @@ public class TrainingStep
             if (MaxNorm is { } limit) scale *= Math.Min(1, limit / (GradientNorm.Value + 1e-6));
         }
 
+        // After the norm: if that was read, the collectives have ended, and the host need not wait again.
+        Owner.ConfirmCollectives();
         HasChanged = true;
         FusedOptimizer.Step(Optimizer, updated, scale);
     }

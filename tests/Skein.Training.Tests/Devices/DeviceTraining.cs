@@ -19,6 +19,11 @@ internal sealed record DeviceTraining(Func<nn.Module<Tensor, Tensor>> Model, InM
 
     public int Accumulation { get; init; } = 2;
 
+    public double? MaxGradientNorm { get; init; }
+
+    /// <summary>The options of the ranks' group; null for the defaults.</summary>
+    public ProcessGroupOptions? Group { get; init; }
+
     public CheckpointOptions? Checkpoints { get; init; }
 
     public Func<Tensor, Tensor, Tensor> Loss { get; init; } = TensorParallelism.Transformer.Loss;
@@ -44,13 +49,14 @@ internal sealed record DeviceTraining(Func<nn.Module<Tensor, Tensor>> Model, InM
             Strategy = strategy,
             BatchSize = BatchSize,
             GradientAccumulation = Accumulation,
+            MaxGradientNorm = MaxGradientNorm,
             Checkpoints = Checkpoints,
             StepCompleted = StepCompleted + (step => Observe?.Invoke(model.parameters().First().device, step)),
         };
 
     /// <summary>Trains on each of several in-process ranks.</summary>
     public Task<Outcome[]> RunAsync(int ranks, Func<ProcessGroup, nn.Module<Tensor, Tensor>, Strategy> create) =>
-        RankThreads.Run(ranks, group => RunAsync(group.Rank, model => create(group, model)));
+        RankThreads.Run(ranks, null, group => RunAsync(group.Rank, model => create(group, model)), Group);
 
     /// <summary>Trains one rank, and disposes its strategy.</summary>
     public async Task<Outcome> RunAsync(int rank, Func<nn.Module<Tensor, Tensor>, Strategy> create)

@@ -32,15 +32,15 @@ internal static class StrategyCases
 
     private static readonly CompressionOptions Int8 = new() { Rules = CompressionRules.Parse("int8") };
     private static readonly ExpectedCopies Buffer = new("StagedBuffer"), Flat = new("FlatParameters"), Tensors = new("TensorCollectives");
-    private static readonly ExpectedCopies Shards = new("ShardedUnit", "UnitMemory UnitShard");
+    private static readonly ExpectedCopies Buckets = new("DeviceBucket"), Shards = new("ShardedUnit GradientReducer");
     private static readonly ExpectedCopies Servers = new("HostParameters StepGradients", "HostParameters");
 
     public static IReadOnlyDictionary<string, StrategyCase> All { get; } = new Dictionary<string, StrategyCase>
     {
         ["single process"] = new(1, new(""), static async training => [await training.RunAsync(0, static _ => new SingleProcess())]),
-        ["ddp"] = Named("ddp", Buffer),
-        ["ddp, overlapped"] = Named("overlap", Buffer),
-        ["ddp, bfloat16"] = Named("ddp", Buffer) with { Model = Bfloat16, MatchesOneProcess = false, Tolerance = Coarse },
+        ["ddp"] = Named("ddp", Buckets),
+        ["ddp, overlapped"] = Named("overlap", Buckets),
+        ["ddp, bfloat16"] = Named("ddp", Buckets) with { Model = Bfloat16, MatchesOneProcess = false, Tolerance = Coarse },
         ["ddp, compressed"] = Lossy(Of(Buffer, static group => new DataParallel(group, new DataParallelOptions { Compression = Int8 }))),
         ["ddp, SyncBatchNorm"] = new(2, Tensors, static training => training.RunAsync(2, WithSyncBatchNorm))
         {
@@ -59,9 +59,17 @@ internal static class StrategyCases
         ["pipeline"] = Language(Named("pipeline", new("BoundaryExchange TiedParameters"))),
         ["pipeline, zero bubble"] = Of(new("BoundaryExchange"), static group =>
             new PipelineParallel(group, new PipelineOptions { Schedule = PipelineSchedule.ZeroBubble })),
+        ["pipeline, interleaved"] =
+            Deep(Mesh("pp=3", new("BoundaryExchange"), new() { Pipeline = new() { Schedule = PipelineSchedule.Interleaved(2) } })),
+        ["tensor, uneven"] = new(3, Tensors, static training => training.RunAsync(
+            3, static (group, _) => new TensorParallel(group, new(new TensorParallelRule("2", TensorParallelKind.Head)))))
+        {
+            Model = static () => nn.Sequential(nn.Linear(20, 16), nn.Tanh(), nn.Linear(16, 5)),
+        },
         ["tensor"] = Language(Of(Tensors, static group => new TensorParallel(group, Plan))),
         ["sequence"] = Language(Of(Tensors, static group => new TensorParallel(group, Plan with { SequenceParallel = true }))),
-        ["mesh dp, pp"] = Mesh("dp=2,pp=2", new("BoundaryExchange StagedBuffer"), new()),
+        ["mesh dp, pp"] = Mesh("dp=2,pp=2", new("BoundaryExchange DeviceBucket"), new()),
+        ["mesh dp, pp, sharded"] = Language(Mesh("dp=2,pp=2", Shards, new() { Sharded = new() })),
         ["mesh dp, tp"] = Language(Mesh("dp=2,tp=2", Shards, new() { Tensor = Plan, Sharded = new() })),
         ["mesh pp, tp"] = Language(Mesh("pp=2,tp=2", new("BoundaryExchange TensorCollectives"), new() { Tensor = Plan })),
         ["local sgd"] = Named("local", Buffer) with { MatchesOneProcess = false },
@@ -99,17 +107,20 @@ internal static class StrategyCases
 
     private static StrategyCase Lossy(StrategyCase exact) => exact with { MatchesOneProcess = false, Tolerance = Coarse };
 
+    private static StrategyCase Deep(StrategyCase other) =>
+        other with { Model = static () => nn.Sequential(Enumerable.Range(0, 6).Select(static _ => nn.Linear(20, 20))) };
+
     private static StrategyCase Language(StrategyCase other) =>
         other with { Model = static () => new Transformer(blocks: 1), Data = static () => Transformer.Data(DeviceTraining.Samples) };
 
     private static StrategyCase Mesh(string axes, ExpectedCopies copies, MeshOptions options)
     {
         var shape = MeshShape.Parse(axes);
-        return new(shape.WorldSize, copies, training => RankThreads.Run(shape.WorldSize, async group =>
+        return new(shape.WorldSize, copies, training => RankThreads.Run(shape.WorldSize, null, async group =>
         {
             await using DeviceMesh mesh = await DeviceMesh.CreateAsync(group, shape);
             return await training.RunAsync(group.Rank, model => MeshStrategy.Create(mesh, model, options));
-        }));
+        }, training.Group));
     }
 
     private static DataParallel WithSyncBatchNorm(ProcessGroup group, nn.Module model)

@@ -14,6 +14,28 @@ internal static unsafe class CudaRuntime
     /// <summary>Sets the thread's current device. Callers do not restore it, since that would create a context on GPU 0.</summary>
     public static void SetDevice(int device) => Check(((delegate* unmanaged<int, int>)Library["cudaSetDevice"])(device), device);
 
+    /// <summary>Returns the bytes that all processes together have reserved on a GPU.</summary>
+    public static long UsedMemory(int device)
+    {
+        SetDevice(device);
+        nuint free, total;
+        Check(((delegate* unmanaged<nuint*, nuint*, int>)Library["cudaMemGetInfo"])(&free, &total), device);
+        return (long)(total - free);
+    }
+
+    /// <summary>Returns a GPU's name, and the newest CUDA version that its driver supports.</summary>
+    public static string Describe(int device)
+    {
+        // cudaDeviceProp starts with the name in every version, and has about 1 KiB. CUDA 13 dropped the suffix of the function.
+        long* properties = stackalloc long[1024];
+        var get = (delegate* unmanaged<nint, int, int>)Library.Find("cudaGetDeviceProperties_v2");
+        if (get is null) get = (delegate* unmanaged<nint, int, int>)Library["cudaGetDeviceProperties"];
+        Check(get((nint)properties, device), device);
+        int version;
+        Check(((delegate* unmanaged<int*, int>)Library["cudaDriverGetVersion"])(&version), device);
+        return $"{Marshal.PtrToStringUTF8((nint)properties)}, driver for CUDA {version / 1000}.{version % 1000 / 10}";
+    }
+
     /// <exception cref="InvalidOperationException">The status is an error.</exception>
     public static void Check(int status, int device)
     {

@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using System.Runtime.InteropServices;
 using Skein.Training.LibTorch;
 using static Skein.Training.CudaRuntime;
 
@@ -41,5 +42,14 @@ internal readonly unsafe record struct CudaStream(int Device, nint Handle)
     {
         SetDevice(Device);
         Check(((delegate* unmanaged<nint, nint, uint, int>)Library["cudaStreamWaitEvent"])(Handle, recorded.Handle, 0), Device);
+    }
+
+    /// <summary>Enqueues a pause, on Linux. The callback is <c>usleep</c>, so no managed code runs on CUDA's thread.</summary>
+    public void Delay(TimeSpan pause)
+    {
+        if (pause == TimeSpan.Zero) return;
+        SetDevice(Device);
+        nint sleep = NativeLibrary.GetExport(NativeLibrary.GetMainProgramHandle(), "usleep"), microseconds = (nint)pause.TotalMicroseconds;
+        Check(((delegate* unmanaged<nint, nint, nint, int>)Library["cudaLaunchHostFunc"])(Handle, sleep, microseconds), Device);
     }
 }

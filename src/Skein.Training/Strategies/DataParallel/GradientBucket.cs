@@ -55,6 +55,7 @@ internal abstract class GradientBucket : IDisposable
     public static GradientBucket Create(ProcessGroup group, IReadOnlyList<NamedParameter> parameters)
     {
         Parameter first = parameters[0].Parameter;
+        if (!HostStaging.IsAddressable(first) && first.is_floating_point()) return new DeviceBucket(group, parameters);
         return first.dtype switch
         {
             ScalarType.Float32 => new Of<float>(group, parameters, first, static value => value, static value => value),
@@ -190,6 +191,7 @@ internal abstract class GradientBucket : IDisposable
         }
     }
 
+    /// <summary>A bucket on the CPU, which the ranks average in place.</summary>
     private sealed class Of<T> : GradientBucket where T : unmanaged
     {
         private readonly ProcessGroup group;
@@ -220,7 +222,6 @@ internal abstract class GradientBucket : IDisposable
         {
             pending?.Wait();
             pending = null;
-            buffer.ToDevice();
         }
 
         public override void Dispose()
@@ -231,7 +232,6 @@ internal abstract class GradientBucket : IDisposable
 
         public override void AllReduce(bool inBackground)
         {
-            buffer.ToHost();
             if (inBackground)
             {
                 pending = group.AllReduceAsync(buffer.Memory, ReduceOperation.Average);

@@ -17,7 +17,7 @@ internal enum Crossing
 /// messages are bytes only, and have to be like it but for n. Sends run in the background; so do receives that were announced with
 /// <see cref="Expect"/>. Not thread-safe.
 /// </summary>
-internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device device)
+internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device device)
 {
     private const int MostDimensions = 8;
     private const int Kinds = 4;
@@ -28,8 +28,12 @@ internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device de
 
     private readonly Dictionary<int, BoundaryFormat> formats = [];
     private readonly Dictionary<long, Stack<Tensor>> pool = [];
-    private readonly Dictionary<(Crossing, int, int), (Tensor Buffer, CollectiveHandle Handle)> expected = [];
-    private readonly List<(CollectiveHandle Handle, Tensor Value)> sends = [];
+    private readonly Dictionary<BoundaryMessage, (Tensor Buffer, ITransfer Handle)> expected = [];
+    private readonly List<(ITransfer Handle, Tensor Value)> sends = [];
+    private readonly Dictionary<int, List<(int Round, BoundaryMessage Message)>> orders = [];
+    private readonly Queue<(int Round, BoundaryMessage Message, int Samples)> unstarted = [];
+
+    private ProcessGroup Group => backend.Group;
 
     /// <summary>The time that this rank has waited for messages.</summary>
     public TimeSpan Waited { get; private set; }
@@ -37,69 +41,73 @@ internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device de
     /// <summary>A message tag of a kind; <paramref name="number"/> tells those of one kind apart.</summary>
     public static int Tag(int kind, int number) => checked((number * Kinds) + kind);
 
+    /// <summary>Fixes the <see cref="MessageOrder"/> of a step, if the backend needs one. A single forward pass needs none.</summary>
+    public void BeginStep(PipelineSchedule schedule, int microBatches, StepBatch batch)
+    {
+        if (!backend.MatchesByOrder) return;
+        if (!orders.TryGetValue(microBatches, out var order))
+        {
+            order = orders[microBatches] = MessageOrder.Of(schedule, Group.WorldSize, Group.Rank, microBatches);
+        }
+
+        unstarted.Clear();
+        foreach ((int round, BoundaryMessage message) in order) unstarted.Enqueue((round, message, batch.SizeOf(message.MicroBatch)));
+    }
+
     /// <summary>
     /// Sends a tensor [k · <paramref name="samples"/>, …] across a boundary. It must not be changed before <see cref="Flush"/>.
     /// </summary>
     /// <exception cref="InvalidOperationException">It is not like the ones before.</exception>
     public void Send(Crossing crossing, int boundary, int microBatch, int samples, Tensor value)
     {
-        int peer = Peer(crossing, boundary, sending: true);
+        var message = new BoundaryMessage(crossing, boundary, microBatch);
+        int peer = message.TargetChunk % Group.WorldSize;
         if (!formats.TryGetValue(boundary, out BoundaryFormat? format))
         {
             format = formats[boundary] = BoundaryFormat.Of(value, samples, boundary);
-            group.Send<long>(format.Describe(), peer, Tag(DescriptionKind, boundary));
+            Group.Send<long>(format.Describe(), peer, Tag(DescriptionKind, boundary));
         }
 
         format.Check(value, samples, boundary);
-        Tensor bytes = HostStaging.ToHost(value).DetachFromDisposeScope();
+        using Tensor detached = value.detach();
+        Tensor sent = detached.contiguous().DetachFromDisposeScope();
         Reap();
-        sends.Add((group.SendAsync<byte>(new TensorMemory(bytes).Memory, peer, MessageTag(crossing, boundary, microBatch)), bytes));
+        int round = StartReceivesBefore(message);
+        sends.Add((backend.Start(TensorCall.Send(sent, peer, TagOf(message))), sent));
+        StartReceivesOf(round);
     }
 
     /// <summary>Begins to receive in the background, if it is known by now what will come.</summary>
     public void Expect(Crossing crossing, int boundary, int microBatch, int samples)
     {
-        if (!formats.TryGetValue(boundary, out BoundaryFormat? format) || expected.ContainsKey((crossing, boundary, microBatch))) return;
-        Tensor buffer = Take(crossing, format, samples);
-        expected.Add(
-            (crossing, boundary, microBatch),
-            (buffer, group.RecvAsync<byte>(
-                new TensorMemory(buffer).Memory, Peer(crossing, boundary, sending: false), MessageTag(crossing, boundary, microBatch))));
+        var message = new BoundaryMessage(crossing, boundary, microBatch);
+        if (!backend.MatchesByOrder && formats.ContainsKey(boundary) && !expected.ContainsKey(message)) StartReceive(message, samples);
     }
 
     /// <summary>
-    /// Waits for a tensor [k · <paramref name="samples"/>, …], in the machine's memory. An activation goes back to the pool by
+    /// Waits for a tensor [k · <paramref name="samples"/>, …], on the model's device. An activation goes back to the pool by
     /// <see cref="Recycle"/>; both belong to the caller.
     /// </summary>
     public Tensor Receive(Crossing crossing, int boundary, int microBatch, int samples)
     {
         long start = Stopwatch.GetTimestamp();
-        int peer = Peer(crossing, boundary, sending: false);
-        if (!formats.TryGetValue(boundary, out BoundaryFormat? format))
+        var message = new BoundaryMessage(crossing, boundary, microBatch);
+        if (expected.Remove(message, out var begun))
         {
-            var description = new long[BoundaryFormat.DescriptionLength];
-            group.Recv(description.AsSpan(), peer, Tag(DescriptionKind, boundary));
-            format = formats[boundary] = BoundaryFormat.Read(description, boundary);
-        }
-
-        Tensor buffer;
-        if (expected.Remove((crossing, boundary, microBatch), out var begun))
-        {
-            buffer = begun.Buffer;
             begun.Handle.Wait();
         }
         else
         {
-            buffer = Take(crossing, format, samples);
-            group.Recv(new TensorMemory(buffer).GetSpan(), peer, MessageTag(crossing, boundary, microBatch));
+            int round = StartReceivesBefore(message);
+            TensorCall call = ReceiveCall(message, samples);
+            backend.Run(call);
+            begun.Buffer = call.Output;
+            StartReceivesOf(round);
         }
 
         Waited += Stopwatch.GetElapsedTime(start);
-        return buffer;
+        return begun.Buffer;
     }
-
-    /// <summary>A tensor from <see cref="Receive"/> as one on the model's device.</summary>
-    public Tensor OnDevice(Tensor received) => HostStaging.ToDevice(received, device);
 
     /// <summary>Takes an activation back, once nothing refers to its memory.</summary>
     public void Recycle(Tensor activation)
@@ -113,7 +121,7 @@ internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device de
     public void Flush()
     {
         long start = Stopwatch.GetTimestamp();
-        foreach ((CollectiveHandle handle, Tensor value) in sends)
+        foreach ((ITransfer handle, Tensor value) in sends)
         {
             handle.Wait();
             value.Dispose();
@@ -128,6 +136,48 @@ internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device de
     {
         foreach (Tensor tensor in pool.Values.SelectMany(static free => free)) tensor.Dispose();
         pool.Clear();
+    }
+
+    /// <summary>Advances the step's order to a message that the caller is about to start, and returns its round.</summary>
+    private int StartReceivesBefore(BoundaryMessage message)
+    {
+        while (unstarted.TryDequeue(out var next))
+        {
+            if (next.Message == message) return next.Round;
+            StartReceive(next.Message, next.Samples);
+        }
+
+        return 0;
+    }
+
+    // The senders of a round would otherwise wait until this stage needs their tensors.
+    private void StartReceivesOf(int round)
+    {
+        while (unstarted.TryPeek(out var next) && next.Round == round && next.Message.TargetChunk % Group.WorldSize == Group.Rank)
+        {
+            StartReceive(unstarted.Dequeue().Message, next.Samples);
+        }
+    }
+
+    private void StartReceive(BoundaryMessage message, int samples)
+    {
+        // The order also lists the gradients of integer activations, which neither stage exchanges.
+        if (message.Crossing == Crossing.Gradient && !is_floating_point(formats[message.Boundary].Type)) return;
+        TensorCall call = ReceiveCall(message, samples);
+        expected.Add(message, (call.Output, backend.Start(call)));
+    }
+
+    private TensorCall ReceiveCall(BoundaryMessage message, int samples)
+    {
+        (int peer, int boundary) = (message.SourceChunk % Group.WorldSize, message.Boundary);
+        if (!formats.TryGetValue(boundary, out BoundaryFormat? format))
+        {
+            var description = new long[BoundaryFormat.DescriptionLength];
+            Group.Recv(description.AsSpan(), peer, Tag(DescriptionKind, boundary));
+            format = formats[boundary] = BoundaryFormat.Read(description, boundary);
+        }
+
+        return TensorCall.Receive(Take(message.Crossing, format, samples), peer, TagOf(message));
     }
 
     private void Reap()
@@ -151,14 +201,10 @@ internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device de
             if (free.TryPeek(out Tensor? tensor) && tensor.dtype == format.Type && tensor.shape.SequenceEqual(shape)) return free.Pop();
         }
 
-        return empty(shape, format.Type).DetachFromDisposeScope();
+        return empty(shape, format.Type, device).DetachFromDisposeScope();
     }
 
-    private int Peer(Crossing crossing, int boundary, bool sending) =>
-        (crossing == Crossing.Activation == sending ? boundary + 1 : boundary) % group.WorldSize;
-
-    private int MessageTag(Crossing crossing, int boundary, int microBatch) =>
-        Tag((int)crossing, checked((microBatch * chunks) + boundary));
+    private int TagOf(BoundaryMessage message) => Tag((int)message.Crossing, checked((message.MicroBatch * chunks) + message.Boundary));
 
     /// <summary>
     /// The type and shape of what crosses a boundary: [<paramref name="RowsPerSample"/> · samples, <paramref name="Rest"/>].

@@ -58,13 +58,13 @@ public sealed partial class PipelineParallel : IModelLayout
     {
         ArgumentNullException.ThrowIfNull(features);
         // Shapes may be others than in training, so that they are agreed on anew.
-        var messages = new BoundaryExchange(Group, chunks, features.device);
+        var messages = new BoundaryExchange(backend!, chunks, features.device);
         int samples = (int)features.shape[0];
         Tensor? output = null;
         for (int chunk = Group.Rank; chunk < chunks; chunk += Group.WorldSize)
         {
             using Tensor? received = chunk == 0 ? null : messages.Receive(Crossing.Activation, chunk - 1, 0, samples);
-            Tensor input = received is null ? features : messages.OnDevice(received);
+            Tensor input = received is null ? features : received.alias();
             given?.Add((chunk, input.clone().DetachFromDisposeScope()));
             // The inner strategy may have more to do for the output that counts.
             output = chunk == chunks - 1 ? Inner.Layout.Predict(Stage.LastChunk, input) : Stage.Forward(chunk, input);

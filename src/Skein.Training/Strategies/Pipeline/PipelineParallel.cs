@@ -24,6 +24,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
     private readonly StepTimes times;
     private readonly GradientSums sums = new();
     private PipelineStage? stage;
+    private TensorBackend? backend;
     private BoundaryExchange? exchange;
     private StageRun? run;
     private int microBatches;
@@ -93,12 +94,13 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
 
         LayersPerChunk = Divide(model, layers);
         Device device = model.parameters().First().device;
+        backend = TensorBackend.Of(Group, device, TensorCallKind.Send);
         stage = new PipelineStage(model, LayersPerChunk, Group.WorldSize, Group.Rank);
         Inner.Layout.ReplaceModules(stage.Module);
         DeferredGradients? deferred = options.Schedule.SplitsBackward ? new DeferredGradients() : null;
         deferred?.TakeOver(stage.Module);
         TakeChanges();
-        exchange = new BoundaryExchange(Group, chunks, device);
+        exchange = new BoundaryExchange(backend, chunks, device);
         run = new StageRun(options.Schedule, stage, exchange, times, (Group.Rank, Group.WorldSize))
         {
             Deferred = deferred,
@@ -132,7 +134,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         Inner.Layout.SendGradients();
 
         long computed = Stopwatch.GetTimestamp();
-        if (!tied.AreOptimized) tied.SumGradients();
+        if (!tied.AreOptimized) tied.SumGradients(backend!);
         isTiedComplete = true;
         Span<double> shared = stackalloc double[3 + StepTimes.SharedLength(chunks)];
         (shared[0], shared[1], shared[2]) = (loss, batch.Weight, batch.StopRequested ? 1 : 0);
@@ -227,7 +229,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         internal override StepOutcome Apply(StepOutcome agreed)
         {
             // Of whatever the inner strategy made of each copy's gradient, so that compression cannot drive the copies apart.
-            if (owner.tied.AreOptimized) owner.tied.SumGradients();
+            if (owner.tied.AreOptimized) owner.tied.SumGradients(owner.backend!);
             return base.Apply(agreed);
         }
     }

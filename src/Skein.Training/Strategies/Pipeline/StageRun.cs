@@ -39,6 +39,7 @@ internal sealed class StageRun(
     public double Run(StepBatch batch, double scale, int microBatches)
     {
         if (microBatches != preparedFor) operations = schedule.Operations(place.Stages, place.Stage, preparedFor = microBatches);
+        exchange.BeginStep(schedule, microBatches, batch);
         IReadOnlyList<Parameter> trained = Accumulation.Parameters();
         Accumulation.Sums.Clear();
         double loss = 0;
@@ -118,7 +119,7 @@ internal sealed class StageRun(
         else
         {
             received = exchange.Receive(Crossing.Activation, chunk - 1, microBatch, samples);
-            input = exchange.OnDevice(received).detach();
+            input = received.detach();
             if (input.is_floating_point()) input.requires_grad_(true);
         }
 
@@ -153,7 +154,7 @@ internal sealed class StageRun(
         else if (run.GivesGradient)
         {
             using Tensor received = exchange.Receive(Crossing.Gradient, chunk, microBatch, samples);
-            if (run.Output.requires_grad) run.Output.backward([exchange.OnDevice(received)]);
+            if (run.Output.requires_grad) run.Output.backward([received.alias()]);
         }
 
         Deferred?.Stop();

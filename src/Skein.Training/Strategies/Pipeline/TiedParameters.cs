@@ -55,7 +55,7 @@ internal sealed class TiedParameters(ProcessGroup group)
         tied.Exists(entry => ModelParameters.Identity.Equals(entry.Parameter, parameter));
 
     /// <summary>Adds up the gradients over the stages, in the order of the layers: bitwise equal everywhere. All stages call it.</summary>
-    public void SumGradients()
+    public void SumGradients(TensorBackend backend)
     {
         using var noGradient = no_grad();
         // All go through them in the same order, so that who waits is never waited for.
@@ -63,34 +63,40 @@ internal sealed class TiedParameters(ProcessGroup group)
         {
             using DisposeScope scope = NewDisposeScope();
             int tag = BoundaryExchange.Tag(BoundaryExchange.FreeKind, number);
-            Tensor? sum = parameter.grad is { } gradient ? HostStaging.ToHost(gradient) : null;
+            Tensor? sum = parameter.grad?.contiguous();
             if (group.Rank == stages[0])
             {
                 foreach (int stage in stages.Skip(1))
                 {
-                    Tensor? part = Receive(parameter, stage, tag);
+                    Tensor? part = Receive(backend, parameter, stage, tag);
                     sum = sum is null || part is null ? sum ?? part : sum + part;
                 }
 
-                foreach (int stage in stages.Skip(1)) Send(sum, stage, tag);
+                foreach (int stage in stages.Skip(1)) Send(backend, sum, stage, tag);
             }
             else
             {
-                Send(sum, stages[0], tag);
-                sum = Receive(parameter, stages[0], tag);
+                Send(backend, sum, stages[0], tag);
+                sum = Receive(backend, parameter, stages[0], tag);
             }
 
-            parameter.grad = sum is null ? null : HostStaging.ToDevice(sum, parameter.device);
+            parameter.grad = sum;
         }
     }
 
-    // Without a gradient the message is empty.
-    private void Send(Tensor? gradient, int stage, int tag) =>
-        group.Send<byte>(gradient is null ? default : new TensorMemory(gradient).GetSpan(), stage, tag);
-
-    private Tensor? Receive(Parameter parameter, int stage, int tag)
+    // Without a gradient the message is empty. A gradient on a device is announced by one byte, and follows through the backend.
+    private void Send(TensorBackend backend, Tensor? gradient, int stage, int tag)
     {
-        Tensor buffer = empty(parameter.shape, parameter.dtype);
-        return group.Recv(new TensorMemory(buffer).GetSpan(), stage, tag).Count == 0 ? null : buffer;
+        if (gradient is null || !HostStaging.IsAddressable(gradient)) group.Send<byte>(gradient is null ? [] : [1], stage, tag);
+        if (gradient is not null) backend.Run(TensorCall.Send(gradient, stage, tag));
+    }
+
+    private Tensor? Receive(TensorBackend backend, Parameter parameter, int stage, int tag)
+    {
+        Tensor buffer = empty(parameter.shape, parameter.dtype, parameter.device);
+        bool isAnnounced = !HostStaging.IsAddressable(buffer);
+        if (group.Recv(isAnnounced ? stackalloc byte[1] : TensorMemory.Span<byte>(buffer), stage, tag).Count == 0) return null;
+        if (isAnnounced) backend.Run(TensorCall.Receive(buffer, stage, tag));
+        return buffer;
     }
 }

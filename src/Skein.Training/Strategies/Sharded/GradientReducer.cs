@@ -11,24 +11,33 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class GradientReducer : IDisposable
 {
-    private const int PieceElements = 1 << 20;
+    // On the CPU a piece fits the caches. On an accelerator, each call costs more than its size.
+    private const int PieceElements = 1 << 20, DevicePieceElements = 16 << 20;
 
-    private readonly ProcessGroup group;
+    private readonly TensorBackend backend;
     private readonly Action<TimeSpan> waited;
     private readonly Slot[] slots;
     private readonly long piece;
     private int next;
 
-    /// <param name="group">The ranks.</param>
-    /// <param name="longestShard">Elements of the largest unit's shard.</param>
+    /// <param name="backend">Connects the ranks.</param>
+    /// <param name="units">The units to reduce.</param>
     /// <param name="overlap">Whether reductions run in the background.</param>
     /// <param name="waited">Told how long the caller has waited for other ranks.</param>
-    public GradientReducer(ProcessGroup group, long longestShard, bool overlap, Action<TimeSpan> waited)
+    public GradientReducer(TensorBackend backend, IReadOnlyList<ShardedUnit> units, bool overlap, Action<TimeSpan> waited)
     {
-        this.group = group;
+        this.backend = backend;
         this.waited = waited;
-        piece = Math.Min(longestShard, PieceElements / group.WorldSize);
-        slots = [.. Enumerable.Range(0, overlap ? 2 : 1).Select(_ => new Slot((int)piece * group.WorldSize, (int)piece))];
+        (int ranks, Device device) = (backend.Group.WorldSize, units[0].Parameters[0].Parameter.device);
+        piece = Math.Min(
+            units.Max(static unit => unit.ShardLength), (HostStaging.IsAddressable(device) ? PieceElements : DevicePieceElements) / ranks);
+        // Host staging need not return the gradient of an offloaded shard to the device.
+        Device target = backend is HostBackend ? units[0].Shard.Whole.device : device;
+        slots =
+        [
+            .. Enumerable.Range(0, overlap ? 2 : 1)
+                .Select(_ => new Slot(new(piece * ranks, ScalarType.Float32, device), new(piece, ScalarType.Float32, target))),
+        ];
     }
 
     /// <summary>
@@ -59,12 +68,13 @@ internal sealed class GradientReducer : IDisposable
         next = (next + 1) % slots.Length;
         Finish(slot);
         int length = (int)(to - from);
-        Memory<float> input = slot.InputBuffer.Memory[..(length * group.WorldSize)], output = slot.OutputBuffer.Memory[..length];
-        using (Tensor copy = slot.Input.Host.narrow(0, 0, input.Length)) unit.CopyGradients(copy, from, to);
+        using Tensor input = slot.Input.Flat.narrow(0, 0, length * backend.Group.WorldSize), output = slot.Output.Flat.narrow(0, 0, length);
+        unit.CopyGradients(input, from, to);
         (slot.Unit, slot.From, slot.Length) = (unit, from, length);
         long start = Stopwatch.GetTimestamp();
-        if (slots.Length > 1) slot.Pending = group.ReduceScatterAsync<float>(input, output, ReduceOperation.Average);
-        else group.ReduceScatter<float>(input.Span, output.Span, ReduceOperation.Average);
+        var call = TensorCall.ReduceScatter(input, output, ReduceOperation.Average);
+        if (slots.Length > 1) slot.Pending = backend.Start(call);
+        else backend.Run(call);
         waited(Stopwatch.GetElapsedTime(start));
     }
 
@@ -76,27 +86,15 @@ internal sealed class GradientReducer : IDisposable
         slot.Pending?.Wait();
         slot.Pending = null;
         waited(Stopwatch.GetElapsedTime(start));
-        using Tensor part = slot.Output.Host.narrow(0, 0, slot.Length);
+        using Tensor part = slot.Output.Flat.narrow(0, 0, slot.Length);
         unit.Shard.AddGradient(part, slot.From);
     }
 
-    private sealed class Slot : IDisposable
+    private sealed class Slot(UnitMemory input, UnitMemory output) : IDisposable
     {
-        public Slot(int inputLength, int outputLength)
-        {
-            Input = new UnitMemory(inputLength, ScalarType.Float32);
-            Output = new UnitMemory(outputLength, ScalarType.Float32);
-            InputBuffer = Input.As<float>();
-            OutputBuffer = Output.As<float>();
-        }
+        public UnitMemory Input => input;
 
-        public UnitMemory Input { get; }
-
-        public UnitMemory Output { get; }
-
-        public SharedBuffer<float> InputBuffer { get; }
-
-        public SharedBuffer<float> OutputBuffer { get; }
+        public UnitMemory Output => output;
 
         public ShardedUnit? Unit { get; set; }
 
@@ -104,11 +102,11 @@ internal sealed class GradientReducer : IDisposable
 
         public int Length { get; set; }
 
-        public CollectiveHandle? Pending { get; set; }
+        public ITransfer? Pending { get; set; }
 
         public void Dispose()
         {
-            Pending?.AsTask().ContinueWith(static _ => { }, TaskScheduler.Default).Wait();
+            Pending?.Abandon();
             Input.Dispose();
             Output.Dispose();
         }

@@ -81,16 +81,18 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 
         base.Prepare(model, isChanged);
         bool overlaps = WorldSize > 1 && Overlap.Decide(Group, options.Overlap);
+        Device device = model.parameters().FirstOrDefault()?.device ?? CPU;
+        var backend = TensorBackend.Of(Group, device, TensorCallKind.AllGather, TensorCallKind.ReduceScatter);
         var unitOf = new Dictionary<Parameter, ShardedUnit>(ModelParameters.Identity);
         foreach (UnitPlan planned in UnitPlan.Of(model, options))
         {
-            var unit = new ShardedUnit(Group, planned, options);
+            var unit = new ShardedUnit(backend, planned, options);
             units.Add(unit);
             foreach (NamedParameter entry in planned.Parameters) unitOf[entry.Parameter] = unit;
         }
 
         bool follows = options.Stage != ZeroStage.OptimizerState;
-        passes = new UnitPasses(Group, model, units, follows, overlaps, waited => CommunicationTime += waited)
+        passes = new UnitPasses(backend, model, units, follows, overlaps, waited => CommunicationTime += waited)
         {
             Complete = unit => CompleteGradients?.Invoke(unit.Parameters.Select(static entry => entry.Parameter)) ?? true,
         };
@@ -120,6 +122,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 
         using var noGradient = no_grad();
         foreach (ShardedUnit unit in units) unit.Gather();
+        ConfirmCollectives();
         foreach (ShardedUnit unit in units) unit.IsHeld = true;
         return new Gathering(Group, units);
     }
@@ -217,6 +220,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
                 if (unit != gathered) gathered?.Release();
                 gathered = unit;
                 using (var noGradient = no_grad()) unit.Gather();
+                ConfirmCollectives();
                 yield return (name, parameter);
             }
         }

@@ -13,6 +13,7 @@ namespace Skein.Training;
 internal sealed class ShardedUnit : IDisposable
 {
     private readonly ProcessGroup group;
+    private readonly TensorBackend backend;
     private readonly UnitLayout layout;
     private readonly UnitMemory memory;
     private readonly bool shardIsOwnPart;
@@ -25,16 +26,17 @@ internal sealed class ShardedUnit : IDisposable
     // Views of the memory: this rank's shard, and each parameter's values.
     private Tensor ownPart;
     private Tensor[] values;
-    private CollectiveHandle? gathering;
+    private ITransfer? gathering;
+    private long checkedVersion;
     private bool isProbed;
 
     /// <summary>Takes the parameters' present values, equal on all ranks.</summary>
-    /// <param name="group">The ranks.</param>
+    /// <param name="backend">Connects the ranks.</param>
     /// <param name="plan">What belongs to it.</param>
     /// <param name="options">What is divided.</param>
-    public ShardedUnit(ProcessGroup group, UnitPlan plan, ShardedOptions options)
+    public ShardedUnit(TensorBackend backend, UnitPlan plan, ShardedOptions options)
     {
-        this.group = group;
+        (this.backend, group) = (backend, backend.Group);
         (Name, Modules, Parameters) = plan;
         FreesParameters = options.Stage == ZeroStage.Parameters && Modules.Count > 0;
         layout = new UnitLayout(group, Parameters);
@@ -63,12 +65,13 @@ internal sealed class ShardedUnit : IDisposable
             parameter.set_(value);
         }
 
-        shardIsOwnPart = !FreesParameters && first.dtype == ScalarType.Float32 && !(options.OffloadOptimizer && memory.IsStaged);
+        shardIsOwnPart = !FreesParameters && first.dtype == ScalarType.Float32 && !(options.OffloadOptimizer && memory.IsOnDevice);
         Shard = new UnitShard(layout, Parameters, shardIsOwnPart
-            ? ownPart
+            ? ownPart.alias()
             : ownPart.to(ScalarType.Float32, options.OffloadOptimizer ? CPU : first.device, copy: true));
         LookAtTrained();
         Release();
+        if (FreesParameters && memory.IsOnDevice) checkedVersion = ParameterData.CountWrites(parameters);
     }
 
     /// <summary>For messages.</summary>
@@ -108,8 +111,9 @@ internal sealed class ShardedUnit : IDisposable
     {
         if (IsGathered || gathering is not null) return;
         memory.Populate();
+        if (memory.IsOnDevice) (ownPart, values) = MakeViews();
         FillOwnPart();
-        if (inBackground) gathering = group.AllGatherAsync<byte>(OwnBytes(), memory.Bytes.Memory);
+        if (inBackground) gathering = backend.Start(TensorCall.AllGather(ownPart, memory.Flat));
         else Exchange();
     }
 
@@ -131,7 +135,7 @@ internal sealed class ShardedUnit : IDisposable
         if (gathering is not null) Gather();
         if (!FreesParameters || !IsGathered || IsHeld) return;
         ParameterData.Exchange(parameters, withheld);
-        if (memory.IsStaged) DisposeViews();
+        if (memory.IsOnDevice) DisposeViews();
         memory.Release();
         IsGathered = false;
     }
@@ -143,7 +147,8 @@ internal sealed class ShardedUnit : IDisposable
     {
         for (int i = 0; i < withheld.Length; i++)
         {
-            if (parameter is null || parameter == i) withheld[i].fill_(value);
+            using Tensor element = withheld[i].as_strided([1], [1]);
+            if (parameter is null || parameter == i) element.fill_(value);
         }
 
         isProbed = !float.IsNaN(value) || (isProbed && parameter is not null);
@@ -197,7 +202,7 @@ internal sealed class ShardedUnit : IDisposable
     });
 
     /// <summary>Copies the same range of every rank's shard out of the parameters' gradients, one after the other.</summary>
-    /// <param name="target">[ranks · (end - start)], single precision, on the host.</param>
+    /// <param name="target">[ranks · (end - start)], single precision.</param>
     /// <param name="start">Where the range begins in each shard.</param>
     /// <param name="end">Where it ends.</param>
     public void CopyGradients(Tensor target, long start, long end)
@@ -217,7 +222,7 @@ internal sealed class ShardedUnit : IDisposable
                 using Tensor flat = dense.reshape(-1);
                 using Tensor source = flat.narrow(0, part.From, part.Count);
                 using Tensor place = range.narrow(0, part.Start, part.Count);
-                HostStaging.Download(source, place);
+                place.copy_(source);
             }
 
             Clear(filled, length);
@@ -253,7 +258,7 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>The parameters get memory of their own: with their values, or none where those were divided.</summary>
     public void Dispose()
     {
-        gathering?.AsTask().ContinueWith(static _ => { }, TaskScheduler.Default).Wait();
+        gathering?.Abandon();
         using (var noGradient = no_grad())
         {
             for (int i = 0; i < parameters.Length; i++)
@@ -297,16 +302,14 @@ internal sealed class ShardedUnit : IDisposable
 
     private void Exchange()
     {
-        if (group.WorldSize > 1) group.AllGather<byte>(OwnBytes().Span, memory.Bytes.GetSpan());
+        if (group.WorldSize > 1) backend.Run(TensorCall.AllGather(ownPart, memory.Flat));
         Publish();
     }
 
     private void Publish()
     {
-        memory.Publish();
         if (FreesParameters && !IsGathered)
         {
-            if (memory.IsStaged) (ownPart, values) = MakeViews();
             CheckNothingWritten();
             ParameterData.Exchange(parameters, values);
         }
@@ -316,25 +319,23 @@ internal sealed class ShardedUnit : IDisposable
 
     private void CheckNothingWritten()
     {
-        for (int i = 0; i < withheld.Length && !isProbed; i++)
+        if (isProbed) return;
+        // Reading a device's memory makes the host wait, so it is read only after an in-place operation.
+        long version = memory.IsOnDevice ? ParameterData.CountWrites(parameters) : -1;
+        if (memory.IsOnDevice && version == checkedVersion) return;
+        for (int i = 0; i < withheld.Length; i++)
         {
             if (ParameterData.IsUntouched(withheld[i])) continue;
             throw new InvalidOperationException(
                 $"parameter '{Parameters[i].Name}' was modified while it was sharded: modify parameters only inside a "
                 + $"{nameof(ShardedDataParallel.GatherParameters)}() scope");
         }
+
+        checkedVersion = version;
     }
 
     private void FillOwnPart()
     {
-        if (shardIsOwnPart && !memory.IsStaged) return;
-        using Tensor part = memory.Host.narrow(0, group.Rank * ShardLength, ShardLength);
-        HostStaging.Download(Shard.Whole, part);
-    }
-
-    private Memory<byte> OwnBytes()
-    {
-        int bytes = memory.Bytes.Length / group.WorldSize;
-        return memory.Bytes.Memory.Slice(group.Rank * bytes, bytes);
+        if (!shardIsOwnPart) ownPart.copy_(Shard.Whole);
     }
 }

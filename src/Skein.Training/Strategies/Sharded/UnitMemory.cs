@@ -1,5 +1,4 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives;
 using Skein.Collectives.Memory;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -13,68 +12,42 @@ namespace Skein.Training;
 /// </summary>
 internal sealed unsafe class UnitMemory : IDisposable
 {
+    private readonly Func<Tensor>? allocateOnDevice;
     private readonly nint bytes;
-    private readonly Device? stagedTo;
     private byte* pages;
 
-    /// <param name="length">Elements.</param>
-    /// <param name="type">Their type.</param>
-    /// <param name="device">The model's device; null for host memory only.</param>
-    public UnitMemory(long length, ScalarType type, Device? device = null)
+    public UnitMemory(long length, ScalarType type, Device device)
     {
         bytes = checked((nint)(length * type.ElementSize()));
-        pages = NativePages.Reserve(bytes);
-        Bytes = As<byte>();
-        Host = BorrowedTensor.Create((nint)pages, length, type);
-        stagedTo = device is null || HostStaging.IsAddressable(device) ? null : device;
-        Flat = IsStaged ? AllocateOnDevice() : Host;
+        if (HostStaging.IsAddressable(device)) pages = NativePages.Reserve(bytes);
+        else allocateOnDevice = () => empty(length, type, device).DetachFromDisposeScope();
+        Flat = allocateOnDevice?.Invoke() ?? BorrowedTensor.Create((nint)pages, length, type);
     }
-
-    /// <summary>The buffer through which ranks exchange it.</summary>
-    public SharedBuffer<byte> Bytes { get; }
-
-    /// <summary>The same as a tensor.</summary>
-    public Tensor Host { get; }
 
     /// <summary>The memory that the model's parameters are views of.</summary>
     public Tensor Flat { get; private set; }
 
-    /// <summary>Whether <see cref="Flat"/> is a copy of <see cref="Host"/> on the model's device.</summary>
-    public bool IsStaged => stagedTo is not null;
+    /// <summary>Whether it is an accelerator's, so that <see cref="Populate"/> replaces a released <see cref="Flat"/>.</summary>
+    public bool IsOnDevice => allocateOnDevice is not null;
 
-    /// <summary>The same as elements of another type, valid as long as this.</summary>
-    public SharedBuffer<T> As<T>() where T : unmanaged => new((nint)pages, checked((int)(bytes / sizeof(T))), null);
-
-    /// <summary>Brings what was received to where the model is.</summary>
-    public void Publish()
+    /// <summary>Gets memory that was freed, to be written.</summary>
+    public void Populate()
     {
-        if (!IsStaged) return;
-        if (Flat.IsInvalid) Flat = AllocateOnDevice();
-        HostStaging.Upload(Host, Flat);
-        NativePages.Release(pages, bytes);
+        if (allocateOnDevice is null) NativePages.Populate(pages, bytes);
+        else if (Flat.IsInvalid) Flat = allocateOnDevice();
     }
 
-    /// <summary>Gets pages that were freed, to be written.</summary>
-    public void Populate() => NativePages.Populate(pages, bytes);
-
-    /// <summary>
-    /// Frees the memory until it is written again; tensors over it must not be read in between. If it is staged, the next
-    /// <see cref="Publish"/> replaces <see cref="Flat"/>.
-    /// </summary>
+    /// <summary>Frees the memory until it is written again; tensors over it must not be read in between.</summary>
     public void Release()
     {
-        NativePages.Release(pages, bytes);
-        if (IsStaged) Flat.Dispose();
+        if (IsOnDevice) Flat.Dispose();
+        else NativePages.Release(pages, bytes);
     }
 
     public void Dispose()
     {
-        if (pages is null) return;
-        if (IsStaged) Flat.Dispose();
-        Host.Dispose();
+        Flat.Dispose();
         NativeMemory.AlignedFree(pages);
         pages = null;
     }
-
-    private Tensor AllocateOnDevice() => empty(Host.shape, Host.dtype, stagedTo).DetachFromDisposeScope();
 }

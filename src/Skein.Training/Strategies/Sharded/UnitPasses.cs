@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using Skein.Collectives;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -22,14 +21,14 @@ internal sealed class UnitPasses : IDisposable
     private readonly BackwardFailure failure = new();
     private int paused;
 
-    /// <param name="group">The ranks.</param>
+    /// <param name="backend">Connects the ranks.</param>
     /// <param name="model">The model, whose modules are called from now on.</param>
     /// <param name="units">Its units.</param>
     /// <param name="follows">Whether anything happens within a pass; if not, all does at its end.</param>
     /// <param name="overlaps">Whether ranks exchange values and gradients while they compute.</param>
     /// <param name="waited">Told how long this rank has waited for others.</param>
     public UnitPasses(
-        ProcessGroup group, nn.Module model, IReadOnlyList<ShardedUnit> units, bool follows, bool overlaps, Action<TimeSpan> waited)
+        TensorBackend backend, nn.Module model, IReadOnlyList<ShardedUnit> units, bool follows, bool overlaps, Action<TimeSpan> waited)
     {
         this.waited = waited;
         this.overlaps = overlaps;
@@ -41,7 +40,7 @@ internal sealed class UnitPasses : IDisposable
                 .OrderBy(use => Array.IndexOf(order, use.module)),
         ];
         unhook = [.. uses.Select((use, index) => Hook(index, use.Visit, use.Module, model))];
-        reducer = new GradientReducer(group, units.Max(static unit => unit.ShardLength), overlaps, waited);
+        reducer = new GradientReducer(backend, units, overlaps, waited);
     }
 
     /// <summary>Told before a unit is reduced; where it says no, that is left to a later call.</summary>

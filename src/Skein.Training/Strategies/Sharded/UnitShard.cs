@@ -57,17 +57,13 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         using Tensor place = gradient!.narrow(0, start, part.numel());
         if (isFirstReduction)
         {
-            HostStaging.Upload(part, place);
+            place.copy_(part);
+            return;
         }
-        else if (HostStaging.IsAddressable(place))
-        {
-            place.add_(part);
-        }
-        else
-        {
-            using Tensor there = HostStaging.ToDevice(part, place.device);
-            place.add_(there);
-        }
+
+        // An offloaded shard is on the CPU.
+        using Tensor? moved = part.device_index == place.device_index ? null : part.to(place.device, copy: true);
+        place.add_(moved ?? part);
     }
 
     /// <summary>The parts of the gradient by the parameter that they belong to.</summary>

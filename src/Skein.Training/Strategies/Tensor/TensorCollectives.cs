@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using System.Runtime.CompilerServices;
 using Skein.Collectives;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -6,12 +7,13 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Collectives whose arguments are tensors of any device: they pass through one piece of host memory that the ranks share. Every rank
+/// Collectives on activations of any layout and device. On the CPU they pass through one piece of memory that the ranks share. Every rank
 /// calls them in the same order, with tensors of the same shape and type but for what is said. Not thread-safe.
 /// </summary>
-internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
+internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
 {
     private SharedBuffer<byte>? staging;
+    private TensorBackend? backend;
 
     public int Rank => group.Rank;
 
@@ -24,29 +26,16 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
     public Tensor AllReduce(Tensor input)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor sum = Stage(scope, input.numel(), input.dtype).view(input.shape);
-        HostStaging.Download(input, sum);
-        Reduce(sum, ReduceOperation.Sum);
-        Tensor result = empty(input.shape, input.dtype, input.device);
-        HostStaging.Upload(sum, result);
-        return result.MoveToOuterDisposeScope();
+        Tensor sum = Stage(scope, input.numel(), input).view(input.shape);
+        sum.copy_(input);
+        Run(TensorCall.AllReduce(sum));
+        // Autograd refuses in-place changes of a view that a custom function has returned.
+        return (HostStaging.IsAddressable(input) ? sum.clone() : sum.detach()).MoveToOuterDisposeScope();
     }
 
     /// <summary>The same in place, of contiguous memory.</summary>
-    public void AllReduceInPlace(Tensor tensor, ReduceOperation operation = ReduceOperation.Sum)
-    {
-        if (HostStaging.IsAddressable(tensor))
-        {
-            Reduce(tensor, operation);
-            return;
-        }
-
-        using DisposeScope scope = NewDisposeScope();
-        Tensor host = Stage(scope, tensor.numel(), tensor.dtype).view(tensor.shape);
-        HostStaging.Download(tensor, host);
-        Reduce(host, operation);
-        HostStaging.Upload(host, tensor);
-    }
+    public void AllReduceInPlace(Tensor tensor, ReduceOperation operation = ReduceOperation.Sum) =>
+        Run(TensorCall.AllReduce(tensor, operation));
 
     /// <summary>
     /// The ranks' parts one after the other along a dimension, whose whole length is <paramref name="length"/>: where it does not
@@ -58,25 +47,24 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
         long[] shape = part.shape;
         dimension = dimension < 0 ? dimension + shape.Length : dimension;
         long others = part.numel() / shape[dimension];
-        var counts = new int[WorldSize];
-        for (int rank = 0; rank < counts.Length; rank++)
-        {
-            counts[rank] = checked((int)(others * EvenParts.Length(length, counts.Length, rank) * part.ElementSize));
-        }
-
-        Tensor host = HostStaging.ToHost(part);
-        Tensor all = Stage(scope, others * length, part.dtype);
-        Measure(() => group.AllGather(Span<byte>(host), Span<byte>(all), counts));
+        // NCCL gathers only equal parts, so on a device each part has the room of the first, which is the longest.
+        bool isPadded = !HostStaging.IsAddressable(part);
+        long[] rooms =
+            [.. Enumerable.Range(0, WorldSize).Select(rank => others * EvenParts.Length(length, WorldSize, isPadded ? 0 : rank))];
+        Tensor all = Stage(scope, rooms.Sum(), part);
+        Tensor own = isPadded ? all.narrow(0, Rank * rooms[0], rooms[0]) : part.detach().contiguous();
+        if (isPadded) own.narrow(0, 0, part.numel()).view(shape).copy_(part.detach());
+        Run(TensorCall.AllGather(own, all) with { Counts = isPadded ? null : [.. rooms.Select(room => (int)(room * part.ElementSize))] });
         var parts = new Tensor[WorldSize];
         long start = 0;
         for (int rank = 0; rank < parts.Length; rank++)
         {
             shape[dimension] = EvenParts.Length(length, parts.Length, rank);
             parts[rank] = all.narrow(0, start, others * shape[dimension]).view(shape);
-            start += others * shape[dimension];
+            start += rooms[rank];
         }
 
-        return HostStaging.ToDevice(cat(parts, dimension), part.device).MoveToOuterDisposeScope();
+        return cat(parts, dimension).MoveToOuterDisposeScope();
     }
 
     /// <summary>This rank's part, along a dimension that divides by the number of ranks, of the sum over the ranks.</summary>
@@ -87,21 +75,11 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
         long outer = shape.Take((int)dimension).Aggregate(1L, static (product, size) => product * size);
         shape[dimension] /= WorldSize;
         // Each rank's part in one piece.
-        Tensor parts = Stage(scope, input.numel(), input.dtype);
-        HostStaging.Download(input.reshape(outer, WorldSize, -1).transpose(0, 1), parts.view(WorldSize, outer, -1));
-        Tensor sum = empty(shape, input.dtype);
-        Measure(() =>
-        {
-            switch (input.dtype)
-            {
-                case ScalarType.Float32: group.ReduceScatter(Span<float>(parts), Span<float>(sum)); break;
-                case ScalarType.Float64: group.ReduceScatter(Span<double>(parts), Span<double>(sum)); break;
-                case ScalarType.Float16: group.ReduceScatter(Span<Half>(parts), Span<Half>(sum)); break;
-                case ScalarType.BFloat16: group.ReduceScatter(Span<Collectives.BFloat16>(parts), Span<Collectives.BFloat16>(sum)); break;
-                default: throw Unsupported(input.dtype);
-            }
-        });
-        return HostStaging.ToDevice(sum, input.device).MoveToOuterDisposeScope();
+        Tensor parts = Stage(scope, input.numel(), input);
+        parts.view(WorldSize, outer, -1).copy_(input.reshape(outer, WorldSize, -1).transpose(0, 1));
+        Tensor sum = empty(shape, input.dtype, input.device);
+        Run(TensorCall.ReduceScatter(parts, sum));
+        return sum.MoveToOuterDisposeScope();
     }
 
     /// <summary>This rank's part of a tensor along a dimension, a view.</summary>
@@ -117,19 +95,19 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
         staging = null;
     }
 
-    private void Reduce(Tensor memory, ReduceOperation operation) => Measure(() => ProcessGroupExtensions.Reduce(group, memory, operation));
-
-    private void Measure(Action collective)
+    private void Run(in TensorCall call, [CallerLineNumber] int line = 0)
     {
+        backend ??= TensorBackend.Of(group, call.Input.device, TensorCallKind.AllGather, TensorCallKind.ReduceScatter);
         long start = Stopwatch.GetTimestamp();
-        collective();
+        backend.Run(call, line: line);
         Time += Stopwatch.GetElapsedTime(start);
     }
 
-    // Its memory is the next collective's: nothing of it may be returned.
-    private Tensor Stage(DisposeScope scope, long elements, ScalarType type)
+    // On the CPU, its memory is the next collective's: nothing of it may be returned.
+    private Tensor Stage(DisposeScope scope, long elements, Tensor like)
     {
-        long bytes = elements * type.ElementSize();
+        if (!HostStaging.IsAddressable(like)) return empty(elements, like.dtype, like.device);
+        long bytes = elements * like.ElementSize;
         if (bytes > int.MaxValue)
         {
             throw new NotSupportedException(
@@ -143,16 +121,8 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
             staging = group.AllocateShared<byte>(longer);
         }
 
-        Tensor view = BorrowedTensor.Create(staging.Pointer, elements, type);
+        Tensor view = BorrowedTensor.Create(staging.Pointer, elements, like.dtype);
         scope.Attach(view);
         return view;
     }
-
-    private static Span<T> Span<T>(Tensor tensor) where T : unmanaged =>
-        new((void*)HostStaging.Address(tensor), checked((int)(tensor.numel() * tensor.ElementSize / sizeof(T))));
-
-    private static NotSupportedException Unsupported(ScalarType type) =>
-        new(
-            $"tensor parallelism cannot all-reduce tensors of {type}, only Float32, Float64, Float16 and BFloat16: convert the model with "
-            + "model.to(ScalarType.Float32)");
 }

@@ -185,7 +185,12 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
     }
 
     /// <inheritdoc/>
-    protected internal override void Sum(Span<double> values) => Inner.Sum(values);
+    protected internal override void Sum(Span<double> values)
+    {
+        // The values may come from this group's collectives, and nothing else here would notice an aborted one.
+        ConfirmCollectives();
+        Inner.Sum(values);
+    }
 
     IEnumerable<(string Name, Tensor Value)> IModelLayout.Parameters(nn.Module model)
     {
@@ -199,6 +204,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
 
             using Tensor part = value.detach();
             using Tensor whole = collectives.AllGather(part, division.Dimension, division.Length);
+            ConfirmCollectives();
             yield return (name, whole);
         }
     }

@@ -1,0 +1,47 @@
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+
+namespace Skein.Jobs;
+
+/// <summary>Reads <c>--backend</c>, and checks it against the job's other options.</summary>
+internal static class BackendSettings
+{
+    private const string Variable = "SKEIN_BACKEND";
+
+    public static CollectiveBackend Read(JobSpec spec) =>
+        (spec.Backend ?? Environment.GetEnvironmentVariable(Variable)) == "nccl" ? CollectiveBackend.Nccl : CollectiveBackend.Host;
+
+    /// <exception cref="UsageException">The job asks for NCCL, but cannot use it.</exception>
+    public static void Check(TrainOptions job)
+    {
+        JobSpec spec = job.Spec;
+        if (Read(spec) == CollectiveBackend.Host) return;
+        string? conflict =
+            LauncherEnvironment.ReadEncryption() ? "does not encrypt its traffic, but the job is encrypted: set SKEIN_ENCRYPTION=off"
+            : job.Device != "cuda" ? "needs GPUs: add --device cuda"
+            : !job.StrategyKind.Accepts("--backend") ? $"needs another strategy: use --strategy {StrategyTable.TakersOf("--backend")}"
+            : job.Compression is not null ? "cannot send compressed gradients: remove --compression"
+            : spec.BackupWorkers > 0 ? "waits for every worker: remove --backup-workers"
+            : null;
+        if (conflict is null) return;
+        throw new UsageException($"{(spec.Backend is null ? $"{Variable}=nccl" : "--backend nccl")} {conflict}, or pass --backend host");
+    }
+
+    /// <summary>Names the settings that NCCL leaves without their usual effect, once per job.</summary>
+    public static void ReportUnused(JobSpec spec, StrategyKind strategy)
+    {
+        if (Read(spec) == CollectiveBackend.Host) return;
+        if (strategy.Flag == Strategies.Single)
+        {
+            NoticeLog.Raise(NoticeCode.UnusedOption, "--backend nccl has no effect with one worker");
+            return;
+        }
+
+        string[] options = ["--transport", "--algorithm"], variables = ["SKEIN_EMULATE_BANDWIDTH", "SKEIN_EMULATE_LATENCY"];
+        IEnumerable<string> emulated = variables.Where(static name => Environment.GetEnvironmentVariable(name) is { Length: > 0 });
+        foreach (string setting in options.Where(spec.Has).Concat(emulated))
+        {
+            NoticeLog.Raise(NoticeCode.UnusedOption, $"{setting} has no effect on the tensors that --backend nccl sends");
+        }
+    }
+}

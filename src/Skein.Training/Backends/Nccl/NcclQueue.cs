@@ -1,0 +1,227 @@
+using System.Diagnostics;
+using System.Runtime.CompilerServices;
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+
+namespace Skein.Training;
+
+/// <summary>
+/// The NCCL calls of one rank, and the watchdog that aborts them. All communicators of the rank share one stream, because NCCL can deadlock
+/// unless their kernels run in one order. Apart from the watchdog, one thread at a time uses it.
+/// </summary>
+internal sealed class NcclQueue : IDisposable
+{
+    private static readonly ConditionalWeakTable<Job, NcclQueue> Queues = [];
+    private static readonly TimeSpan WatchInterval = TimeSpan.FromMilliseconds(100), Grace = TimeSpan.FromSeconds(2);
+
+    private readonly Job job;
+    private readonly CudaStream stream;
+    private readonly CudaEvent inputsReady;
+    private readonly Thread watchdog;
+    private readonly ManualResetEventSlim closed = new();
+
+    // NCCL allows one call at a time on a device, including the abort.
+    private readonly Lock calling = new();
+    private volatile nint[] communicators = [];
+    private volatile bool isAborted;
+    private int users;
+
+    // Never held during a call that can block.
+    private readonly Lock gate = new();
+    private readonly Queue<NcclTransfer> pending = new();
+
+    private NcclQueue(Job job, int device)
+    {
+        this.job = job;
+        stream = CudaStream.Rent(device);
+        inputsReady = new CudaEvent(device);
+        watchdog = new Thread(Watch) { Name = "skein nccl watchdog", IsBackground = true };
+        watchdog.Start();
+    }
+
+    /// <summary>Holds up the two streams at every call of this process, to test that results do not depend on their timing.</summary>
+    public static (TimeSpan Compute, TimeSpan Nccl) Delays { get; set; }
+
+    public int Device => stream.Device;
+
+    /// <summary>Returns the queue of a job, which lives until every caller has disposed it.</summary>
+    public static NcclQueue Acquire(Job job, int device)
+    {
+        NcclQueue queue = Queues.GetValue(job, _ => new NcclQueue(job, device));
+        queue.users++;
+        return queue;
+    }
+
+    /// <summary>Creates a communicator. Collective.</summary>
+    public unsafe nint Connect(ProcessGroup group, Nccl.UniqueId id)
+    {
+        Enqueue(new NcclTransfer(group, Device, null), _ =>
+        {
+            nint created = 0;
+            int result = Nccl.CommInit(&created, group.WorldSize, id, group.Rank);
+            if (created != 0) communicators = [.. communicators, created];
+            return result;
+        });
+        return communicators[^1];
+    }
+
+    /// <summary>Enqueues a call after the operators on the compute stream. <paramref name="call"/> gets the stream to use.</summary>
+    /// <exception cref="SkeinException">The call or the job has failed.</exception>
+    public void Enqueue(NcclTransfer transfer, Func<nint, int> call)
+    {
+        RetireCompleted();
+        var compute = CudaStream.Current(Device);
+        inputsReady.Record(compute);
+        stream.Wait(inputsReady);
+        compute.Delay(Delays.Compute);
+        stream.Delay(Delays.Nccl);
+        lock (gate) pending.Enqueue(transfer);
+        try
+        {
+            // A nonblocking communicator may enqueue its kernel later, and the event must come after that kernel.
+            int result = Call(call);
+            for (SpinWait spin = default; result == Nccl.InProgress; spin.SpinOnce(sleep1Threshold: 1000)) result = Call(_ => State());
+            if (result != Nccl.Success) throw job.Fail(ErrorOf(transfer, result));
+        }
+        finally
+        {
+            var done = new CudaEvent(Device);
+            done.Record(stream);
+            lock (gate) transfer.Done = done;
+        }
+    }
+
+    /// <summary>Blocks the host until every call has ended or was aborted.</summary>
+    public void Drain()
+    {
+        pending.LastOrDefault()?.Done?.Synchronize();
+        RetireCompleted();
+    }
+
+    /// <summary>Frees a communicator. Unlike <c>ncclCommDestroy</c>, an abort cannot wait for a lost peer.</summary>
+    public void Disconnect(nint communicator)
+    {
+        try
+        {
+            // Peers may never match the calls of a rank that leaves after an error of its own.
+            if (job.ReasonOf(job.Rank).Length > 0 && FirstUnfinished() is not null) Abort();
+            Drain();
+            lock (calling)
+            {
+                if (!isAborted) Nccl.CommAbort([communicator]);
+                communicators = [.. communicators.Except([communicator])];
+            }
+        }
+        catch (InvalidOperationException error)
+        {
+            // After a device error, every CUDA call fails. The group must still be disposed.
+            job.Fail(error);
+        }
+    }
+
+    public void Dispose()
+    {
+        if (--users > 0) return;
+        Queues.Remove(job);
+        closed.Set();
+        if (!watchdog.Join(job.Options.Timeout)) return;
+        Abort();
+        while (pending.TryDequeue(out NcclTransfer? transfer)) transfer.Retire();
+        inputsReady.Dispose();
+        stream.Return();
+        closed.Dispose();
+    }
+
+    private int Call(Func<nint, int> call)
+    {
+        job.ThrowIfFailed();
+        lock (calling)
+        {
+            if (!isAborted) return call(stream.Handle);
+        }
+
+        throw job.Fail(new JobAbortedException($"rank {job.Rank} has aborted its NCCL communicators{job.ReasonOf(job.Rank)}"));
+    }
+
+    private int State() => communicators.Select(Nccl.CommState).FirstOrDefault(static state => state != Nccl.Success);
+
+    private void RetireCompleted()
+    {
+        while (pending.TryPeek(out NcclTransfer? first) && first.Done is { IsComplete: true })
+        {
+            lock (gate) pending.Dequeue();
+            first.Retire();
+        }
+    }
+
+    private NcclTransfer? FirstUnfinished()
+    {
+        lock (gate) return pending.FirstOrDefault(static transfer => transfer.Done is not { IsComplete: true });
+    }
+
+    // A lost peer often shows as a network error first. An elastic job recovers only if it is reported as the loss that it is.
+    private SkeinException ErrorOf(NcclTransfer transfer, int result)
+    {
+        string error = Nccl.Describe(result);
+        return job.AwaitFailure(job.Rank) ?? Departure(transfer) ?? (SkeinException)new JobAbortedException(
+            $"{transfer} failed on rank {job.Rank} (cuda:{Device}) with {error}; give each rank its own GPU, set NCCL_DEBUG=WARN for "
+            + "details, or use the host backend");
+    }
+
+    private PeerLostException? Departure(NcclTransfer transfer) => transfer.Peers
+        .Where(peer => job.StateOf(peer) == PeerState.Left)
+        .Select(peer => new PeerLostException(
+            $"rank {peer} left the job while rank {job.Rank} waited for it in {transfer}{job.ReasonOf(peer)}"))
+        .FirstOrDefault();
+
+    private void Watch()
+    {
+        (NcclTransfer? Transfer, long Since) oldest = default;
+        try
+        {
+            while (!closed.Wait(WatchInterval))
+            {
+                job.ThrowIfFailed();
+                if (FirstUnfinished() is not { } transfer) continue;
+                if (transfer != oldest.Transfer) oldest = (transfer, Stopwatch.GetTimestamp());
+                Check(transfer, Stopwatch.GetElapsedTime(oldest.Since));
+            }
+        }
+        catch (Exception error) when (error is SkeinException or InvalidOperationException)
+        {
+            // In this order: a thread that the abort releases must find that the job has failed.
+            job.Fail(error);
+            Abort();
+        }
+    }
+
+    private void Check(NcclTransfer transfer, TimeSpan waited)
+    {
+        if (calling.TryEnter())
+        {
+            int state = isAborted ? Nccl.Success : State();
+            calling.Exit();
+            if (state is not (Nccl.Success or Nccl.InProgress)) throw ErrorOf(transfer, state);
+        }
+
+        if (waited > Grace && Departure(transfer) is { } departure) throw departure;
+        if (waited <= job.Options.Timeout) return;
+        throw new CollectiveTimeoutException(
+            $"rank {job.Rank} waited {waited.TotalSeconds:F0} s for rank {string.Join(", ", transfer.Peers)} in {transfer}; see their "
+            + "logs, or raise SKEIN_TIMEOUT_SECONDS");
+    }
+
+    private void Abort()
+    {
+        // Even a nonblocking call can be stuck in CUDA, behind a kernel that waits for a lost peer. Only the abort releases it.
+        bool isAlone = calling.TryEnter(5 * Grace);
+        try
+        {
+            if (!Interlocked.Exchange(ref isAborted, true)) Nccl.CommAbort(communicators);
+        }
+        finally
+        {
+            if (isAlone) calling.Exit();
+        }
+    }
+}

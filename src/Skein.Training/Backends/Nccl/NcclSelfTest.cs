@@ -1,0 +1,47 @@
+using Skein.Collectives;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>Compares a call through NCCL with the same call through host memory.</summary>
+internal static class NcclSelfTest
+{
+    // Elements for each rank. An odd number also tests unaligned parts.
+    private const int Length = 1021;
+
+    /// <summary>Tests one kind of call. Messages pass around the ring of ranks. Collective.</summary>
+    /// <exception cref="InvalidOperationException">The results differ on some rank. Thrown on all ranks.</exception>
+    public static void Run(TensorBackend nccl, Device device, TensorCallKind kind, ScalarType type)
+    {
+        ProcessGroup group = nccl.Group;
+        double[] expected = Result(new HostBackend(group), CPU, kind, type), actual = Result(nccl, device, kind, type);
+        int index = expected.AsSpan().CommonPrefixLength(actual);
+        string? own = index == expected.Length ? null
+            : $"{kind} of {type} gave {actual[index]} at element {index} on rank {group.Job.Rank}, but host staging gave {expected[index]}";
+        if (group.GatherObjects(own).OfType<string>().FirstOrDefault() is not { } difference) return;
+        throw new InvalidOperationException($"the NCCL self-test failed: {difference}; try NCCL_P2P_DISABLE=1, or use the host backend");
+    }
+
+    private static double[] Result(TensorBackend backend, Device device, TensorCallKind kind, ScalarType type)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        (int rank, int ranks) = (backend.Group.Rank, backend.Group.WorldSize);
+        var random = new Random(rank);
+        Tensor whole = Draw(ranks * Length), part = Draw(Length);
+        TensorCall call = kind switch
+        {
+            TensorCallKind.AllReduce => TensorCall.AllReduce(whole),
+            TensorCallKind.AllGather => TensorCall.AllGather(part, whole),
+            TensorCallKind.ReduceScatter => TensorCall.ReduceScatter(whole, part),
+            _ => TensorCall.Receive(Draw(Length), (rank + ranks - 1) % ranks, 0),
+        };
+        if (call.Peer is not null && rank == 0) backend.Run(TensorCall.Send(part, 1, 0));
+        backend.Run(call);
+        if (call.Peer is not null && rank > 0) backend.Run(TensorCall.Send(part, (rank + 1) % ranks, 0));
+        return [.. call.Output.cpu().to(float64).data<double>()];
+
+        // Small whole numbers, whose sum is exact in any order.
+        Tensor Draw(int count) => tensor(random.GetItems<float>([-3, -2, -1, 1, 2, 3], count)).to(type).to(device);
+    }
+}

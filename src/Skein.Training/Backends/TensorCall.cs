@@ -1,0 +1,47 @@
+using Skein.Collectives;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>The operations of a <see cref="TensorBackend"/>.</summary>
+internal enum TensorCallKind
+{
+    AllReduce,
+    AllGather,
+    ReduceScatter,
+    Send,
+    Receive,
+}
+
+/// <summary>A collective or a message, on contiguous tensors that require no gradient.</summary>
+internal readonly record struct TensorCall(TensorCallKind Kind, Tensor Input, Tensor Output)
+{
+    public ReduceOperation Operation { get; private init; }
+
+    /// <summary>Whether the call computes with the elements. Other calls only move bytes.</summary>
+    public bool Reduces => Kind is TensorCallKind.AllReduce or TensorCallKind.ReduceScatter;
+
+    /// <summary>The other rank of a message; null for a collective.</summary>
+    public int? Peer { get; private init; }
+
+    /// <summary>Tells messages apart, unless the backend <see cref="TensorBackend.MatchesByOrder"/>.</summary>
+    public int Tag { get; private init; }
+
+    /// <summary>The bytes of each rank's part in an all-gather of unequal parts, which must be in host memory; otherwise null.</summary>
+    public int[]? Counts { get; init; }
+
+    /// <summary>Reduces a tensor in place. The result is bitwise equal on all ranks.</summary>
+    public static TensorCall AllReduce(Tensor tensor, ReduceOperation operation = ReduceOperation.Sum) =>
+        new(TensorCallKind.AllReduce, tensor, tensor) { Operation = operation };
+
+    /// <summary>Concatenates the ranks' parts. <paramref name="part"/> may be this rank's slice of <paramref name="whole"/>.</summary>
+    public static TensorCall AllGather(Tensor part, Tensor whole) => new(TensorCallKind.AllGather, part, whole);
+
+    /// <summary>Gives each rank its equal part of the reduction. It may overwrite <paramref name="whole"/>.</summary>
+    public static TensorCall ReduceScatter(Tensor whole, Tensor part, ReduceOperation operation = ReduceOperation.Sum) =>
+        new(TensorCallKind.ReduceScatter, whole, part) { Operation = operation };
+
+    public static TensorCall Send(Tensor tensor, int peer, int tag) => new(TensorCallKind.Send, tensor, tensor) { Peer = peer, Tag = tag };
+
+    public static TensorCall Receive(Tensor tensor, int peer, int tag) => Send(tensor, peer, tag) with { Kind = TensorCallKind.Receive };
+}

@@ -1,0 +1,51 @@
+using Skein.Collectives;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>A bucket on an accelerator. Its flags and scalars stay on the host, so that reading them never waits for the device.</summary>
+internal sealed class DeviceBucket : GradientBucket
+{
+    private readonly TensorBackend backend;
+    private readonly Tensor gradients;
+    private readonly float[] tail;
+    private ITransfer? pending;
+    private CollectiveHandle? pendingTail;
+
+    public DeviceBucket(ProcessGroup group, IReadOnlyList<NamedParameter> parameters) : base(parameters, padded: true)
+    {
+        Tensor first = parameters[0].Parameter;
+        backend = TensorBackend.Of(group, first.device);
+        gradients = zeros(FlagsOffset, first.dtype, first.device).DetachFromDisposeScope();
+        tail = new float[parameters.Count + Scalars];
+        PlaceSlots(gradients);
+    }
+
+    public override bool CarriesScalars => true;
+
+    private protected override float this[long index]
+    {
+        get => tail[index - FlagsOffset];
+        set => tail[index - FlagsOffset] = value;
+    }
+
+    // Always in the background: the device can fill the next bucket meanwhile.
+    public override void AllReduce(bool inBackground)
+    {
+        pending = backend.Start(TensorCall.AllReduce(gradients, ReduceOperation.Average));
+        pendingTail = backend.Group.AllReduceAsync(tail.AsMemory(), ReduceOperation.Average);
+    }
+
+    public override void Wait()
+    {
+        pending!.Wait();
+        pending = null;
+        pendingTail!.Wait();
+    }
+
+    public override void Dispose()
+    {
+        base.Dispose();
+        gradients.Dispose();
+    }
+}
