@@ -33,18 +33,26 @@ internal static class DoctorCommand
     private static readonly Option<bool> Fix = NewOption.Flag("--fix", "Download LibTorch into the package cache first, if it is missing");
 
     public static Command Create() => NewCommand.Of(
-        "doctor", "Check this machine's setup and explain how to fix any problems", [MeshChecks.Mesh, Fix], RunAsync);
+        "doctor", "Check this machine's setup and explain how to fix any problems",
+        [MeshChecks.Mesh, GpuChecks.Device, GpuChecks.Workers, GpuChecks.Job, Fix], RunAsync);
 
     private static async Task<int> RunAsync(ParseResult parsed, CancellationToken cancellationToken)
     {
+        if (parsed.GetValue(GpuChecks.Job) is { } job)
+        {
+            await LibTorchFetch.EnsureLoadedAsync();
+            return await new GpuWorker().RunAsync(job);
+        }
+
+        var gpus = GpuChecks.Of(parsed, cancellationToken);
         if (parsed.GetValue(Fix)) await LibTorchFetch.EnsureLoadedAsync();
         var json = parsed.GetValue(CommonOptions.Json);
         var output = json ? Console.Error : Console.Out;
         var findings = new List<Finding>();
         var mesh = parsed.GetValue(MeshChecks.Mesh) is { } text ? Usage.Of(() => MeshChecks.Read(text)) : null;
-        foreach (var check in mesh is null ? Checks : Checks.Append(() => MeshChecks.Try(mesh)))
+        var machine = mesh is null ? Checks : Checks.Append(() => MeshChecks.Try(mesh));
+        foreach (var finding in machine.Select(check => check()).OfType<Finding>().Concat(gpus))
         {
-            if (check() is not { } finding) continue;
             findings.Add(finding);
             output.WriteLine(
                 $"{Label(finding.Status),-18} {finding.Name,-14} {finding.Detail.Replace("\n", $"\n{"",-33} ", StringComparison.Ordinal)}");

@@ -1,0 +1,52 @@
+using System.Text.Json;
+
+namespace Skein.EndToEnd.Platforms;
+
+/// <summary>The commands that use NCCL, with a process for each GPU. Only <c>./test gpu</c> runs this class.</summary>
+[Trait("Device", "Gpu")]
+public sealed class NcclCommandTests : IDisposable
+{
+    private readonly string folder;
+
+    public NcclCommandTests()
+    {
+        Assert.SkipUnless(Environment.GetEnvironmentVariable("SKEIN_TEST_DEVICE") == "cuda", "./test gpu runs this class");
+        folder = Directory.CreateTempSubdirectory("skein-nccl-").FullName;
+    }
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task Backend_nccl_has_the_loss_of_host_staging_and_keeps_gradients_off_the_transport()
+    {
+        JsonElement host = await TrainAsync("host"), nccl = await TrainAsync("nccl");
+        Assert.Equal(host.GetProperty("test_loss").GetDouble(), nccl.GetProperty("test_loss").GetDouble(), 1e-4);
+        Assert.InRange(nccl.GetProperty("bytes_sent_per_worker").GetDouble(), 1, host.GetProperty("bytes_sent_per_worker").GetDouble() / 5);
+
+        Task<JsonElement> TrainAsync(string backend) => JsonAsync(
+            "train", "digits", "--max-steps", "20", "--backend", backend, "--run-dir", Path.Combine(folder, backend));
+    }
+
+    // It kills and freezes real processes, and restarts one in an elastic job.
+    [Fact]
+    public async Task Doctor_passes_every_check_of_the_gpus()
+    {
+        string[] expected =
+        [
+            "gpu-devices", "gpu-training", "gpu-memory", "nccl", "nccl-training", "nccl-repeat", "nccl-streams", "nccl-memory", "nccl-kill",
+            "nccl-freeze", "nccl-elastic", "gpu-speed",
+        ];
+        JsonElement[] checks = [.. (await JsonAsync("doctor")).GetProperty("checks").EnumerateArray().TakeLast(expected.Length)];
+        Assert.Equal(expected, checks.Select(static check => $"{check.GetProperty("name")}"));
+        Assert.All(checks, static check => Assert.Equal("ok", check.GetProperty("status").GetString()));
+        Assert.All(checks[8..10], static check => Assert.Contains("rank 1", check.GetProperty("detail").GetString()));
+    }
+
+    private static async Task<JsonElement> JsonAsync(params string[] command)
+    {
+        await using var process = SkeinProcess.Start(
+            [("SKEIN_TIMEOUT_SECONDS", null)], [.. command, "--device", "cuda", "--workers", "2", "--json"]);
+        await process.ExitAsync(TimeSpan.FromMinutes(10));
+        return await TrainingResult.OfAsync(process);
+    }
+}
