@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [lint, quick, training, tasks, faults, clusters, packages, platforms]
+        part: [lint, quick, training, tasks, faults, clusters, packages, platforms, gpu]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     # .ci/run installs Debian packages, and some tests create network and mount namespaces.

@@ -5,7 +5,7 @@ namespace Skein.Checkout;
 /// <summary>Provides the devices of <c>./test gpu</c>: real ones through a CUDA build of LibTorch, or else simulated ones.</summary>
 internal static class TestGpus
 {
-    private const string Variable = "SKEIN_LIBTORCH", Package = "libtorch-cpu-linux-x64", Source = "tests/simulated-gpu.cpp";
+    private const string Variable = "SKEIN_LIBTORCH", Package = "libtorch-cpu-linux-x64";
 
     /// <summary>Returns the environment variables that make the tests use GPUs.</summary>
     public static string[] Prepare()
@@ -18,14 +18,18 @@ internal static class TestGpus
         }
 
         Console.WriteLine($"Testing on simulated GPUs. To test real ones, set {Variable} to the folder of a CUDA build of LibTorch.");
-        return [Device, $"{Variable}={BuildSimulation()}"];
+        string folder = BuildSimulation();
+        // On the library path, so that a CUDA toolkit of this machine does not replace the simulated libraries.
+        string path = $"{folder}:{Environment.GetEnvironmentVariable("LD_LIBRARY_PATH")}".TrimEnd(':');
+        return [Device, $"{Variable}={folder}", $"LD_LIBRARY_PATH={path}"];
     }
 
-    /// <summary>Returns a folder that looks like a CUDA build: links to the CPU build, and the simulation as its CUDA library.</summary>
+    /// <summary>Returns a folder that looks like a CUDA build: links to the CPU build, and the simulated CUDA libraries.</summary>
     private static string BuildSimulation()
     {
         string headers = Repository.PathOf("artifacts/tools/include"), folder = Repository.PathOf("artifacts/simulated-gpu");
-        if (!Directory.Exists(Path.Combine(headers, "ATen")))
+        string nccl = Repository.PathOf("artifacts/nccl/include"), cuda = Repository.PathOf("artifacts/nccl/targets/x86_64-linux/include");
+        if (!Directory.Exists(Path.Combine(headers, "ATen")) || !Directory.Exists(cuda))
         {
             throw new ScriptException(
                 $"./test gpu needs a CUDA build of LibTorch in {Variable}, or for simulated GPUs on Linux, what .ci/install installs");
@@ -39,12 +43,19 @@ internal static class TestGpus
             File.CreateSymbolicLink(link, file);
         }
 
-        string library = Path.Combine(folder, "libtorch_cuda.so");
-        if (!Repository.HasChangedSince(library, Source)) return folder;
-        string[] libraries = ["-L", folder, "-ltorch_cpu", "-lc10"];
-        new Command("g++", ["-std=c++17", "-shared", "-fPIC", "-isystem", headers, Source, "-o", library, .. libraries])
-            .Require($"compile {Source}");
+        Compile("tests/simulated-gpu.cpp", "libtorch_cuda.so", "-isystem", headers, "-ltorch_cpu", "-lc10");
+        string[] runtime = ["-O1", "-pthread", "-isystem", cuda, "-idirafter", nccl, "-Wl,-rpath,$ORIGIN", "-ltorch_cuda"];
+        Compile("tests/simulated-cuda.cpp", "libcudart.so.12", runtime);
+        Compile("tests/stand-in-nccl.cpp", "libnccl.so.2", [.. runtime, "-l:libcudart.so.12"]);
         return folder;
+
+        void Compile(string source, string name, params string[] options)
+        {
+            string library = Path.Combine(folder, name);
+            if (!Repository.HasChangedSince(library, source)) return;
+            new Command("g++", ["-std=c++17", "-shared", "-fPIC", source, "-o", library, "-L", folder, .. options])
+                .Require($"compile {source}");
+        }
     }
 
     private static string FindCpuBuild()

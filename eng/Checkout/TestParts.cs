@@ -8,7 +8,7 @@ internal static class TestParts
 
     private const string TrainingTests = "Skein.Training.Tests", Cli = "Skein.Cli.Tests", Collectives = "Skein.Collectives.Tests";
     private const string With = "--filter-trait", Without = "--filter-not-trait";
-    private const string OnGpu = "Device=Gpu", OnWine = "Platform=Wine", Slow = "Tier=Full";
+    private const string OnGpu = "Device=Gpu", OnlyOnGpu = "Needs=Gpu", OnWine = "Platform=Wine", Slow = "Tier=Full";
     private const string Training = "training", Tasks = "tasks", Faults = "faults", Clusters = "clusters", Packages = "packages";
     private const string Platforms = "platforms", Wine = "wine";
 
@@ -26,20 +26,20 @@ internal static class TestParts
     ];
 
     /// <summary>The parts, which together hold every test.</summary>
-    public static string[] Names { get; } = [Quick, Training, Tasks, Faults, Clusters, Packages, Platforms];
+    public static string[] Names { get; } = [Quick, Training, Tasks, Faults, Clusters, Packages, Platforms, Gpu];
 
     // The longest first.
     private static IEnumerable<string> Projects => ((string[])[Cli, TrainingTests])
         .Union(new DirectoryInfo(Repository.PathOf("tests")).GetDirectories("*.Tests").Select(static folder => folder.Name).Order());
 
-    /// <summary>Returns the suites of a part, of <see cref="All"/> or of <see cref="Gpu"/>, in the order in which they start.</summary>
+    /// <summary>Returns the suites of a part or of <see cref="All"/>, in the order in which they start.</summary>
     public static TestSuite[] SuitesOf(string part) => part switch
     {
         Gpu => GpuSuites(),
         _ when !OperatingSystem.IsLinux() => [.. Projects.Append(EndToEnd).Select(static project => Suite(project, With, "Platform=Any"))],
         All => [new(EndToEnd, Without, OnGpu, Without, OnWine), .. Projects.Select(static project => Suite(project)), WineSuite()],
         Quick => [EndToEndSuite(Quick), .. Projects.Select(static project => Suite(project, Without, Slow))],
-        Platforms => [EndToEndSuite(Platforms), .. GpuSuites(), .. InstructionSets.Suites(), WineSuite()],
+        Platforms => [EndToEndSuite(Platforms), .. InstructionSets.Suites(), WineSuite()],
         _ => [EndToEndSuite(part), .. Projects.Where(project => PartOf(project) == part).Select(static name => Suite(name, With, Slow))],
     };
 
@@ -54,7 +54,7 @@ internal static class TestParts
 
     // Alone: ranks that spin while they wait for each other, and tests that compare with the clock.
     private static TestSuite Suite(string project, params string[] filters) =>
-        new(project, filters) { RunsAlone = project is Collectives or Timing };
+        new(project, [.. filters, Without, OnlyOnGpu]) { RunsAlone = project is Collectives or Timing };
 
     private static TestSuite EndToEndSuite(string part)
     {
@@ -76,6 +76,6 @@ internal static class TestParts
     {
         Lazy<string[]> devices = new(TestGpus.Prepare);
         TestSuite[] suites = [EndToEndSuite(Gpu), new(TrainingTests, With, OnGpu)];
-        return [.. suites.Select(suite => suite with { Name = $"{suite.Project}-GPU", Variables = devices })];
+        return [.. suites.Select(suite => suite with { Variables = devices })];
     }
 }

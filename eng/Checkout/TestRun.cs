@@ -13,7 +13,7 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
     private const string AllowedSkips = "tests/allowed-skips.txt", Results = "artifacts/test-results";
 
     private static readonly string Usage = $"""
-        Usage: ./test [PART... | all | gpu] [--no-build] [--check-skips] [XUNIT OPTIONS]
+        Usage: ./test [PART... | all] [--no-build] [--check-skips] [XUNIT OPTIONS]
 
           ./test        The quick part, which needs only the .NET SDK
           ./test PART   One or more parts: {string.Join(", ", TestParts.Names)}
@@ -45,7 +45,7 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
                 case "-h" or "--help":
                     Console.WriteLine(Usage);
                     return 0;
-                case TestParts.All or TestParts.Gpu:
+                case TestParts.All:
                 case var _ when TestParts.Names.Contains(argument):
                     parts = [.. parts.Union([argument])];
                     break;
