@@ -39,6 +39,7 @@
     - href: how-to/edge-devices.md
     - href: how-to/shrink-a-model.md
     - href: how-to/choose-a-strategy.md
+    - href: how-to/use-nccl.md
     - href: how-to/run-on-a-cluster.md
     - href: how-to/run-on-kubernetes.md
     - href: how-to/use-s3.md
