@@ -9,7 +9,26 @@ namespace Skein.Jobs;
 /// <param name="State">The result of the learner's <c>Save</c>.</param>
 /// <param name="Step">The number of steps taken.</param>
 /// <param name="Losses">The losses of the steps since the job started.</param>
-internal sealed record LearnerState(byte[] State, long Step, float[] Losses);
+internal sealed record LearnerState(byte[] State, long Step, float[] Losses)
+{
+    /// <summary>Returns the state of the rank that has taken the most steps; null if none has a state. Collective.</summary>
+    public static LearnerState? Furthest(ProcessGroup group, LearnerState? kept)
+    {
+        long[] steps = group.GatherObjects(kept?.Step ?? -1);
+        int furthest = Array.IndexOf(steps, steps.Max());
+        return steps.Min() == steps.Max() ? kept : new(Broadcast(kept?.State), steps[furthest], Broadcast(kept?.Losses));
+
+        // A model may exceed the limit of GatherObjects. New arrays leave the kept state whole if a rank fails meanwhile.
+        T[] Broadcast<T>(T[]? own)
+            where T : unmanaged
+        {
+            int length = group.GatherObjects(own?.Length ?? 0)[furthest];
+            T[] values = group.Rank == furthest ? own! : new T[length];
+            if (length > 0) group.Broadcast(MemoryMarshal.AsBytes(values.AsSpan()), furthest);
+            return values;
+        }
+    }
+}
 
 /// <summary>
 /// Continues a learner through failures and joins. Every rank has the whole state after each step, so each generation starts a new learner
@@ -86,18 +105,6 @@ internal sealed class ElasticLearner(ProcessGroupOptions place) : IAsyncDisposab
         if (group is not null) leaving = Task.WhenAll(leaving, group.DisposeAsync().AsTask());
         group = next;
         Log.Meet(group, loss?.Message);
-        long[] steps = group.GatherObjects(Kept?.Step ?? -1);
-        int furthest = Array.IndexOf(steps, steps.Max());
-        if (steps.Min() < steps.Max()) Kept = new(Broadcast(Kept?.State), steps[furthest], Broadcast(Kept?.Losses));
-
-        // A model may exceed the limit of GatherObjects. New arrays leave the kept state whole if a rank fails meanwhile.
-        T[] Broadcast<T>(T[]? own)
-            where T : unmanaged
-        {
-            int length = next.GatherObjects(own?.Length ?? 0)[furthest];
-            T[] values = next.Rank == furthest ? own! : new T[length];
-            if (length > 0) next.Broadcast(MemoryMarshal.AsBytes(values.AsSpan()), furthest);
-            return values;
-        }
+        Kept = LearnerState.Furthest(group, Kept);
     }
 }

@@ -103,6 +103,20 @@ public sealed class DividedRecommendTests : IDisposable
     }
 
     [Fact]
+    public void A_new_rank_of_an_elastic_job_receives_a_state_of_over_64_MiB()
+    {
+        var state = new byte[65 << 20];
+        (state[0], state[^1]) = (1, 2);
+
+        Ranks.Run(2, TransportKind.InProcess, group =>
+        {
+            LearnerState received = LearnerState.Furthest(group, group.Rank == 1 ? new(state, 2, [0.5f, 0.25f]) : null)!;
+            Assert.True(received.State.SequenceEqual(state));
+            Assert.True(received is { Step: 2, Losses: [0.5f, 0.25f] });
+        });
+    }
+
+    [Fact]
     public void Every_rank_names_the_line_of_a_bad_row_in_the_last_share()
     {
         string data = TaskSamples.Lines(folder, "a.csv", ["user,item", .. Enumerable.Range(0, 98).Select(static n => $"u{n},{n}"), "u,"]);
