@@ -15,6 +15,7 @@ internal sealed class AnomalyTask : RowTask
     public const string Model = "density";
 
     private const double LearningRate = 0.04, FederatedRate = 0.02;
+    private const int ManyRows = 1_000_000, LargestBatch = 12_288, MostValuesInBatch = 1 << 19;
 
     private static readonly TaskTraits Labeled = TraitsOf(
         ModelTasks.Anomaly,
@@ -26,6 +27,16 @@ internal sealed class AnomalyTask : RowTask
         Options = [.. Labeled.Options.Except(["--target", "--positive", "--folds"]), "--false-alarm-rate"],
         Metrics = [TaskMetric.Loss],
     };
+
+    /// <summary>
+    /// Returns the default batch size. A step has many small operators, whose overhead workers cannot divide, and a few hundred steps fit
+    /// the model. The activations grow with the features, so a wide table keeps a smaller batch.
+    /// </summary>
+    public static int GrowBatch(int batch, long rows, int features)
+    {
+        while (rows >= ManyRows && 2 * batch <= Math.Min(LargestBatch, MostValuesInBatch / features)) batch *= 2;
+        return batch;
+    }
 
     public override Workload Check(TaskOptions options)
     {
@@ -39,9 +50,10 @@ internal sealed class AnomalyTask : RowTask
         var settings = new AnomalySettings(options.FalseAlarmRate ?? initial?.FalseAlarmRate ?? AnomalySettings.DefaultRate);
         EncodedTable table = Opening(options with { WindowStatistics = [WindowStatistic.Mean, WindowStatistic.Std] }, NumberFeatures.Raw)();
         TablePreprocessor preprocessor = table.Preprocessor;
-        // A table that is too wide is refused before any worker starts.
-        _ = AnomalyFeatures.Of(preprocessor);
-        Workload network = Outline(TableWorkload.DefaultsFor(preprocessor, table.TrainingRows)) with
+        int features = AnomalyFeatures.Of(preprocessor).Length;
+        Hyperparameters defaults = TableWorkload.DefaultsFor(preprocessor, table.TrainingRows);
+        if (!options.HasEarlierRules) defaults = defaults with { BatchSize = GrowBatch(defaults.BatchSize, table.TrainingRows, features) };
+        Workload network = Outline(defaults) with
         {
             Models = [new(Model, _ => Start(preprocessor, settings, options.Initial))],
             DescribeModel = _ => settings.Describe(preprocessor),

@@ -225,6 +225,14 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
         InProcess.RefusesAsync(message, ["train", detector.Write("refused.csv", NormalRows(20, seed: 1)), .. options.Split(' ')]);
 
     [Theory]
+    [InlineData(999_999, 15, 1536)]
+    [InlineData(1_000_000, 15, 12_288)]
+    [InlineData(1_000_000, 100, 3072)]
+    [InlineData(1_000_000, 2048, 1536)]
+    public void Only_a_long_and_narrow_table_gets_a_larger_batch(int rows, int features, int batch) =>
+        Assert.Equal(batch, AnomalyTask.GrowBatch(1536, rows, features));
+
+    [Theory]
     [InlineData(100)]
     [InlineData(400)]
     [InlineData(5000)]
