@@ -190,7 +190,7 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
         TaskData Load(ReadingGroup group)
         {
             TaskData data = new AnomalyTask().Prepare(options with { Group = group });
-            Assert.True(data.LoadAsync(CancellationToken.None).AsTask().Wait(TimeSpan.FromMinutes(2)));
+            Assert.True(data.LoadAsync(CancellationToken.None).AsTask().Wait(TimeSpan.FromMinutes(2), CancellationToken.None));
             return data;
         }
 
