@@ -5,7 +5,7 @@
 // - reading device memory through a pointer crashes;
 // - each device has its own random generator, whose unseeded numbers differ from run to run;
 // - the backward pass runs on a separate thread for each device;
-// - CUDA_VISIBLE_DEVICES sets the number of devices.
+// - CUDA_VISIBLE_DEVICES sets the number of devices, and SIMULATED_GPU_BYTES the memory of each.
 // It counts memory, operator launches and the host's waits; see the C functions at the end. If SIMULATED_GPU_LOG names a file, each
 // launch and wait is also appended to it. It says nothing about CUDA kernels, streams or speed.
 #include <ATen/CPUGeneratorImpl.h>
@@ -31,6 +31,7 @@ namespace {
 using namespace at;
 
 thread_local DeviceIndex currentDevice = 0;
+thread_local void* currentStream = nullptr;
 
 DeviceIndex CountDevices() {
   const char* variable = std::getenv("CUDA_VISIBLE_DEVICES");
@@ -96,7 +97,9 @@ struct Block {
 struct DeviceMemory final : c10::Allocator {
   DataPtr allocate(size_t bytes) override {
     long number = ++counts[currentDevice][Allocations], full = fullAt[currentDevice];
-    TORCH_CHECK_WITH(OutOfMemoryError, bytes == 0 || full == 0 || number < full, "CUDA out of memory. Tried to allocate ", bytes, " bytes.");
+    static const char* capacity = std::getenv("SIMULATED_GPU_BYTES");
+    bool fits = (full == 0 || number < full) && (capacity == nullptr || counts[currentDevice][BytesInUse] + bytes <= std::stoul(capacity));
+    TORCH_CHECK_WITH(OutOfMemoryError, bytes == 0 || fits, "CUDA out of memory. Tried to allocate ", bytes, " bytes.");
     counts[currentDevice][BytesInUse] += bytes;
     void* host = c10::alloc_cpu(bytes);
     void* address = host == nullptr ? nullptr : reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(host) | DeviceBit);
@@ -316,7 +319,13 @@ extern "C" {
 long simulatedCount(int device, int counter) { return counts[device][counter]; }
 
 // Makes a device run out of memory after that many more allocations. A negative number lifts the limit.
-void simulatedFillAfter(int device, long allocations) { fullAt[device] = allocations < 0 ? 0 : counts[device][Allocations] + allocations + 1; }
+void simulatedFillAfter(int device, long allocations) {
+  fullAt[device] = allocations < 0 ? 0 : counts[device][Allocations] + allocations + 1;
+}
+
+// LibTorch's current stream. Operators ignore it, but a test can enqueue its own work there.
+int torch_set_current_cuda_stream(void* stream, int) { return currentStream = stream, 0; }
+int aoti_torch_get_current_cuda_stream(int, void** stream) { return *stream = currentStream, 0; }
 
 // Keeps freed memory from being reused, so that a test of a missing wait cannot corrupt the heap.
 void simulatedKeepFreed(bool keeps) { keepsFreed = keeps; }

@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.CommandLine.Invocation;
 using System.CommandLine.Parsing;
+using System.Runtime.InteropServices;
 using Skein.Collectives.Files;
 using Skein.Hosting.Clusters;
 
@@ -40,7 +41,7 @@ internal static class CommandLine
         }
         catch (Exception error)
         {
-            Messages.Report(Advice.For(parsed, Messages.Describe(error)));
+            Messages.Report(Advice.For(parsed, Messages.Describe(error is ExternalException ? Restate(error) : error)));
             if (parsed.GetValue(CommonOptions.Verbose)) Console.Error.WriteLine(LocalPath.HidePasswords(error.ToString()));
             bool isBadInput = Readers.Contains(parsed.TopCommand()) && error
                 is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or FormatException or ArgumentException;
@@ -52,6 +53,10 @@ internal static class CommandLine
             RemoteArguments.Release(parsed);
         }
     }
+
+    // Training restates a full GPU itself, with remedies of its own.
+    private static Exception Restate(Exception error) =>
+        Training.DeviceOutOfMemoryException.From(error, "the GPU", "free its memory, or use a smaller model or --device cpu") ?? error;
 
     /// <summary>Returns the first error of a command line that did not parse.</summary>
     public static string Describe(ParseResult parsed)

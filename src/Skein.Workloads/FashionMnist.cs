@@ -61,7 +61,7 @@ internal static class FashionMnist
     {
         using Tensor images = IdxFile.Read(Path.Combine(directory, $"{part}-images-idx3-ubyte.gz"), count, 28, 28);
         using Tensor labels = IdxFile.Read(Path.Combine(directory, $"{part}-labels-idx1-ubyte.gz"), count);
-        return new InMemoryDataset(images.unsqueeze(1), labels.to(int64), Normalize);
+        return new InMemoryDataset(images.unsqueeze(1), labels.to(int64), Normalize) { HasPureTransform = true };
     }
 
     private static Tensor Normalize(Tensor pixels) =>

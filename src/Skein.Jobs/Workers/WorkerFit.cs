@@ -118,7 +118,8 @@ internal abstract class WorkerFit : IAsyncDisposable
         }
 
         (TrainOptions options, OutOfFold? folds) = (worker.Options, await CrossValidation.RunAsync(worker, cancellationToken));
-        nn.Module<Tensor, Tensor> model = options.Data!.CreateModel(options.Model, options.Strategy.Embedding).to(worker.Device);
+        nn.Module<Tensor, Tensor> model =
+            DeviceChoice.Move(options.Data!.CreateModel(options.Model, options.Strategy.Embedding), worker.Device);
         JoinedStrategy? job = null;
         try
         {

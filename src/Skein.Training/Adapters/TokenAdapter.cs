@@ -117,7 +117,8 @@ public sealed class TokenAdapter : nn.Module
         Tensor rows = isWidened ? Delta : LoraAdapter.ForProduct(Delta, output);
         Tensor result = layer is Linear
             ? output.index_add(output.dim() - 1, ids, nn.functional.linear(input.to(rows.dtype), rows).to(output.dtype), 1)
-            : output + input.unsqueeze(-1).eq(ids).to(rows.dtype).matmul(rows).to(isWidened ? Delta.dtype : output.dtype);
+            : output + nn.functional.linear(input.unsqueeze(-1).eq(ids).to(rows.dtype), rows.t())
+                .to(isWidened ? Delta.dtype : output.dtype);
         return result.MoveToOuterDisposeScope();
     }
 }

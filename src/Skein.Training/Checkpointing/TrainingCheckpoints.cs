@@ -110,6 +110,12 @@ public sealed class TrainingCheckpoints : IDisposable
     public void Complete()
     {
         Wait();
+        ClearCrashes();
+    }
+
+    /// <summary>Records that the checkpoint that this run resumed from is not the cause of a crash.</summary>
+    internal void ClearCrashes()
+    {
         if (strategy.IsMain && ownResumed is { } before) folder.Succeeded(before);
     }
 

@@ -83,6 +83,9 @@ public abstract class Dataset<TBatch>
     /// <summary>True if a batch is only copied, so that nothing is gained by reading ahead.</summary>
     internal virtual bool IsInMemory => false;
 
+    /// <summary>True if an in-memory batch may draw random numbers, so that prefetching it for a GPU would change the results.</summary>
+    internal virtual bool MayBeRandom => true;
+
     /// <summary>Returns what ranks that hold the same data have in common, besides their number.</summary>
     internal virtual string Digest() => Checksum is { } sum ? $"samples with checksum {sum:x8}" : "";
 
@@ -112,6 +115,8 @@ public abstract class Dataset<TBatch>
 
         internal override bool IsInMemory => source.IsInMemory;
 
+        internal override bool MayBeRandom => source.MayBeRandom;
+
         internal override string Digest() => source.Digest();
 
         internal override uint? Fingerprint() => source.Fingerprint();
@@ -126,6 +131,8 @@ public abstract class Dataset<TBatch>
         internal override bool IsOfThisRank => true;
 
         internal override bool IsInMemory => source.IsInMemory;
+
+        internal override bool MayBeRandom => source.MayBeRandom;
 
         public override TBatch Gather(ReadOnlySpan<long> samples, Device device) => source.Gather(samples, device);
     }

@@ -38,6 +38,8 @@ internal sealed class DividedDataset<TBatch>(Dataset<TBatch>? own, Division divi
 
     internal override bool IsInMemory => own?.IsInMemory != false;
 
+    internal override bool MayBeRandom => own?.MayBeRandom == true;
+
     public override TBatch Gather(ReadOnlySpan<long> samples, Device device)
     {
         (int first, int count) = Owned;

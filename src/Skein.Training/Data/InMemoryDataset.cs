@@ -76,13 +76,18 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     public override InMemoryDataset Subset(ReadOnlySpan<long> samples)
     {
         using Tensor indices = tensor(CheckedIndices(samples));
-        return new InMemoryDataset(Rows(Features, indices), Rows(Labels, indices), transform);
+        return new InMemoryDataset(Rows(Features, indices), Rows(Labels, indices), transform) { HasPureTransform = HasPureTransform };
     }
 
     /// <inheritdoc/>
     protected internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
 
     internal override bool IsInMemory => true;
+
+    /// <summary>True if the transform depends only on its input.</summary>
+    internal bool HasPureTransform { get; init; }
+
+    internal override bool MayBeRandom => transform is not null && !HasPureTransform;
 
     /// <summary>The shapes, and a hash of a few samples as they are stored.</summary>
     internal override string Digest()

@@ -54,6 +54,8 @@ internal sealed class SharedSamples<TBatch>(
     private readonly long[] indices = OwnedOf(data, IndicesAt(order, share.Start, share.Count));
     private TBatch[] read = [];
     private IReadOnlyList<IDisposable> made = [];
+    private CopyStream? copies;
+    private CudaEvent? copied;
 
     public override int Count => indices.Length;
 
@@ -68,7 +70,12 @@ internal sealed class SharedSamples<TBatch>(
 
     public override int SizeOf(int index) => index < MicroBatches ? Slice(index).Count : 1;
 
-    public override TBatch Read(int index) => index < read.Length ? read[index] : data.Gather(PlacesOf(index), device);
+    public override TBatch Read(int index)
+    {
+        if (index >= read.Length) return data.Gather(PlacesOf(index), device);
+        if (copied is not null) CudaStream.Current(device.index).Wait(copied);
+        return read[index];
+    }
 
     public override ReadOnlySpan<long> PlacesOf(int index)
     {
@@ -77,11 +84,17 @@ internal sealed class SharedSamples<TBatch>(
         return indices.AsSpan(first, count);
     }
 
-    /// <summary>Begins to read all micro-batches on another thread.</summary>
-    public void BeginReading() => Reading = Task.Run(ReadAll);
+    /// <summary>Begins to read all micro-batches on another thread, and for a GPU on another stream.</summary>
+    public void BeginReading()
+    {
+        (copies = CopyStream.Of(device))?.FollowCompute();
+        Reading = copies is null ? Task.Run(ReadAll) : Task.Run(() => copied = copies.Run(ReadAll));
+    }
 
     public override void Dispose()
     {
+        copies?.FollowCompute();
+        copied?.Dispose();
         foreach (IDisposable tensor in made) tensor.Dispose();
         base.Dispose();
     }

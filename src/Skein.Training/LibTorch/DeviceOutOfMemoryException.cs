@@ -19,6 +19,12 @@ public sealed partial class DeviceOutOfMemoryException : ExternalException
         return new($"{device} ran out of memory{amount}: {remedy}", error);
     }
 
+    /// <summary>Returns whether an error reports a full GPU, on this rank or on another.</summary>
+    internal static bool IsCauseOf(Exception error) => Full().IsMatch(error.Message) || Restated().IsMatch(error.Message);
+
+    [GeneratedRegex(@"cuda:\d+ ran out of memory")]
+    private static partial Regex Restated();
+
     [GeneratedRegex(@"CUDA (error: )?out of memory|CU[A-Z]+_STATUS_\w*ALLOC\w*_FAILED")]
     private static partial Regex Full();
 

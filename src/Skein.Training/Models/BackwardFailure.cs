@@ -11,9 +11,9 @@ internal sealed class BackwardFailure
 {
     private Exception? first;
 
-    /// <summary>The cause of this thread's last <see cref="Abort"/>, which the step throws in place of autograd's error.</summary>
+    /// <summary>The first error in this thread's step, which replaces autograd's complaint about the missing gradient.</summary>
     [field: ThreadStatic]
-    public static ExceptionDispatchInfo? Aborted { get; set; }
+    public static ExceptionDispatchInfo? Cause { get; set; }
 
     /// <summary>
     /// Ends the backward pass from a function that cannot even allocate a gradient. Autograd refuses the returned scalar as the gradient of
@@ -21,7 +21,7 @@ internal sealed class BackwardFailure
     /// </summary>
     public static Tensor Abort(Exception error)
     {
-        Aborted = ExceptionDispatchInfo.Capture(error);
+        Cause ??= ExceptionDispatchInfo.Capture(error);
         return zeros([], float32, CPU);
     }
 
@@ -42,6 +42,7 @@ internal sealed class BackwardFailure
         catch (Exception error)
         {
             first = error;
+            Cause ??= ExceptionDispatchInfo.Capture(error);
             return false;
         }
     }

@@ -93,10 +93,11 @@ public static class ChunkedCrossEntropy
 
             // The gradient of the logits is softmax - onehot.
             Tensor ofLogits = logarithms.exp_().scatter_(1, wanted, chosen.expm1()).to(logits.dtype);
-            IList<Tensor> gradients = autograd.grad([logits], [chunk, .. trained], [ofLogits], allow_unused: true);
-            ofRows.narrow(0, first, count).copy_(gradients[0]);
-            foreach ((int at, Tensor gradient) in gradients.Skip(1).Index().Where(static entry => !entry.Item.IsInvalid))
+            Tensor?[] gradients = GradientsOf(logits, [chunk, .. trained], ofLogits);
+            ofRows.narrow(0, first, count).copy_(gradients[0]!);
+            foreach ((int at, Tensor? gradient) in gradients.Skip(1).Index())
             {
+                if (gradient is not { IsInvalid: false }) continue;
                 sums[at] = sums[at]?.add_(gradient) ?? gradient.to(float32).MoveToOuterDisposeScope();
             }
         }
@@ -105,6 +106,23 @@ public static class ChunkedCrossEntropy
         // A weight that only the adapter probe has marked as trained gets no gradient.
         var known = new Known(loss.to(float32), [ofRows, .. sums.OfType<Tensor>()]);
         return Function.apply([rows, .. trained.Where((_, at) => sums[at] is not null), known]);
+    }
+
+    private static Tensor?[] GradientsOf(Tensor output, Tensor[] inputs, Tensor ofOutput)
+    {
+        if (output.device_type != DeviceType.CUDA) return [.. autograd.grad([output], inputs, [ofOutput], allow_unused: true)];
+        // The binding of autograd.grad ends the process on any error, such as a full GPU.
+        Tensor?[] accumulated = Array.ConvertAll(inputs, static input => input.grad);
+        try
+        {
+            foreach (Tensor input in inputs) input.grad = null;
+            autograd.backward(output, ofOutput, inputs: inputs);
+            return Array.ConvertAll(inputs, static input => input.grad);
+        }
+        finally
+        {
+            foreach ((Tensor input, Tensor? gradient) in inputs.Zip(accumulated)) input.grad = gradient;
+        }
     }
 
     /// <summary>The time during which labels are offered.</summary>

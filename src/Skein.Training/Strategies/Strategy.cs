@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Collectives.Recording;
 using Skein.Training.Checkpointing;
@@ -264,7 +265,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
             BackwardThread.UseCaller(Trained[0]);
         }
 
-        BackwardFailure.Aborted = null;
+        BackwardFailure.Cause = null;
         // The passes of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : probe;
         step.Probe?.Begin();
@@ -273,11 +274,11 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         {
             return Step(step);
         }
-        catch
+        catch (Exception error)
         {
             if (statistics.Length > 0 && !step.HasChanged) Foreach.Copy(statistics, savedStatistics);
             IsConsistent &= !step.HasChanged;
-            BackwardFailure.Aborted?.Throw();
+            if (error is ExternalException) BackwardFailure.Cause?.Throw();
             throw;
         }
         finally

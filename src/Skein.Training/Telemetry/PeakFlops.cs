@@ -48,9 +48,9 @@ public static class PeakFlops
     {
         using Tensor left = ones([size, size], float32, device), right = ones_like(left);
         long begin = Stopwatch.GetTimestamp();
-        for (int i = 1; i < products; i++) left.matmul(right).Dispose();
+        for (int i = 1; i < products; i++) left.mm(right).Dispose();
         // An accelerator is still working when the call returns: reading a number waits for it.
-        using Tensor product = left.matmul(right), first = product[0, 0];
+        using Tensor product = left.mm(right), first = product[0, 0];
         _ = first.item<float>();
         return Stopwatch.GetElapsedTime(begin);
     }

@@ -153,7 +153,9 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
         Tensor logPrecision = precision.to(float32), noise = noises.On(x), residuals = (x - mean) * present;
         Tensor factor = ((slopes.to(float32).tril(-1) * SlopeScale) + eye(features.Length, device: x.device))
             * logPrecision.exp().unsqueeze(1);                                                                    // [d, d]
-        if (!training || present.min().item<float>() == 0) residuals += Impute(residuals, 1 - present, factor);
+        // On a GPU, the host would have to wait to learn whether a value is missing.
+        bool imputes = !training || x.device_type == TorchSharp.DeviceType.CUDA || present.min().item<float>() == 0;
+        if (imputes) residuals += Impute(residuals, 1 - present, factor);
         Tensor distance = nn.functional.linear(residuals, factor).square().sum(1) / 2;
         Tensor scales = ((factor.square().sum(dim: 0) * noise) - (2 * logPrecision) - noise.log()) / 2;
 

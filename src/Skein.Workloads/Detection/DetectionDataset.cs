@@ -29,6 +29,13 @@ internal sealed class DetectionDataset(
 
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {
+        (Tensor features, Tensor targets) = Read(samples, device);
+        // In the caller's dispose scope, so that the loss still finds the pinned copy.
+        return (features, PinnedMemory.Upload(targets, device));
+    }
+
+    private (Tensor Features, Tensor HostTargets) Read(ReadOnlySpan<long> samples, Device device)
+    {
         ImageShape shape = input.Shape;
         (int count, int rows, int columns) = (samples.Length, shape.Height / Detector.Stride, shape.Width / Detector.Stride);
         using var scope = NewDisposeScope();
@@ -43,8 +50,8 @@ internal sealed class DetectionDataset(
             loss.Assign(boxes, rows, columns, MemoryMarshal.Cast<byte, float>(targets.bytes).Slice(i * length, length));
         }
 
-        Tensor features = ImageDataset.Standardize(pixels.to(device), input);
-        return scope.MoveToOuter(epochSeed is null ? features : Apply(changes, features), targets.to(device));
+        Tensor features = ImageDataset.Standardize(PinnedMemory.Upload(pixels, device), input);
+        return scope.MoveToOuter(epochSeed is null ? features : Apply(changes, features), targets);
     }
 
     protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>
@@ -62,7 +69,8 @@ internal sealed class DetectionDataset(
         // Convolutions on a CPU are faster with the channels last.
         return moved.permute(0, 2, 3, 1).contiguous().permute(0, 3, 1, 2);
 
-        Tensor PerImage(Func<Change, float[]> valuesOf) => tensor(changes.SelectMany(valuesOf).ToArray(), device: features.device);
+        Tensor PerImage(Func<Change, float[]> valuesOf) =>
+            PinnedMemory.Upload(tensor(changes.SelectMany(valuesOf).ToArray()), features.device);
     }
 
     private Change Draw(SplitMix64 random)

@@ -173,7 +173,7 @@ internal sealed class ImageClassificationTask : LearningTask
             }
 
             Tensor classes = tensor(Array.ConvertAll(samples, sample => usable[sample].Class));
-            return new InMemoryDataset(bytes, classes, batch => ImageDataset.Standardize(batch, preprocessing));
+            return new InMemoryDataset(bytes, classes, batch => ImageDataset.Standardize(batch, preprocessing)) { HasPureTransform = true };
         }
     }
 }

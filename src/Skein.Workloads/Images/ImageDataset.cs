@@ -25,8 +25,9 @@ internal sealed class ImageDataset(PreparedImages all, LabeledImages images, Ima
     /// <summary>Turns bytes [n, height, width, channels] into the model's input, in channels-last memory format.</summary>
     public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing)
     {
-        Tensor mean = tensor(preprocessing.Mean.Select(static value => (float)(255 * value)).ToArray(), device: pixels.device);
-        Tensor scale = tensor(preprocessing.Deviation.Select(static value => (float)(1 / (255 * value))).ToArray(), device: pixels.device);
+        Tensor mean = tensor(preprocessing.Mean.Select(static value => (float)(255 * value)).ToArray());
+        Tensor scale = tensor(preprocessing.Deviation.Select(static value => (float)(1 / (255 * value))).ToArray());
+        (mean, scale) = (PinnedMemory.Upload(mean, pixels.device), PinnedMemory.Upload(scale, pixels.device));
         return Pixels.ToFloat32(pixels).sub_(mean).mul_(scale).permute(0, 3, 1, 2);
     }
 
@@ -50,7 +51,7 @@ internal sealed class ImageDataset(PreparedImages all, LabeledImages images, Ima
         }
 
         ArrayPool<byte>.Shared.Return(original);
-        return (Standardize(pixels.to(device), all.Preprocessing), tensor(labels, device: device));
+        return (Standardize(PinnedMemory.Upload(pixels, device), all.Preprocessing), PinnedMemory.Upload(tensor(labels), device));
     }
 
     protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>

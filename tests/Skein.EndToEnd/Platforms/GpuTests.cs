@@ -1,4 +1,5 @@
 using System.Text.Json;
+using System.Text.RegularExpressions;
 using Skein.TestKit;
 using SkiaSharp;
 
@@ -35,6 +36,8 @@ public sealed class GpuTests : IDisposable
             File.WriteAllText(PathOf($"images/class{index % 2}/{index}.txt"), $"{index % 2} 0.4 0.5 0.5 0.6");
         }
     }
+
+    private static string LibTorch => Environment.GetEnvironmentVariable("SKEIN_LIBTORCH") ?? "";
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
@@ -132,6 +135,90 @@ public sealed class GpuTests : IDisposable
         Assert.Contains("CUDA build from SKEIN_LIBTORCH", $"{checks["libtorch"].GetProperty("detail")}");
         Assert.Equal(status, checks["gpu"].GetProperty("status").GetString());
         Assert.Contains(detail, $"{checks["gpu"].GetProperty("detail")}");
+    }
+
+    // docs/how-to/train-on-gpus.md quotes these counts.
+    [Theory]
+    [InlineData("{penguins} --target species", "Float")]
+    [InlineData("{penguins} --task anomaly --tf32", "Float")]
+    [InlineData("{images} --precision bf16-mixed", "BFloat16")]
+    [InlineData("{images} --task detection --image-size 32", null)]
+    [InlineData("{topics} --target topic --model {bert} --precision bf16", "BFloat16")]
+    [InlineData("{texts} --model {llama3}", "Float")]
+    [InlineData("{texts} --model {llama3} --lora 2 --precision bf16-mixed --gradient-accumulation 2", "BFloat16")]
+    [InlineData("{texts} --model {llama3} --lora 2 --precision bf16 --packing", "BFloat16")]
+    public async Task Step_waits_twice_and_multiplies_in_the_chosen_precision(string job, string? products)
+    {
+        SkipUnlessSimulated();
+        await using var process = SkeinProcess.Start(
+            [("SIMULATED_GPU_LOG", PathOf("log"))],
+            Expand($"train {job} --batch-size 2 --max-steps 3 --max-gradient-norm 0.001 --device cuda --run-dir {{run}} --json"));
+        JsonElement notices = (await TrainingResult.OfAsync(process)).GetProperty("notices");
+        string[] step = ThirdStep();
+        Assert.Equal((2, 7), CountsOf(step));
+        Assert.Equal(
+            products is null ? [] : [products],
+            step.Where(static line => Regex.IsMatch(line, "::(add)?mm ")).Select(static line => line.Split()[^1]).Distinct());
+        Assert.Equal(
+            !job.Contains("bf16") && !job.Contains("--tf32"),
+            notices.EnumerateArray().Any(static notice => notice.GetProperty("code").GetString() == "unused-tensor-cores"));
+    }
+
+    [Fact]
+    public async Task PyTorch_has_the_documented_counts_for_the_same_llama()
+    {
+        SkipUnlessSimulated();
+        string? python = await Python.FindAsync("torch", "transformers");
+        Assert.SkipWhen(python is null, "needs PyTorch and transformers");
+        (int exitCode, _, string errors) = await Python.RunAsync(
+            python, [Repository.PathOf("tests/Skein.EndToEnd/Platforms/pytorch_steps.py"), LibTorch, .. Expand("{llama3} {log}")]);
+        Assert.True(exitCode == 0, errors);
+        Assert.Equal((1, 10), CountsOf(ThirdStep()));
+    }
+
+    [Theory]
+    [InlineData(1_000, "--model")]
+    [InlineData(12_000_000, "--batch-size")]
+    public async Task Full_gpu_ends_the_command_with_a_remedy(int bytes, string remedy)
+    {
+        SkipUnlessSimulated();
+        await using var process = SkeinProcess.Start(
+            [("SIMULATED_GPU_BYTES", $"{bytes}")],
+            Expand("train language-model --text {text} --context 32 --batch-size 128 --workers 2 --device cuda --run-dir {run}"));
+        Assert.Equal(1, await process.ExitAsync());
+        Assert.Matches($"cuda:[01] ran out of memory.*{remedy}", string.Join('\n', process.Errors));
+        Assert.DoesNotContain(process.Errors, static line => line.Contains("frame #"));
+    }
+
+    [Fact]
+    public async Task Doctor_advises_no_download_for_a_cuda_build_that_cannot_be_loaded()
+    {
+        string libraries = Directory.CreateDirectory(PathOf("libtorch/lib")).FullName;
+        foreach (string name in (string[])["libtorch_cpu.so", "libtorch_cuda.so", "torch_cpu.dll", "torch_cuda.dll"])
+        {
+            File.WriteAllText(Path.Combine(libraries, name), "damaged");
+        }
+
+        await using var process = SkeinProcess.Start([("SKEIN_LIBTORCH", PathOf("libtorch"))], "doctor", "--json");
+        await process.ExitAsync();
+        Assert.Contains("is a CUDA build", process.Output[^1]);
+        Assert.DoesNotContain("pytorch.org", process.Output[^1]);
+    }
+
+    private static void SkipUnlessSimulated() =>
+        Assert.SkipUnless(Path.GetFileName(LibTorch) == "simulated-gpu", "only simulated GPUs have counters and a memory limit");
+
+    /// <summary>Counts a step's waits, and its launches from the gradient norm to the update.</summary>
+    private static (int Waits, int Launches) CountsOf(string[] step) => (
+        step.Count(static line => line.Contains(" wait ")),
+        step.SkipWhile(static line => !line.Contains("_foreach_norm")).Count(static line => line.Contains(" launch ")));
+
+    /// <summary>Returns the simulated GPU's log from after the second update to the third.</summary>
+    private string[] ThirdStep()
+    {
+        string[] log = File.ReadAllLines(PathOf("log"));
+        int[] ends = [.. Enumerable.Range(1, log.Length).Where(end => Regex.IsMatch(log[end - 1], "_fused_(adam|sgd)"))];
+        return log[ends[1]..ends[2]];
     }
 
     private static double LossOf(JsonElement summary) => summary.GetProperty("test_loss").GetDouble();

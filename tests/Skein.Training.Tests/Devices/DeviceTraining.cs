@@ -56,7 +56,7 @@ internal sealed record DeviceTraining(Func<nn.Module<Tensor, Tensor>> Model, InM
 
     /// <summary>Trains on each of several in-process ranks.</summary>
     public Task<Outcome[]> RunAsync(int ranks, Func<ProcessGroup, nn.Module<Tensor, Tensor>, Strategy> create) =>
-        RankThreads.Run(ranks, null, group => RunAsync(group.Rank, model => create(group, model)), Group);
+        RankThreads.Run(ranks, null, group => RunAndLeaveAsync(group, create), Group);
 
     /// <summary>Trains one rank, and disposes its strategy.</summary>
     public async Task<Outcome> RunAsync(int rank, Func<nn.Module<Tensor, Tensor>, Strategy> create)
@@ -67,6 +67,20 @@ internal sealed record DeviceTraining(Func<nn.Module<Tensor, Tensor>> Model, InM
         TrainingReport report = await trainer.FitAsync(Data, Epochs);
         using optim.Optimizer optimizer = trainer.Optimizer!;
         return await Outcome.OfAsync(trainer, model, report, Data);
+    }
+
+    // As in a program, the other ranks learn of a full GPU when this one leaves.
+    private async Task<Outcome> RunAndLeaveAsync(ProcessGroup group, Func<ProcessGroup, nn.Module<Tensor, Tensor>, Strategy> create)
+    {
+        try
+        {
+            return await RunAsync(group.Rank, model => create(group, model));
+        }
+        catch (Exception error) when (DeviceOutOfMemoryException.IsCauseOf(error))
+        {
+            await group.DisposeAsync();
+            throw;
+        }
     }
 }
 

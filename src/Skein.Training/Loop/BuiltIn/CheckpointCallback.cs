@@ -109,6 +109,12 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         running.IsSaveDue = false;
     }
 
+    public void OnFitInterrupted(FitContext fit, Exception? exception)
+    {
+        // Finding settings that fit the GPU may take several attempts, which must not discard the checkpoint.
+        if (exception is not null && DeviceOutOfMemoryException.IsCauseOf(exception)) Current?.ClearCrashes();
+    }
+
     /// <summary>Saves the fit's last step if that is due, and waits for the storage. Collective.</summary>
     public void SaveFinal(FitState fit)
     {

@@ -81,8 +81,9 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         Dataset<TBatch> epochData = data.ForEpoch(trainer.Seed, sampler.Epoch);
         IEnumerable<SharedSamples<TBatch>> steps = strategy.AssignSamples(sampler).Skip(State.Position.Step)
             .Select(range => new SharedSamples<TBatch>(epochData, device, order, range, trainer.GradientAccumulation));
+        bool needsNext = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
         // With dynamic assignment, prefetching would take samples from ranks that are idle.
-        int prefetch = IsDynamic ? 0 : !data.IsInMemory ? trainer.StepsAhead : strategy.UsesNextBatch ? 1 : 0;
+        int prefetch = IsDynamic ? 0 : !data.IsInMemory ? trainer.StepsAhead : needsNext ? 1 : 0;
         foreach (SharedSamples<TBatch> step in ReadAhead.Of(steps, prefetch))
         {
             yield return step;

@@ -82,7 +82,12 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
             {
                 using var noGradient = no_grad();
                 input = ctx.get_saved_variables()[0];
-                if ((bool)ctx.get_data("input needs it")) inputGradient = grad_output.matmul(layer.weight.to(grad_output.dtype));
+                if ((bool)ctx.get_data("input needs it"))
+                {
+                    // Not matmul, whose binding ends the process on any error, such as a full GPU.
+                    inputGradient = nn.functional.linear(grad_output, layer.weight.to(grad_output.dtype).t());
+                }
+
                 layer.gradients.Add(layer, input, grad_output);
             });
             // Where nobody asks for the gradient, or it is missing after an error, anything of its shape will do.

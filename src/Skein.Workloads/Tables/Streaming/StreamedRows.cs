@@ -1,6 +1,7 @@
 using System.Buffers;
 using System.Runtime.InteropServices;
 using Microsoft.Win32.SafeHandles;
+using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -45,7 +46,7 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
         }
 
         ArrayPool<byte>.Shared.Return(buffer);
-        return scope.MoveToOuter(features.to(device), labels.to(device));
+        return scope.MoveToOuter(PinnedMemory.Upload(features, device), PinnedMemory.Upload(labels, device));
 
         bool IsNear(long row, long next) => next > row && (next - row - 1) * rowBytes <= GapBytes;
     }
