@@ -2,7 +2,6 @@ using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Collectives.Memory;
 using Skein.Training.Checkpointing;
-using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
