@@ -1,3 +1,5 @@
+using System.Runtime.CompilerServices;
+
 namespace Skein.Data.Series;
 
 /// <summary>One forecast of a series.</summary>
@@ -84,6 +86,7 @@ internal sealed class ForecastFeatures
     }
 
     /// <summary>Writes the features of <see cref="Describe"/>. A missing number is NaN, and a missing category 0.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public void Write(ForecastCase forecast, Span<float> features)
     {
         (int origin, int step, _) = forecast;
@@ -140,6 +143,7 @@ internal sealed class ForecastFeatures
     private double Ahead(int column, ForecastCase forecast) =>
         ((forecast.Ahead >> column) & 1) == 0 ? double.NaN : Series.Columns[column][forecast.Origin + forecast.Step];
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private void AddRecent(ref Row row, int origin)
     {
         double errors = 0, count = 0, sum = 0, squares = 0, min = double.PositiveInfinity, max = double.NegativeInfinity;
@@ -157,6 +161,7 @@ internal sealed class ForecastFeatures
         row.AddLevel(max);
     }
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private void AddSeason(ref Row row, int origin, int step, int season)
     {
         int latest = SmoothedSeries.SameSeason(origin, step, season);

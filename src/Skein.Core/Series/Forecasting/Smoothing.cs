@@ -1,3 +1,5 @@
+using System.Runtime.CompilerServices;
+
 namespace Skein.Data.Series;
 
 /// <summary>The parameters of exponential smoothing with a damped trend and a season (Winters 1960; Gardner and McKenzie 1985).</summary>
@@ -70,6 +72,7 @@ internal sealed class SmoothedSeries
     public bool HasErrors(int origin) => Scales[origin] > 2 * LeastScale(Math.Abs(Values[origin]));
 
     /// <summary>Returns the forecast for some steps after an origin.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public double Forecast(int origin, int step)
     {
         if (!HasState(origin)) return SeasonalNaive(Values, origin, step, smoothing.Season);
@@ -86,6 +89,7 @@ internal sealed class SmoothedSeries
     public double SeasonOf(int origin, int step) => HasState(origin) ? seasonal[SameSeason(origin, step, smoothing.Season)] : 0;
 
     /// <summary>Computes the states again, with parameters of the same <see cref="Smoothing.LogScale"/>.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public void Run(Smoothing parameters)
     {
         (int season, double alpha, double beta, double gamma, double damping, _, _) = smoothing = parameters;
