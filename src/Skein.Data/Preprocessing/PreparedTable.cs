@@ -34,7 +34,7 @@ public sealed class PreparedTable
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(task);
         if (task.Initial is not null) table = table.ForRetraining(task.Initial.Reading, task.Initial.Inputs);
-        (Table whole, ReadingGroup group, isFold) = (table, task.Group, task.Fold is not null);
+        (Table whole, ReadingGroup group, isFold) = (table.Whole, task.Group, task.Fold is not null);
         CheckSplitFiles(table, task);
         Table = table = table.ShareOf(group);
         task = task.WithSplitColumns(table);

@@ -38,8 +38,7 @@ internal static class WindowedTable
             };
         }
 
-        share.Release();
-        return (table.With(window), task);
+        return (share.With(window), task);
     }
 
     private static SeriesWindow Choose(Table table, TableTask task, int rows, IReadOnlyList<WindowStatistic> statistics)

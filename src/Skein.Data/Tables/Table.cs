@@ -24,9 +24,9 @@ public sealed class Table
     private const int MaxReadingNotices = 10;
     private readonly Source source;
     private readonly Lazy<(TableSchema Schema, FileSlice[] Slices)> content;
-    private readonly MissingValues? missing;
     private readonly ConcurrentDictionary<Notice, bool> conversionNotices = [];
     private readonly WindowColumns? windows;
+    private MissingValues? missing;
     private ParsedColumns? kept;
 
     private Table(Source source, TableOptions options, ReadingGroup? group = null, FileSlice[]? share = null)
@@ -213,6 +213,16 @@ public sealed class Table
         ? []
         : Group.AllGather(UnseenMissing.ToArray()).Aggregate(static (unseen, next) => [.. unseen.Intersect(next)]);
 
+    /// <summary>Returns whether there is a column. Of a table that is not yet open, this reads only the start of the first file.</summary>
+    internal bool HasColumn(string name)
+    {
+        if (content.IsValueCreated) return FindColumn(name) is not null;
+        long length = source.Files[0].Length;
+        FileReader first = source.Open(source.Files[0], Options with { IsDivided = true });
+        if (first.Names is []) first.Adopt([first.Survey(new(0, 0, Math.Min(length, 1 << 20), length), RowRange.All)]);
+        return new NameLookup(first.Names is [] ? source.Open(source.Files[0], Options).Names : first.Names).IndexOf(name) >= 0;
+    }
+
     /// <summary>Whether a format with typed columns stores this one as strings.</summary>
     internal bool IsStoredAsText(int column) => Schema.StoresText(column);
 
@@ -244,8 +254,16 @@ public sealed class Table
             ? this
             : Reopen(Options with { Trained = trained, KeepsEmptyRows = keepsEmptyRows });
 
-    /// <summary>Returns this table with the columns of a window.</summary>
-    internal Table With(SeriesWindow window) => Reopen(Options with { Window = window });
+    /// <summary>Returns this table with the columns of a window. A share hands its parsed columns over.</summary>
+    internal Table With(SeriesWindow window)
+    {
+        TableOptions options = Options with { Window = window };
+        if (Whole == this) return Reopen(options);
+        var share = new Table(source, options, Group, Slices) { Whole = Whole.Reopen(options with { DefersOpening = true }) };
+        (share.missing, share.kept, kept) = (missing, kept, null);
+        share.windows!.Prepare();
+        return share;
+    }
 
     /// <summary>Returns this table as an initial model reads it, also in the passes that know nothing of the model.</summary>
     internal Table ForRetraining(TableReading? trained, IReadOnlyList<ColumnSpec> inputs) =>

@@ -151,7 +151,7 @@ internal sealed record TaskOptions
 
     /// <summary>Returns the columns in a repeatable option. An entry is a column of the table, or else a list with commas.</summary>
     public static IEnumerable<string> ColumnsIn(IEnumerable<string> entries, Table table) =>
-        entries.SelectMany(names => table.FindColumn(names) is null
+        entries.SelectMany(names => !table.HasColumn(names)
             ? names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries)
             : [names]);
 

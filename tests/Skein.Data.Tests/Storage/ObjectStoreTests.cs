@@ -91,6 +91,15 @@ public sealed class ObjectStoreTests : TableTest
     }
 
     [Fact]
+    public void Ranks_divide_one_object()
+    {
+        Serve();
+        Write("a\n1\n2\n3\n", "bucket/t.csv");
+        Assert.Equal(
+            ["a:number / 1", "a:number / 2 / 3"], ThreadGroup.Run(2, group => Dump(Table.Open($"{root}t.csv").ShareOf(group))));
+    }
+
+    [Fact]
     public void Outage_is_not_reported_as_a_damaged_parquet_file()
     {
         FolderStore store = Serve(limit: 0);

@@ -142,6 +142,17 @@ public sealed class ShareTests : TableTest
         }).Sum();
     }
 
+    [Theory]
+    [InlineData("0.csv", "\"a,b\",c\n1,2\n")]
+    [InlineData("0.jsonl", "{\"a,b\":1,\"c\":2}\n")]
+    public void Looking_for_a_column_opens_only_the_first_file(string name, string text)
+    {
+        Write(text, name);
+        Write("damaged", "1.parquet");
+        Table table = Table.Open(Folder, Deferred);
+        Assert.Equal((true, false), (table.HasColumn("a,b"), table.HasColumn("a,c")));
+    }
+
     [Fact]
     public void A_rank_opens_only_its_own_files() => ThreadGroup.Run(3, static group =>
     {

@@ -10,6 +10,9 @@ namespace Skein.Data;
 /// <summary>Turns text cells into <see cref="PackedCells"/>, and reuses its buffers for each column. Not thread-safe.</summary>
 internal sealed class CellPacker
 {
+    /// <summary>A block of a wider text file has so few rows that packing them costs more than parsing them again.</summary>
+    public const int MostColumns = 4096;
+
     private const long DigitLimit = 100_000_000_000_000_000;
 
     private readonly ArrayBufferWriter<char> characters = new();

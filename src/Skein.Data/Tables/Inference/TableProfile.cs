@@ -92,12 +92,16 @@ public sealed class TableProfile
         long[] rows = [0, 0];
         group.Together(() =>
         {
-            var packer = new CellPacker();
+            CellPacker? packer = table.ColumnNames.Count <= CellPacker.MostColumns ? new() : null;
             foreach (RawBatch batch in table.ReadRaw(indices))
             {
                 bool[]? isBad = converter?.FindBadRows(batch);
                 int bad = isBad.AsSpan().Count(true);
-                for (int at = 0; at < columns.Length; at++) columns[at].Add(packer.Pack(batch.Columns[at], batch.Count), batch, isBad);
+                foreach ((ColumnStatistics column, Cells cells) in columns.Zip(batch.Columns))
+                {
+                    column.Add(packer?.Pack(cells, batch.Count) ?? cells, batch, isBad);
+                }
+
                 (rows[0], rows[1]) = (rows[0] + batch.Count - bad, rows[1] + batch.Skipped + bad);
             }
         });

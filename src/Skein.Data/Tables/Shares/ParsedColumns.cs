@@ -23,10 +23,15 @@ internal sealed class ParsedColumns(IReadOnlyList<string> names, MissingValues? 
     public IEnumerable<RawBatch> Read(FileSlice slice, string[] columns)
     {
         Pass[] earlier = passes.GetValueOrDefault(slice, []);
-        string[] absent = [.. columns.Except(earlier.SelectMany(static pass => pass.Columns))];
+        // The columns of a window are not among the names, and are filled in later.
+        string[] absent = [.. columns.Intersect(names).Except(earlier.SelectMany(static pass => pass.Columns))];
+        if (earlier.Length > 0 && absent.Length == 0) return Join(slice, columns, earlier, null);
+
         // Only columnar formats can read a column without the others.
-        Pass? fresh = earlier.Length > 0 && absent.Length == 0 ? null : new(slice.Reader.Kinds is [_, ..] ? absent : [.. names]);
-        return fresh is not null && spill.IsFull ? slice.Read(columns, missing, slice.Rows) : Join(slice, columns, earlier, fresh);
+        bool isColumnar = slice.Reader.Kinds is [_, ..];
+        return spill.IsFull || (!isColumnar && names.Count > CellPacker.MostColumns)
+            ? slice.Read(columns, missing, slice.Rows)
+            : Join(slice, columns, earlier, new(isColumnar ? absent : [.. names]));
     }
 
     public void Release() => spill.Close();
@@ -48,12 +53,13 @@ internal sealed class ParsedColumns(IReadOnlyList<string> names, MissingValues? 
 
     private IEnumerable<RawBatch> Join(FileSlice slice, string[] columns, Pass[] earlier, Pass? fresh)
     {
-        Dictionary<string, (Pass Pass, int Index)> places = [];
+        Dictionary<string, (Pass? Pass, int Index)> places = [];
         foreach (Pass pass in earlier.Append(fresh).OfType<Pass>())
         {
             foreach ((int index, string name) in pass.Columns.Index()) places[name] = (pass, index);
         }
 
+        (Pass? Pass, int Index)[] wanted = Array.ConvertAll(columns, name => places.GetValueOrDefault(name));
         IEnumerable<RawBatch> batches = fresh is null ? earlier[0].Batches.Select(Load) : Parse(slice, earlier, fresh);
         foreach ((int at, RawBatch batch) in batches.Index())
         {
@@ -64,9 +70,10 @@ internal sealed class ParsedColumns(IReadOnlyList<string> names, MissingValues? 
                 yield break;
             }
 
-            yield return batch with { Columns = [.. columns.Select(name => CellsOf(places[name].Pass, places[name].Index))] };
+            yield return batch with { Columns = Array.ConvertAll(wanted, place => CellsOf(place.Pass, place.Index)) };
 
-            Cells CellsOf(Pass pass, int index) => pass == fresh ? batch.Columns[index]
+            Cells CellsOf(Pass? pass, int index) => pass is null ? Cells.Constant(null)
+                : pass == fresh ? batch.Columns[index]
                 : pass.Batches[at].Offset is { } offset ? spill.ReadCells(offset, index, pass.Notations[index]!)
                 : pass.Batches[at].Batch.Columns[index];
         }
