@@ -58,18 +58,24 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
     }
 
     // Numbers that are read as text are mostly a few classes or categories, so each is formatted only once.
-    private static string?[] Spell(Column codes)
+    private static Column Spell(string name, Column numbers)
     {
-        ReadOnlySpan<long> bits = MemoryMarshal.Cast<double, long>(codes.Numbers);
-        Dictionary<long, string?> known = [];
-        var texts = new string?[bits.Length];
-        for (int row = 0; row < texts.Length; row++)
+        ReadOnlySpan<long> bits = MemoryMarshal.Cast<double, long>(numbers.Numbers);
+        Dictionary<long, int> known = [];
+        List<string?> values = [];
+        var codes = new int[bits.Length];
+        for (int row = 0; row < codes.Length; row++)
         {
-            texts[row] = known.TryGetValue(bits[row], out string? text) ? text : known[bits[row]] = codes.Format(row);
+            if (known.TryGetValue(bits[row], out codes[row])) continue;
+            codes[row] = known[bits[row]] = values.Count;
+            values.Add(numbers.Format(row));
         }
 
-        return texts;
+        return FromCodes(name, codes, [.. values]);
     }
+
+    private static Column FromCodes(string name, int[] codes, string?[] values) =>
+        new(name, ColumnKind.Text, Array.ConvertAll(codes, code => values[code])) { Coded = (codes, values) };
 
     private static string Explain(ColumnSpec spec, ReadOnlySpan<char> text) => spec.Kind switch
     {
@@ -88,10 +94,10 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         switch (kind)
         {
             case ColumnKind.Text when cells is { Typed: { Kind: ColumnKind.Number or ColumnKind.Boolean } codes, Text: null }:
-                return new(name, kind, Spell(codes));
+                return Spell(name, codes);
             case ColumnKind.Text when cells.Packed?.Factorize() is var (rows, first):
                 string?[] values = [.. first.Select(row => cells.TextOf(row) is { IsEmpty: false } text ? text.ToString() : null)];
-                return new(name, kind, Array.ConvertAll(rows, code => values[code])) { Coded = (rows, values) };
+                return FromCodes(name, rows, values);
             case ColumnKind.Text:
                 var texts = new string?[count];
                 for (int row = 0; row < count; row++) texts[row] = cells.TextOf(row) is { IsEmpty: false } text ? text.ToString() : null;
