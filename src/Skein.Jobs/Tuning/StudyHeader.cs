@@ -9,7 +9,7 @@ namespace Skein.Jobs.Tuning;
 /// <summary>The first line of a journal: everything that must stay the same for its trials to be comparable.</summary>
 internal static class StudyHeader
 {
-    public const string DataKey = "data_sha256", CheckpointDirectoryKey = "checkpoint_dir";
+    public const string DataKey = "data_sha256", CheckpointDirectoryKey = "checkpoint_dir", DataRulesKey = "default_data_rules";
 
     private const string JobKey = "job";
     private const int IdLength = 8;
@@ -40,7 +40,7 @@ internal static class StudyHeader
             .. (asked[DataKey]?.AsObject() ?? []).Where(input => input.Value is not null && stored[DataKey]?[input.Key] is not null)
                 .Select(static input => input.Key),
         ];
-        if (FindDifference(stored, asked, [StudyFiles.IdKey, DataKey, .. unknown, .. hashed]) is { } difference)
+        if (FindDifference(stored, asked, [StudyFiles.IdKey, DataKey, DataRulesKey, .. unknown, .. hashed]) is { } difference)
         {
             throw new UsageException(
                 $"the study in {directory} has {difference}: resume it with its own settings, or choose another --run-dir");

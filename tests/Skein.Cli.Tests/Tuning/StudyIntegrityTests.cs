@@ -43,6 +43,18 @@ public sealed class StudyIntegrityTests : IDisposable
     }
 
     [Fact]
+    public async Task A_study_of_release_e6fa931b_keeps_its_data_rules_in_new_trials()
+    {
+        (Study study, string journal) = (Grid("0.1,0.3") with { Resume = true }, PathOf("study/study.jsonl"));
+        await cluster.Tuner.RunAsync(study with { Trials = 1 }, Job, Token);
+        File.WriteAllText(journal, File.ReadAllText(journal).Replace(",\"default_data_rules\":3", ""));
+
+        StudyResult result = await cluster.Tuner.RunAsync(study, Job, Token);
+
+        Assert.Equal([3, 2], result.Trials.Select(static trial => JobSpec.Load(Path.Combine(trial.RunDirectory!, "job.json")).DataRules));
+    }
+
+    [Fact]
     public async Task A_copy_of_a_study_does_not_overwrite_the_trials_of_the_original()
     {
         JobTuner tuner = cluster.Tuner with { TrialDirectory = PathOf("trials") };

@@ -13,6 +13,9 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
 
     private readonly string? shared = Absolute(tuner.TrialDirectory);
 
+    // The rules with which the study began, if they are no longer the default. Others would score its new trials on other rows.
+    private int? earlierRules;
+
     public override JobSpec Job => spec;
 
     protected JobTuner Tuner => tuner;
@@ -29,11 +32,15 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         header[StudyFiles.TrialDirectoryKey] = Movable(shared);
         header[StudyHeader.CheckpointDirectoryKey] = Movable(Absolute(spec.CheckpointDirectory));
         header[StudyHeader.DataKey] = data.ToJson();
+        header[StudyHeader.DataRulesKey] = DataRules.Current;
     }
 
     public override void Open(StudyJournal journal)
     {
         Id = StudyHeader.IdOf(journal.Header);
+        // Release e6fa931b recorded none. An older study may have trials of either rules, which resume under their own.
+        int rules = (int?)journal.Header[StudyHeader.DataRulesKey] ?? 2;
+        if (Id is not null && rules < DataRules.Of(spec)) earlierRules = rules;
         if (journal.Trials.Count == 0) return;
         foreach (string path in data.Unverifiable(journal.Header[StudyHeader.DataKey] as JsonObject))
         {
@@ -58,7 +65,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         JobSpec job;
         try
         {
-            job = trial.ApplyTo(spec) with
+            job = trial.ApplyTo(spec with { DataRules = spec.DataRules ?? earlierRules }) with
             {
                 RunDirectory = trial.RunDirectory,
                 CheckpointDirectory = spec.CheckpointDirectory is { } root ? StudyFiles.TrialFolder(root, Id, trial.Number) : null,
