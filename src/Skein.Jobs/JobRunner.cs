@@ -80,6 +80,9 @@ public sealed record JobRunner
     /// <summary>Describes the rows that this rank's program has passed, with a hash of their content; null for files.</summary>
     internal string? Rows { get; init; }
 
+    /// <summary>Whether bad data that launched workers have already reported is a result instead of an exception.</summary>
+    internal bool ReturnsRefusals { get; init; }
+
     /// <summary>
     /// Runs a job to its end. If a launcher started this process, it joins as one rank. Otherwise a job of one worker runs in this process,
     /// and any other is launched with <see cref="Command"/>, except that the data-parallel workers of a workload that only this process has

@@ -1,6 +1,9 @@
 using System.Text.Json;
 using Azure.Storage.Blobs;
+using Skein.Collectives;
+using Skein.Data.Prediction;
 using Skein.TestKit;
+using Skein.Workloads;
 
 namespace Skein.Cli.Tests;
 
@@ -42,6 +45,16 @@ public sealed class LakeCommandTests : IDisposable
         Assert.Equal((0, 4), Versioned(resumed, "resumed_from_step"));
         Assert.Equal((1, 60), Versioned(await NewTaskTests.JsonAsync("evaluate", Run, Data), "rows"));
         Assert.Equal((1, 60), Versioned(await NewTaskTests.JsonAsync("data", "inspect", Data), "rows"));
+
+        Assert.Equal(ExitCodes.Done, (await new JobReplay($"{folder}/whole").RunAsync(NewTaskTests.Runner)).ExitCode);
+
+        await container.UploadBlobAsync("scores.csv", new BinaryData("prediction\n1\n"));
+        using Predictor predictor = TrainedModel.LoadPredictor($"{folder}/whole");
+        Ranks.Run(2, TransportKind.Tcp, group => Assert.Equal(60, group.Predict(predictor, Data, "az://lake/scores.csv")));
+        Assert.Equal(60, (await NewTaskTests.JsonAsync("data", "inspect", "az://lake/scores.csv")).GetProperty("rows").GetInt32());
+
+        await container.GetBlobClient("sales/1.parquet").UploadAsync(BinaryData.Empty, overwrite: true);
+        await InProcess.RefusesAsync("…needs 1.parquet, which is empty…", "data", "inspect", Data);
 
         await container.DeleteBlobAsync("sales/0.parquet");
         (int code, _, string[] errors) = await InProcess.RunAsync([.. train, "--run-dir", Run, "--resume"]);

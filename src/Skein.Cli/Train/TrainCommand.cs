@@ -16,7 +16,7 @@ internal static class TrainCommand
     {
         // Workers repeat this command line, so that process lists and config.json show what the user typed.
         (string program, string[] arguments) = ThisCommand.Read();
-        JobRunner runner = CreateRunner(parsed) with { WorkerCommand = [program, .. arguments] };
+        JobRunner runner = CreateRunner(parsed) with { WorkerCommand = [program, .. arguments], ReturnsRefusals = true };
         JobResult result = await runner.RunAsync(spec, cancellationToken);
         if (result.Federated is { } federated) Console.WriteLine(runner.Json ? federated.Json : federated.Text);
         return result.ExitCode;

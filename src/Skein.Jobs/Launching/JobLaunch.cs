@@ -31,7 +31,7 @@ internal static class JobLaunch
             Environment = new Dictionary<string, string>(runner.WorkerEnvironment)
             {
                 [JobSpec.Variable] = options.Spec.ToJson(),
-                [JobResolver.DataVersionVariable] = $"{options.Data?.Options.DataVersion}",
+                [JobResolver.DataVersionVariable] = $"{options.Data?.Options.DataVersion ?? JobResolver.GivenDataVersion}",
                 [RunUrl.Variable] = options.RunUrl ?? "",
                 [LauncherNotices.Variable] = notices.FilePath,
             },
@@ -63,6 +63,12 @@ internal static class JobLaunch
         if (outcome.ExitCode == ExitCodes.Saved || outcome.IsInterrupted) return result;
         bool isRefused = rollback.RestoreIfRefused(outcome);
         string failure = ReportFailure(outcome, isRefused ? null : directory, launch.Servers is not null);
+        // Callers catch bad data, whichever process has read it.
+        if (isRefused && outcome.ExitCode == ExitCodes.BadUsage && options.Data is null && !runner.ReturnsRefusals)
+        {
+            throw new UsageException(failure);
+        }
+
         return result with
         {
             ExitCode = outcome.ExitCode == ExitCodes.BadUsage ? ExitCodes.BadUsage : ExitCodes.Failed,

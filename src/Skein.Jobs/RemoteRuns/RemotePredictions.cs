@@ -31,7 +31,12 @@ internal static class RemotePredictions
             return rows;
         }
 
-        OnFirstRank(() => storage.Delete(name, [Marker, .. earlier.Except(parts)]));
+        OnFirstRank(() =>
+        {
+            // Readers would take the earlier output of one process instead of the parts.
+            if (storage.AsBucket!.ListObjects(name).FirstOrDefault()?.Key == name) storage.Delete("", [name]);
+            storage.Delete(name, [Marker, .. earlier.Except(parts)]);
+        });
         group.Together(() => storage.Write(name, parts[group.Rank], content));
         OnFirstRank(() => storage.Write(name, Marker, Stream.Null));
         return rows;

@@ -70,6 +70,7 @@ public sealed class JobReplay
         Directory.CreateDirectory(directory);
         if (!wasMarked) await File.WriteAllLinesAsync(mark, [Path.GetFullPath(run)], cancellationToken);
         JobResult? result = null;
+        long? dataVersion = TrainSummary.Read(run)?.DataVersion;
         try
         {
             foreach ((Segment segment, JobSpec job) in segments.Zip(jobs))
@@ -79,6 +80,7 @@ public sealed class JobReplay
                 // The thread count and the transport's algorithms both decide the order of floating-point sums.
                 Dictionary<string, string> environment = new() { ["OMP_NUM_THREADS"] = threads.ToString(CultureInfo.InvariantCulture) };
                 if (segment.Transport is "tcp" or "shm") environment["SKEIN_TRANSPORT"] = segment.Transport;
+                if (dataVersion is not null) environment[JobResolver.DataVersionVariable] = $"{dataVersion}";
                 JobOutput output = segment == segments[^1] ? JobOutput.All : JobOutput.Progress;
                 JobSpec placed = jobs.Length > 1 ? job with { CheckpointDirectory = checkpoints } : job;
                 result = await JobProcess.RunAsync(runner, placed, environment, output, cancellationToken);
@@ -108,6 +110,7 @@ public sealed class JobReplay
         string advice = segments.Any(static segment => segment.Transport == "shm+tcp")
             ? "several hosts sum gradients in another order than one host, unless the run uses --transport tcp --algorithm ring"
             : "another kind of processor rounds differently; otherwise compare their metrics.jsonl";
+        if (jobs[0].LocalData) advice = $"the run used --local-data, so this machine needs all hosts' files, in their order; and {advice}";
         string failure = $"the replay's parameter checksum is {replayed}, but the run's is {original}: {advice}";
         Messages.Report(failure);
         return result with { ExitCode = ExitCodes.Failed, Failure = failure };

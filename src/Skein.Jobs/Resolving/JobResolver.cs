@@ -20,6 +20,14 @@ internal static class JobResolver
 
     private const double DefaultBucketMib = 25;
 
+    /// <summary>The value of <see cref="DataVersionVariable"/>, or null.</summary>
+    public static long? GivenDataVersion => Environment.GetEnvironmentVariable(DataVersionVariable) switch
+    {
+        null or "" => null,
+        var text when long.TryParse(text, out long version) && version >= 0 => version,
+        var text => throw new UsageException($"{DataVersionVariable} is '{text}': give the version of a Delta Lake table, such as 12"),
+    };
+
     /// <summary>Validates the job for the world size of this process's launcher, or else for the requested number of workers.</summary>
     public static TrainOptions Validate(JobSpec spec) => Validate(spec, Usage.Of(() => WorldSizeOf(spec)));
 
@@ -97,10 +105,8 @@ internal static class JobResolver
     private static TaskOptions Pinned(TaskOptions options, TrainOptions job)
     {
         if (options.Data.Length == 0) return options;
-        long? version = LakeTables.Pin(options.Data, options.Group, () =>
-            long.TryParse(Environment.GetEnvironmentVariable(DataVersionVariable), out long launched)
-                ? launched
-                : job.Checkpoints.FindResumed(job.RunDirectory)?.DataVersion);
+        long? version = LakeTables.Pin(
+            options.Data, options.Group, () => GivenDataVersion ?? job.Checkpoints.FindResumed(job.RunDirectory)?.DataVersion);
         if (options.TestData is { } test) LakeTables.Pin(test, options.Group);
         return options with { DataVersion = version };
     }

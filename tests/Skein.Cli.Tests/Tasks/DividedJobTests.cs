@@ -71,6 +71,21 @@ public sealed class DividedJobTests : IDisposable
         }, static notice => Assert.Fail(notice.Text)));
     }
 
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData(null)]
+    [InlineData("1:2")]
+    public async Task Bad_data_that_launched_workers_find_is_thrown_and_leaves_no_run(string? elastic)
+    {
+        string run = Path.Combine(folder, "run");
+        var job = new JobSpec { Workload = TaskSamples.Table(folder), Target = "typo", Workers = 2, Elastic = elastic, RunDirectory = run };
+
+        var error = await Assert.ThrowsAsync<UsageException>(() => NewTaskTests.TrainAsync(job));
+
+        Assert.Contains("'typo'", error.Message, StringComparison.Ordinal);
+        Assert.False(Directory.Exists(run));
+    }
+
     [Fact]
     [Trait("Tier", "Full")]
     public async Task Notices_count_the_rows_of_all_ranks_and_an_error_names_its_line()

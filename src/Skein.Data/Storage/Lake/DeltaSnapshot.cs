@@ -57,13 +57,14 @@ internal sealed class DeltaSnapshot
             try
             {
                 DataFile file = listing.Describe(name);
+                // A table skips empty files, but no Parquet file is empty.
+                if (file.Length == 0) throw Needs(path, "empty");
                 // A commit may change the columns and no file.
                 selected.Add(file with { Lake = new(metadata!.Value.Columns, partition), Version = $"{file.Version} {Version}" });
             }
             catch (IOException error) when (error is FileNotFoundException or DirectoryNotFoundException)
             {
-                throw new InvalidDataException(
-                    $"version {Version} of the Delta Lake table {table} needs {path}, which is missing: restore the file", error);
+                throw Needs(path, "missing", error);
             }
         }
 
@@ -110,6 +111,9 @@ internal sealed class DeltaSnapshot
                 break;
         }
     }
+
+    private InvalidDataException Needs(string path, string state, Exception? cause = null) =>
+        new($"version {Version} of the Delta Lake table {table} needs {path}, which is {state}: restore the file", cause);
 
     private InvalidDataException Unsupported(string feature, string remedy = "") => new(
         $"the Delta Lake table {table} needs {feature}, which Skein does not support: {remedy}export its rows as plain Parquet");
