@@ -69,11 +69,6 @@ internal sealed class ExactSum
         for (int at = 0; size > 0 && at < values.Length; values[at++] = 0) Add(values[at]);
     }
 
-    public void Add(ExactSum other)
-    {
-        foreach ((int at, long limb) in other.Limbs.Index()) limbs[at] += limb;
-    }
-
     private void Carry()
     {
         for (int at = 0; at < limbs.Length - 1; limbs[at++] &= uint.MaxValue) limbs[at + 1] += limbs[at] >> LimbBits;
