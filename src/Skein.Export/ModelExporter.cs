@@ -1,5 +1,6 @@
 using Onnx;
 using Skein.Collectives.Files;
+using Skein.Data;
 using Skein.Edge;
 using Skein.Edge.Runtime;
 using Skein.Export.Capture;
@@ -45,6 +46,7 @@ public static class ModelExporter
         JitTracer.EnsureAvailable();
         options ??= new();
         ChannelPruner.Check(options.Prune, options.FineTuningSteps);
+        LakeTables.BeginJob();
         if (TaskFormat.Of(model.Description) is { } own) return own.Export(model, path, options);
         if (options.Threshold is { } threshold) model = model.DecidingAt(threshold);
         if (options is not { Prune: 0, Quantization: Quantization.None } && model.Module is TreeModel or BlendModel)

@@ -45,6 +45,8 @@ public sealed class LakeCommandTests : IDisposable
         Assert.Equal((0, 4), Versioned(resumed, "resumed_from_step"));
         Assert.Equal((1, 60), Versioned(await NewTaskTests.JsonAsync("evaluate", Run, Data), "rows"));
         Assert.Equal((1, 60), Versioned(await NewTaskTests.JsonAsync("data", "inspect", Data), "rows"));
+        // A fifth of the 100 rows of the run's version.
+        Assert.Equal(20, (await NewTaskTests.JsonAsync("export", Run, "--output", $"{folder}/m.onnx")).GetProperty("rows").GetInt32());
 
         Assert.Equal(ExitCodes.Done, (await new JobReplay($"{folder}/whole").RunAsync(NewTaskTests.Runner)).ExitCode);
 

@@ -1,4 +1,6 @@
 using System.Text.Json;
+using Skein.Core.Runs;
+using Skein.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
@@ -37,7 +39,7 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         limit = (int)Math.Clamp(fineTunes || work == 1 ? MostValues / 4 / format.Width : CalibrationRows, FewestRows, limit);
         try
         {
-            RunSplit training = HeldOutOf(model, options) with { IsTraining = true };
+            RunSplit training = SplitOf(model, options, isTraining: true);
             return data with { Training = await format.ReadSplitAsync(training, limit, options.CancellationToken).ConfigureAwait(false) };
         }
         catch (Exception error) when (IsUnreadable(error))
@@ -46,9 +48,29 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         }
     }
 
-    private static RunSplit HeldOutOf(TrainedModel model, ModelExportOptions options) => new(
-        TaskOptions.OfRun(model.Folder),
-        (options.Workload ?? Workload.Find(model.Description.Architecture.Workload))?.AsIn(model.Description));
+    /// <summary>
+    /// Returns the options of a model's run, and pins a Delta Lake table at the run's version. A split of any other rows than the run's
+    /// would hold out some that the model was trained on.
+    /// </summary>
+    /// <exception cref="InvalidDataException">The run's split cannot be repeated.</exception>
+    public static TaskOptions RunOf(TrainedModel model, bool isTraining = false)
+    {
+        var run = TaskOptions.OfRun(model.Folder);
+        if (run.Data is "" || run.TestData is not null) return run;
+        if (run.LocalData && !isTraining) throw new InvalidDataException("--local-data drew it from the files of all hosts");
+        LakeTables.Pin(run.Data, ReadingGroup.Alone, RecordedVersion);
+        return run;
+
+        long? RecordedVersion()
+        {
+            using FileStream summary = File.OpenRead(Path.Combine(model.Folder, "..", RunFiles.Summary));
+            return JsonSerializer.Deserialize<RunSummary>(summary, ModelDescription.Json)?.DataVersion;
+        }
+    }
+
+    private static RunSplit SplitOf(TrainedModel model, ModelExportOptions options, bool isTraining) => new(
+        RunOf(model, isTraining),
+        (options.Workload ?? Workload.Find(model.Description.Architecture.Workload))?.AsIn(model.Description), isTraining);
 
     public static bool IsUnreadable(Exception error) =>
         error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException
@@ -72,8 +94,8 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
 
         try
         {
-            List<Batch> heldOut =
-                await format.ReadSplitAsync(HeldOutOf(model, options), limit, options.CancellationToken).ConfigureAwait(false);
+            RunSplit split = SplitOf(model, options, isTraining: false);
+            List<Batch> heldOut = await format.ReadSplitAsync(split, limit, options.CancellationToken).ConfigureAwait(false);
             // Only its author knows what a custom workload's features mean: a column may hold ids, which random numbers are not.
             bool isCustom = format is TensorFormat and not (ImageFormat or TokenFormat)
                 && Workload.All.All(known => known.Name != model.Description.Architecture.Workload);
@@ -86,4 +108,6 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
 
         return new([], synthetic, [NoticeOfMissingData(null)]);
     }
+
+    private sealed record RunSummary(long? DataVersion = null);
 }

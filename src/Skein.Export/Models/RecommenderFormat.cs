@@ -123,7 +123,7 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
     {
         if (data is null)
         {
-            TaskOptions run = TaskOptions.OfRun(model.Folder);
+            TaskOptions run = ExportData.RunOf(model);
             return run.Data.Length > 0 ? RecommendTask.Open(run).Log : throw new FileNotFoundException("the model is outside its run");
         }
 

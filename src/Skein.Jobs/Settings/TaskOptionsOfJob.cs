@@ -22,6 +22,7 @@ internal static class TaskOptionsOfJob
         ValidationMetrics = spec.ValidationMetrics,
         Seed = spec.Seed ?? 0,
         DataRules = spec.DataRules,
+        LocalData = spec.LocalData,
         SkipBadRows = spec.SkipBadRows,
         GroupColumn = spec.GroupColumn,
         TimeColumn = spec.TimeColumn,

@@ -1,3 +1,4 @@
+using System.Text.Json;
 using Skein.Collectives;
 using Skein.Data;
 using Skein.Data.Prediction;
@@ -84,6 +85,19 @@ public sealed class DividedJobTests : IDisposable
 
         Assert.Contains("'typo'", error.Message, StringComparison.Ordinal);
         Assert.False(Directory.Exists(run));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task An_export_does_not_take_a_split_of_one_hosts_files_for_the_held_out_rows()
+    {
+        (string data, string run) = (TaskSamples.Table(folder), Path.Combine(folder, "run"));
+        await NewTaskTests.TrainAsync(new() { Workload = data, Target = "label", MaxSteps = 1, LocalData = true, RunDirectory = run });
+
+        JsonElement export = await NewTaskTests.JsonAsync("export", run, "--output", Path.Combine(folder, "model.onnx"));
+
+        Assert.Equal(0, export.GetProperty("rows").GetInt32());
+        Assert.Matches("--local-data.*--calibration-data", export.GetProperty("notices").GetRawText());
     }
 
     [Fact]

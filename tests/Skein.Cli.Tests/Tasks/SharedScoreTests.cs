@@ -85,8 +85,7 @@ public sealed class SharedScoreTests : IDisposable
             spec.With(at.Item.Option.Name, at.Item.Option.ValueType == typeof(bool) ? "true" : $"{at.Index + 1}"));
         job.Save(Path.Combine(folder, "job.json"));
 
-        // This one reaches a task through its group of ranks.
-        Assert.Equal(["--local-data"], TaskRegistry.Options.Except(properties.Select(static pair => pair.Option.Name)));
+        Assert.Empty(TaskRegistry.Options.Except(properties.Select(static pair => pair.Option.Name)));
         foreach (TaskOptions options in (TaskOptions[])[job.ToTaskOptions(), TaskOptions.OfRun(Path.Combine(folder, "model"))])
         {
             Assert.All(properties, pair => Assert.Equal(pair.Option.ValueIn(job), pair.one.GetValue(options)));
