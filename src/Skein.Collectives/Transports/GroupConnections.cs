@@ -19,7 +19,8 @@ internal sealed class GroupConnections : IDisposable
     /// </summary>
     private const int StagingBytes = 1024 * 1024;
 
-    private const int CrowdedYields = 64;
+    // On a single core no peer runs meanwhile, and ranks that wait would only yield to each other.
+    private static readonly int CrowdedYields = Environment.ProcessorCount > 1 ? 64 : 0;
 
     private static readonly long InlineSpinTicks = Stopwatch.Frequency / 500;
     private static readonly long BackgroundSpinTicks = Stopwatch.Frequency / 200_000;
