@@ -3,7 +3,8 @@
 path [TASK...]  The critical path: the CPU time of the launcher plus that of the slowest rank. All share one core, so that a waiting rank
                 does not spin. It estimates one machine for each rank, and leaves out the network.
 wall [TASK...]  The wall-clock time of workers with one thread each.
-peer            The wall-clock time from files to saved trees, against pyarrow with lightgbm on the same cores.
+peer            The wall-clock time from files to saved trees, against pyarrow with lightgbm on the same cores. Skein has a worker
+                on each core, and the peer a thread.
 """
 
 import argparse
@@ -26,14 +27,14 @@ ROOT = Path(__file__).resolve().parents[2]
 PEER = ROOT / "benchmarks" / "peers" / "trees_pyarrow.py"
 RECOMMEND = "--task recommend --user-column user --item-column item"
 TASKS = {
-    "trees": ("mixed", 4_000_000, "--target y --model trees --trees 200"),
+    "trees": ("mixed", 3_000_000, "--target y --model trees --trees 200"),
     "mlp": ("mixed", 2_000_000, "--target y --model mlp --epochs 4"),
-    "auto": ("numeric", 400_000, "--target y --model auto"),
-    "recommend": ("clicks", 8_000_000, RECOMMEND),
+    "auto": ("numeric", 160_000, "--target y --model auto"),
+    "recommend": ("clicks", 10_000_000, RECOMMEND),
     "forecast": ("sales", 1_000_000, "--task forecast --target sales --time-column day --group-column shop --horizon 7 "
                  "--known-columns promo"),
     "anomaly": ("numeric", 2_000_000, "--task anomaly --epochs 4"),
-    "images": ("images", 12_000, "--epochs 2 --batch-size 256"),
+    "images": ("images", 9_000, "--epochs 2 --batch-size 256"),
     "users": ("visitors", 40_000_000, f"{RECOMMEND} --iterations 1"),
 }
 
@@ -113,7 +114,8 @@ def compare(options: argparse.Namespace, data: Path, cores: list[int]) -> None:
         with tempfile.TemporaryDirectory() as folder:
             own = [*options.skein, "train", str(data), "--target", "y", "--model", "trees", "--trees", "50", "--run-dir", f"{folder}/run"]
             peer = [sys.executable, str(PEER), str(data), f"{folder}/run/model/trees.txt", str(len(cores))]
-            pairs.append([run(command, cores, len(cores), Path(folder))[0] for command in (own, peer)])
+            own += ["--workers", str(len(cores))]
+            pairs.append([run(own, cores, 1, Path(folder))[0], run(peer, cores, len(cores), Path(folder))[0]])
     ratios = [ours / theirs for ours, theirs in pairs]
     ours, theirs = (statistics.median(times) for times in zip(*pairs, strict=True))
     print(f"{data.name} on {len(cores)} core(s): {ours:.1f} s against {theirs:.1f} s; "

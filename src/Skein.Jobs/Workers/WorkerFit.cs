@@ -6,7 +6,6 @@ using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;

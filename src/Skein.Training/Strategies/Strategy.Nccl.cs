@@ -1,5 +1,4 @@
 using Skein.Collectives;
-using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -29,7 +28,8 @@ public abstract partial class Strategy
         if (group.Job.Options.Elastic is null || this is ModelParallelStrategy) return;
         statistics =
         [
-            .. model.named_buffers().Where(static entry => entry.name.Split('.')[^1] is "running_mean" or "running_var" or "num_batches_tracked")
+            .. model.named_buffers()
+                .Where(static entry => entry.name.Split('.')[^1] is "running_mean" or "running_var" or "num_batches_tracked")
                 .Select(static entry => entry.buffer),
         ];
         savedStatistics = Array.ConvertAll(statistics, static buffer => empty_like(buffer).DetachFromDisposeScope());

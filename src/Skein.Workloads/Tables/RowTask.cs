@@ -55,7 +55,7 @@ internal abstract class RowTask : LearningTask
     };
 
     /// <summary>Checks the options of the table, and returns the function that reads, splits and encodes it.</summary>
-    protected Func<EncodedTable> Opening(TaskOptions options, NumberFeatures numbers = NumberFeatures.Scaled)
+    protected static Func<EncodedTable> Opening(TaskOptions options, NumberFeatures numbers = NumberFeatures.Scaled)
     {
         ReadingGroup group = options.Group;
         Func<PreparedTable> prepare = options.PreparingTable(

@@ -1,5 +1,4 @@
 using Skein.Collectives;
-using Skein.Training.Data;
 using Skein.Training.Elastic;
 using static TorchSharp.torch;
 

@@ -56,7 +56,10 @@ internal sealed class SeriesRows
                 (Count, Skipped) = (checked(Count + raw.Count), Skipped + raw.Skipped + raw.Count - rows.Length);
             }
 
-            if (Times.Count == FirstOfLastTable && table.Group.Size == 1) throw new InvalidDataException($"{table.Name} has no usable rows");
+            if (Times.Count == FirstOfLastTable && table.Group.Size == 1)
+            {
+                throw new InvalidDataException($"{table.Name} has no usable rows");
+            }
         }
 
         Columns = Array.ConvertAll(parts, Column.Concat);
