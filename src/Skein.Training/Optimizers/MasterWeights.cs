@@ -49,7 +49,18 @@ internal sealed class MasterWeights : IDisposable
     }
 
     /// <summary>Rounds the copies into the parameters.</summary>
-    public void Give() => Foreach.Copy([.. masters.Keys], [.. masters.Values]);
+    public void Give()
+    {
+        if (masters.Keys.FirstOrDefault() is { device_type: DeviceType.CUDA })
+        {
+            Foreach.Copy([.. masters.Keys], [.. masters.Values]);
+            return;
+        }
+
+        // On the CPU, grouping the tensors would allocate in every step, and gain nothing.
+        using var noGradient = no_grad();
+        foreach ((Parameter half, Parameter master) in masters) half.copy_(master);
+    }
 
     /// <summary>Overwrites <paramref name="wide"/> where <paramref name="narrow"/> is no longer what it rounds to.</summary>
     public static void TakeChanges(Tensor wide, Tensor narrow)
