@@ -289,14 +289,25 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         GroupConnections connections = await GroupConnections.ConnectAsync(job, context, members).ConfigureAwait(false);
         try
         {
+            // The first rank publishes its algorithms, after a mark if it uses NCCL.
+            const string ncclMark = "nccl\n";
+            bool usesNccl = job.Options.Backend == CollectiveBackend.Nccl;
             string key = $"{job.Name}/{context}/algorithms";
             if (job.Rank == members[0])
             {
                 string row = AlgorithmTable.ReadCalibrated(connections.Transport.Name, members.Length) ?? "";
-                await job.Store!.SetAsync(key, Encoding.UTF8.GetBytes(row)).ConfigureAwait(false);
+                await job.Store!.SetAsync(key, Encoding.UTF8.GetBytes(usesNccl ? ncclMark + row : row)).ConfigureAwait(false);
             }
 
             string chosen = Encoding.UTF8.GetString(await job.GetAsync(key, members[0]).ConfigureAwait(false));
+            if (chosen.StartsWith(ncclMark, StringComparison.Ordinal) != usesNccl)
+            {
+                (int nccl, int host) = usesNccl ? (job.Rank, members[0]) : (members[0], job.Rank);
+                throw job.Fail(new CollectiveMismatchException(
+                    $"rank {nccl} uses the nccl backend, but rank {host} uses host: give every rank the same --backend or SKEIN_BACKEND"));
+            }
+
+            if (usesNccl) chosen = chosen[ncclMark.Length..];
             // From what all ranks know: a rank that is alone on its host has another transport than the rest.
             int hostCount = members.Select(member => job.Addresses[member].HostId).Distinct().Count();
             bool routed = job.Options.Transport == TransportKind.Auto && hostCount > 1 && hostCount < members.Length;

@@ -22,6 +22,17 @@ public sealed class NcclRefusalTests
         Assert.All(all.InnerExceptions, error => Assert.Matches(pattern, error.Message));
     }
 
+    [Theory]
+    [InlineData(0)]
+    [InlineData(1)]
+    public async Task Ranks_with_different_backends_are_named_on_every_rank(int ncclRank)
+    {
+        await using var job = new ThreadJob(2, null);
+        var errors = await job.RunAsync(options => Assert.ThrowsAsync<CollectiveMismatchException>(
+            () => ProcessGroup.InitializeAsync(options.Rank == ncclRank ? options with { Backend = CollectiveBackend.Nccl } : options)));
+        Assert.Equal(2, errors.Count(error => error.Message.Contains($"rank {ncclRank} uses the nccl backend")));
+    }
+
     [Fact]
     public async Task Encrypted_job_is_refused()
     {
