@@ -66,6 +66,7 @@ enum Wait { None, OfOtherStreams, OfDefaultStream, OfHost };
 
 std::atomic<int> ignored = None;
 std::atomic<long> liveEvents;
+std::atomic<bool> blocksQuery;
 thread_local int current = 0;
 thread_local long operators = 0;
 CUstream_st* defaults[MostDevices];
@@ -92,6 +93,11 @@ extern "C" {
 void simulatedIgnoreWaits(int kind) { simulatedKeepFreed((ignored = kind) != None); }
 bool simulatedFollowsOperators(cudaStream_t stream) { return stream == nullptr || stream->awaitedOperators == operators; }
 long simulatedLiveEvents() { return liveEvents; }
+
+// Blocks the next query of an incomplete event until that is complete, as a busy driver can. Returns once a query is blocked.
+void simulatedBlockQuery() {
+  for (blocksQuery = true; blocksQuery;) std::this_thread::sleep_for(std::chrono::milliseconds(5));
+}
 }
 
 cudaError_t cudaSetDevice(int device) { return device < 0 || device >= MostDevices ? cudaErrorInvalidDevice : Return(&current, device); }
@@ -132,7 +138,11 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream) {
   return Return(event, CUevent_st{&Of(stream), Of(stream).enqueued, operators});
 }
 
-cudaError_t cudaEventQuery(cudaEvent_t event) { return event->stream->finished >= event->position ? cudaSuccess : cudaErrorNotReady; }
+cudaError_t cudaEventQuery(cudaEvent_t event) {
+  if (event->stream->finished < event->position && !blocksQuery.exchange(false)) return cudaErrorNotReady;
+  event->stream->WaitUntil(event->position);
+  return cudaSuccess;
+}
 
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
   simulatedCountWait(event->stream->device);

@@ -32,7 +32,7 @@ namespace {
 constexpr int MostRanks = 16;
 constexpr size_t Piece = 1 << 18;
 constexpr char Garbage = 0x3C;
-enum Fault { None, WrongResult, Stall, NetworkError };
+enum Fault { None, WrongResult, Stall, NetworkError, LateError, StuckAbort };
 using Bytes = std::vector<char>;
 
 struct Gpu {
@@ -138,7 +138,8 @@ ncclResult_t Enqueue(ncclComm_t comm, cudaStream_t stream, const void* from, siz
   auto* kernel = new Kernel([=, isReady = simulatedFollowsOperators(stream), fault = call.gpu.fault.exchange(None)] {
     if (fault == Stall || fault == NetworkError) comm->Hang(fault == Stall ? ncclSuccess : ncclRemoteError);
     if (!comm->isAborted) run(isReady ? Bytes(input, input + inputBytes) : Bytes(inputBytes, Garbage), output);
-    if (comm->isAborted || fault == WrongResult) std::fill_n(output, outputBytes, Garbage);
+    if (fault == LateError) comm->error = ncclRemoteError;
+    if (comm->isAborted || fault == WrongResult || fault == LateError) std::fill_n(output, outputBytes, Garbage);
   });
   comm->launch = [=] {
     cudaLaunchHostFunc(stream, [](void* data) { (*static_cast<Kernel*>(data))(), delete static_cast<Kernel*>(data); }, kernel);
@@ -225,9 +226,16 @@ ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* state) {
 
 // The communicator stays allocated, so that a later use is noticed.
 ncclResult_t ncclCommAbort(ncclComm_t comm) {
-  Call call(comm);
-  shm_unlink(comm->id.internal);
-  comm->isAborted = true;
+  int current;
+  cudaGetDevice(&current);
+  Require(current == comm->device, "a communicator was aborted with another current device");
+  {
+    Call call(comm);
+    shm_unlink(comm->id.internal);
+    comm->isAborted = true;
+  }
+
+  while (gpus[current].fault == StuckAbort) usleep(5000);
   return ncclSuccess;
 }
 

@@ -75,6 +75,9 @@ internal sealed partial class Job : IAsyncDisposable
     /// <summary>Cancelled when the job has failed.</summary>
     public CancellationToken Failed => failed.Token;
 
+    /// <summary>Whether this rank is leaving after an error. <see cref="ReasonOf"/> shows that only once the hub has replied.</summary>
+    public bool IsLeavingAfterError { get; private set; }
+
     /// <summary>Waits for what another rank puts into the store; the error names that rank.</summary>
     /// <exception cref="SkeinException">It did not come in time, or the job failed meanwhile.</exception>
     public async Task<byte[]> GetAsync(string key, int rank)
@@ -109,6 +112,7 @@ internal sealed partial class Job : IAsyncDisposable
     public void ReportLeaving(Exception? error)
     {
         string? reason = error is null ? null : LeavingReason.Of(error, Options.Secret);
+        IsLeavingAfterError = error is not null;
         Recorder.Explain(reason);
         detector?.ReportLeaving(reason ?? "");
     }

@@ -41,6 +41,7 @@ public sealed class NcclFaultTests : IDisposable
     [Theory]
     [InlineData(NcclFault.Stall, typeof(CollectiveTimeoutException))]
     [InlineData(NcclFault.NetworkError, typeof(JobAbortedException))]
+    [InlineData(NcclFault.LateError, typeof(JobAbortedException))]
     public async Task Aborted_collective_changes_no_parameter(NcclFault fault, Type expected) =>
         Assert.All(await StepWithFaultAsync(fault), rank =>
         {
@@ -54,6 +55,44 @@ public sealed class NcclFaultTests : IDisposable
     {
         StandInNccl.Ignore(StreamWait.HostForNccl);
         Assert.All(await StepWithFaultAsync(NcclFault.Stall), static rank => Assert.True(rank.HasChanged));
+    }
+
+    [Fact]
+    public Task Failed_job_releases_the_gpu_while_the_watchdog_is_blocked_in_cuda() => RankThreads.Run(2, null, group =>
+    {
+        using Tensor values = ones(4, device: training.DeviceOf(group.Rank));
+        var backend = TensorBackend.Of(group, values.device);
+        if (group.Rank == 0) backend.Run(TensorCall.AllReduce(values));
+        if (group.Rank == 1)
+        {
+            StandInNccl.BlockQuery();
+            group.Job.Fail(new PeerLostException("rank 1 was lost"));
+        }
+
+        cuda.synchronize(values.device);
+        return Task.FromResult(Assert.Throws<PeerLostException>(() => NcclBackend.Confirm([group])));
+    }, training.Group).WaitAsync(StandInNccl.Options.Timeout, TestContext.Current.CancellationToken);
+
+    [Fact]
+    public async Task Rank_whose_abort_waits_for_its_peers_still_tells_them_its_error()
+    {
+        using var release = new Core.OnDispose(static () => StandInNccl.FailNextCall(1, NcclFault.None));
+        await RankThreads.Run(2, null, async group =>
+        {
+            _ = TensorBackend.Of(group, training.DeviceOf(group.Rank));
+            if (group.Rank == 0)
+            {
+                Assert.Contains("a full GPU", Assert.Throws<PeerLostException>(() => NcclBackend.Confirm([group])).Message);
+            }
+            else
+            {
+                StandInNccl.FailNextCall(1, NcclFault.StuckAbort);
+                group.ExplainLeaving(new InvalidOperationException("a full GPU"));
+            }
+
+            await group.DisposeAsync();
+            return 0;
+        }, training.Group).WaitAsync(StandInNccl.Options.Timeout, TestContext.Current.CancellationToken);
     }
 
     [Fact]
@@ -80,6 +119,7 @@ public sealed class NcclFaultTests : IDisposable
 
     [Theory]
     [InlineData("ddp")]
+    [InlineData("zero1")]
     [InlineData("zero3")]
     public async Task Elastic_job_recovers_the_parameters_and_statistics_of_an_undisturbed_job(string kind)
     {

@@ -18,6 +18,12 @@ public enum NcclFault
     WrongResult,
     Stall,
     NetworkError,
+
+    /// <summary>The call ends with garbage, and only the communicator's state shows it.</summary>
+    LateError,
+
+    /// <summary>An abort does not return until the fault is replaced.</summary>
+    StuckAbort,
 }
 
 /// <summary>Controls <c>tests/stand-in-nccl.cpp</c> and the streams of <c>tests/simulated-cuda.cpp</c>.</summary>
@@ -33,6 +39,8 @@ internal static unsafe class StandInNccl
         ((delegate* unmanaged<int, int, void>)Nccl.Library["standInFault"])(device, (int)fault);
 
     public static void Ignore(StreamWait wait) => ((delegate* unmanaged<int, void>)CudaRuntime.Library["simulatedIgnoreWaits"])((int)wait);
+
+    public static void BlockQuery() => ((delegate* unmanaged<void>)CudaRuntime.Library["simulatedBlockQuery"])();
 
     public static void Reset()
     {

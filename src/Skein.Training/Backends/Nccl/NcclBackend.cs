@@ -131,7 +131,7 @@ internal sealed class NcclBackend : TensorBackend
 
     private void Confirm()
     {
-        queue.Drain();
+        queue.Confirm(lastCollective!);
         Span<long> extremes = [history, ~history];
         Group.AllReduce(extremes, ReduceOperation.Max);
         if (extremes[0] == ~extremes[1]) return;

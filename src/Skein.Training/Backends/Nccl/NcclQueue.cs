@@ -19,14 +19,17 @@ internal sealed class NcclQueue : IDisposable
     private readonly CudaEvent inputsReady;
     private readonly Thread watchdog;
     private readonly ManualResetEventSlim closed = new();
+    private readonly CancellationTokenRegistration onFailure;
+    private readonly Lazy<Task> abort;
 
     // NCCL allows one call at a time on a device, including the abort.
     private readonly Lock calling = new();
     private volatile nint[] communicators = [];
     private volatile bool isAborted;
+    private bool isStuck;
     private int users;
 
-    // Never held during a call that can block.
+    // Guards the queue and its events against the watchdog. The abort does not need it.
     private readonly Lock gate = new();
     private readonly Queue<NcclTransfer> pending = new();
 
@@ -35,6 +38,9 @@ internal sealed class NcclQueue : IDisposable
         this.job = job;
         stream = CudaStream.Rent(device);
         inputsReady = new CudaEvent(device);
+        abort = new(() => InBackground(AbortAll));
+        // Not left to the watchdog: even its queries can block in CUDA while a kernel waits for a lost peer.
+        onFailure = job.Failed.Register(StartAbort);
         watchdog = new Thread(Watch) { Name = "skein nccl watchdog", IsBackground = true };
         watchdog.Start();
     }
@@ -91,26 +97,31 @@ internal sealed class NcclQueue : IDisposable
         }
     }
 
-    /// <summary>Blocks the host until every call has ended or was aborted.</summary>
-    public void Drain()
+    /// <summary>Blocks the host until every call has succeeded on this rank. <paramref name="last"/> is named in the error.</summary>
+    /// <exception cref="SkeinException">A call or the job has failed.</exception>
+    public void Confirm(NcclTransfer last)
     {
-        pending.LastOrDefault()?.Done?.Synchronize();
-        RetireCompleted();
+        Drain();
+        // The watchdog polls only while a call is unfinished, and would miss an error whose kernel has ended.
+        if (Call(_ => State()) is not Nccl.Success and var state) throw job.Fail(ErrorOf(last, state));
     }
 
-    /// <summary>Frees a communicator. Unlike <c>ncclCommDestroy</c>, an abort cannot wait for a lost peer.</summary>
+    /// <summary>Frees a communicator. Unlike <c>ncclCommDestroy</c>, an abort does not wait for unmatched calls.</summary>
     public void Disconnect(nint communicator)
     {
         try
         {
             // Peers may never match the calls of a rank that leaves after an error of its own.
-            if (job.ReasonOf(job.Rank).Length > 0 && FirstUnfinished() is not null) Abort();
+            if (job.IsLeavingAfterError && FirstUnfinished() is not null) StartAbort();
             Drain();
-            lock (calling)
+            WaitForAbort(InBackground(() =>
             {
-                if (!isAborted) Nccl.CommAbort([communicator]);
-                communicators = [.. communicators.Except([communicator])];
-            }
+                lock (calling)
+                {
+                    communicators = [.. communicators.Except([communicator])];
+                    if (!isAborted) Nccl.CommAbort([communicator]);
+                }
+            }));
         }
         catch (InvalidOperationException error)
         {
@@ -124,8 +135,8 @@ internal sealed class NcclQueue : IDisposable
         if (--users > 0) return;
         Queues.Remove(job);
         closed.Set();
-        if (!watchdog.Join(job.Options.Timeout)) return;
-        Abort();
+        onFailure.Dispose();
+        if (!WaitForAbort(abort.Value) || !watchdog.Join(job.Options.Timeout)) return;
         while (pending.TryDequeue(out NcclTransfer? transfer)) transfer.Retire();
         inputsReady.Dispose();
         stream.Return();
@@ -135,15 +146,26 @@ internal sealed class NcclQueue : IDisposable
     private int Call(Func<nint, int> call)
     {
         job.ThrowIfFailed();
-        lock (calling)
+        while (!calling.TryEnter(WatchInterval)) job.ThrowIfFailed();
+        try
         {
             if (!isAborted) return call(stream.Handle);
+        }
+        finally
+        {
+            calling.Exit();
         }
 
         throw job.Fail(new JobAbortedException($"rank {job.Rank} has aborted its NCCL communicators{job.ReasonOf(job.Rank)}"));
     }
 
     private int State() => communicators.Select(Nccl.CommState).FirstOrDefault(static state => state != Nccl.Success);
+
+    private void Drain()
+    {
+        pending.LastOrDefault()?.Done?.Synchronize();
+        RetireCompleted();
+    }
 
     private void RetireCompleted()
     {
@@ -191,7 +213,7 @@ internal sealed class NcclQueue : IDisposable
         {
             // In this order: a thread that the abort releases must find that the job has failed.
             job.Fail(error);
-            Abort();
+            StartAbort();
         }
     }
 
@@ -211,13 +233,45 @@ internal sealed class NcclQueue : IDisposable
             + "logs, or raise SKEIN_TIMEOUT_SECONDS");
     }
 
-    private void Abort()
+    // An abort ends its kernels at once, but may return only when the host's other ranks have aborted too. A frozen rank never does, and
+    // the peers of a rank with an error of its own do so only after it has left.
+    private bool WaitForAbort(Task aborting)
+    {
+        long start = Stopwatch.GetTimestamp();
+        while (!isStuck && !aborting.Wait(WatchInterval))
+        {
+            bool endsWell = !job.Failed.IsCancellationRequested && !job.IsLeavingAfterError;
+            isStuck = Stopwatch.GetElapsedTime(start) > (endsWell ? job.Options.Timeout : 5 * Grace);
+        }
+
+        return !isStuck;
+    }
+
+    private Task InBackground(Action call) => Task.Factory.StartNew(() =>
+    {
+        try
+        {
+            // A new thread starts on GPU 0, where NCCL would create a context.
+            CudaRuntime.SetDevice(Device);
+        }
+        catch (InvalidOperationException error)
+        {
+            job.Fail(error);
+        }
+
+        call();
+    }, CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
+
+    private void StartAbort() => _ = abort.Value;
+
+    private void AbortAll()
     {
         // Even a nonblocking call can be stuck in CUDA, behind a kernel that waits for a lost peer. Only the abort releases it.
         bool isAlone = calling.TryEnter(5 * Grace);
         try
         {
-            if (!Interlocked.Exchange(ref isAborted, true)) Nccl.CommAbort(communicators);
+            isAborted = true;
+            Nccl.CommAbort(communicators);
         }
         finally
         {
