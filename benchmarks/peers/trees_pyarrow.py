@@ -1,6 +1,6 @@
 """pyarrow with lightgbm, from a folder of CSV or Parquet files to a saved and scored model.
 
-trees_pyarrow.py FOLDER MODEL THREADS  trains with the parameters and rounds of Skein's MODEL (trees.txt), and validates on a fifth
+trees_pyarrow.py FOLDER MODEL THREADS  trains with the parameters and rounds of Skein's MODEL (trees.txt), and scores a fifth
 """
 
 import re
@@ -31,8 +31,10 @@ for index, name in enumerate(names):
         column = column.dictionary_encode().indices
     x[:, index] = (column.cast(pa.int32()) if pa.types.is_date(column.type) else column).to_numpy()
 
-held = np.random.default_rng(0).random(len(y)) < 0.2
-training = lgb.Dataset(x[~held], y[~held], categorical_feature=categories)
-booster = lgb.train(parameters, training, text.count("\nTree="), [training.create_valid(x[held], y[held])])
+# As in Skein, a tenth of the training rows decides early stopping.
+draws = np.random.default_rng(0).random(len(y))
+held, stopping, fitted = draws < 0.2, (draws >= 0.2) & (draws < 0.28), draws >= 0.28
+training = lgb.Dataset(x[fitted], y[fitted], categorical_feature=categories)
+booster = lgb.train(parameters, training, text.count("\nTree="), [training.create_valid(x[stopping], y[stopping])])
 booster.save_model(model.with_name("peer.txt"))
 print(((np.asarray(booster.predict(x[held], num_threads=threads)) > 0.5) == y[held]).mean())
