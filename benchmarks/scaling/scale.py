@@ -28,13 +28,13 @@ PEER = ROOT / "benchmarks" / "peers" / "trees_pyarrow.py"
 RECOMMEND = "--task recommend --user-column user --item-column item"
 TASKS = {
     "trees": ("mixed", 3_000_000, "--target y --model trees --trees 200"),
-    "mlp": ("mixed", 2_000_000, "--target y --model mlp --epochs 4"),
-    "auto": ("numeric", 160_000, "--target y --model auto"),
-    "recommend": ("clicks", 10_000_000, RECOMMEND),
-    "forecast": ("sales", 1_000_000, "--task forecast --target sales --time-column day --group-column shop --horizon 7 "
+    "mlp": ("mixed", 1_300_000, "--target y --model mlp --epochs 4"),
+    "auto": ("numeric", 64_000, "--target y --model auto"),
+    "recommend": ("clicks", 6_000_000, RECOMMEND),
+    "forecast": ("sales", 600_000, "--task forecast --target sales --time-column day --group-column shop --horizon 7 "
                  "--known-columns promo"),
-    "anomaly": ("numeric", 2_000_000, "--task anomaly --epochs 4"),
-    "images": ("images", 9_000, "--epochs 2 --batch-size 256"),
+    "anomaly": ("numeric", 1_500_000, "--task anomaly --epochs 4"),
+    "images": ("images", 6_000, "--epochs 2 --batch-size 256"),
     "users": ("visitors", 40_000_000, f"{RECOMMEND} --iterations 1"),
 }
 
@@ -69,7 +69,7 @@ def run(command: list[str], cores: list[int], threads: int, scratch: Path) -> tu
             for pid in " ".join(file.read_text() for file in Path(f"/proc/{job.pid}/task").glob("*/children")).split():
                 with contextlib.suppress(OSError, IndexError):
                     seen[int((b"\0" + Path("/proc", pid, "environ").read_bytes()).split(b"\0RANK=")[1].split(b"\0")[0])] = usage_of(pid)
-        time.sleep(0.1)
+        time.sleep(0.25)
     if ended[1]:
         sys.exit(f"{shlex.join(command)} failed:\n{(scratch / 'log').read_text()[-2000:]}")
     ranks = [seen[rank] for rank in sorted(seen) if rank >= 0] or [seen[-1]]
@@ -77,17 +77,14 @@ def run(command: list[str], cores: list[int], threads: int, scratch: Path) -> tu
 
 
 def traffic(folder: Path) -> str:
-    """Describes rank 0's collectives and bytes sent, from its flight recorder."""
+    """Describes rank 0's collectives, from its flight recorder, and the bytes that a worker sent."""
     if not (folder / "rank-1.recorder").exists():
         return "no collectives"
     content = (folder / "rank-0.recorder").read_bytes()
     layout = json.JSONDecoder().raw_decode(content[:4096].decode())[0]
-    links = layout["links"]
-    sent = sum(struct.unpack_from("<qq", content, links["offset"] + link * links["bytes"])[1] for link in range(links["count"]))
-    # Links do not count what ranks read from each other's memory.
     fit = json.loads((folder / "summary.json").read_text())["bytes_sent_per_worker"]
     calls = struct.unpack_from("<q", content, layout["rank_record"]["offset"])[0]
-    return f"{calls} collectives, {sent / 1e6:.0f} MB over links, {fit / 1e6:.0f} MB in the fit"
+    return f"{calls} collectives, {fit / 1e6:.0f} MB in the fit"
 
 
 def scale(options: argparse.Namespace, task: str, cores: list[int]) -> None:
