@@ -1,9 +1,9 @@
 using System.Diagnostics;
-using System.Runtime.InteropServices;
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 using Skein.Training;
 using static TorchSharp.torch;
 
@@ -27,7 +27,7 @@ internal sealed class GpuWorker
     public const int MemorySteps = 200, BandwidthBytes = 32 << 20;
 
     private const string Marker = "gpu-result";
-    private const int SigKill = 9, SigStop = 19, FaultStep = 2;
+    private const int FaultStep = 2;
 
     private static readonly JsonSerializerOptions Json = new() { NumberHandling = JsonNumberHandling.AllowNamedFloatingPointLiterals };
 
@@ -45,12 +45,16 @@ internal sealed class GpuWorker
     {
         if (job == GpuJob.Elastic)
         {
-            Report(GpuTraining.Ddp, await Failing(SigKill).RunElasticAsync());
+            Report(GpuTraining.Ddp, await Failing(ProcessSignal.Kill).RunElasticAsync());
             return 0;
         }
 
         await using ProcessGroup group = await ProcessGroup.InitializeAsync(place);
-        if (job is GpuJob.Kill or GpuJob.Freeze) return await LoseRankAsync(group, job == GpuJob.Kill ? SigKill : SigStop);
+        if (job is GpuJob.Kill or GpuJob.Freeze)
+        {
+            return await LoseRankAsync(group, job == GpuJob.Kill ? ProcessSignal.Kill : ProcessSignal.Stop);
+        }
+
         if (job == GpuJob.Nccl) TestCalls(group);
         else Report(Cpu, await (training with { Device = CPU }).RunAloneAsync());
         await TrainAllAsync(group, "", default);
@@ -116,7 +120,7 @@ internal sealed class GpuWorker
         }
     }
 
-    private async Task<int> LoseRankAsync(ProcessGroup group, int signal)
+    private async Task<int> LoseRankAsync(ProcessGroup group, ProcessSignal signal)
     {
         try
         {
@@ -134,12 +138,13 @@ internal sealed class GpuWorker
     }
 
     /// <summary>Returns a training whose last rank sends itself a signal after a step.</summary>
-    private GpuTraining Failing(int signal) => training with
+    private GpuTraining Failing(ProcessSignal signal) => training with
     {
         StepCompleted = step =>
         {
             lastStepTime = Stopwatch.GetTimestamp();
-            if (step.Step == FaultStep && place.Rank == place.WorldSize - 1 && place.Restarts == 0) _ = Raise(signal);
+            if (step.Step != FaultStep || place.Rank != place.WorldSize - 1 || place.Restarts > 0) return;
+            SystemProcesses.Current.Send(Environment.ProcessId, signal);
         },
     };
 
@@ -147,7 +152,4 @@ internal sealed class GpuWorker
     {
         if (place.Rank == 0) Console.WriteLine($"{Marker}\t{name}\t{JsonSerializer.Serialize(result, Json)}");
     }
-
-    [DllImport("libc", EntryPoint = "raise")]
-    private static extern int Raise(int signal);
 }

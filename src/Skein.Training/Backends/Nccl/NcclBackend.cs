@@ -1,5 +1,6 @@
 using System.Runtime.CompilerServices;
 using Skein.Collectives;
+using Skein.Core.Platform;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -34,7 +35,7 @@ internal sealed class NcclBackend : TensorBackend
 
     /// <summary>Why this process cannot use NCCL; null if the libraries are there.</summary>
     public static string? Problem =>
-        OperatingSystem.IsLinux() ? CudaRuntime.Library.Problem ?? Nccl.Library.Problem : "NCCL runs only on Linux";
+        HostSystem.Refusal("NCCL", "run the job there") ?? CudaRuntime.Library.Problem ?? Nccl.Library.Problem;
 
     /// <inheritdoc cref="TensorBackend.Of"/>
     /// <exception cref="InvalidOperationException">A rank cannot use NCCL, or the self-test has failed. Thrown on all ranks.</exception>
