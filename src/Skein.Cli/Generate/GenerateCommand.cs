@@ -8,7 +8,6 @@ using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tasks;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.Generate;
@@ -90,7 +89,7 @@ internal static class GenerateCommand
         if (early is not null) SafeTensors.Load(Path.Combine(directory, ModelFolder.WeightsFile), model);
         LanguageOptions language = LanguageModel.OptionsOf(description);
         var tokenizer = TextTokenizer.Create(language.Tokenizer!);
-        Print(asked, model.to(device), tokenizer, language.Context!.Value, tokenizer.Encode(asked.Prompt), Defaults);
+        Print(asked, model.MoveTo(device), tokenizer, language.Context!.Value, tokenizer.Encode(asked.Prompt), Defaults);
     }
 
     private static async Task GeneratePretrainedAsync(Asked asked, PretrainedModel pretrained)
@@ -126,7 +125,7 @@ internal static class GenerateCommand
 
         Device device = await DeviceOption.LoadAsync(asked.Parsed);
         using nn.Module<Tensor, Tensor> model = pretrained.LoadLanguageModel(WeightDtype.AsStored);
-        Print(asked, model.to(device), tokenizer, pretrained.Context, prompt, defaults);
+        Print(asked, model.MoveTo(device), tokenizer, pretrained.Context, prompt, defaults);
     }
 
     private static string Conversation(Asked asked, ChatTemplate template)

@@ -1,4 +1,3 @@
-using Skein.Training;
 using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -11,9 +10,6 @@ internal static class DeviceChoice
     /// <summary>The advice when a GPU runs out of memory in training.</summary>
     public const string MemoryRemedy = "lower --batch-size, raise --gradient-accumulation, or use --precision bf16-mixed, "
         + "--activation-checkpointing or --strategy sharded";
-
-    private const string ModelRemedy =
-        "the model's weights do not fit; free the GPU, choose a smaller --model, or load a pretrained one with --precision bf16";
 
     /// <summary>Returns the device of the worker with that rank among those of this machine.</summary>
     /// <exception cref="InvalidOperationException">There is none; the message gives the cause and the remedy.</exception>
@@ -33,24 +29,6 @@ internal static class DeviceChoice
         }
 
         return new Device(DeviceType.CUDA, IndexOf(localRank, count, areItsOwn));
-    }
-
-    /// <summary>Moves a model to a worker's device.</summary>
-    /// <exception cref="DeviceOutOfMemoryException">Its parameters do not fit.</exception>
-    public static nn.Module<Tensor, Tensor> Move(nn.Module<Tensor, Tensor> model, Device device)
-    {
-        if (device.type == DeviceType.CPU) return model.to(device);
-        try
-        {
-            // TorchSharp ends the process if an embedding or a recurrent layer does not fit, so try their memory first.
-            long bytes = model.parameters().Distinct(ModelParameters.Identity).Sum(static values => values.numel() * values.ElementSize);
-            empty(bytes, uint8, device).Dispose();
-            return model.to(device);
-        }
-        catch (Exception error) when (DeviceOutOfMemoryException.From(error, $"{device}", ModelRemedy) is { } full)
-        {
-            throw full;
-        }
     }
 
     /// <summary>Chooses among the GPUs that a worker sees. Under <c>srun --gpus-per-task</c>, each sees only its own, from 0.</summary>

@@ -17,7 +17,7 @@ internal static class FoldFit
         TrainOptions options = (job.Unsized ?? job) with { StrategyKind = SingleTraining.Kind, WorldSize = 1, Compression = null };
         options = await WorkerData.LoadAsync(JobResolver.PrepareData(options, group, fold), cancellationToken);
         using TaskData data = options.Data!;
-        using nn.Module<Tensor, Tensor> model = DeviceChoice.Move(data.CreateModel(options.Model), device);
+        using nn.Module<Tensor, Tensor> model = data.CreateModel(options.Model).MoveTo(device);
         (double? length, double? loss) = options.Network is null
             ? (await LearnAsync(options, model, group, cancellationToken), null)
             : await TrainAsync(options, model, group, cancellationToken);

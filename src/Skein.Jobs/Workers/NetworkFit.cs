@@ -167,7 +167,8 @@ internal sealed class NetworkFit : WorkerFit
         var saved = new SavedModel(folder, description);
         if (peers is null || Data.Options.Initial is not { } initial) return saved;
         using var before = TrainedModel.Load(initial.Folder);
-        var trainer = new Trainer(before.Module.to(Worker.Device), all => OptimizerChoice.Create(Options, all), Options.Workload.Objective)
+        var trainer = new Trainer(
+            before.Module.MoveTo(Worker.Device), all => OptimizerChoice.Create(Options, all), Options.Workload.Objective)
         {
             BatchSize = Math.Max(1, Options.BatchSize / (Options.WorldSize * Options.GradientAccumulation)),
         };

@@ -118,7 +118,7 @@ internal abstract class WorkerFit : IAsyncDisposable
 
         (TrainOptions options, OutOfFold? folds) = (worker.Options, await CrossValidation.RunAsync(worker, cancellationToken));
         nn.Module<Tensor, Tensor> model =
-            DeviceChoice.Move(options.Data!.CreateModel(options.Model, options.Strategy.Embedding), worker.Device);
+            options.Data!.CreateModel(options.Model, options.Strategy.Embedding).MoveTo(worker.Device);
         JoinedStrategy? job = null;
         try
         {

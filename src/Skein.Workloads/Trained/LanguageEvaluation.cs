@@ -2,7 +2,6 @@ using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Workloads.Pretrained;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
@@ -54,7 +53,7 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
 
         PreparedSequences prepared = Prepare(model, data, settings, options);
         using nn.Module<Tensor, Tensor> module = model.LoadLanguageModel(WeightDtype.AsStored);
-        return Of(module.to(device ?? CPU), prepared, options);
+        return Of(module.MoveTo(device ?? CPU), prepared, options);
     }
 
     private static PreparedSequences Prepare(
@@ -69,13 +68,17 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
     {
         var dataset = new SequenceDataset(prepared.Test, fixedLength: null);
         ReadingGroup group = options.Group;
-        if (!group.HasLocalData) group.CheckSame("the data", $"{dataset.Count:N0} sequences with checksum {dataset.Checksum:x8}");
+        string content = $"{dataset.Count:N0} sequences with checksum {dataset.Checksum:x8}";
+        if (!group.HasLocalData) group.CheckSame("the data", content);
+        // Ranks with the same sequences divide them, so copies count once.
+        string[] all = group.AllGather(content);
+        (int first, int stride) = (all.AsSpan(0, group.Rank).Count(content), all.AsSpan().Count(content));
         (int sequences, double sum, double tokens) = (0, 0, 0);
         Device device = ModelScoring.DeviceOf(module);
         using var noGradient = no_grad();
         group.Together(() =>
         {
-            for (long sequence = group.Peers.Rank; sequence < dataset.Count; sequence += group.Peers.Count)
+            for (long sequence = first; sequence < dataset.Count; sequence += stride)
             {
                 options.CancellationToken.ThrowIfCancellationRequested();
                 using var scope = NewDisposeScope();

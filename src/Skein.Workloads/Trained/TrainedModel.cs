@@ -7,7 +7,6 @@ using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -155,7 +154,7 @@ public sealed class TrainedModel : IDisposable
     {
         try
         {
-            Module.to(device);
+            Module.MoveTo(device);
             return create(this);
         }
         catch

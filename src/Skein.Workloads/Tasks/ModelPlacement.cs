@@ -1,0 +1,30 @@
+using Skein.Training;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads;
+
+/// <summary>Moves a model to a device, with an error instead of a crash if the device is full.</summary>
+internal static class ModelPlacement
+{
+    private const string Remedy =
+        "the model's weights do not fit; free the GPU, choose a smaller --model, or load a pretrained one with --precision bf16";
+
+    /// <exception cref="DeviceOutOfMemoryException">Its parameters do not fit.</exception>
+    public static T MoveTo<T>(this T model, Device device)
+        where T : nn.Module
+    {
+        if (device.type == DeviceType.CPU) return model.to(device);
+        try
+        {
+            // TorchSharp ends the process if an embedding or a recurrent layer does not fit, so try their memory first.
+            long bytes = model.parameters().Distinct(ModelParameters.Identity).Sum(static values => values.numel() * values.ElementSize);
+            empty(bytes, uint8, device).Dispose();
+            return model.to(device);
+        }
+        catch (Exception error) when (DeviceOutOfMemoryException.From(error, $"{device}", Remedy) is { } full)
+        {
+            throw full;
+        }
+    }
+}
