@@ -24,6 +24,7 @@
 #include <cstdlib>
 #include <cstring>
 #include <mutex>
+#include <pthread.h>
 #include <set>
 #include <string_view>
 
@@ -87,8 +88,13 @@ struct Block {
 
   static void Free(void* context) {
     std::unique_ptr<Block> block(static_cast<Block*>(context));
-    Access access(block->device);  // a free is ordered on the compute stream
     counts[block->device][BytesInUse] -= block->bytes;
+    // TorchSharp waits for the finalizers when a device is full. They must not wait for another rank's stream, which waits for that rank,
+    // so their blocks are left as they are.
+    char thread[16] = "";
+    if (beforeAccess.load() != nullptr) pthread_getname_np(pthread_self(), thread, sizeof thread);
+    if (std::string_view(thread) == ".NET Finalizer") return;
+    Access access(block->device);  // a free is ordered on the compute stream
     if (block->host != nullptr) std::memset(block->host, 0xFF, block->bytes);  // NaN, for whoever still reads it
     if (!keepsFreed) c10::free_cpu(block->host);
   }
