@@ -140,7 +140,8 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         Assert.Equal(
             File.ReadLines(file).Skip(1).SelectMany(static line => line.Split(',')),
             lines.SelectMany(static part => part).SelectMany(static line => line.Split(',')), AreAlike);
-        Assert.All(lines, part => Assert.InRange(part.Length, 0, rows - 1));
+        // Ranks take whole batches of images, and these are one batch.
+        if (task != "ImageClassificationTask") Assert.All(lines, part => Assert.InRange(part.Length, 0, rows - 1));
     }
 
     [Theory]
