@@ -37,12 +37,12 @@ public sealed class LocalDataTests : IDisposable
         await OnHostsAsync($"{Train} --local-data");
         await OnHostsAsync($"{Predict} --local-data");
 
-        Assert.Equal(RmseOf("all"), RmseOf("0"), 1e-5 * RmseOf("all"));
+        Assert.Equal(LossOf("all"), LossOf("0"), 1e-5 * LossOf("all"));
         Assert.Equal(Rows("all/out.csv"), Rows("0/out.csv/part-00000.csv").Concat(Rows("1/out.csv/part-00001.csv")));
 
         IEnumerable<string> Rows(string file) => File.ReadLines(PathOf(file)).Skip(1);
 
-        double RmseOf(string host) => (double)JsonNode.Parse(File.ReadAllText(PathOf($"{host}/run/summary.json")))!["test_rmse"]!;
+        double LossOf(string host) => (double)JsonNode.Parse(File.ReadAllText(PathOf($"{host}/run/summary.json")))!["test_loss"]!;
     }
 
     private string PathOf(string name) => Path.Combine(folder, name);

@@ -10,8 +10,8 @@ internal static class SparkVectors
 
     public static bool Is(StructType type) => type.Fields is
         [
-            { Name: "type", DataType: Int8Type }, { Name: "size", DataType: Int32Type }, { Name: "indices", DataType: var indices },
-            { Name: "values", DataType: var values },
+        { Name: "type", DataType: Int8Type }, { Name: "size", DataType: Int32Type }, { Name: "indices", DataType: var indices },
+        { Name: "values", DataType: var values },
         ] && (ArrowColumns.KindOf(indices), ArrowColumns.KindOf(values)) == (ColumnKind.Vector, ColumnKind.Vector);
 
     /// <summary>Returns all elements of one row's vector, from the columns of the struct's fields.</summary>
