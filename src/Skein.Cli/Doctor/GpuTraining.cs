@@ -10,9 +10,9 @@ using static TorchSharp.torch;
 namespace Skein.Cli.Doctor;
 
 /// <summary>A result that rank 0 of a <see cref="GpuWorker"/> job reports.</summary>
-/// <param name="Values">The figures. For a training: the loss of each step, then the distance that each parameter has moved.</param>
-/// <param name="Text">For a training: the checksum of its parameters.</param>
-/// <param name="Seconds">For a training: the time of its fastest step.</param>
+/// <param name="Values">The figures. For training: the loss of each step, then the distance that each parameter has moved.</param>
+/// <param name="Text">For training: the checksum of its parameters.</param>
+/// <param name="Seconds">For training: the time of its fastest step.</param>
 internal sealed record GpuResult(double[] Values, string Text = "", double Seconds = 0);
 
 /// <summary>A short seeded training of an MLP that every strategy can divide among a number of workers.</summary>

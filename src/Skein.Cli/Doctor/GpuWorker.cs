@@ -137,7 +137,7 @@ internal sealed class GpuWorker
         return ExitCodes.Failed;
     }
 
-    /// <summary>Returns a training whose last rank sends itself a signal after a step.</summary>
+    /// <summary>Returns a job whose last rank sends itself a signal after a step.</summary>
     private GpuTraining Failing(ProcessSignal signal) => training with
     {
         StepCompleted = step =>

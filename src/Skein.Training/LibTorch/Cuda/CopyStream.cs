@@ -12,7 +12,7 @@ internal sealed unsafe class CopyStream(CudaStream stream)
     private static readonly ConcurrentDictionary<int, CopyStream> All = new();
     private static readonly Lazy<nint> Setter = new(static () => NativeLibTorch.FindExport(new("torch_set_current_cuda_stream")));
 
-    /// <summary>Returns a device's stream; null if it is no GPU, or if the CUDA runtime was not found.</summary>
+    /// <summary>Returns a device's stream; null for the CPU, or if the CUDA runtime was not found.</summary>
     public static CopyStream? Of(Device device) =>
         device is { type: DeviceType.CUDA, index: >= 0 } && Setter.Value != 0 && CudaStream.IsAvailable
             ? All.GetOrAdd(device.index, static index => new(CudaStream.Rent(index)))
