@@ -50,7 +50,7 @@ internal static class JobFlags
             TypeCode.Int64 => new Option<long?>(option.Name),
             TypeCode.Single => new Option<float>(option.Name),
             TypeCode.Double => new Option<double?>(option.Name),
-            TypeCode.String => new Option<string?>(option.Name),
+            TypeCode.String when !option.Declared.JoinsValues => new Option<string?>(option.Name),
             _ => new Option<string[]>(option.Name),
         };
         (flag.HelpName, flag.Description) = (option.ValueName, description);

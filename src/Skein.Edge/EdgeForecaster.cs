@@ -45,7 +45,7 @@ public sealed class EdgeForecaster : IDisposable
             ? Array.ConvertAll(rows, row => row.Number(column.Name))
             : column.IdsOf(rows.Select(row => row.Text(column.Name))))];
         var read = new History(
-            Array.ConvertAll(rows, row => row.Series(plan.Group)), Array.ConvertAll(rows, row => row.Time(plan.Time)),
+            Array.ConvertAll(rows, row => row.Series(plan.Groups())), Array.ConvertAll(rows, row => row.Time(plan.Time)),
             Array.ConvertAll(rows, row => row.Number(plan.Target)), columns, Locate);
         TimeSeries[] all = TimeSeries.Of(plan, read, found => notice?.Invoke(found.Text));
         foreach (Notice found in notice is null ? [] : forecaster.Notices(all)) notice!(found.Text);
@@ -53,7 +53,7 @@ public sealed class EdgeForecaster : IDisposable
         [
             .. from series in all
                from one in forecaster.PredictFuture(series)
-               select new Forecast(plan.Group is null ? null : series.Name, plan.Time.Format(one.Time), one.Value),
+               select new Forecast(SeriesName.Split(series.Name, plan.Groups().Count), plan.Time.Format(one.Time), one.Value),
         ];
 
         static string Locate(int row) => $"row {row + 1}";
@@ -70,11 +70,14 @@ public sealed class EdgeForecaster : IDisposable
 /// <summary>The forecast of one series for one time. Immutable.</summary>
 public sealed class Forecast
 {
-    internal Forecast(string? series, string time, ForecastValue value) =>
-        (Series, Time, Prediction, Lower, Upper) = (series, time, value.Prediction, value.Lower, value.Upper);
+    internal Forecast(string[] groups, string time, ForecastValue value) =>
+        (Groups, Time, Prediction, Lower, Upper) = (groups, time, value.Prediction, value.Lower, value.Upper);
 
-    /// <summary>The value of the group column; null if the model has none.</summary>
-    public string? Series { get; }
+    /// <summary>The value of the group column, or those of several joined by commas; null if the model has none.</summary>
+    public string? Series => Groups.Count == 0 ? null : string.Join(',', Groups);
+
+    /// <summary>The value of each group column, in the order of the <c>--group-column</c> options.</summary>
+    public IReadOnlyList<string> Groups { get; }
 
     /// <summary>The time: a date in ISO 8601, or a number or a period as the training data wrote it.</summary>
     public string Time { get; }

@@ -60,7 +60,7 @@ public sealed class EdgeSeries
         Dictionary<string, object?> InputsOf(IReadOnlyDictionary<string, object?> row, int index)
         {
             var record = new SeriesRecord(row, rows.Length == 1 ? "the row" : $"row {index + 1}", reading, missing);
-            string name = record.Series(window.GroupColumn);
+            string name = record.Series(window.Groups());
             double? instant = window.TimeColumn is { } time ? record.Time(time).Instant : null;
             (double? before, double[][]? earlier) = (pending.ContainsKey(name) ? pending : latest).GetValueOrDefault(name);
             if (instant <= before) throw record.Invalid(window.TimeColumn!.Name, "is not later than the last row of its series");

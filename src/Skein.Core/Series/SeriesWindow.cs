@@ -34,11 +34,18 @@ internal sealed record SeriesWindow(
 {
     public const int MostRows = 10_000;
 
+    /// <summary>The columns in <see cref="GroupColumn"/>, if it lists several.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public IReadOnlyList<string>? GroupColumns { get; init; }
+
+    /// <summary>Returns the columns that name a row's series.</summary>
+    public IReadOnlyList<string> Groups() => GroupColumns ?? (GroupColumn is null ? [] : [GroupColumn]);
+
     /// <summary>Returns the added columns: all statistics of the first column, then those of the next.</summary>
     public string[] AddedColumns() => [.. Columns.SelectMany(column => Statistics.Select(statistic => NameOf(column, statistic)))];
 
     /// <summary>Returns the columns that the added ones are computed from.</summary>
-    public string[] ReadColumns() => [.. Columns, .. new[] { GroupColumn, TimeColumn?.Name }.OfType<string>()];
+    public string[] ReadColumns() => [.. Columns, .. Groups().Append(TimeColumn?.Name).OfType<string>()];
 
     /// <summary>Returns the name of an added column, such as <c>pressure_mean_30</c>.</summary>
     public string NameOf(string column, WindowStatistic statistic) => $"{column}_{statistic.ToString().ToLowerInvariant()}_{Rows}";

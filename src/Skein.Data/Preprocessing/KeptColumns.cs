@@ -14,8 +14,8 @@ internal static class KeptColumns
     {
         var types = columns.ToDictionary(column => Find(column.Name), static column => column.Type);
         // A group column that the model reads stays an input.
-        string[] splits = [.. new[] { task.GroupColumn, task.TimeColumn }.OfType<string>().Select(table.GetColumn)];
-        string[] ignored = [.. task.Ignore.Where(name => name != task.GroupColumn).Select(table.GetColumn)];
+        string[] splits = [.. table.ColumnsIn(task.GroupColumn).Append(task.TimeColumn).OfType<string>().Select(table.GetColumn)];
+        string[] ignored = [.. task.Ignore.Except(table.ColumnsIn(task.GroupColumn)).Select(table.GetColumn)];
         if (ignored.FirstOrDefault(types.ContainsKey) is { } needed)
         {
             throw new ArgumentException($"--ignore {needed} contradicts --init-from, whose model reads that column: remove one of them");

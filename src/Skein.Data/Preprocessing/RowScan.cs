@@ -8,10 +8,10 @@ namespace Skein.Data.Preprocessing;
 
 /// <summary>Reads what a split needs of every row that has a target: its class, a hash of its features, its group and its time.</summary>
 /// <param name="features">The columns in which duplicates agree; none if duplicates do not matter.</param>
-/// <param name="group">The group column, or null.</param>
+/// <param name="group">The group columns, if any.</param>
 /// <param name="time">The time column, or null.</param>
 /// <param name="targets">Reads the target.</param>
-internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSpec? time, TargetReader targets)
+internal sealed class RowScan(ColumnSpec[] features, string[] group, ColumnSpec? time, TargetReader targets)
 {
     /// <summary>The hash of a missing value.</summary>
     public const ulong Missing = 0;
@@ -26,14 +26,15 @@ internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSp
     {
         ColumnSpec[] specs =
         [
-            .. features.Concat(table.Options.SkipBadRows ? inputs : []).Concat(new[] { group, time }.OfType<ColumnSpec>())
+            .. features.Concat(table.Options.SkipBadRows ? inputs : [])
+                .Concat(group.Select(static name => new ColumnSpec(name, ColumnKind.Text))).Concat(time is null ? [] : [time])
                 .Where(spec => table.FindColumn(spec.Name) is not null).DistinctBy(static spec => spec.Name),
             targets.Spec,
         ];
-        int groupAt = Array.FindIndex(specs, spec => spec.Name == group?.Name);
+        int[] groupAt = Array.ConvertAll(group, name => Array.FindIndex(specs, spec => spec.Name == name));
         int timeAt = Array.FindIndex(specs, spec => spec.Name == time?.Name);
         short[] labels = [];
-        ulong[]? prints = features.Length == 0 ? null : [], groups = groupAt < 0 ? null : [];
+        ulong[]? prints = features.Length == 0 ? null : [], groups = groupAt is [] || groupAt.Contains(-1) ? null : [];
         double[]? times = timeAt < 0 ? null : [];
         (int count, int firstValidation, bool hasClasses) = (0, 0, targets.Spec.Kind == ColumnKind.Text);
         Resize(capacity);
@@ -47,7 +48,7 @@ internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSp
                 if (double.IsNaN(values[row]) || (hasClasses && values[row] < 0)) continue;
                 if (count == labels.Length) Resize((int)Math.Min(Array.MaxLength, (count * 3L / 2) + values.Length));
                 prints?[count] = hashes[row];
-                groups?[count] = HashOf(batch[groupAt], row);
+                groups?[count] = GroupOf(batch, groupAt, row);
                 times?[count] = TimeOf(batch, timeAt, row);
                 labels[count++] = hasClasses ? (short)values[row] : (short)0;
             }
@@ -85,6 +86,14 @@ internal sealed class RowScan(ColumnSpec[] features, ColumnSpec? group, ColumnSp
     /// <summary>Returns a hash of a row's cells.</summary>
     public static ulong PrintOf(Column[] columns, int row) =>
         columns.Aggregate(0UL, (print, column) => ValidationSplit.Mix(print + HashOf(column, row)));
+
+    // A group is missing only if all of its cells are.
+    private static ulong GroupOf(TableBatch batch, int[] columns, int row)
+    {
+        ulong hash = Missing;
+        foreach (int column in columns) hash = (hash * 0x9E3779B97F4A7C15) + HashOf(batch[column], row);
+        return hash;
+    }
 
     private static ulong HashOf(string? text)
     {

@@ -51,7 +51,7 @@ internal sealed class TableSplit
         bool findsCopies = !task.HasFirstRules && !RepeatByChance(varied, rows);
         if (!task.HasFirstRules && !findsCopies && varied.Length > 0) notices.Add(NoticeCode.Duplicates, ByChance);
 
-        ColumnSpec? group = task.GroupColumn is { } name ? new(table.GetColumn(name), ColumnKind.Text) : null;
+        string[] group = table.GetColumns(task.GroupColumn);
         HashSet<string> compared = [.. findsCopies ? varied.Select(static column => column.Name) : []];
         var scan = new RowScan([.. inputs.Where(spec => compared.Contains(spec.Name))], group, TimeSpec(), targets);
         ScannedRows? tested = task.TestData is { } test ? ranks.Together(() => scan.Read(test, inputs)) : null;
@@ -86,7 +86,7 @@ internal sealed class TableSplit
             && ranks.Concat(keys.Of(roles, RowRole.Validation).Units!.Distinct().Take(FewGroups).ToArray()).Distinct().Count()
                 is < FewGroups and var few)
         {
-            notices.Add(NoticeCode.FewHeldOut, $"only {few} group(s) of '{group!.Name}' are held out, so " + (task.HasTarget
+            notices.Add(NoticeCode.FewHeldOut, $"only {few} group(s) of '{string.Join(',', group)}' are held out, so " + (task.HasTarget
                 ? "the metrics are uncertain: --folds K scores all groups"
                 : "the threshold is uncertain, and the detector has not learned their normal state"));
         }
@@ -234,7 +234,7 @@ internal sealed class TableSplit
 
     private void NoteGroups(ulong[] groups, ulong[]? tested)
     {
-        bool isInput = inputs.Any(input => table.FindColumn(input.Name) == table.FindColumn(task.GroupColumn!));
+        bool isInput = inputs.Any(input => table.GetColumns(task.GroupColumn).Any(name => name == table.FindColumn(input.Name)));
         notices.Add(NoticeCode.UnusedColumn, isInput
             ? $"'{task.GroupColumn}' groups the rows, and stays an input because the initial model reads it"
             : $"'{task.GroupColumn}' only groups the rows, and is not an input of the model");

@@ -21,7 +21,10 @@ public sealed record TableTask(string Target)
     /// <summary>The share of rows held out for early stopping, above 0 and below 1. Default: 0.2, or 0.1 with test data.</summary>
     public double? ValidationSplit { get; init; }
 
-    /// <summary>The column whose rows with one value stay on one side of the split, or null. The model does not see it.</summary>
+    /// <summary>
+    /// The column whose rows with one value stay on one side of the split, or null. The model does not see it. With several, as in
+    /// <c>store,item</c>, each combination of values is a group.
+    /// </summary>
     public string? GroupColumn { get; init; }
 
     /// <summary>
@@ -96,7 +99,7 @@ public sealed record TableTask(string Target)
     /// <exception cref="ArgumentException">A column has two purposes.</exception>
     internal TableTask WithSplitColumns(Table table)
     {
-        if (InitialTarget is not null && new[] { GroupColumn, TimeColumn }.OfType<string>()
+        if (InitialTarget is not null && table.ColumnsIn(GroupColumn).Append(TimeColumn).OfType<string>()
             .FirstOrDefault(name => table.FindColumn(name) is null) is { } absent)
         {
             throw new InvalidDataException(
@@ -104,12 +107,12 @@ public sealed record TableTask(string Target)
                 + "run): add it, name another with --group-column or --time-column, or pass --test-data");
         }
 
-        string[] names = [.. new[] { Target, GroupColumn, TimeColumn }.OfType<string>().Select(table.GetColumn)];
+        string[] names = [.. new[] { Target, TimeColumn }.OfType<string>().Select(table.GetColumn), .. table.GetColumns(GroupColumn)];
         if (names.CountBy(static name => name).FirstOrDefault(static name => name.Value > 1).Key is { } twice)
         {
             throw new ArgumentException($"'{twice}' can be only one of --target, --group-column and --time-column");
         }
 
-        return GroupColumn is null ? this : this with { Ignore = [.. Ignore, GroupColumn] };
+        return GroupColumn is null ? this : this with { Ignore = [.. Ignore, .. table.ColumnsIn(GroupColumn)] };
     }
 }

@@ -32,7 +32,7 @@ internal static class WindowedTable
             task = task with
             {
                 GroupColumn = null,
-                Ignore = [.. task.Ignore, series],
+                Ignore = [.. task.Ignore, .. share.ColumnsIn(series)],
                 Notices = [.. task.Notices, new(
                     NoticeCode.UnusedColumn, $"'{series}' only separates the series, and is not an input of the model")],
             };
@@ -51,9 +51,13 @@ internal static class WindowedTable
                select column.Name,
         ];
         if (columns.Length == 0) throw new InvalidDataException($"{table.Name} has no input of numbers for --window: remove the option");
+        string[] groups = table.GetColumns(task.GroupColumn);
         return new(
-            rows, columns, statistics, task.GroupColumn is null ? null : table.GetColumn(task.GroupColumn),
-            task.TimeColumn is null ? null : SeriesRows.InferTime(table, task.TimeColumn, task.ColumnTypes));
+            rows, columns, statistics, groups is [] ? null : string.Join(',', groups),
+            task.TimeColumn is null ? null : SeriesRows.InferTime(table, task.TimeColumn, task.ColumnTypes))
+        {
+            GroupColumns = groups.Length > 1 ? groups : null,
+        };
     }
 
     // Series that start together and end apart have a clock each, such as an engine's cycles. A split by it would hold out old age.

@@ -121,6 +121,18 @@ public sealed class Table
     /// <exception cref="InvalidDataException">There is no such column; the message lists those that exist.</exception>
     public string GetColumn(string name) => name == NoTarget ? name : ColumnNames[IndexOf(name)];
 
+    /// <summary>Splits a list such as <c>store,item</c> at the commas that are not part of a column's name. Null has no names.</summary>
+    internal string[] ColumnsIn(string? list)
+    {
+        if (list?.Split(',') is not { } parts) return [];
+        int taken = parts.Length;
+        while (taken > 1 && !HasColumn(string.Join(',', parts[..taken]))) taken--;
+        return [string.Join(',', parts[..taken]), .. taken < parts.Length ? ColumnsIn(string.Join(',', parts[taken..])) : []];
+    }
+
+    /// <summary>Like <see cref="GetColumn"/>, for each of the <see cref="ColumnsIn"/> a list.</summary>
+    internal string[] GetColumns(string? list) => [.. ColumnsIn(list).Select(GetColumn).Distinct()];
+
     /// <summary>Reads the given columns of all rows, in order. Other columns are not converted, and in Parquet not read.</summary>
     /// <exception cref="InvalidDataException">A column is absent (thrown at once), or a row is bad (thrown when it is reached).</exception>
     public IEnumerable<TableBatch> Read(params IReadOnlyList<ColumnSpec> columns)

@@ -26,7 +26,8 @@ internal sealed class SeriesRecord(IReadOnlyDictionary<string, object?> values, 
     }
 
     /// <summary>Returns the name of the row's series; empty if the model has one series.</summary>
-    public string Series(string? group) => group is null ? "" : Text(group) ?? throw Invalid(group, "names no series");
+    public string Series(IEnumerable<string> groups) =>
+        SeriesName.Of([.. groups.Select(group => Text(group) ?? throw Invalid(group, "names no series"))]);
 
     public SeriesTime Time(TimeColumn time) =>
         time.Parse(Text(time.Name) ?? "") ?? throw Invalid(time.Name, "is not a time like those of the training data");

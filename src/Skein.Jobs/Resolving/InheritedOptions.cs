@@ -78,7 +78,7 @@ internal static class InheritedOptions
     // The command of a fine-tuning run may be repeated with its original --model.
     private static bool Agrees(string option, string given, string kept, InitialModel initial) => given == kept || option switch
     {
-        "--target" => NameLookup.Simplify(given) == NameLookup.Simplify(kept),
+        "--target" or "--group-column" or "--time-column" => NameLookup.Simplify(given) == NameLookup.Simplify(kept),
         "--model" => PretrainedChoice.PathOf(given) is { } path && (path == kept || path == BaseOf(initial.Description)),
         _ => false,
     };

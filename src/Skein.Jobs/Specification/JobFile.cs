@@ -90,7 +90,7 @@ internal sealed class JobFile(string source)
     private object? ReadValue(JobOption option, string name, ConfigNode node)
     {
         if (node.IsNull) return null;
-        if (option.IsList && node.Items?.All(static item => item.Text is not null) == true)
+        if ((option.IsList || option.Declared.JoinsValues) && node.Items?.All(static item => item.Text is not null) == true)
         {
             return node.Items.Select(static item => item.Text!).ToArray();
         }

@@ -135,6 +135,7 @@ public sealed class JobOption
     /// <summary>Changes a specification in place, so it must be a fresh copy.</summary>
     internal void SetValue(JobSpec spec, object? value)
     {
+        if (Declared.JoinsValues && value is IEnumerable<string> values) value = values.Any() ? string.Join(',', values) : null;
         if (value is not null && !ValueType.IsInstanceOfType(value))
         {
             string text = Convert.ToString(value, CultureInfo.InvariantCulture)!;

@@ -57,6 +57,9 @@ internal sealed class JobOptionAttribute(HelpGroup group, string name, string? v
     /// <summary>False for an option that ties the job to one execution, and is therefore left out of <c>job.json</c>.</summary>
     public bool IsRecorded { get; set; } = true;
 
+    /// <summary>Whether a string's flag may be repeated, or its key be a list. The values are joined by commas.</summary>
+    public bool JoinsValues { get; set; }
+
     /// <summary>Whether the flag may be written without a value, which is stored as an empty string.</summary>
     public bool ValueIsOptional { get; set; }
 }

@@ -28,10 +28,13 @@ public sealed partial record JobSpec
         For = Strategies.Train, FederatedHelp = "Share of DATA to hold out for the test metrics [default: 0.2]")]
     public double? ValidationSplit { get; init; }
 
-    /// <summary>Column whose rows with one value, such as a customer, stay on one side of the split. The model does not see it.</summary>
+    /// <summary>
+    /// Column whose rows with one value, such as a customer, stay on one side of the split, or form a series. The model does not see it.
+    /// With several, as in <c>store,item</c>, each combination of values is a group.
+    /// </summary>
     [JobOption(
-        HelpGroup.Data, "--group-column", "COLUMN", "Keep the rows of each group, such as a customer, on one side of the split",
-        For = Strategies.Workers)]
+        HelpGroup.Data, "--group-column", "COLUMN", "Keep the rows of each group, such as a customer, on one side of the split; repeatable",
+        JoinsValues = true, For = Strategies.Workers)]
     public string? GroupColumn { get; init; }
 
     /// <summary>Column of dates or numbers by which the latest rows are held out.</summary>

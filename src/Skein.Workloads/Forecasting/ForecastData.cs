@@ -134,8 +134,9 @@ internal sealed class ForecastData
             ColumnTypes = ColumnTypes.ParseOverrides(options.Column),
         }.WithSplitColumns(table);
         TimeColumn time = SeriesRows.InferTime(table, task.TimeColumn!, task.ColumnTypes);
-        (string target, string? group) = (table.GetColumn(task.Target), task.GroupColumn is { } name ? table.GetColumn(name) : null);
-        if (ForecastPredictor.Outputs.FirstOrDefault(output => output == group || output == time.Name) is { } taken)
+        string[] groups = table.GetColumns(task.GroupColumn);
+        (string target, string? group) = (table.GetColumn(task.Target), groups is [] ? null : string.Join(',', groups));
+        if (ForecastPredictor.Outputs.FirstOrDefault(output => groups.Contains(output) || output == time.Name) is { } taken)
         {
             throw new InvalidDataException($"{table.Name} has a column '{taken}', which forecasts have too: rename it");
         }
@@ -167,6 +168,7 @@ internal sealed class ForecastData
 
         var plan = new ForecastPlan(target, group, time, frequency, horizon, columns)
         {
+            GroupColumns = groups.Length > 1 ? groups : null,
             Smoothing = new(1, 1, 0, 0, 0, 0),
             Cycles = [],
             Calendar = [],

@@ -76,7 +76,7 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
         };
         ColumnSpec[] specs =
         [
-            .. Plan.Group is null ? [] : (ColumnSpec[])[new(Plan.Group, ColumnKind.Text)], time,
+            .. Plan.Groups().Select(static name => new ColumnSpec(name, ColumnKind.Text)), time,
             .. Outputs.Select(static name => new ColumnSpec(name, ColumnKind.Number)),
         ];
         return new(table.Files, specs, InOrder(all.Chunk(ChunkSeries).Select(Chunk), options));
@@ -93,11 +93,16 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
 
     private List<Column> ColumnsOf(TimeSeries[] all, ColumnSpec time)
     {
-        (string Series, SeriesTime Time, ForecastValue Value)[] rows =
-            [.. from series in all from one in Forecaster.PredictFuture(series) select (series.Name, one.Time, one.Value)];
+        (string[] Groups, SeriesTime Time, ForecastValue Value)[] rows =
+        [
+            .. from series in all
+               let groups = SeriesName.Split(series.Name, Plan.Groups().Count)
+               from one in Forecaster.PredictFuture(series)
+               select (groups, one.Time, one.Value),
+        ];
         return
         [
-            .. Plan.Group is null ? [] : (Column[])[Column.FromTexts(Plan.Group, [.. rows.Select(static row => row.Series)])],
+            .. Plan.Groups().Select((name, at) => Column.FromTexts(name, [.. rows.Select(row => row.Groups[at])])),
             time.Kind == ColumnKind.Text
                 ? Column.FromTexts(time.Name, [.. rows.Select(row => Plan.Time.Format(row.Time))])
                 : new(time.Name, time.Kind, Array.ConvertAll(rows, static row => row.Time.Clock)),

@@ -214,7 +214,7 @@ public sealed class DividedSplitTests : TableTest
     public void A_row_has_the_same_hash_at_any_place_in_a_batch()
     {
         double[] values = [0.0, -0.0, double.NaN, 1.5, -7, double.PositiveInfinity, 3e200, 2];
-        var scan = new RowScan([new("x", ColumnKind.Number)], null, null, new(new(Table.NoTarget)));
+        var scan = new RowScan([new("x", ColumnKind.Number)], [], null, new(new(Table.NoTarget)));
 
         Assert.Equal(values.SelectMany(value => PrintsOf(value)), PrintsOf(values));
         Assert.Equal(7, PrintsOf(values).Distinct().Count());

@@ -67,6 +67,13 @@ internal sealed record ForecastPlan(
     /// <summary>Whether no training target was negative, and so no forecast is, unless its own history has been.</summary>
     public bool IsNeverNegative { get; init; }
 
+    /// <summary>The columns in <see cref="Group"/>, if it lists several.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public IReadOnlyList<string>? GroupColumns { get; init; }
+
+    /// <summary>Returns the columns that name a row's series.</summary>
+    public IReadOnlyList<string> Groups() => GroupColumns ?? (Group is null ? [] : [Group]);
+
     /// <summary>Reads the plan in a model's preprocessing.</summary>
     /// <exception cref="InvalidDataException">It is absent or damaged.</exception>
     public static ForecastPlan Of(JsonNode? preprocessing) => ForecastJson.Read(
@@ -78,7 +85,7 @@ internal sealed record ForecastPlan(
     public JsonNode ToJson() => JsonSerializer.SerializeToNode(this, ForecastJson.Default.ForecastPlan)!;
 
     /// <summary>Returns the columns that a history must have.</summary>
-    public string[] ReadColumns() => [.. new[] { Group, Time.Name, Target }.OfType<string>(), .. Columns.Select(static one => one.Name)];
+    public string[] ReadColumns() => [.. Groups(), Time.Name, Target, .. Columns.Select(static one => one.Name)];
 }
 
 [JsonSourceGenerationOptions(

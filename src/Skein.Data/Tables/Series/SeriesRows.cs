@@ -11,7 +11,7 @@ internal sealed class SeriesRows
 
     /// <summary>Reads the tables, one after the other.</summary>
     /// <param name="tables">At least one table.</param>
-    /// <param name="group">The column that names the series; null for one series.</param>
+    /// <param name="group">The columns that name the series, separated by commas; null for one series.</param>
     /// <param name="time">The time column; null takes the position of a row as its time.</param>
     /// <param name="columns">The further columns to keep.</param>
     /// <exception cref="InvalidDataException">A column is absent, a row is bad, or there are no rows.</exception>
@@ -19,12 +19,14 @@ internal sealed class SeriesRows
     {
         this.time = time;
         ColumnSpec? timeSpec = time is null ? null : new(time.Name, KindOf(time)) { DayFirst = time.DayFirst };
-        ColumnSpec[] specs = [.. columns, .. new[] { group is null ? null : new(group, ColumnKind.Text), timeSpec }.OfType<ColumnSpec>()];
         List<Column>[] parts = [.. columns.Select(static List<Column> (spec) =>
             [spec.Kind == ColumnKind.Text ? Column.FromTexts(spec.Name, []) : Column.FromNumbers(spec.Name, [])])];
         Dictionary<string, string> names = [];
         foreach (Table table in tables)
         {
+            ColumnSpec[] groups = Array.ConvertAll(table.GetColumns(group), static name => new ColumnSpec(name, ColumnKind.Text));
+            ColumnSpec[] specs = [.. columns, .. groups.Append(timeSpec).OfType<ColumnSpec>()];
+            var values = new string?[groups.Length];
             BatchConverter converter = table.ConverterFor(specs);
             FirstOfLastTable = Times.Count;
             foreach (RawBatch raw in table.ReadRaw(converter.Indices))
@@ -36,12 +38,14 @@ internal sealed class SeriesRows
                 {
                     if (isBad?[stored] == true) continue;
                     row++;
-                    string? name = group is null ? "" : batch[columns.Count].Texts[row];
+                    for (int at = 0; at < values.Length; at++) values[at] = batch[columns.Count + at].Texts[row];
+                    int empty = Array.IndexOf(values, null);
+                    string? name = empty < 0 ? SeriesName.Of(values!) : null;
                     SeriesTime? when = time is null ? new(Count + stored) : TimeOf(batch.Columns[^1], row, raw.Columns[^1], stored);
                     if (name is null || when is null)
                     {
                         if (table.Options.SkipBadRows) continue;
-                        throw Refuse(batch, name is null ? batch[columns.Count] : batch.Columns[^1], row);
+                        throw Refuse(batch, name is null ? batch[columns.Count + empty] : batch.Columns[^1], row);
                     }
 
                     Series.Add(names.TryAdd(name, name) ? name : names[name]);
