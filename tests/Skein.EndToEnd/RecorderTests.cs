@@ -14,11 +14,11 @@ public sealed class RecorderTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Theory]
-    [InlineData("all-reduce-forever 1000", "--chaos", "kill:rank=1,at=2s")]
+    [InlineData("all-reduce-forever 1000")]
     [InlineData("abort")]
-    public async Task A_killed_rank_has_left_its_calls(string scenario, params string[] options)
+    public async Task A_killed_rank_has_left_its_calls(string scenario)
     {
-        JsonElement found = await FailAsync(options, scenario.Split(' '));
+        JsonElement found = await FailAsync(scenario.Split(' '));
         JsonElement[] ranks = [.. found.GetProperty("ranks").EnumerateArray()];
         Assert.Equal(JsonValueKind.Null, ranks[1].GetProperty("ending").ValueKind);
         Assert.False(ranks[1].GetProperty("is_running").GetBoolean());
@@ -38,7 +38,7 @@ public sealed class RecorderTests : IDisposable
     [Fact]
     public async Task A_rank_that_never_came_is_named_with_the_place_where_it_was_last()
     {
-        JsonElement found = await FailAsync([], "leave-out", "forever");
+        JsonElement found = await FailAsync("leave-out", "forever");
         AssertFound("missing-collective", 1);
         JsonElement open = Assert.Single(found.GetProperty("open").EnumerateArray());
         Assert.Equal([0], open.GetProperty("entered").Deserialize<int[]>()!);
@@ -53,7 +53,7 @@ public sealed class RecorderTests : IDisposable
     [Fact]
     public async Task A_call_that_one_rank_has_left_out_is_found_long_after()
     {
-        JsonElement found = await FailAsync([], "leave-out", "once");
+        JsonElement found = await FailAsync("leave-out", "once");
         AssertFound("missing-collective", 1);
         string description = Assert.Single(found.GetProperty("open").EnumerateArray()).GetProperty("description").GetString()!;
         Assert.Matches(
@@ -67,7 +67,7 @@ public sealed class RecorderTests : IDisposable
     [Fact]
     public async Task Different_calls_are_shown_with_both_places()
     {
-        await FailAsync([], "different-calls");
+        await FailAsync("different-calls");
         Assert.Matches(
             @"rank 0 called AllReduce #3 .* at Skein.TestWorker/Scenarios.cs:\d+, rank 1 called Broadcast #3 .* at ",
             AssertFound("mismatched-collective", null));
@@ -80,11 +80,17 @@ public sealed class RecorderTests : IDisposable
         return found.Evidence;
     }
 
-    private async Task<JsonElement> FailAsync(string[] options, params string[] scenario)
+    private async Task<JsonElement> FailAsync(params string[] scenario)
     {
         await using var job = SkeinProcess.Start(
             [("SKEIN_TIMEOUT_SECONDS", "3")],
-            ["launch", "-n", "2", "--run-dir", directory, .. options, "--", "dotnet", Worker, .. scenario]);
+            ["launch", "-n", "2", "--run-dir", directory, "--", "dotnet", Worker, .. scenario]);
+        if (scenario is ["all-reduce-forever", ..])
+        {
+            await job.WaitForLinesAsync(2, static line => line.EndsWith("running", StringComparison.Ordinal));
+            SkeinProcess.Signal(job.Worker(1), SkeinProcess.Kill);
+        }
+
         Assert.NotEqual(0, await job.ExitAsync());
         await using var shown = SkeinProcess.Start(["recorder", directory, "--json"]);
         Assert.True(await shown.ExitAsync() == 0, string.Join('\n', shown.Errors));
