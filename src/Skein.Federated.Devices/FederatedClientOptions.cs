@@ -22,6 +22,12 @@ public sealed record FederatedClientOptions
     public string? ServerCertificate { get; init; }
 
     /// <summary>
+    /// The path of the root certificates (PEM) to trust in place of the system's. The coordinator's certificate must lead to one of them
+    /// and name the host of <see cref="Server"/>. Revocation is not checked. It excludes <see cref="ServerCertificate"/>. Default null.
+    /// </summary>
+    public string? CertificateAuthority { get; init; }
+
+    /// <summary>
     /// The path of a file that lists the devices trusted as peers in secure aggregation: one line per device, copied from the
     /// <c>member</c> file in its <see cref="StateDirectory"/>. This device refuses to aggregate with unlisted devices. If null, it trusts
     /// the peers that the coordinator announces.

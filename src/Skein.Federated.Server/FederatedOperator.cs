@@ -38,6 +38,7 @@ public sealed class FederatedOperator : IDisposable
             byte[] certificate = expected.RawData;
             client = new HttpClient(new SocketsHttpHandler
             {
+                UseProxy = false,
                 SslOptions =
                 {
                     RemoteCertificateValidationCallback =

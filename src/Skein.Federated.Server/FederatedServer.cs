@@ -74,12 +74,13 @@ public sealed class FederatedServer : IAsyncDisposable
 
     /// <summary>Checks options as <see cref="StartAsync"/> does, without connecting to anything or writing a file.</summary>
     /// <exception cref="ArgumentException">An option is out of range, or two options conflict.</exception>
-    /// <exception cref="FederatedException">The URL in <see cref="FederatedServerOptions.State"/> is invalid.</exception>
+    /// <exception cref="FederatedException">The certificate or the URL of the state is invalid.</exception>
     public static void Validate(FederatedServerOptions options)
     {
         ArgumentNullException.ThrowIfNull(options);
         OptionChecks.Check(options);
         CoordinatorLimits.Check(options);
+        ServerCertificate.ReadIssued(options)?[0].Dispose();
     }
 
     /// <summary>Starts the coordinator and listens for devices.</summary>
@@ -198,6 +199,7 @@ public sealed class FederatedServer : IAsyncDisposable
         CancellationToken cancellationToken)
     {
         StartChecks.CheckAddress(options.Listen);
+        X509Certificate2Collection? chain = ServerCertificate.ReadIssued(options);
         CoordinatorStore store = await CoordinatorStore.OpenAsync(options).ConfigureAwait(false);
         CoordinatorHost? host = null;
         try
@@ -208,8 +210,9 @@ public sealed class FederatedServer : IAsyncDisposable
             var model = new ModelSlot(preparation?.Plan);
             if (given is not null) await FillAsync(model, given, store).ConfigureAwait(false);
             X509Certificate2 certificate = await ServerCertificate.LoadAsync(store, options.Listen.Address).ConfigureAwait(false);
-            host = await CoordinatorHost.StartAsync(certificate, store, model, options, cancellationToken).ConfigureAwait(false);
-            var server = new FederatedServer(host, store, model, options, certificate);
+            chain ??= [certificate];
+            host = await CoordinatorHost.StartAsync(certificate, chain, store, model, options, cancellationToken).ConfigureAwait(false);
+            var server = new FederatedServer(host, store, model, options, chain[0]);
             server.training = server.BeginTrainingAsync(preparation, loss);
             // A run that has its statistics is checked against the stored training now, while a refusal still changes nothing.
             if (preparation is null || await server.ReadStatisticsAsync(TimeSpan.Zero).ConfigureAwait(false) is not null)
@@ -221,7 +224,7 @@ public sealed class FederatedServer : IAsyncDisposable
             // Scripts wait for one of the three files and then use the others, so the token is created before any is written.
             IPopulationGrain population = host.Grains.GetGrain<IPopulationGrain>(0);
             await population.TokenAsync().ConfigureAwait(false);
-            ServerCertificate.Publish(store, certificate);
+            ServerCertificate.Publish(store, chain[0]);
             host.Announce();
             await WriteTokenAsync(store, population).ConfigureAwait(false);
             return server;

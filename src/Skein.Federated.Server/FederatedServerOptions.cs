@@ -139,6 +139,15 @@ public sealed record FederatedServerOptions
     public IPEndPoint Listen { get; init; } = new(IPAddress.Loopback, DefaultPort);
 
     /// <summary>
+    /// The path of the certificate (PEM) to present to devices, followed by any intermediate certificates. It is read at startup. Default
+    /// null: a self-signed certificate, which is kept in the state.
+    /// </summary>
+    public string? Certificate { get; init; }
+
+    /// <summary>The path of the unencrypted private key (PEM) of <see cref="Certificate"/>. Default null: it is in that file.</summary>
+    public string? CertificateKey { get; init; }
+
+    /// <summary>
     /// The port on which this process (an Orleans silo) talks to the coordinator's other processes, 0 to 65535. Default 0: a free port
     /// from 20000 to 31999.
     /// </summary>

@@ -2,6 +2,7 @@ using System.Net;
 using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
 using System.Text;
+using Skein.Federated.Devices;
 using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server;
@@ -12,7 +13,7 @@ internal static class ServerCertificate
     /// <summary>The file that devices are given.</summary>
     public const string File = "server.crt";
 
-    private const string Name = "identity.pem";
+    private const string Name = "identity.pem", ServerAuthentication = "1.3.6.1.5.5.7.3.1";
 
     // Devices compare the certificate itself: to replace it means to visit them all.
     private static readonly TimeSpan Lifetime = TimeSpan.FromDays(3650);
@@ -25,9 +26,7 @@ internal static class ServerCertificate
             byte[] identity = await store.ReadAsync(Name).ConfigureAwait(false)
                 ?? await store.AddAsync(Name, Create(address)).ConfigureAwait(false);
             string text = Encoding.ASCII.GetString(identity);
-            using X509Certificate2 read = X509Certificate2.CreateFromPem(text, text);
-            // Some systems use keys only that were imported with their certificate.
-            return X509CertificateLoader.LoadPkcs12(read.Export(X509ContentType.Pkcs12), null);
+            return WithKey(text, text);
         }
         catch (CryptographicException error)
         {
@@ -37,9 +36,51 @@ internal static class ServerCertificate
         }
     }
 
+    /// <summary>Returns the operator's certificate with its key, and then its intermediate certificates; null if there is none.</summary>
+    /// <exception cref="FederatedException">A file is unreadable, or devices would not accept the certificate.</exception>
+    public static X509Certificate2Collection? ReadIssued(FederatedServerOptions options)
+    {
+        if (options.Certificate is not { } path)
+        {
+            return options.CertificateKey is null ? null : throw new FederatedException("--certificate-key requires --certificate");
+        }
+
+        X509Certificate2Collection chain = CoordinatorTrust.Read(path, "certificate");
+        using X509Certificate2 first = chain[0];
+        DateTimeOffset now = TimeProvider.System.GetUtcNow(), from = first.NotBefore, until = first.NotAfter;
+        if (now < from || now > until)
+        {
+            throw new FederatedException($"the certificate {path} is valid only from {from:u} to {until:u}: renew it");
+        }
+
+        if (first.Extensions.OfType<X509EnhancedKeyUsageExtension>().Any(static use => use.EnhancedKeyUsages[ServerAuthentication] is null))
+        {
+            throw new FederatedException($"the certificate {path} is not for servers: request one for server authentication");
+        }
+
+        string key = options.CertificateKey ?? path;
+        try
+        {
+            chain[0] = WithKey(first.ExportCertificatePem(), CoordinatorChannel.ReadFile(key, "certificate's key"));
+            return chain;
+        }
+        catch (Exception error) when (error is CryptographicException or ArgumentException)
+        {
+            throw new FederatedException(
+                $"{key} has no unencrypted PEM key for the first certificate in {path}: pass that key as --certificate-key", error);
+        }
+    }
+
     /// <summary>Writes the file that devices are given.</summary>
     public static void Publish(CoordinatorStore store, X509Certificate2 certificate) =>
         store.Publish(File, Encoding.ASCII.GetBytes(certificate.ExportCertificatePem()), ownerOnly: false);
+
+    private static X509Certificate2 WithKey(string certificate, string key)
+    {
+        using X509Certificate2 read = X509Certificate2.CreateFromPem(certificate, key);
+        // Windows uses only keys that were imported with their certificate.
+        return X509CertificateLoader.LoadPkcs12(read.Export(X509ContentType.Pkcs12), null);
+    }
 
     private static byte[] Create(IPAddress address)
     {

@@ -22,6 +22,8 @@ internal static class ClientCommand
     private static readonly Option<string?> Certificate = NewOption.Text(
         "--server-certificate", "FILE",
         "Accept only this coordinator certificate (server.crt) [default: any certificate that the system trusts]");
+    private static readonly Option<string?> Authority = NewOption.Text(
+        "--certificate-authority", "FILE", "Accept any certificate that this root certificate (PEM) has issued for the coordinator's host");
     private static readonly Option<string> Part = NewOption.WithDefault(
         "--partition", "I/N", "Act as client I of N (I starts at 0) and train on that partition of the workload's data", "0/1");
     private static readonly Option<string> Kind = NewOption.WithDefault(
@@ -44,7 +46,8 @@ internal static class ClientCommand
     public static Command Create() => NewCommand.Of(
         "client", "Join a federated run as a device and train until the last round",
         [
-            Server, TokenFile, Certificate, FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members, State,
+            Server, TokenFile, Certificate, Authority,
+            FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members, State,
             Name, .. PrivacyPolicySyntax.Options, .. TableFlags.All,
         ],
         RunAsync);
@@ -79,6 +82,7 @@ internal static class ClientCommand
             Name = parsed.GetValue(Name),
             TokenFile = tokenFile,
             ServerCertificate = certificate,
+            CertificateAuthority = parsed.GetValue(Authority),
             StateDirectory = parsed.GetValue(State) ?? UsualState(certificate ?? tokenFile, address, data ?? part),
             Client = data is null ? client % clients : null,
             Members = parsed.GetValue(Members),

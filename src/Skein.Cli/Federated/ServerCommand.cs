@@ -30,6 +30,10 @@ internal static class ServerCommand
     private static readonly Option<string> Listen = NewOption.WithDefault(
         "--listen", "ADDRESS:PORT", "Address that devices connect to; port 0 picks a free port",
         $"127.0.0.1:{FederatedServerOptions.DefaultPort}");
+    private static readonly Option<string?> Certificate = NewOption.Text(
+        "--certificate", "FILE", "TLS certificate (PEM), followed by any intermediate certificates [default: a self-signed one]");
+    private static readonly Option<string?> CertificateKey = NewOption.Text(
+        "--certificate-key", "FILE", "Unencrypted private key (PEM) of --certificate [default: in that file]");
     private static readonly Option<int> SiloPort = NewOption.WithDefault(
         "--silo-port", "PORT", "Port for traffic between servers that share a database; 0 picks a free port", 0);
     private static readonly Option<string?> SiloAddress = NewOption.Text(
@@ -39,7 +43,7 @@ internal static class ServerCommand
         "server", "Run the coordinator that trains a model on remote devices",
         [
             .. FederatedSyntax.Flags(Strategies.Coordinator), MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates,
-            CheckpointPlace.Endpoint, Listen, SiloPort, SiloAddress,
+            CheckpointPlace.Endpoint, Listen, Certificate, CertificateKey, SiloPort, SiloAddress,
         ],
         Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Json));
 
@@ -59,6 +63,8 @@ internal static class ServerCommand
             SiloAddress = parsed.GetValue(SiloAddress) is { } address ? ParseSiloAddress(address) : null,
             CreateTrainingPackage = TrainingGraph.CreatePackage,
             Listen = ParseListen(parsed.GetRequiredValue(Listen)),
+            Certificate = parsed.GetValue(Certificate),
+            CertificateKey = parsed.GetValue(CertificateKey),
         };
         job.Validate();
         return (job, TelemetrySettings.Of(spec), parsed.GetValue(CommonOptions.Json));

@@ -1,7 +1,6 @@
 using System.Diagnostics;
+using System.Net;
 using System.Security.Authentication;
-using System.Security.Cryptography;
-using System.Security.Cryptography.X509Certificates;
 using Grpc.Core;
 using Grpc.Net.Client;
 using Microsoft.Extensions.Logging;
@@ -23,6 +22,7 @@ internal sealed class CoordinatorChannel : IDisposable
     private static readonly Retry Backoff = new(TimeSpan.FromMilliseconds(100), TimeSpan.FromSeconds(30));
 
     private readonly FederatedClientOptions options;
+    private readonly WebProxy? proxy;
     private readonly Stopwatch sinceAnswer = Stopwatch.StartNew();
 
     public CoordinatorChannel(FederatedClientOptions options)
@@ -32,30 +32,28 @@ internal sealed class CoordinatorChannel : IDisposable
             throw new FederatedException($"the coordinator's address is {options.Server}: give it as https://HOST:PORT");
         }
 
-        this.options = options;
+        (this.options, proxy) = (options, HttpProxy.For(options.Server));
         var handler = new SocketsHttpHandler
         {
             ConnectTimeout = Silence,
             KeepAlivePingDelay = Silence,
             KeepAlivePingTimeout = Silence,
             EnableMultipleHttp2Connections = true,
+            SslOptions = CoordinatorTrust.Of(options),
+            Proxy = proxy,
+            UseProxy = proxy is not null,
         };
-        if (options.ServerCertificate is { } path)
-        {
-            byte[] expected = ReadCertificate(path);
-            handler.SslOptions.RemoteCertificateValidationCallback =
-                (_, presented, _, _) => presented is not null && presented.GetRawCertData().AsSpan().SequenceEqual(expected);
-        }
-
         if (options.MaxBytesPerDay is { } limit)
         {
             Budget = new TrafficBudget(options, limit);
             handler.ConnectCallback = Budget.ConnectAsync;
         }
 
+        // Given the handler itself, gRPC opens its own sockets to the server, past any proxy.
+        var client = new HttpClient(handler) { Timeout = Timeout.InfiniteTimeSpan };
         Grpc = GrpcChannel.ForAddress(
             options.Server,
-            new GrpcChannelOptions { HttpHandler = handler, DisposeHttpClient = true, MaxReceiveMessageSize = LargestMessageBytes });
+            new GrpcChannelOptions { HttpClient = client, DisposeHttpClient = true, MaxReceiveMessageSize = LargestMessageBytes });
     }
 
     public GrpcChannel Grpc { get; }
@@ -112,17 +110,21 @@ internal sealed class CoordinatorChannel : IDisposable
         }
     }
 
-    private static string ReasonOf(RpcException error) => error.Status.DebugException?.GetBaseException().Message ?? error.Status.Detail;
+    private string ReasonOf(RpcException error) => (proxy is null ? "" : $"through the proxy {proxy.Address!.Authority}: ")
+        + (error.Status.DebugException?.GetBaseException().Message ?? error.Status.Detail);
 
     /// <summary>Returns the reason if a retry cannot succeed; otherwise null.</summary>
     private string? Refusal(RpcException error)
     {
         for (Exception? cause = error.Status.DebugException; cause is not null; cause = cause.InnerException)
         {
-            if (cause is not AuthenticationException) continue;
-            return options.ServerCertificate is { } path
-                ? $"{options.Server} presented a certificate other than {path}: check the address, or copy server.crt again"
-                : $"the certificate of {options.Server} is not trusted ({cause.Message}): pass the coordinator's server.crt";
+            if (cause is AuthenticationException) return CoordinatorTrust.Explain(options, cause.Message);
+            if (cause is HttpRequestException { StatusCode: HttpStatusCode.Forbidden or HttpStatusCode.ProxyAuthenticationRequired } denied)
+            {
+                return $"the proxy {proxy?.Address!.Authority} refused a tunnel to {options.Server.Authority} with status "
+                    + $"{denied.StatusCode:D}: check the user and password in HTTPS_PROXY, have the proxy allow that port, or add the host "
+                    + "to NO_PROXY";
+            }
         }
 
         // Proxies use the same status for rate limits, which do pass.
@@ -135,19 +137,6 @@ internal sealed class CoordinatorChannel : IDisposable
             or StatusCode.Unimplemented
             ? $"the coordinator at {options.Server} refused the request: {error.Status.Detail}"
             : null;
-    }
-
-    private static byte[] ReadCertificate(string path)
-    {
-        try
-        {
-            using X509Certificate2 certificate = X509Certificate2.CreateFromPem(ReadFile(path, "coordinator's certificate"));
-            return certificate.RawData;
-        }
-        catch (CryptographicException error)
-        {
-            throw new FederatedException($"{path} holds no certificate: {error.Message}", error);
-        }
     }
 
     public static string ReadFile(string path, string what)

@@ -48,9 +48,10 @@ internal sealed class CoordinatorHost : IAsyncDisposable
 
     public FinalDelivery Delivery => application.Services.GetRequiredService<FinalDelivery>();
 
+    // Devices see the chain. The servers know each other by the stored certificate, so that they can renew the chain one at a time.
     public static async Task<CoordinatorHost> StartAsync(
-        X509Certificate2 certificate, CoordinatorStore store, ModelSlot model, FederatedServerOptions options,
-        CancellationToken cancellationToken)
+        X509Certificate2 certificate, X509Certificate2Collection chain, CoordinatorStore store, ModelSlot model,
+        FederatedServerOptions options, CancellationToken cancellationToken)
     {
         bool isShared = StateUrl.IsUrl(options.State);
         var siloEndpoint = Storage.SiloEndpoint.Choose(options, isShared);
@@ -63,7 +64,7 @@ internal sealed class CoordinatorHost : IAsyncDisposable
             {
                 endpoint.Protocols = HttpProtocols.Http2;
                 // So may one that has only just been opened, and thousands of them wait for each other.
-                endpoint.UseHttps(certificate, static tls => tls.HandshakeTimeout = TimeSpan.FromMinutes(1));
+                endpoint.UseHttps(chain[0], tls => (tls.HandshakeTimeout, tls.ServerCertificateChain) = (TimeSpan.FromMinutes(1), chain));
             });
         });
         // What is worth a line says so itself.

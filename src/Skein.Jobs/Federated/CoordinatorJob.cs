@@ -33,6 +33,12 @@ public sealed record CoordinatorJob : FederatedJob
     /// <inheritdoc cref="FederatedServerOptions.Listen"/>
     public IPEndPoint Listen { get; init; } = new(IPAddress.Loopback, FederatedServerOptions.DefaultPort);
 
+    /// <inheritdoc cref="FederatedServerOptions.Certificate"/>
+    public string? Certificate { get; init; }
+
+    /// <inheritdoc cref="FederatedServerOptions.CertificateKey"/>
+    public string? CertificateKey { get; init; }
+
     /// <inheritdoc cref="FederatedServerOptions.SiloPort"/>
     public int SiloPort { get; init; }
 
@@ -69,8 +75,8 @@ public sealed record CoordinatorJob : FederatedJob
         ReportUnused(task, options.Local);
         if (server.SiloEndpoint is { } silo) Messages.Inform($"other servers of this run connect to {silo}");
         Messages.Inform(
-            $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need server.crt and "
-            + $"enrolment.token of {server.Folder}");
+            $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need "
+            + $"{(Certificate is null ? "server.crt" : "its authority's certificate")} and enrolment.token of {server.Folder}");
         foreach (Notice warning in PrivacyWarnings.OfServer(Privacy, options.CreatePrivacy?.Invoke(), Rounds, Fraction, options.Clients))
         {
             NoticeLog.Raise(warning);
@@ -126,6 +132,8 @@ public sealed record CoordinatorJob : FederatedJob
             SiloAddress = SiloAddress,
             RedisPassword = Environment.GetEnvironmentVariable("SKEIN_REDIS_PASSWORD"),
             Listen = Listen,
+            Certificate = Certificate,
+            CertificateKey = CertificateKey,
         };
         Usage.Refusing(static error => error is FederatedException or ArgumentException, () => FederatedServer.Validate(options));
         return (task, options);
