@@ -1,6 +1,7 @@
 using Skein.Cli;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
+using Skein.Core.Runs;
 
 // mpirun gives rank 0 a terminal for stdout, whatever its own is; to a capable one the runtime sends the codes of its keypad mode, which
 // would stand before the JSON.
@@ -10,6 +11,7 @@ if (LauncherEnvironment.HasRank()) Environment.SetEnvironmentVariable("TERM", "d
 using IDisposable quit = SystemProcesses.Current.Handle(ProcessSignal.Quit, static () => { });
 
 SystemProcesses.Current.UseUtf8Console();
+RunWriter.DefaultParent = "runs";
 int code = await CommandLine.RunAsync(SkeinCommand.Create(), args);
 
 // LibTorch would deregister each of its thousands of operators, which takes a tenth of a second.

@@ -111,7 +111,7 @@ public sealed record JobRunner
     /// <summary>
     /// Runs a job in a new <c>skein train</c> process, so that several can run at once, as the trials of a search do. Nothing is printed.
     /// </summary>
-    /// <param name="spec">The job. Without a <see cref="JobSpec.RunDirectory"/>, a new directory under <c>runs</c> is used.</param>
+    /// <param name="spec">The job. Without a <see cref="JobSpec.RunDirectory"/>, a new one in the user's cache is used.</param>
     /// <param name="environment">Additional environment variables, such as <c>OMP_NUM_THREADS</c>.</param>
     /// <param name="cancellationToken">Ends the job as SIGTERM does: it has its grace period to save a checkpoint.</param>
     /// <remarks>On Linux, the job's processes are killed if this process dies.</remarks>

@@ -82,8 +82,8 @@ internal sealed class ColumnMonitor
     /// <summary>The column's notation in the training data; null if the model does not record it.</summary>
     public ColumnReading? Reading { get; }
 
-    /// <summary>The known values of a category column; empty for any other.</summary>
-    public IReadOnlyList<string> Categories => categories;
+    /// <summary>Spells the values that a program passes in other types than strings.</summary>
+    public TypedCells Typed => field ??= new(categories, holdsNumbers: Type is "number" or "boolean");
 
     /// <summary>The number of values that were checked.</summary>
     public long Rows => Interlocked.Read(ref rows);

@@ -24,6 +24,7 @@ internal enum NoticeCode
 
     // Warnings about the running job.
     SharedGpu, Storage, Checkpoint, NothingToResume, ChangedSettings, ResumedStudy, WorkerLost, NoProgress, SkippedRound, RuntimeEvent,
+    PreviousModel,
 
     // Warnings that follow from the settings alone.
     UnusedOption, PersonalModels, SlowSecureSum, SeededNoise, ExactSampleCount, OutsideGuarantee, LargeDelta, LargeNoise, BudgetSpent,

@@ -62,7 +62,7 @@ internal abstract class RecordMember<T>
     private RecordMember(MemberInfo member)
     {
         (info, Name, Type) = (member, RecordMember.ColumnOf(member), RecordMember.TypeOf(member));
-        Kind = RecordValues.KindOf(Type);
+        (Kind, PlainType) = (RecordValues.KindOf(Type), Nullable.GetUnderlyingType(Type) ?? Type);
     }
 
     private delegate TValue StructGetter<out TValue>(ref T row);
@@ -72,6 +72,9 @@ internal abstract class RecordMember<T>
 
     /// <summary>The member's declared type.</summary>
     public Type Type { get; }
+
+    /// <summary>The type of its values that are not null.</summary>
+    public Type PlainType { get; }
 
     public ValueKind Kind { get; }
 
@@ -206,7 +209,7 @@ internal abstract class RecordMember<T>
         {
             if (get(row) is not { } value || (Kind == ValueKind.Number && double.IsNaN(number(value)))) return default;
             value.TryFormat(buffer, out int length, Kind == ValueKind.Date ? RecordValues.DateFormat : null, CultureInfo.InvariantCulture);
-            return buffer[..length];
+            return typeof(TValue) == typeof(decimal) ? RecordValues.TrimZeros(buffer[..length]) : buffer[..length];
         }
     }
 }

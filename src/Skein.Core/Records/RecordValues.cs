@@ -73,6 +73,9 @@ internal static class RecordValues
         return result is not null;
     }
 
+    /// <summary>Drops the zeros at the end of a decimal's fraction, so that equal decimals are equal cells.</summary>
+    public static ReadOnlySpan<char> TrimZeros(ReadOnlySpan<char> text) => text.Contains('.') ? text.TrimEnd('0').TrimEnd('.') : text;
+
     private static bool IsInteger(Type type) => (!type.IsEnum && Type.GetTypeCode(type) is >= TypeCode.SByte and <= TypeCode.UInt64)
         || type == typeof(Int128) || type == typeof(UInt128) || type == typeof(BigInteger);
 
@@ -88,6 +91,7 @@ internal static class RecordValues
         DateTime or DateTimeOffset or DateOnly => ((IFormattable)value).ToString(DateFormat, Invariant),
         TimeSpan duration => duration.TotalSeconds.ToString(Invariant),
         TimeOnly time => time.ToTimeSpan().TotalSeconds.ToString(Invariant),
+        decimal number => TrimZeros(number.ToString(Invariant)).ToString(),
         IFormattable formattable => formattable.ToString(null, Invariant),
         IEnumerable list when !isElement =>
             $"[{string.Join(',', list.Cast<object?>().Select(static element => TextOf(element, isElement: true) ?? "null"))}]",

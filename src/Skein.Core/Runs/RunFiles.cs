@@ -64,6 +64,10 @@ public static class RunFiles
 
     internal const string ServerLogs = "server-*.log";
 
+    /// <summary>The job and the summary of the model, while a later run in its directory has not finished.</summary>
+    internal const string PreviousJob = PreviousPrefix + Job, PreviousSummary = PreviousPrefix + Summary;
+
+    private const string PreviousPrefix = "previous-";
     private const string RankPrefix = "rank-";
 
     /// <summary>The run directory that the launcher chose for this process; null if there is none.</summary>
@@ -106,6 +110,14 @@ public static class RunFiles
 
         return found;
     }
+
+    /// <summary>Returns whether a directory's model is older than its last run, which has failed or is still running.</summary>
+    internal static bool HasPreviousModel(string directory) =>
+        File.Exists(Path.Combine(directory, PreviousSummary)) && !File.Exists(Path.Combine(directory, Summary));
+
+    /// <summary>Returns the path of the <see cref="Job"/> or <see cref="Summary"/> of the run that trained a directory's model.</summary>
+    internal static string OfModel(string directory, string name) =>
+        Path.Combine(directory, HasPreviousModel(directory) ? PreviousPrefix + name : name);
 
     internal static IEnumerable<string> OfRanks(string directory) =>
         Directory.EnumerateFiles(LocalPath.Checked(directory), $"{RankPrefix}*");

@@ -21,9 +21,6 @@ public sealed partial class RunWriter(string directory) : IDisposable
 
     private static readonly string[] Results = [RunFiles.Summary, RunFiles.ModelWeights, RunFiles.Ledger, RunFiles.OutsideGuarantee];
 
-    private static readonly string[] Model =
-        [Path.Combine(RunFiles.ModelFolder, RunFiles.ModelWeights), Path.Combine(RunFiles.ModelFolder, RunFiles.ModelDescription)];
-
     private RunDirectoryLock? held;
 
     /// <summary>The JSON format of a run's files: snake_case names, and null for NaN and infinity.</summary>
@@ -39,20 +36,25 @@ public sealed partial class RunWriter(string directory) : IDisposable
     /// <summary>The directory's absolute path.</summary>
     public string FullPath { get; } = Path.GetFullPath(LocalPath.Checked(directory));
 
-    /// <summary>Creates <c>runs/NAME-TIME</c>, with a suffix if another job has already claimed that name, and returns its path.</summary>
+    /// <summary>The folder of runs that name no directory. Only the command keeps them in the working directory.</summary>
+    internal static string DefaultParent { get => field ?? UserCache.PathOf("runs"); set; }
+
+    /// <summary>
+    /// Creates <c>runs/NAME-TIME</c> in the user's cache, with a suffix if another job has already claimed that name, and returns its path.
+    /// </summary>
     public static string CreateDefaultDirectory(string name)
     {
         string time = TimeProvider.System.GetLocalNow().ToString("yyyyMMdd-HHmmss", CultureInfo.InvariantCulture);
         for (int attempt = 1; ; attempt++)
         {
-            string path = Path.Combine("runs", attempt == 1 ? $"{name}-{time}" : $"{name}-{time}-{attempt}");
+            string path = Path.Combine(DefaultParent, attempt == 1 ? $"{name}-{time}" : $"{name}-{time}-{attempt}");
             if (!Directory.Exists(path) && RunDirectoryLock.TryMake(path)) return path;
         }
     }
 
     /// <summary>
     /// Locks the directory until disposal, unless the launcher holds the lock, and removes the previous run's results, which would be
-    /// mistaken for this run's. Only the first rank calls it.
+    /// mistaken for this run's. Its model stays until this run writes one. Only the first rank calls it.
     /// </summary>
     /// <param name="resumes">Whether this run continues the previous one, whose history is then kept.</param>
     /// <param name="ranks">The launch ranks that write their own files.</param>
@@ -60,9 +62,13 @@ public sealed partial class RunWriter(string directory) : IDisposable
     public void Begin(bool resumes, params IEnumerable<int> ranks)
     {
         if (!RunDirectoryLock.IsKeptByLauncher(FullPath)) held ??= RunDirectoryLock.Take(FullPath);
+        if (File.Exists(PathOf(RunFiles.Summary)) && Directory.Exists(PathOf(RunFiles.ModelFolder)))
+        {
+            Copy(RunFiles.Job, RunFiles.PreviousJob);
+            Copy(RunFiles.Summary, RunFiles.PreviousSummary);
+        }
+
         Delete(Results);
-        // Weights without a description are another program's.
-        if (Model.Select(PathOf).All(File.Exists)) Delete(Model);
         if (resumes) return;
         Delete([RunFiles.Membership, RunFiles.CheckpointLog, .. Directory.GetFiles(FullPath, $"{RunFiles.EventsPrefix}*")]);
         RunDirectoryLock.ForgetOthers(FullPath, ranks);
@@ -134,7 +140,12 @@ public sealed partial class RunWriter(string directory) : IDisposable
     /// <summary>Releases the lock, if <see cref="Begin"/> took it.</summary>
     public void Dispose() => held?.Dispose();
 
-    private void Delete(IEnumerable<string> names)
+    private void Copy(string name, string copy)
+    {
+        if (File.Exists(PathOf(name))) DurableFile.Write(PathOf(copy), file => file.Write(File.ReadAllBytes(PathOf(name))));
+    }
+
+    internal void Delete(IEnumerable<string> names)
     {
         foreach (string path in names.Select(PathOf).Where(File.Exists)) SystemFiles.Current.Delete(path);
     }

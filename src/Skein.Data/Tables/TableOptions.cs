@@ -47,6 +47,9 @@ public sealed record TableOptions
     /// <summary>The file to read in place of the path, which then only names it. It holds a program's rows in memory.</summary>
     internal DataFile? Content { get; init; }
 
+    /// <summary>The columns that a program declares as strings, whose digits are therefore not numbers.</summary>
+    internal IReadOnlyList<string> Strings { get; init; } = [];
+
     /// <summary>How the model that will read the table read its training data. The other options take precedence.</summary>
     internal TableReading? Trained { get; init; }
 

@@ -60,10 +60,12 @@ internal sealed class InputColumn
     /// <param name="batch">The inputs.</param>
     /// <param name="row">The row in the batch.</param>
     /// <param name="text">The value.</param>
-    /// <param name="isString">Whether the value was a string. Only those can have the decimal comma of the training data.</param>
+    /// <param name="type">The type of the value. Only a string can have the decimal comma of the training data.</param>
     /// <exception cref="InvalidDataException">The value cannot be read; the message names the row and the column.</exception>
-    public void WriteText(BatchTensors batch, int row, string? text, bool isString)
+    public void WriteText(BatchTensors batch, int row, string? text, Type type)
     {
+        bool isString = type == typeof(string);
+        if (!isString && text is not null) text = Monitor.Typed.CellOf(text, type);
         if (text is null || declared?.Contains(text) == true || Monitor.MeansMissing(text)) text = "";
         if (isDate)
         {

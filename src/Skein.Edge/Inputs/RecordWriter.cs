@@ -1,7 +1,6 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Text.Json;
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Records;
 
 namespace Skein.Edge.Inputs;
@@ -35,7 +34,6 @@ internal static class RecordWriter
     // Numbers and dates skip the conversion to text, which gives the same values.
     private static RowWriter<TRow> WriterOf<TRow>(InputColumn column, RecordMember<TRow> member)
     {
-        bool isString = member.Type == typeof(string);
         // The exception: training reads a float by its digits, and the float 1000000.1 is the double 1000000.125.
         bool needsDigits = column.IsDouble && (member.Type == typeof(float) || member.Type == typeof(float?));
         return (member.Kind, column.Monitor.Type) switch
@@ -43,42 +41,26 @@ internal static class RecordWriter
             (ValueKind.Number, "number" or "boolean") when !needsDigits =>
                 (row, batch, index) => column.WriteNumber(batch, index, member.Number(row)),
             (ValueKind.Date, "datetime") => (row, batch, index) => column.WriteDate(batch, index, member.Number(row), member.Offset(row)),
-            _ => (row, batch, index) => column.WriteText(batch, index, member.Text(row), isString),
+            _ => (row, batch, index) => column.WriteText(batch, index, member.Text(row), member.PlainType),
         };
     }
 
     private static string? FindProblem<TRow>(InputColumn column, RecordMember<TRow> member)
     {
         ColumnMonitor monitor = column.Monitor;
-        Type type = Nullable.GetUnderlyingType(member.Type) ?? member.Type;
+        Type type = member.PlainType;
         // These can hold any cell, as they can in training.
         if (type == typeof(string) || type == typeof(object) || type == typeof(JsonElement)) return null;
-        if (type == typeof(char) && monitor.Type is "number" or "boolean") return null;
-        string[] categories = [.. monitor.Categories.Where(static category => category.Length > 0)];
+        if ((type == typeof(char) || type.IsEnum) && monitor.Type is "number" or "boolean") return null;
         string? remedy = monitor.Type switch
         {
             "number" when member.Kind is not (ValueKind.Number or ValueKind.Boolean) => "holds numbers: use a number type",
-            "boolean" when member.Kind is not (ValueKind.Number or ValueKind.Boolean) && !IsYesOrNo(type) => "is true or false: use bool",
+            "boolean" when member.Kind is not (ValueKind.Number or ValueKind.Boolean) => "is true or false: use bool",
             "datetime" when member.Kind != ValueKind.Date => "holds dates: use DateOnly, DateTime or DateTimeOffset",
             "vector" when member.Kind != ValueKind.Vector => "holds lists of numbers: use float[]",
             "text" or "sequence" when member.Kind != ValueKind.Text => "holds text: use string",
-            // Otherwise every value would be unseen.
-            "category" when categories.Length > 0 && !categories.Any(category => CanSpell(member.Kind, type, category)) =>
-                $"holds categories such as {NameLookup.List([.. categories.Take(5)])}: use string, or an enum with those names",
-            _ => null,
+            _ => monitor.Typed.FindProblem(type),
         };
         return remedy is null ? null : $"'{member.Name}' has the type {RecordMember.Describe(type)}, but its column {remedy}";
     }
-
-    private static bool IsYesOrNo(Type type) =>
-        type.IsEnum && Enum.GetNames(type).All(static name => CellValues.TryBoolean(name, out _) || CellText.IsMissingNumber(name));
-
-    private static bool CanSpell(ValueKind kind, Type type, string category) => kind switch
-    {
-        ValueKind.Number => NumberParser.IsNumber(category) && category is not ['0', >= '0' and <= '9', ..],
-        ValueKind.Boolean => category is "true" or "false",
-        ValueKind.Date => category is [_, _, _, _, '-', ..] && !double.IsNaN(DateText.Parse(category).DayFirst),
-        ValueKind.Vector => category is ['[', ..],
-        _ => !type.IsEnum || Enum.GetNames(type).Contains(category),
-    };
 }

@@ -94,8 +94,8 @@ internal sealed class TableSession : IDisposable
                 value = at >= 0 ? row[keys[at]] : throw Rows.Lacks($"row {batch.FirstRow + index}", column.InputName, keys);
             }
 
-            bool isString = value is string or JsonElement { ValueKind: JsonValueKind.String };
-            column.WriteText(batch, index, Rows.TextOf(column.InputName, value), isString);
+            Type type = value is null or JsonElement { ValueKind: JsonValueKind.String } ? typeof(string) : value.GetType();
+            column.WriteText(batch, index, Rows.TextOf(column.InputName, value), type);
         }
     }
 

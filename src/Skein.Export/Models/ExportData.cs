@@ -63,7 +63,7 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
 
         long? RecordedVersion()
         {
-            using FileStream summary = File.OpenRead(Path.Combine(model.Folder, "..", RunFiles.Summary));
+            using FileStream summary = File.OpenRead(RunFiles.OfModel(Path.Combine(model.Folder, ".."), RunFiles.Summary));
             return JsonSerializer.Deserialize<RunSummary>(summary, ModelDescription.Json)?.DataVersion;
         }
     }

@@ -94,7 +94,7 @@ public abstract record FederatedJob
     /// <summary>The seed of the initial model, the sampling of clients and the order of samples, 0 or more. Default 0.</summary>
     public long Seed { get => Spec.Seed ?? 0; init => Spec = Spec with { Seed = value }; }
 
-    /// <summary>The directory for the results and <c>model/</c>. Default null: a new one under <c>runs</c>.</summary>
+    /// <summary>The directory for the results and <c>model/</c>. Default null: a new one in the user's cache.</summary>
     public string? RunDirectory { get => Spec.RunDirectory; init => Spec = Spec with { RunDirectory = value }; }
 
     /// <summary>Installs LibTorch if it is missing. Called once the settings have been validated.</summary>

@@ -45,7 +45,7 @@ public sealed class StartRollback : IDisposable
     private StartRollback(string? directory, string name, int ranks, string? checkpoints, LaunchOptions? node)
     {
         this.node = node;
-        created = new(checkpoints, directory ?? "runs");
+        created = new(checkpoints, directory ?? RunWriter.DefaultParent);
         RunDirectory = directory ?? RunWriter.CreateDefaultDirectory(name);
         this.directory = Path.TrimEndingDirectorySeparator(Path.GetFullPath(RunDirectory));
         if (directory is null) created.Add(this.directory);

@@ -1,5 +1,6 @@
 using Skein.Collectives.Files;
 using Skein.Core.Platform;
+using Skein.Data.Records;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
@@ -10,8 +11,6 @@ namespace Skein.Jobs;
 /// </summary>
 internal sealed class RowsFile : IDisposable
 {
-    private const string Extension = ".csv";
-
     private readonly FileStream inUse;
 
     /// <summary>Reserves a name.</summary>
@@ -20,13 +19,13 @@ internal sealed class RowsFile : IDisposable
     {
         string folder = UserCache.PathOf("records");
         SystemFiles.Current.CreatePrivateDirectory(folder);
-        foreach (string other in Directory.GetFiles(folder, $"*{Extension}"))
+        foreach (string other in Directory.GetFiles(folder, "*.csv"))
         {
             using FileStream? abandoned = TryLock(other);
             if (abandoned is not null) TryDelete(other);
         }
 
-        FullPath = Path.Combine(Path.GetFullPath(folder), $"{Guid.NewGuid():N}{Extension}");
+        FullPath = Path.Combine(Path.GetFullPath(folder), $"{Guid.NewGuid():N}{RecordsFile.Extension}");
         inUse = TryLock(FullPath) ?? throw new IOException($"cannot lock {FullPath}");
         AppDomain.CurrentDomain.ProcessExit += OnExit;
     }
@@ -65,6 +64,7 @@ internal sealed class RowsFile : IDisposable
     {
         try
         {
+            File.Delete(RecordsFile.StringsPath(path));
             SystemFiles.Current.Delete(path);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)

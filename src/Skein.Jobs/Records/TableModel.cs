@@ -191,7 +191,7 @@ public sealed class TableModel : IDisposable
         var writer = new CsvRecordWriter<object>(text, ignored: null)
         {
             Reads = column => cells?.Needs(column) != false || alsoNeeded.Select(NameLookup.Simplify).Contains(NameLookup.Simplify(column)),
-            CellOf = (column, value) => cells is null ? value : cells.CellOf(column, value),
+            CellOf = cells is null ? null : cells.CellOf,
         };
         foreach (object row in rows)
         {

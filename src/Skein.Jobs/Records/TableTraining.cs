@@ -4,6 +4,8 @@ using System.Globalization;
 using System.Runtime.CompilerServices;
 using Skein.Collectives.Rendezvous;
 using Skein.Data;
+using Skein.Data.Csv;
+using Skein.Data.Records;
 
 namespace Skein.Jobs;
 
@@ -18,7 +20,7 @@ public static class TableTraining
 {
     private static readonly string[] FileOptions = ["--workload", "--separator", "--decimal", "--header", "--encoding", "--sheet"];
 
-    /// <summary>Trains on records, with the same result as on the same rows in a CSV file.</summary>
+    /// <summary>Trains on records, as on the same rows in a CSV file, except that a string is never a number.</summary>
     /// <typeparam name="TRow">
     /// A record, class, struct or anonymous type whose public properties and fields are the columns, or a dictionary. A column is a number,
     /// string, bool, enum, <see cref="Guid"/>, date, time or list of numbers, and null is missing. <c>[Column]</c> renames a member, and
@@ -117,6 +119,10 @@ public static class TableTraining
             }
 
             if (writer.Count == 0) throw new UsageException("there are no rows to train on");
+            // These options already say what their column holds.
+            var typed = new NameLookup([spec.TimeColumn ?? "", (spec.Task is null or "classification" ? null : spec.Target) ?? ""]);
+            await File.WriteAllLinesAsync(
+                RecordsFile.StringsPath(file.FullPath), writer.Strings.Where(name => typed.IndexOf(name) < 0), cancellationToken);
             if (LauncherEnvironment.HasRank())
             {
                 runner = runner with { Ranks = new(), Rows = $"{writer.Count} rows with the hash {file.Hash()}" };

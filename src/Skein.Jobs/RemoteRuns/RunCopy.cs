@@ -115,7 +115,8 @@ public sealed class RunCopy : IDisposable
     private static IEnumerable<BucketFile> Model(RunMirror mirror)
     {
         IReadOnlyList<BucketFile> top = mirror.List("").Files, model = mirror.List($"{RunFiles.ModelFolder}/").Files;
-        if (model.Count > 0) return [.. model, .. top.Where(static file => file.Key is RunFiles.Job or RunFiles.Summary)];
+        string[] records = [RunFiles.Job, RunFiles.Summary, RunFiles.PreviousJob, RunFiles.PreviousSummary];
+        if (model.Count > 0) return [.. model, .. top.Where(file => records.Contains(file.Key))];
         return top.Any(static file => file.Key == RunFiles.ModelDescription) ? top : throw new UsageException(
             $"{mirror.Url} has no {RunFiles.ModelFolder}/{RunFiles.ModelDescription}: check the URL, and that the run has finished");
     }

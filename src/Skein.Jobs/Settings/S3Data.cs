@@ -37,7 +37,7 @@ public sealed class S3Data : ObjectStore
     {
         try
         {
-            return JobSpec.Load(Path.Combine(modelFolder, "..", RunFiles.Job)).S3Endpoint;
+            return JobSpec.Load(RunFiles.OfModel(Path.Combine(modelFolder, ".."), RunFiles.Job)).S3Endpoint;
         }
         catch (Exception error) when (error is UsageException or InvalidDataException)
         {

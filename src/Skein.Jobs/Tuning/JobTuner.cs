@@ -54,7 +54,7 @@ public sealed record JobTuner
     /// Runs a study to its end. Trials that diverge or fail are recorded, and do not end it. A trial that its environment interrupts is
     /// resumed, and a busy cluster is waited for.
     /// </summary>
-    /// <param name="study">The search. Without a directory, it uses the job's, or else a new one under <c>runs</c>.</param>
+    /// <param name="study">The search. Without a directory, it uses the job's, or else a new one in the user's cache.</param>
     /// <param name="spec">The options that all trials share. Its <see cref="JobSpec.Resume"/> resumes the study.</param>
     /// <param name="cancellationToken">Stops the running trials, which save a checkpoint; the study can then be resumed.</param>
     /// <exception cref="UsageException">

@@ -137,6 +137,8 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job) : WorkerFit(
         if (checkpoints!.Find() is not { } found) return null;
         SavedTensor saved = found.Index.Tensors.FirstOrDefault(static one => one.Name == StateTensor.NameOf(StateKind))
             ?? throw new InvalidDataException($"{found.Name} is not a checkpoint of the model {Options.Model}");
+        // A learner's state belongs to its rows, whichever run saved it.
+        checkpoints.Order!.CheckRows(found);
         using Tensor state = empty([.. saved.Shape], uint8);
         checkpoints.Take(found.State, [new(StateKind, "", state, Placement.Whole(state.shape))], Worker.Model);
         return state.bytes.ToArray();

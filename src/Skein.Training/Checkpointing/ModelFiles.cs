@@ -115,7 +115,16 @@ public static class ModelFiles
 
         string old = Path.ChangeExtension(staged, "old");
         SystemFiles.Current.MoveDirectory(folder, old);
-        SystemFiles.Current.MoveDirectory(staged, folder);
+        try
+        {
+            SystemFiles.Current.MoveDirectory(staged, folder);
+        }
+        catch when (!Directory.Exists(folder))
+        {
+            SystemFiles.Current.MoveDirectory(old, folder);
+            throw;
+        }
+
         foreach (FileSystemInfo entry in new DirectoryInfo(old).GetFileSystemInfos())
         {
             string kept = Path.Combine(folder, entry.Name);

@@ -34,6 +34,16 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
             + "seed and data options, or train on new data with --init-from RUN_DIR");
     }
 
+    /// <summary>Throws if a run would continue on other rows of a user's files, and so end with a model of the earlier ones.</summary>
+    /// <exception cref="InvalidDataException">The rows have changed.</exception>
+    public void CheckRows(Checkpoint checkpoint)
+    {
+        if (Preprocessing is null || checkpoint.Index.Order is not { } saved || ChangeSince(saved) is not { } change) return;
+        throw new InvalidDataException(
+            $"{change} since the checkpoint {checkpoint.Name}: resume with the same data and seed, or train in another run directory, "
+            + "with --init-from RUN_DIR to build on this model");
+    }
+
     /// <summary>Returns the warning for resuming in this order from a checkpoint; null if nothing changed, or it does not say.</summary>
     public string? WarningAbout(CheckpointIndex index)
     {
@@ -45,8 +55,7 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
         var changes = new List<string>();
         if (Seed != saved.Seed) changes.Add($"the seed changed from {saved.Seed} to {Seed}");
         if (Shuffle != saved.Shuffle) changes.Add($"shuffling was turned {(Shuffle ? "on" : "off")}");
-        if (Samples != saved.Samples) changes.Add($"the training data changed from {saved.Samples} to {Samples} samples");
-        else if (Fingerprint is { } now && saved.Fingerprint is { } before && now != before) changes.Add("the training data changed");
+        if (ChangeSince(saved) is { } change) changes.Add(change);
         if (changes.Count == 0) return null;
 
         string consequence = index.Position.Step > 0
@@ -54,4 +63,9 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
             : "the run will differ from an uninterrupted one";
         return $"{string.Join(" and ", changes)} since the checkpoint of step {index.Step}: {consequence}";
     }
+
+    private string? ChangeSince(SampleOrder saved) =>
+        Samples != saved.Samples ? $"the training data changed from {saved.Samples} to {Samples} samples"
+        : Fingerprint is { } now && saved.Fingerprint is { } before && now != before ? "the training data changed"
+        : null;
 }

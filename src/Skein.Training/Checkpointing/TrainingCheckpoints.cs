@@ -177,6 +177,8 @@ public sealed class TrainingCheckpoints : IDisposable
         if (!isNamed || source!.IsIn(options.Storage)) saved = ownResumed = step;
         found = isNamed ? named ?? source!.Open(step) : new Checkpoint(options.Storage, latest ?? folder.Read(step));
         Order?.CheckPreprocessing(found);
+        // Naming another run's checkpoint is a way to go on training with other rows, which gets a warning.
+        if (ownResumed is not null) Order?.CheckRows(found);
         return found;
     }
 

@@ -14,8 +14,11 @@ internal static class RunResults
 {
     public static void WriteConfiguration(RunWriter run, JsonObject configuration) => run.Write(RunFiles.Configuration, configuration);
 
-    public static void WriteSummary<T>(RunWriter run, T summary, JsonSerializerOptions? format = null) =>
+    public static void WriteSummary<T>(RunWriter run, T summary, JsonSerializerOptions? format = null)
+    {
         run.Write(RunFiles.Summary, summary, format);
+        run.Delete([RunFiles.PreviousSummary, RunFiles.PreviousJob]);
+    }
 
     /// <summary>Returns the content of <c>config.json</c>: the settings, followed by the versions and the machine.</summary>
     /// <param name="settings">An object whose properties are the settings.</param>

@@ -4,6 +4,7 @@ using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Records;
 using Skein.Data.Series;
 
 namespace Skein.Workloads.Tasks;
@@ -126,8 +127,11 @@ internal sealed record TaskOptions
     public bool HasEarlierRules => DataRules < 3;
 
     [JsonIgnore]
-    public TableOptions Reading =>
-        TableOptions.Parse(Separator, Decimal, DateOrder, Header, Encoding, Sheet, Missing) with { SkipBadRows = SkipBadRows };
+    public TableOptions Reading => TableOptions.Parse(Separator, Decimal, DateOrder, Header, Encoding, Sheet, Missing) with
+    {
+        SkipBadRows = SkipBadRows,
+        Strings = HasEarlierRules ? [] : RecordsFile.ReadStrings(Data),
+    };
 
     /// <summary>The values that decide how files are read, for the key of a cache.</summary>
     public object?[] ReadingKey => [Separator, Decimal, DateOrder, Header, Encoding, Sheet, Missing, SkipBadRows, Initial?.Identity];
@@ -137,7 +141,7 @@ internal sealed record TaskOptions
     public static TaskOptions OfRun(string modelFolder)
     {
         var folder = new DirectoryInfo(Path.TrimEndingDirectorySeparator(Path.GetFullPath(modelFolder)));
-        string file = Path.Combine(folder.Parent?.FullName ?? folder.FullName, RunFiles.Job);
+        string file = RunFiles.OfModel(folder.Parent?.FullName ?? folder.FullName, RunFiles.Job);
         if (folder.Name != RunFiles.ModelFolder || !File.Exists(file)) return new() { DataRules = 1 };
         var job = JsonElement.Parse(BoundedFile.ReadAllBytes(file, LargestJob));
         TaskOptions run = job.Deserialize<TaskOptions>(ModelDescription.Json) ?? throw new JsonException($"{file} holds no job");

@@ -79,6 +79,11 @@ public static class ModelFolder
             path = Path.GetDirectoryName(Path.GetFullPath(path))!;
         }
 
+        if (RunFiles.HasPreviousModel(path) && NoticeLog.Current is not null)
+        {
+            NoticeLog.Raise(NoticeCode.PreviousModel, $"the last training in {path} has not finished, so this is the model from before it");
+        }
+
         foreach (string folder in (string[])[Path.Combine(path, Name), path])
         {
             if (File.Exists(Path.Combine(folder, DescriptionFile))) return folder;

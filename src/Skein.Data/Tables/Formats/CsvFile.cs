@@ -19,7 +19,7 @@ internal sealed class CsvFile : FileReader
             Trained = options.Trained,
             KeepsEmptyRows = options.KeepsEmptyRows,
             KeepsMissingWords = options.KeepsMissingWords,
-            KeepsFooter = options.Content is not null,
+            KeepsFooter = options.Content is not null || Records.RecordsFile.Is(file.Name),
         };
         source = new(file.Open, Name, settings, Notify);
         TableHeader header = source.Table.Header;

@@ -51,7 +51,9 @@ public sealed class TableProfile
 
         var notices = new List<Notice>(table.GatherFindings());
         ColumnType[] chosen = [.. statistics.Select((column, at) => types[indices[at]]
-            ?? (column.Name == table.IndexColumn ? TypeRules.ChooseForIndex(column, notices) : TypeRules.Choose(column, notices)))];
+            ?? (column.Name == table.IndexColumn ? TypeRules.ChooseForIndex(column, notices)
+                : table.Options.Strings.Contains(column.Name) ? TypeRules.ChooseForString(column, notices)
+                : TypeRules.Choose(column, notices)))];
         ColumnProfile[] columns = Summarize();
         if (statistics.Index().Any(column => !column.Item.Fits(chosen[column.Index])))
         {

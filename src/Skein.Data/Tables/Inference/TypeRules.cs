@@ -63,6 +63,18 @@ internal static partial class TypeRules
         return namesRows ? ColumnType.Identifier : type;
     }
 
+    /// <summary>Chooses the type of a column that a program declares as a string, which is never a number.</summary>
+    public static ColumnType ChooseForString(ColumnStatistics column, List<Notice> notices)
+    {
+        ColumnType type = Choose(column, notices);
+        if (type != ColumnType.Number) return type;
+        type = ChooseForText(column, isNamedAsKey: false, isNearlyUnique: column.Distinct >= 0.9 * column.Values);
+        notices.Add(NoticeCode.ColumnType,
+            $"column '{column.Name}' is a string, so it is read as {type.ToName()}: if it holds amounts, add \"{column.Name}:number\" to "
+            + "Columns");
+        return type;
+    }
+
     private static ColumnType ChooseForText(ColumnStatistics column, bool isNamedAsKey, bool isNearlyUnique)
     {
         if ((column.IsSequence && column.Words == column.Values) || column.HasMolecules) return ColumnType.Sequence;

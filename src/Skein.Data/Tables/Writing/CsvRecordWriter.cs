@@ -38,8 +38,11 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
     /// <summary>Selects the columns to read; the others are left empty. Default: all.</summary>
     public Func<string, bool> Reads { get; init; } = static _ => true;
 
-    /// <summary>Maps a column's name and a string in it to the cell. Default: the string itself.</summary>
-    public Func<string, string?, string?> CellOf { get; init; } = static (_, text) => text;
+    /// <summary>Maps a column's name, and the text and type of a value in it, to the cell. Default null: the text itself.</summary>
+    public Func<string, string, Type, string?>? CellOf { get; init; }
+
+    /// <summary>The columns that the rows' type or the database declares as strings. A dictionary declares none.</summary>
+    public IReadOnlyList<string> Strings { get; private set; } = [];
 
     /// <summary>The number of rows so far.</summary>
     public long Count { get; private set; }
@@ -101,14 +104,24 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
     {
         if (row is IDataRecord record)
         {
-            if (names is null) Begin(Enumerable.Range(0, record.FieldCount).Select(record.GetName));
+            if (names is null)
+            {
+                Begin(Enumerable.Range(0, record.FieldCount).Select(record.GetName));
+                Strings = [.. names!.Where((_, at) => record.GetFieldType(at) == typeof(string))];
+            }
+
             object[] fields = new object[names!.Length];
             record.GetValues(fields);
             return fields;
         }
 
         if (PairsOf(row) is not { } pairs) return null;
-        if (names is null) Begin(pairs.Select(static pair => pair.Key));
+        if (names is null)
+        {
+            Begin(pairs.Select(static pair => pair.Key));
+            Strings = [.. names!.Where((_, at) => (row as DataRow)?.Table.Columns[at].DataType == typeof(string))];
+        }
+
         object?[] values = new object?[names!.Length];
         foreach ((string name, object? value) in pairs)
         {
@@ -133,6 +146,7 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
         if (names is null)
         {
             Begin(record.Members.Where(one => unused is not null || one.Kind != ValueKind.Unsupported).Select(static one => one.Name));
+            Strings = [.. from one in record.Members where one.Type == typeof(string) select one.Name];
         }
 
         return bound[type] = Array.ConvertAll(names!, name => record.Find(name) ?? throw new InvalidDataException(
@@ -144,7 +158,7 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
         try
         {
             if (member.Kind == ValueKind.Unsupported) return LeaveOut(member.Name, member.Type);
-            return member.Type == typeof(string) ? CellOf(member.Name, member.Text(row)) : member.Text(row, buffer);
+            return CellOf is null ? member.Text(row, buffer) : Map(member.Name, member.Text(row), member.PlainType);
         }
         catch (ArgumentException error) when (member.Type == typeof(object))
         {
@@ -154,10 +168,12 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
 
     private string? TextOf(object? value, string column) => value switch
     {
-        string or JsonElement { ValueKind: JsonValueKind.String } => CellOf(column, RecordValues.TextOf(value)),
+        string or JsonElement { ValueKind: JsonValueKind.String } => Map(column, RecordValues.TextOf(value), typeof(string)),
         not (null or IConvertible) when RecordValues.KindOf(value.GetType()) == ValueKind.Unsupported => LeaveOut(column, value.GetType()),
-        _ => RecordValues.TextOf(value),
+        _ => Map(column, RecordValues.TextOf(value), value?.GetType()),
     };
+
+    private string? Map(string column, string? text, Type? type) => CellOf is null || text is null ? text : CellOf(column, text, type!);
 
     private string? LeaveOut(string column, Type type) => unused is null || unused.IndexOf(column) >= 0
         ? null

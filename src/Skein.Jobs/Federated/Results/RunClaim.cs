@@ -20,7 +20,7 @@ internal sealed class RunClaim : IDisposable
     {
         this.name = name;
         requested = (requested ?? RunFiles.LauncherDirectory) is [_, ..] named ? named : null;
-        newFolders = new NewFolders(requested ?? "runs");
+        newFolders = new NewFolders(requested ?? RunWriter.DefaultParent);
         FullPath = Path.GetFullPath(requested ?? RunWriter.CreateDefaultDirectory(name));
         if (requested is null) newFolders.Add(FullPath);
         newMarkers = [.. ((string[])[StoredFormat.MarkerName, RunFiles.Lock]).Select(file => Path.Combine(FullPath, file))
