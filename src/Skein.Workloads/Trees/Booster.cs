@@ -13,9 +13,12 @@ internal sealed record BoosterPlan(TreeModel Model, TreeRows Training, TreeRows?
     /// <summary>The workers that share the rows.</summary>
     public required ReadingGroup Peers { get; init; }
 
+    /// <summary>The federation of which these rows are one site's; null for none.</summary>
+    public SiteSums? Sites { get; init; }
+
     /// <summary>Returns LightGBM's parameter string. Its first value of a parameter wins.</summary>
     public string Parameters(string first = "") => $"{first} num_threads={Threads} verbosity=-1 "
-        + string.Join(' ', Settings.Parameters(Model, Training.Count).Select(static one => $"{one.Key}={one.Value}"));
+        + string.Join(' ', Settings.Parameters(Model, Training.PooledCount).Select(static one => $"{one.Key}={one.Value}"));
 }
 
 /// <summary>The result of one round of boosting; the same on all ranks.</summary>
@@ -31,6 +34,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     private readonly bool isNew = plan.Model.Rounds == 0;
     private readonly Share training = new(), stopping = new();
     private TreeLoss? loss;
+    private double[]? firstScores;
     private float[] gradients = [], hessians = [];
     private nint handle;
     private int rounds;
@@ -41,7 +45,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         Read(training, plan.Training, bins);
         if (plan.Stopping is not null) Read(stopping, plan.Stopping, bins);
         CheckLabels();
-        if (!plan.Settings.UsesOwnObjective) loss = new(training.Labels, plan.Model.Target.Labels.Count, network, plan.Threads);
+        ChooseLoss();
         SetScores(training);
         SetScores(stopping);
         string objective = loss is null ? "is_provide_training_metric=true" : "objective=custom metric=none";
@@ -63,12 +67,18 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         // Even without a split, the first round carries the first scores.
         bool isFirst = isNew && rounds == 0;
         TreeText? text = foundNoSplit == 0 || isFirst ? TreeText.Parse(LightGbm.TextOf(handle, rounds++)) : null;
-        if (isFirst && loss is not null)
+        if (text is not null && plan.Sites is not null)
         {
-            text = text! with { Trees = [.. text!.Trees.Zip(loss.FirstScores, static (tree, first) => tree.WithValues(x => x + first))] };
+            // LightGBM writes the number of this rank's rows into a tree without splits.
+            text = text with { Trees = [.. text.Trees.Select(static one => one.Splits.Count > 0 ? one : Tree.Constant(one.Leaves[0]))] };
         }
 
-        return new BoostingRound(text, sums[0] / plan.Training.Count, sums[1] / plan.Stopping?.Count);
+        if (isFirst && firstScores is not null)
+        {
+            text = text! with { Trees = [.. text!.Trees.Zip(firstScores, static (tree, first) => tree.WithValues(x => x + first))] };
+        }
+
+        return new BoostingRound(text, sums[0] / plan.Training.PooledCount, sums[1] / plan.Stopping?.PooledCount);
     });
 
     public void Dispose()
@@ -112,12 +122,22 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         if (problem is not null) throw new InvalidDataException($"{problem}, or train without --tree-option objective={objective}");
     }
 
+    private void ChooseLoss()
+    {
+        // LightGBM's own objectives choose their first scores by the mean over the ranks, which does not suit unequal sites.
+        if (plan.Settings.UsesOwnObjective && plan.Sites is null) return;
+        var usual = new TreeLoss(training.Labels, plan.Model.Target.Labels.Count, network, plan.Threads);
+        bool isExponential = TreeSettings.IsExponential(plan.Settings.ObjectiveOf(plan.Model.Target));
+        firstScores = isExponential ? [Math.Log(usual.FirstScores[0])] : usual.FirstScores;
+        loss = plan.Settings.UsesOwnObjective ? null : usual;
+        network.Federation?.GradientUnit = loss?.Grid;
+    }
+
     private void SetScores(Share share)
     {
-        // LightGBM's own objectives choose their first scores.
-        if (share.Dataset == 0 || (isNew && loss is null)) return;
+        if (share.Dataset == 0 || (isNew && firstScores is null)) return;
         int count = share.Labels.Length;
-        for (int k = 0; isNew && k < plan.Model.Scores; k++) share.Scores.AsSpan(k * count, count).Fill(loss!.FirstScores[k]);
+        for (int k = 0; isNew && k < plan.Model.Scores; k++) share.Scores.AsSpan(k * count, count).Fill(firstScores![k]);
         fixed (double* scores = share.Scores)
         {
             LightGbm.Check(LightGbm.SetField(share.Dataset, "init_score", scores, share.Scores.Length, LightGbm.Float64));

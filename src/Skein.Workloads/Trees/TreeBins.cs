@@ -16,17 +16,19 @@ internal static unsafe class TreeBins
     {
         int count = plan.Model.Features.Count;
         int wanted = plan.Settings.SampleRows ?? Math.Clamp(MostSampleValues / count, FewestSampleRows, MostSampleRows);
-        int rows = Math.Min(plan.Training.Count, wanted);
-        IEnumerable<long> sample = plan.Training.Spread(rows);
+        int rows = Math.Min(plan.Training.PooledCount, wanted);
+        IEnumerable<long> sample = plan.Training.Spread(plan.Sites is null ? rows : plan.Training.Count);
         long[] own = plan.Training.Data.Division is null ? plan.Peers.ShareOf([.. sample]) : [.. sample.Where(plan.Training.Owns)];
         var filled = new int[count];
         float[] read = plan.Peers.Together(() => ReadColumns(plan, own, filled));
+        Memory<float>[] columns = [.. filled.Select((length, feature) => read.AsMemory(feature * own.Length, length))];
+        PooledValues? pooled = plan.Sites is null ? null : new(columns, plan.Model.Features, plan.Training.PooledCount, plan.Sites);
 
         // [count, rows]. The pages that a sparse feature leaves untouched take no memory.
         double[] values = GC.AllocateUninitializedArray<double>(checked(rows * count));
         for (int feature = 0; feature < count; feature++)
         {
-            Span<float> column = read.AsSpan(feature * own.Length, filled[feature]);
+            Span<float> column = pooled is null ? columns[feature].Span : pooled.Sample(feature, rows);
             if (plan.Peers.Size > 1)
             {
                 // Every rank runs LightGBM's merge sort on all values, which is several times as fast if they come in sorted runs.

@@ -22,12 +22,16 @@ internal sealed class TreeLearner : ILearner
     private const double Tolerance = 1e-9;
     private const int LargeTableValues = 1 << 26;
 
+    // One rank waits while the other talks to a federation, which has its own timeouts.
+    private static readonly TimeSpan SiteTimeout = TimeSpan.FromDays(20);
+
     private readonly TreeModel model;
     private readonly TreeSettings settings;
     private readonly List<Tree> trees;
     private readonly Booster[] boosters = [];
     private readonly ProcessGroup[] pair = [];
     private readonly SemaphoreSlim? turn;
+    private readonly SiteSums? sites;
     private readonly int mostRounds;
     private TreeText header;
     private Progress progress;
@@ -38,12 +42,15 @@ internal sealed class TreeLearner : ILearner
     /// <param name="stopping">Other rows, whose loss stops the training; null runs all rounds.</param>
     /// <param name="settings">The options.</param>
     /// <param name="group">The workers; null runs LightGBM's serial learner in this process.</param>
-    /// <param name="saved">The result of <see cref="Save"/> to resume from, or null.</param>
+    /// <param name="saved">The result of <see cref="Save()"/> to resume from, or null.</param>
+    /// <param name="sites">In place of a group, the federation of which the rows are one site's.</param>
     /// <exception cref="InvalidDataException">The trees so far have other features or another objective.</exception>
-    public TreeLearner(TreeModel model, TreeRows training, TreeRows? stopping, TreeSettings settings, ProcessGroup? group, byte[]? saved)
+    public TreeLearner(
+        TreeModel model, TreeRows training, TreeRows? stopping, TreeSettings settings, ProcessGroup? group, byte[]? saved,
+        SiteSums? sites = null)
     {
         LightGbm.Load();
-        (this.model, this.settings, stopping) = (model, settings, settings.Patience > 0 ? stopping : null);
+        (this.model, this.settings, this.sites, stopping) = (model, settings, sites, settings.Patience > 0 ? stopping : null);
         mostRounds = settings.MostRounds(stopping is not null);
         progress = new(model.Rounds, model.Rounds, null, false);
         if (saved is not null) Restore(saved);
@@ -51,7 +58,7 @@ internal sealed class TreeLearner : ILearner
         header = model.Content with
         {
             Objective = settings.ObjectiveOf(model.Target),
-            Parameters = [.. settings.Parameters(model, training.Count).Select(static one => $"[{one.Key}: {one.Value}]")],
+            Parameters = [.. settings.Parameters(model, training.PooledCount).Select(static one => $"[{one.Key}: {one.Value}]")],
         };
         if (trees.Count > 0 && header.Objective != model.Content.Objective)
         {
@@ -67,15 +74,15 @@ internal sealed class TreeLearner : ILearner
         int threads = settings.Threads ?? get_num_threads();
         try
         {
-            if (!isShared && group is not null && settings.IsInvariant && training.Count > 1)
+            if (sites is not null || (!isShared && group is not null && settings.IsInvariant && training.Count > 1))
             {
-                pair = ProcessGroup.CreateInProcessAsync(2).Block();
+                pair = ProcessGroup.CreateInProcessAsync(2, sites is null ? null : new() { Timeout = SiteTimeout }).Block();
                 (turn, threads) = (threads == 1 ? new(1) : null, (threads + 1) / 2);
             }
 
-            var plan = new BoosterPlan(model, training, stopping, settings, threads) { Peers = peers };
+            var plan = new BoosterPlan(model, training, stopping, settings, threads) { Peers = peers, Sites = sites };
             IEnumerable<ProcessGroup?> ranks = pair.Length > 0 ? [.. pair] : [isShared ? group : null];
-            boosters = [.. ranks.Select(rank => new Booster(plan, new(rank, turn)))];
+            boosters = [.. ranks.Select(rank => new Booster(plan, new(rank, turn, sites)))];
             if (!IsFinished) Load(plan);
         }
         catch
@@ -97,6 +104,9 @@ internal sealed class TreeLearner : ILearner
     public long? KeptSteps => progress.Best - progress.Inherited;
 
     public double? ValidationLoss { get; private set; }
+
+    /// <summary>The state of early stopping, and all trees so far. It is valid until the next step.</summary>
+    public (Progress Progress, TreeText Text) Current => (progress, header with { Trees = trees });
 
     private int Rounds => trees.Count / model.Scores;
 
@@ -126,8 +136,10 @@ internal sealed class TreeLearner : ILearner
         Publish();
     }
 
-    public byte[] Save() =>
-        JsonSerializer.SerializeToUtf8Bytes(new State(progress, (header with { Trees = trees }).Format(model.Features, model.Scores)));
+    public byte[] Save() => Save(progress, Current.Text, model);
+
+    public static byte[] Save(Progress progress, TreeText all, TreeModel model) =>
+        JsonSerializer.SerializeToUtf8Bytes(new State(progress, all.Format(model.Features, model.Scores)));
 
     public void Dispose()
     {
@@ -182,7 +194,7 @@ internal sealed class TreeLearner : ILearner
             second.Block();
             return result;
         }
-        catch (SkeinException)
+        catch (SkeinException) when (sites?.HasFailed != true)
         {
             // The other rank has the cause.
             second.Block();
@@ -211,7 +223,7 @@ internal sealed class TreeLearner : ILearner
     /// <param name="Best">The number of rounds to keep.</param>
     /// <param name="BestLoss">The loss of the stopping rows after them.</param>
     /// <param name="IsExhausted">Whether the last round found no split.</param>
-    private sealed record Progress(int Inherited, int Best, double? BestLoss, bool IsExhausted);
+    internal sealed record Progress(int Inherited, int Best, double? BestLoss, bool IsExhausted);
 
     private sealed record State(Progress Progress, string Trees);
 }

@@ -49,6 +49,9 @@ internal sealed class TreeLoss
     /// <summary>The scores of the best constant model.</summary>
     public double[] FirstScores { get; }
 
+    /// <summary>The power of two of which every gradient is a multiple.</summary>
+    public double Grid => grid;
+
     /// <summary>Returns the sum of the rows' squared errors or cross-entropies, and writes its derivatives if they are asked for.</summary>
     /// <param name="labels">The labels, [n].</param>
     /// <param name="scores">The scores, [scores, n].</param>
@@ -71,7 +74,7 @@ internal sealed class TreeLoss
 
     // A sum of magnitudes up to a few times the bound has at most 53 bits on this grid. The odd factor keeps round bounds, whose own sum
     // is not exact, away from a power of two.
-    private static double GridFor(double bound) => Math.ScaleB(1, Math.ILogB(Math.Max(bound, 1e-30) * 1.2345) - 50);
+    public static double GridFor(double bound) => Math.ScaleB(1, Math.ILogB(Math.Max(bound, 1e-30) * 1.2345) - 50);
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private double Squared(Rows rows)

@@ -7,7 +7,8 @@ namespace Skein.Workloads.Trees;
 /// <summary>Carries LightGBM's collectives over a process group, so that trees get its transports, encryption and errors.</summary>
 /// <param name="group">The ranks that grow the trees; null for a booster that is alone.</param>
 /// <param name="turn">Held while this rank computes, if it shares a single thread's worth of a core with another.</param>
-internal sealed unsafe class TreeNetwork(ProcessGroup? group, SemaphoreSlim? turn = null)
+/// <param name="sites">The federation of which these ranks are one site; null for none.</param>
+internal sealed unsafe class TreeNetwork(ProcessGroup? group, SemaphoreSlim? turn = null, SiteSums? sites = null)
 {
     // LightGBM's callbacks have no context argument, and its own network state belongs to the thread as well.
     [ThreadStatic]
@@ -20,6 +21,8 @@ internal sealed unsafe class TreeNetwork(ProcessGroup? group, SemaphoreSlim? tur
     public int Rank => group?.Rank ?? 0;
 
     public int Size => counts.Length;
+
+    public SiteReduction? Federation { get; } = sites is null ? null : new(group!, sites);
 
     /// <summary>Runs calls to LightGBM that communicate. All ranks call it.</summary>
     public T Run<T>(Func<T> work)
@@ -55,7 +58,8 @@ internal sealed unsafe class TreeNetwork(ProcessGroup? group, SemaphoreSlim? tur
     public void Sum(Span<double> values)
     {
         using var pause = new Pause(turn);
-        group?.AllReduce(values);
+        if (Federation is null) group?.AllReduce(values);
+        else Federation.Sum(values);
     }
 
     // An exception cannot cross native frames, and LightGBM cannot be told to stop. So after a failure each callback answers with this
@@ -71,6 +75,13 @@ internal sealed unsafe class TreeNetwork(ProcessGroup? group, SemaphoreSlim? tur
     {
         TreeNetwork network = current!;
         int own = lengths[network.Rank];
+        if (network.Federation is not null && typeSize == sizeof(double))
+        {
+            network.PoolHistograms(new(input, size / sizeof(double)));
+            Buffer.MemoryCopy(input + starts[network.Rank], output, own, own);
+            return;
+        }
+
         // The reducer is opaque, so the blocks are exchanged and then added in rank order.
         bool hasAll = network.AllToAll(new(input, starts[ranks - 1] + lengths[ranks - 1]), new(lengths, ranks));
         fixed (byte* blocks = network.buffer)
@@ -88,6 +99,7 @@ internal sealed unsafe class TreeNetwork(ProcessGroup? group, SemaphoreSlim? tur
         try
         {
             using var pause = new Pause(turn);
+            if (failure is null) Federation?.Pool(own);
             if (failure is null) group!.AllGather<byte>(own, output, lengths);
         }
         catch (Exception error)
@@ -112,6 +124,19 @@ internal sealed unsafe class TreeNetwork(ProcessGroup? group, SemaphoreSlim? tur
         }
 
         return failure is null;
+    }
+
+    private void PoolHistograms(Span<double> pairs)
+    {
+        try
+        {
+            using var pause = new Pause(turn);
+            if (failure is null) Federation!.SumHistograms(pairs);
+        }
+        catch (Exception error)
+        {
+            failure = ExceptionDispatchInfo.Capture(error);
+        }
     }
 
     private Span<byte> Reserve(int bytes) => (buffer.Length < bytes ? buffer = new byte[bytes] : buffer).AsSpan(0, bytes);

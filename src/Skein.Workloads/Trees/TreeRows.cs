@@ -17,6 +17,9 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
 
     public int Count => Indices?.Length ?? Data.Count;
 
+    /// <summary>In a federation, the number of such rows at all sites; otherwise <see cref="Count"/>.</summary>
+    public int PooledCount { get => field > 0 ? field : Count; init; }
+
     /// <summary>The positions that this rank can read.</summary>
     public (int First, int Count) Owned => Data.Division is null ? (0, Count) : Data.Owned;
 

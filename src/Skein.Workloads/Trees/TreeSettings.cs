@@ -42,6 +42,11 @@ internal sealed class TreeSettings
     /// <summary>Whether the trees are the same on any number of ranks.</summary>
     public bool IsInvariant => !Changed.Any(static option => option.Effect is OptionEffect.Objective or OptionEffect.PerRank);
 
+    /// <summary>The option that a federation cannot apply, for example because it needs the median of a leaf; or null.</summary>
+    public string? Unsummable => Text("objective") is "regression_l1" or "quantile" or "mape" ? $"objective={Text("objective")}"
+        : Text("boost_from_average") == "false" ? "boost_from_average=false"
+        : null;
+
     /// <summary>Says which options are replaced, inherited or without effect, and which give up a guarantee of equal results.</summary>
     public IEnumerable<Notice> Notes =>
         [.. origins, .. NotesOnUnused().Select(static text => new Notice(NoticeCode.OptionEffect, text)), .. NotesOnEquality];

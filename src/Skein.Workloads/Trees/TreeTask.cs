@@ -24,6 +24,9 @@ internal sealed class TreeTask : TableLearnerTask
     public override TaskTraits Traits { get; } =
         TraitsOf(Model, Summary, "--trees", "--tree-option").WithLearner(Model, "boosting rounds") with { Files = [TreeModel.FileName] };
 
+    /// <summary>Returns the fewest rows whose loss stops a training.</summary>
+    public static int FewestToStopBy(TreeSettings settings) => settings.AsksToStop ? 1 : FewestStoppingRows;
+
     public override Workload? Check(TaskOptions options)
     {
         SettingsOf(options);
@@ -127,7 +130,7 @@ internal sealed class TreeTask : TableLearnerTask
     {
         var all = new TreeRows(data.Train);
         if (settings.Patience == 0 || data.Validation?.Data is not { } validation) return (all, null);
-        int fewest = settings.AsksToStop ? 1 : FewestStoppingRows;
+        int fewest = FewestToStopBy(settings);
         if (validation != data.Test) return (all, validation.Count < fewest ? null : new(validation));
         if (all.Count / 10 < fewest) return (all, null);
         RowRole[] roles = data.Split!.TrainingKeys().HoldOutForStopping(seed);

@@ -1,0 +1,55 @@
+using System.Runtime.InteropServices;
+using Skein.Collectives;
+
+namespace Skein.Workloads.Trees;
+
+/// <summary>
+/// Extends the sums of one site's ranks to a whole federation. LightGBM knows only these ranks, and takes the pooled histograms for
+/// theirs. So each site finds every split by itself, a split costs one round trip, and nothing but sums leaves a site.
+/// </summary>
+/// <param name="ranks">One of the site's ranks. The first talks to the other sites.</param>
+/// <param name="sites">The sites.</param>
+internal sealed class SiteReduction(ProcessGroup ranks, SiteSums sites)
+{
+    // LightGBM's tuple of a root, which both libstdc++ and MSVC store backwards: the hessian, the gradient, and an int32 of rows.
+    private const int RootBytes = 24;
+
+    // How much larger than their hessians the gradients of LightGBM's own objectives may be.
+    private const double GradientRoom = 1 << 14;
+
+    private double hessianUnit;
+
+    /// <summary>The grid on which all gradients lie; null if they lie on none.</summary>
+    public double? GradientUnit { get; set; }
+
+    public void Sum(Span<double> values)
+    {
+        ranks.AllReduce(values);
+        if (ranks.Rank == 0) sites.Sum(values);
+        ranks.Broadcast(values, 0);
+    }
+
+    public void SumHistograms(Span<double> pairs)
+    {
+        ranks.AllReduce(pairs);
+        if (ranks.Rank == 0) sites.SumHistograms(pairs, GradientUnit ?? GradientRoom * hessianUnit, hessianUnit);
+        ranks.Broadcast(pairs, 0);
+    }
+
+    /// <summary>
+    /// LightGBM adds up a root's totals and the counts of two classes by gathering them. This replaces such a message by the pooled sum
+    /// on the first rank, and by zeros on the others. Its other messages, the best splits, are longer and stay as they are.
+    /// </summary>
+    public void Pool(Span<byte> message)
+    {
+        if (message.Length is not (RootBytes or sizeof(int))) return;
+        Span<double> totals = MemoryMarshal.Cast<byte, double>(message[..(message.Length == RootBytes ? 2 * sizeof(double) : 0)]);
+        ref int rows = ref MemoryMarshal.AsRef<int>(message[(totals.Length * sizeof(double))..]);
+        Span<double> sums = [.. totals, rows];
+        Sum(sums);
+        if (!totals.IsEmpty) hessianUnit = TreeLoss.GridFor(sums[0] / 8);
+        if (ranks.Rank > 0) sums.Clear();
+        sums[..^1].CopyTo(totals);
+        rows = checked((int)sums[^1]);
+    }
+}
