@@ -205,6 +205,11 @@ public sealed class FederatedServer : IAsyncDisposable
         try
         {
             await store.CheckFormatAsync().ConfigureAwait(false);
+            if (options.EarlierDescription is { } earlier && await StartChecks.HasEarlierRulesAsync(store).ConfigureAwait(false))
+            {
+                options = options with { Description = earlier };
+            }
+
             await StartChecks.ClaimStatisticsAsync(store, preparation is null ? null : TrainingOrigin.Of(preparation.Plan, options).Text)
                 .ConfigureAwait(false);
             var model = new ModelSlot(preparation?.Plan);

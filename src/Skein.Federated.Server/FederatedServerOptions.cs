@@ -104,6 +104,9 @@ public sealed record FederatedServerOptions
     /// </summary>
     public string? Description { get; init; }
 
+    /// <summary>Replaces <see cref="Description"/> if an earlier release began the run, so that its devices keep their rows.</summary>
+    internal string? EarlierDescription { get; init; }
+
     /// <summary>The data on which each new model is evaluated. Null: no evaluation.</summary>
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 

@@ -9,7 +9,7 @@ namespace Skein.Federated.Server;
 /// <summary>The checks that refuse a coordinator's start. They come before its first write, so that a refusal changes nothing.</summary>
 internal static class StartChecks
 {
-    private const string SignatureName = "model-signature", StatisticsName = "statistics/origin";
+    private const string SignatureName = "model-signature", StatisticsName = "statistics/origin", RulesName = "data-rules";
 
     /// <summary>Checks that devices' address can be bound.</summary>
     /// <exception cref="FederatedException">It is in use, or not an address of this host.</exception>
@@ -49,6 +49,16 @@ internal static class StartChecks
 
         stored ??= await store.AddAsync(StatisticsName, Encoding.UTF8.GetBytes(origin)).ConfigureAwait(false);
         if (TrainingOrigin.Difference(Encoding.UTF8.GetString(stored), origin) is { } conflict) throw new FederatedException(conflict);
+    }
+
+    /// <summary>Returns whether the run began before devices held rows out, and marks a new state as one that did not.</summary>
+    public static async Task<bool> HasEarlierRulesAsync(CoordinatorStore store)
+    {
+        // The mark is written first and read last, because several processes may start on a new state at once.
+        byte[]? begun = await store.ReadAsync(StatisticsName).ConfigureAwait(false)
+            ?? await store.ReadAsync(SignatureName).ConfigureAwait(false);
+        if (begun is null) await store.AddAsync(RulesName, "3"u8.ToArray()).ConfigureAwait(false);
+        return await store.ReadAsync(RulesName).ConfigureAwait(false) is null;
     }
 
     /// <exception cref="FederatedException">The state belongs to another model.</exception>

@@ -33,7 +33,9 @@ internal static class ClientCommand
         "--data", "FILE",
         "This device's own data: a table in any format, images, or a folder with train and test [default: the workload's data]");
     private static readonly Option<string?> TestData = NewOption.Text(
-        "--test-data", "FILE", "Held-out data on which this device evaluates each global model");
+        "--test-data", "FILE", "Held-out data for this device's metrics [default: with a schema, a fifth of --data]");
+    private static readonly Option<bool> Compare = NewOption.Flag(
+        "--compare", "Also train on this device's data alone, and score both models on its held-out rows; the comparison is not sent");
     private static readonly Option<string?> Members = NewOption.Text(
         "--members", "FILE",
         "Trusted peers for secure aggregation: a file with the line from each device's 'member' file [default: the peers that the "
@@ -46,9 +48,8 @@ internal static class ClientCommand
     public static Command Create() => NewCommand.Of(
         "client", "Join a federated run as a device and train until the last round",
         [
-            Server, TokenFile, Certificate, Authority,
-            FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members, State,
-            Name, .. PrivacyPolicySyntax.Options, .. TableFlags.All,
+            Server, TokenFile, Certificate, Authority, FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members,
+            State, Name, Compare, .. JobFlags.Named("--group-column", "--time-column"), .. PrivacyPolicySyntax.Options, .. TableFlags.All,
         ],
         RunAsync);
 
@@ -91,11 +92,15 @@ internal static class ClientCommand
             Logger = LauncherEnvironment.CreateLogger(variable =>
                 Environment.GetEnvironmentVariable(variable) ?? (isVerbose && variable == "SKEIN_LOG_LEVEL" ? "information" : null)),
         };
+        JobSpec split = JobFlags.Read(parsed);
         return new DeviceJob
         {
             Options = options,
             Data = data,
             TestData = parsed.GetValue(TestData),
+            GroupColumn = split.GroupColumn,
+            TimeColumn = split.TimeColumn,
+            Compare = parsed.GetValue(Compare),
             TableOptions = TableFlags.Read(parsed),
             Workload = parsed.GetValue(FederatedSyntax.WorkloadName) is { } name ? WorkloadChoice.Find(name) : null,
             Model = parsed.GetValue(TrainSyntax.Model),

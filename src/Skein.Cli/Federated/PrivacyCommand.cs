@@ -43,7 +43,7 @@ internal static class PrivacyCommand
         PrivacyAccountant accountant = newAccountant();
         accountant.Spend(new SampledGaussian(samplingRate, noise), steps);
         PrivacyCost cost = accountant.CostAt(delta);
-        return parsed.Print(
+        return parsed.PrintWithNotices(
             new Answer(cost.Epsilon, cost.Order, isSought ? noise : null),
             $"epsilon {cost.Epsilon:0.####} at delta {delta}, with a noise multiplier of {noise:0.#####}");
     }

@@ -97,14 +97,21 @@ internal static class TargetFit
         foreach ((string label, long count) in classes) rows[lookup.IndexOf(label)] += count;
         if (positive is null) return (target, rows);
 
-        int index = lookup.IndexOf(positive);
-        string? problem = target.Width != 2 ? $"needs two classes, but '{name}' has {target.Width}"
-            : index < 0 ? $"is not a class of '{name}': choose one of {NameLookup.List(target.Labels)}"
-            : initial is not null && index != initial.PositiveClass ? "contradicts the positive class of --init-from: remove it"
-            : null;
-        return problem is null
+        int index = IndexOfPositive(target, positive);
+        return initial is null || index == initial.PositiveClass
             ? (target with { PositiveClass = index }, rows)
-            : throw new ArgumentException($"--positive {positive} {problem}");
+            : throw new ArgumentException($"--positive {positive} contradicts the positive class of --init-from: remove it");
+    }
+
+    /// <summary>Returns the class that <c>--positive</c> names.</summary>
+    /// <exception cref="ArgumentException">It is not one of two classes.</exception>
+    public static int IndexOfPositive(Target target, string positive)
+    {
+        int index = new LabelLookup(target.Labels).IndexOf(positive);
+        string? problem = target.Width != 2 ? $"needs two classes, but '{target.Name}' has {target.Labels.Count}"
+            : index < 0 ? $"is not a class of '{target.Name}': choose one of {NameLookup.List(target.Labels)}"
+            : null;
+        return problem is null ? index : throw new ArgumentException($"--positive {positive} {problem}");
     }
 
     // Numbers and booleans are ordered by value. 1 and 1.0, or Yes, yes and Y, are one class under its most frequent spelling; but among

@@ -1,5 +1,6 @@
 using System.Text;
 using Skein.Collectives.Files;
+using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
@@ -105,6 +106,25 @@ public sealed record DataSchema
         Labels = Target.Type == ColumnType.Category ? Target.Values : [],
         PositiveClass = Target.Values is [var first, _] && first == PositiveLabel ? 0 : 1,
     };
+
+    /// <summary>Returns the schema with a job's positive class, and without its group columns among the inputs.</summary>
+    /// <exception cref="ArgumentException">The positive label does not apply, or the target is to split the rows.</exception>
+    internal DataSchema With(string? positive, string? groupColumn, string? timeColumn)
+    {
+        string[] groups = groupColumn is null ? [] : [groupColumn, .. groupColumn.Split(',', StringSplitOptions.TrimEntries)];
+        var names = new NameLookup([.. Columns.Append(Target).Select(static column => column.Name)]);
+        if (groups.Append(timeColumn).Any(name => name is not null && names.IndexOf(name) == Columns.Count))
+        {
+            throw new ArgumentException($"'{Target.Name}' can be only one of --target, --group-column and --time-column");
+        }
+
+        int[] grouped = Array.ConvertAll(groups, name => names.IndexOf(name));
+        return this with
+        {
+            Columns = [.. Columns.Select((column, at) => grouped.Contains(at) ? new(column.Name, ColumnType.Identifier) : column)],
+            PositiveLabel = positive is null ? PositiveLabel : Target.Values[TargetFit.IndexOfPositive(ToTarget(), positive)],
+        };
+    }
 
     /// <summary>Describes a label that the schema lacks, for an error message.</summary>
     internal string UnknownLabel(string label) =>

@@ -3,11 +3,17 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Schemas;
 
 /// <summary>A table's labeled rows in memory, checked against a schema.</summary>
+/// <param name="Schema">The schema.</param>
+/// <param name="Table">The table.</param>
 /// <param name="Inputs">The cells of <see cref="DataSchema.Inputs"/>.</param>
 /// <param name="Targets">Each row's class index or number.</param>
 /// <param name="Sources">Each row's client, in a simulation that splits by a column; otherwise null.</param>
-internal sealed record SchemaRows(Column[] Inputs, double[] Targets, Column? Sources)
+internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Inputs, double[] Targets, Column? Sources)
 {
+    // These notices describe the columns and classes that a model of this table alone would have.
+    private static readonly NoticeCode?[] OfOwnModel =
+        [NoticeCode.UnusedColumn, NoticeCode.ChangedVocabulary, NoticeCode.ModelChoice, NoticeCode.RareClass, NoticeCode.BadRows];
+
     /// <summary>Reads a table that has the schema's columns in any order, and perhaps others.</summary>
     /// <exception cref="InvalidDataException">A column is missing, a label is unknown, or a row is bad.</exception>
     public static SchemaRows Read(DataSchema schema, Table table, string? sourceColumn, Action<Notice> notice)
@@ -39,7 +45,7 @@ internal sealed record SchemaRows(Column[] Inputs, double[] Targets, Column? Sou
         foreach (Notice found in table.Findings) notice(found);
         if (skipped > 0) notice.Invoke(NoticeCode.BadRows, $"skipped {skipped} bad row(s) of {table.Name}");
         Column[] all = [.. specs.Select((_, index) => Column.Concat(parts.ConvertAll(part => part[index])))];
-        return new(all[..inputs.Length], [.. targets], sourceColumn is null ? null : all[inputs.Length]);
+        return new(schema, table, all[..inputs.Length], [.. targets], sourceColumn is null ? null : all[inputs.Length]);
 
         string? ProblemOf(TableBatch batch, int row, double target)
         {
@@ -55,5 +61,37 @@ internal sealed record SchemaRows(Column[] Inputs, double[] Targets, Column? Sou
 
             return sourceColumn is not null && batch[inputs.Length].Texts[row] is null ? $"'{sourceColumn}' is missing" : null;
         }
+    }
+
+    /// <summary>Splits and checks the table as <c>skein train</c> does, with the schema's columns, types and classes.</summary>
+    /// <exception cref="InvalidDataException">A column of the split is bad, or there are too few rows, groups or times.</exception>
+    public PreparedTable Prepare(TableTask task, Action<Notice> notice)
+    {
+        var types = Schema.Inputs.ToDictionary(column => Table.GetColumn(column.Name), static column => column.Type);
+        _ = task.WithSplitColumns(Table);
+        var prepared = new PreparedTable(Table, task with
+        {
+            IsClassification = Schema.Target.Type == ColumnType.Category,
+            // A site may lack some classes.
+            InitialTarget = Schema.HasTarget ? Schema.ToTarget() : null,
+            ColumnTypes = types,
+            Ignore = [.. Table.ColumnNames.Except([.. types.Keys, Table.GetColumn(task.Target)])],
+            MostSmallRows = TableTask.SmallTableRows,
+        });
+        foreach (Notice found in prepared.Findings.Where(static found => !OfOwnModel.Contains(found.Kind)))
+        {
+            notice(found.Kind == NoticeCode.TargetLeakage
+                ? new(NoticeCode.TargetLeakage, $"{found.Text} when you write the schema")
+                : found);
+        }
+
+        foreach (string group in Table.GetColumns(task.GroupColumn))
+        {
+            notice.Invoke(NoticeCode.UnusedColumn, types.ContainsKey(group)
+                ? $"'{group}' groups the rows, and stays an input because the coordinator's schema has it"
+                : $"'{group}' only groups the rows, and is not an input of the model");
+        }
+
+        return prepared;
     }
 }

@@ -126,6 +126,7 @@ public sealed record CoordinatorJob : FederatedJob
             Seed = Seed,
             RoundTime = RoundTime,
             Description = task.Description,
+            EarlierDescription = task.EarlierDescription,
             State = State,
             Updates = Updates,
             SiloPort = SiloPort,

@@ -22,8 +22,19 @@ public sealed record DeviceJob
     /// </summary>
     public string? Data { get; init; }
 
-    /// <summary>Held-out data of the same kind, on which the device evaluates each global model. Default null.</summary>
+    /// <summary>Held-out data of the same kind, for the metrics. Default null: with a schema, a fifth of the data.</summary>
     public string? TestData { get; init; }
+
+    /// <summary>The <see cref="JobSpec.GroupColumn"/> of this device's table. Default null: the coordinator's.</summary>
+    public string? GroupColumn { get; init; }
+
+    /// <summary>The <see cref="JobSpec.TimeColumn"/> of this device's table. Default null: the coordinator's.</summary>
+    public string? TimeColumn { get; init; }
+
+    /// <summary>
+    /// Whether to also train a model on this device's data alone, and score both models on its held-out rows. The comparison is not sent.
+    /// </summary>
+    public bool Compare { get; init; }
 
     /// <inheritdoc cref="SimulationJob.TableOptions"/>
     public TableOptions TableOptions { get; init; } = new();
@@ -45,7 +56,7 @@ public sealed record DeviceJob
     /// <inheritdoc cref="SimulationJob.Partition"/>
     public string Partition { get; init; } = "iid";
 
-    /// <summary>The seed of the partition and of frozen parameters, which must be the coordinator's. Default 0.</summary>
+    /// <summary>The seed of the split, the partition and frozen parameters. The last two need the coordinator's. Default 0.</summary>
     public long Seed { get; init; }
 
     /// <inheritdoc cref="FederatedJob.RunDirectory"/>
@@ -65,6 +76,11 @@ public sealed record DeviceJob
         if (Data is null && TestData is not null) throw new UsageException("--test-data requires --data");
         OwnFiles? files = Data is null ? null : OwnFiles.Find(Data, TestData);
         FederatedTask task = await FindTaskAsync(cancellationToken);
+        if ((GroupColumn ?? TimeColumn) is not null && task is not SchemaTask { Schema.Image: null })
+        {
+            throw new UsageException("--group-column and --time-column need a coordinator with the schema of a table");
+        }
+
         await InstallLibTorch();
         using var claim = RunClaim.Take(RunDirectory, task.Name);
         using DeviceData data = await task.LoadAsync(this, files, cancellationToken);

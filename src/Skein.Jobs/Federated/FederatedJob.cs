@@ -74,6 +74,24 @@ public abstract record FederatedJob
     /// <summary>With a schema whose task is <c>anomaly</c>, the share of normal rows that may be flagged. Default null: 0.01.</summary>
     public double? FalseAlarmRate { get => Spec.FalseAlarmRate; init => Spec = Spec with { FalseAlarmRate = value }; }
 
+    /// <inheritdoc cref="JobSpec.Trees"/>
+    public int? Trees { get => Spec.Trees; init => Spec = Spec with { Trees = value }; }
+
+    /// <inheritdoc cref="JobSpec.TreeOptions"/>
+    public IReadOnlyList<string>? TreeOptions { get => Spec.TreeOptions; init => Spec = Spec with { TreeOptions = value }; }
+
+    /// <inheritdoc cref="JobSpec.GroupColumn"/>
+    public string? GroupColumn { get => Spec.GroupColumn; init => Spec = Spec with { GroupColumn = value }; }
+
+    /// <inheritdoc cref="JobSpec.TimeColumn"/>
+    public string? TimeColumn { get => Spec.TimeColumn; init => Spec = Spec with { TimeColumn = value }; }
+
+    /// <inheritdoc cref="JobSpec.Positive"/>
+    public string? Positive { get => Spec.Positive; init => Spec = Spec with { Positive = value }; }
+
+    /// <inheritdoc cref="JobSpec.Threshold"/>
+    public float? Threshold { get => Spec.Threshold; init => Spec = Spec with { Threshold = value }; }
+
     /// <summary>Differential privacy and secure aggregation. Default: neither.</summary>
     public PrivacySettings Privacy { get; init; } = new();
 
@@ -135,10 +153,18 @@ public abstract record FederatedJob
             throw new UsageException("--false-alarm-rate needs --task anomaly, or a schema with that task");
         }
 
+        Require(Model == "trees", "--model trees", "--trees", "--tree-option");
+        Require(Schema is { Image: null }, "your own tables", "--group-column", "--time-column");
+        Require(Schema is { HasTarget: true }, "your own data with two classes", "--positive", "--threshold");
         FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)
-            : Workload is null ? SchemaTask.Of(Schema, Model, FalseAlarmRate)
+            : Workload is null ? SchemaTask.Of(this)
             : throw new UsageException("--schema describes your own data, so it cannot be used with --workload");
         return task.With(Lora is null ? null : task.Configure(Lora with { Seed = Seed }));
+
+        void Require(bool isMet, string need, params string[] options)
+        {
+            if (!isMet && Array.Find(options, Spec.Has) is { } option) throw new UsageException($"{option} needs {need}");
+        }
     }
 
     /// <summary>Checks the shared settings, and returns the local training with the defaults filled in.</summary>

@@ -34,11 +34,11 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.Data, "--group-column", "COLUMN", "Keep the rows of each group, such as a customer, on one side of the split; repeatable",
-        JoinsValues = true, For = Strategies.Workers)]
+        JoinsValues = true, For = Strategies.All)]
     public string? GroupColumn { get; init; }
 
     /// <summary>Column of dates or numbers by which the latest rows are held out.</summary>
-    [JobOption(HelpGroup.Data, "--time-column", "COLUMN", "Hold out the latest rows by this date or number", For = Strategies.Workers)]
+    [JobOption(HelpGroup.Data, "--time-column", "COLUMN", "Hold out the latest rows by this date or number", For = Strategies.All)]
     public string? TimeColumn { get; init; }
 
     /// <summary>Number of folds, from 2 to 100, to cross-validate before training on all rows.</summary>
@@ -70,14 +70,16 @@ public sealed partial record JobSpec
     public string? InitFrom { get; init; }
 
     /// <summary>Of two classes, the one that F1, average precision and the threshold refer to.</summary>
-    [JobOption(HelpGroup.Data, "--positive", "LABEL", "Positive class of two [default: 1, true or yes, or else the rarer label]")]
+    [JobOption(
+        HelpGroup.Data, "--positive", "LABEL", "Positive class of two [default: 1, true or yes, or else the rarer label]",
+        For = Strategies.All, FederatedHelp = "Positive class of two [default: the schema's]")]
     public string? Positive { get; init; }
 
     /// <summary>Probability from which the model predicts the positive class of two: above 0 and below 1.</summary>
     [JobOption(
         HelpGroup.Data, "--threshold", "P",
         "Predict the positive class of two from this probability upwards [default: 0.5, or the best F1 for a rare class]", Above = 0,
-        Below = 1)]
+        Below = 1, For = Strategies.All)]
     public float? Threshold { get; init; }
 
     /// <summary>Version of the rules that split and preprocess the data. A resumed run keeps the one that it started with.</summary>

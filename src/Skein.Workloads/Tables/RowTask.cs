@@ -83,6 +83,7 @@ internal abstract class RowTask : LearningTask
         return new(model, TableModels.Loss, Read, pooled => TableModels.Describe(pooled!, model))
         {
             PoolsStatistics = true,
+            LossFor = TableModels.LossFor,
             Defaults = new(Epochs: 2, BatchSize: 32, "adam", 3e-3),
             // The gradient of the squared error is unbounded.
             SgdRate = schema.Target.Type == ColumnType.Category ? 0.05 : 0.01,

@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Training;
@@ -18,6 +19,9 @@ internal sealed record FederatedRecipe(
 {
     /// <summary>Whether the preprocessing of the schema's columns is first fitted on statistics that are pooled over the parties.</summary>
     public bool PoolsStatistics { get; init; }
+
+    /// <summary>Returns the loss that replaces <see cref="Loss"/> once the scale of a regression's target is known.</summary>
+    public Func<Target, Func<Tensor, Tensor, Tensor>>? LossFor { get; init; }
 
     /// <summary>The defaults of local training. The learning rate is that of Adam and AdamW.</summary>
     public required Hyperparameters Defaults { get; init; }

@@ -1,11 +1,9 @@
 using System.Text;
-using Skein.Data.Preprocessing;
 using Skein.Federated;
 using Skein.Federated.Devices;
 using Skein.Federated.Statistics;
 using Skein.Training.Data;
 using Skein.Workloads;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -25,8 +23,14 @@ internal sealed record DeviceData(
     /// <summary>The indices of the test samples that resemble its partition; null for all.</summary>
     public IReadOnlyList<int>? TestSamples { get; init; }
 
+    /// <inheritdoc cref="SiteSplit.Validation"/>
+    public InMemoryDataset? Validation { get; init; }
+
+    /// <inheritdoc cref="SiteSplit.TestBlocks"/>
+    public byte[]? TestBlocks { get; init; }
+
     /// <summary>The rows that set an anomaly detector's threshold; null for other models.</summary>
-    public InMemoryDataset? Calibration { get; init; }
+    public InMemoryDataset? Calibration => Description.Task == ModelTasks.Anomaly ? Validation : null;
 
     /// <summary>Reads the device's own files for a workload's model, or else its partition of the workload's data.</summary>
     public static async Task<DeviceData> LoadAsync(
@@ -62,29 +66,26 @@ internal sealed record DeviceData(
     {
         Train.Dispose();
         Test?.Dispose();
-        if (Calibration != Test) Calibration?.Dispose();
+        if (Validation != Test) Validation?.Dispose();
     }
 
     /// <summary>Checks the data against the schema, takes part in the column statistics, and applies the agreed preprocessing.</summary>
     public static async Task<DeviceData> LoadAsync(DeviceJob job, SchemaTask task, OwnFiles files, CancellationToken cancellationToken)
     {
-        PartySamples train = task.Read(files.Train, job.TableOptions);
-        PartySamples? test = files.Test is null ? null : task.Read(files.Test, job.TableOptions);
-        (int[] kept, int[] heldOut) = task.Calibration is not null ? HoldOut.Hashed(train.Rows!.Inputs, oneIn: 4) : (train.All, []);
-        if (task.Calibration is not null && (kept.Length == 0 || heldOut.Length == 0))
-        {
-            throw new UsageException($"{files.Train} has too few rows to hold some out for the threshold: add rows");
-        }
-
-        LocalColumns? columns = task.Plan is null ? null : ColumnPooling.ColumnsOf(task.Schema, train.Rows!, kept);
+        var split = SiteSplit.Read(job, task, files);
+        LocalColumns? columns =
+            task.Plan is null ? null : ColumnPooling.ColumnsOf(task.Schema, split.Train.Samples.Rows!, split.Train.Rows);
         ModelDescription description = columns is null ? task.Agree(null) : ModelDescription.Parse(
             Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, columns, cancellationToken)),
             "the coordinator's model description");
-        InMemoryDataset? calibration = task.Calibration is not null ? Usage.OfData(() => train.Encode(description, heldOut)) : null;
-        return Usage.OfData(() => new DeviceData(
-            task.CreateModel(description, job.Seed), description, train.Encode(description, kept),
-            test?.Encode(description, test.All) ?? calibration)
-        { Calibration = calibration });
+        task.Adopt(description, split.OwnTarget);
+        InMemoryDataset train = split.Train.Encode(description);
+        InMemoryDataset? validation = split.Validation?.Encode(description), test = split.Test?.Encode(description) ?? validation;
+        return new(Usage.OfData(() => task.CreateModel(description, job.Seed)), description, train, test)
+        {
+            Validation = validation,
+            TestBlocks = split.TestBlocks,
+        };
     }
 
     /// <summary>Has the coordinator check the credentials and the model, and returns the federation's order of the features.</summary>

@@ -1,4 +1,5 @@
 using Skein.Federated.Privacy;
+using Skein.Training.Data;
 using Skein.Workloads;
 using static TorchSharp.torch;
 
@@ -17,6 +18,15 @@ internal class SimulationData(FederatedTask task) : IDisposable
 
     public WorkloadData Samples { get; set; } = null!;
 
+    /// <inheritdoc cref="SiteSplit.Validation"/>
+    public InMemoryDataset? Validation { get; protected set; }
+
+    /// <summary>Like <see cref="TestClients"/>, for <see cref="Validation"/>.</summary>
+    public IReadOnlyList<IReadOnlyList<int>>? ValidationClients { get; init; }
+
+    /// <inheritdoc cref="SiteSplit.TestBlocks"/>
+    public byte[]? TestBlocks { get; protected set; }
+
     /// <summary>The result of <see cref="FederatedTask.Agree"/>.</summary>
     protected ModelDescription? Agreed { get; set; }
 
@@ -34,5 +44,9 @@ internal class SimulationData(FederatedTask task) : IDisposable
     public virtual TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model) =>
         task.AddMetrics(summary, model, Samples);
 
-    public void Dispose() => Samples?.Dispose();
+    public void Dispose()
+    {
+        Samples?.Dispose();
+        Validation?.Dispose();
+    }
 }

@@ -24,6 +24,13 @@ internal abstract class FederatedTask
     /// <summary>The text from which <see cref="Parse"/> recreates the task on a device.</summary>
     public string Description => JsonSerializer.Serialize(Published with { Lora = Lora }, JsonSerializerOptions.Web);
 
+    /// <summary>
+    /// The <see cref="Description"/> of a federation that began before <see cref="SiteSettings"/> existed; null if the task needs them.
+    /// </summary>
+    public string? EarlierDescription => Published.Sites is { } sites && sites == new SiteSettings(sites.Privacy)
+        ? JsonSerializer.Serialize(Published with { Lora = Lora, Sites = null }, JsonSerializerOptions.Web)
+        : null;
+
     /// <summary>The adapters that clients train and exchange; null if they train the whole model.</summary>
     public LoraOptions? Lora { get; private set; }
 
@@ -53,8 +60,9 @@ internal abstract class FederatedTask
     /// <exception cref="UsageException">This process does not know the workload, or lacks the pretrained model.</exception>
     public static FederatedTask? Parse(string? description, string? model = null) => Read(description) switch
     {
-        { Schema: { } schema, Tokenizer: { } sum } published => SchemaTask.OfPretrained(schema, sum, model).With(published.Lora),
-        { Schema: { } schema } published => SchemaTask.Of(schema, published.Model).With(published.Lora),
+        { Schema: { } schema, Tokenizer: { } sum } published =>
+            SchemaTask.OfPretrained(schema, sum, model, published.Sites).With(published.Lora),
+        { Schema: { } schema } published => SchemaTask.Of(schema, published.Model, published.Sites).With(published.Lora),
         { Workload: { } name } published => new WorkloadTask(WorkloadChoice.Find(name), published.Model).With(published.Lora),
         _ => null,
     };
@@ -125,6 +133,9 @@ internal abstract class FederatedTask
         /// <summary>The checksum of a pretrained model's tokenizer.</summary>
         [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
         public string? Tokenizer { get; init; }
+
+        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+        public SiteSettings? Sites { get; init; }
     }
 }
 

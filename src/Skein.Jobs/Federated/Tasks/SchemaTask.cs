@@ -3,6 +3,7 @@ using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Schemas;
 using Skein.Federated;
+using Skein.Federated.Privacy;
 using Skein.Federated.Statistics;
 using Skein.Training;
 using Skein.Workloads;
@@ -18,16 +19,28 @@ internal sealed class SchemaTask : FederatedTask
 
     private readonly LearningTask task;
     private readonly FederatedRecipe recipe;
+    private readonly SiteSettings? sites;
+    private Func<Tensor, Tensor, Tensor>? loss;
 
-    private SchemaTask(string json, string source, TaskOptions options)
+    private SchemaTask(string json, string source, TaskOptions options, SiteSettings? sites)
     {
+        (this.sites, Options) = (sites, sites?.ApplyTo(options) ?? options);
         Schema = Usage.OfData(() => DataSchema.Parse(json, source));
         (task, recipe) = PretrainedChoice.Opening(() => TaskRegistry.All
-            .Select(one => (one, Recipe: one.Federate(Schema, options)!)).First(static offer => offer.Recipe is not null));
+            .Select(one => (one, Recipe: one.Federate(Schema, Options)!)).First(static offer => offer.Recipe is not null));
         Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) : null;
     }
 
     public DataSchema Schema { get; }
+
+    /// <summary>The options that all parties share.</summary>
+    public TaskOptions Options { get; }
+
+    /// <summary>On a device, whether an earlier release began the federation. It then keeps training on all rows.</summary>
+    public bool HasEarlierRules => sites is null;
+
+    /// <summary>The unit that the run's differential privacy protects; null for none.</summary>
+    public PrivacyScope? Privacy => sites?.Privacy;
 
     public override string Name => task.Name;
 
@@ -37,7 +50,8 @@ internal sealed class SchemaTask : FederatedTask
 
     public override string DefaultOptimizer => recipe.Defaults.Optimizer;
 
-    public override Func<Tensor, Tensor, Tensor> Loss => recipe.Loss;
+    /// <summary>The loss, which is final after <see cref="Adopt"/>.</summary>
+    public override Func<Tensor, Tensor, Tensor> Loss => loss ?? recipe.Loss;
 
     /// <summary>Whether every party loads the model from a folder of its own.</summary>
     public bool IsPretrained => recipe.Tokenizer is not null;
@@ -47,27 +61,34 @@ internal sealed class SchemaTask : FederatedTask
     public override bool SuitsEdgeDevices => !IsPretrained && Schema.HasTarget;
 
     protected override PublishedTask Published =>
-        new(null, IsPretrained ? Agree(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer };
+        new(null, IsPretrained ? Agree(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer, Sites = sites };
 
-    /// <summary>Returns the task of a schema.</summary>
-    /// <exception cref="UsageException">The schema is invalid, or the model is unknown.</exception>
-    public static SchemaTask Of(DataSchema schema, string? model, double? falseAlarmRate = null) => new(
-        schema.ToJson(), "the schema",
-        new() { Model = model, Pretrained = PretrainedChoice.PathOf(model), FalseAlarmRate = falseAlarmRate });
+    /// <summary>Returns the task of a job that has a schema.</summary>
+    /// <exception cref="UsageException">The schema is invalid, an option does not suit it, or the model is unknown.</exception>
+    public static SchemaTask Of(FederatedJob job)
+    {
+        DataSchema schema = Usage.Of(() => job.Schema!.With(job.Positive, job.GroupColumn, job.TimeColumn));
+        Usage.Of(() => schema.ToTarget().DecidingAt(job.Threshold));
+        return new(
+            schema.ToJson(), "the schema",
+            new() { Model = job.Model, Pretrained = PretrainedChoice.PathOf(job.Model), FalseAlarmRate = job.FalseAlarmRate },
+            SiteSettings.Of(job));
+    }
 
     /// <summary>Returns the task of a coordinator, whose model is never a path on this device.</summary>
-    public static SchemaTask Of(string json, string? model) => new(json, SchemaSource, new() { Model = model });
+    public static SchemaTask Of(string json, string? model, SiteSettings? sites) => new(json, SchemaSource, new() { Model = model }, sites);
 
     /// <summary>Returns the task of a coordinator that fine-tunes a pretrained model.</summary>
     /// <param name="json">The coordinator's schema.</param>
     /// <param name="tokenizer">The checksum of the coordinator's tokenizer.</param>
     /// <param name="model">The device's <c>--model</c>.</param>
+    /// <param name="sites">The coordinator's options.</param>
     /// <exception cref="UsageException">The device has no copy of that model.</exception>
-    public static SchemaTask OfPretrained(string json, string tokenizer, string? model)
+    public static SchemaTask OfPretrained(string json, string tokenizer, string? model, SiteSettings? sites)
     {
         string folder = PretrainedChoice.PathOf(model)
             ?? throw new UsageException("the coordinator fine-tunes a pretrained model: pass your copy of its folder as --model FOLDER");
-        var task = new SchemaTask(json, SchemaSource, new() { Model = model, Pretrained = folder });
+        var task = new SchemaTask(json, SchemaSource, new() { Model = model, Pretrained = folder }, sites);
         return task.recipe.Tokenizer == tokenizer
             ? task
             : throw new UsageException($"the tokenizer of {folder} differs from the coordinator's: use a copy of the same model folder");
@@ -91,8 +112,22 @@ internal sealed class SchemaTask : FederatedTask
     public TaskScore Score(ModelDescription description, nn.Module<Tensor, Tensor> model, TrainingData splits) => task.Score(
         new(new DescribedData(task, new(), description, _ => splits) { Splits = splits }, description, model, ReadingGroup.Alone));
 
-    public override ModelDescription Agree(PooledStatistics? statistics) =>
-        recipe.Describe(statistics is null ? null : ColumnPooling.Fit(Schema, statistics));
+    public override ModelDescription Agree(PooledStatistics? statistics)
+    {
+        ModelDescription agreed = recipe.Describe(statistics is null ? null : ColumnPooling.Fit(Schema, statistics));
+        Adopt(agreed, own: null);
+        return Options.Threshold is null ? agreed : agreed.WithTarget(agreed.ReadTarget().DecidingAt(Options.Threshold));
+    }
+
+    /// <summary>Chooses the loss that suits the agreed target of a regression.</summary>
+    /// <param name="agreed">The result of <see cref="Agree"/>.</param>
+    /// <param name="own">Limits the extreme values that the statistics have not seen, such as those of a site that joined late.</param>
+    public void Adopt(ModelDescription agreed, Target? own)
+    {
+        if (agreed.Task != ModelTasks.Regression || recipe.LossFor is null) return;
+        Target target = agreed.ReadTarget();
+        loss = recipe.LossFor(target.Low is null ? target with { Low = own?.Low, High = own?.High } : target);
+    }
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription? agreed, long seed) => CreateAdapted(
         chosen =>

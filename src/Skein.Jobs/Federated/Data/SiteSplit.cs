@@ -1,0 +1,161 @@
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Federated.Privacy;
+using Skein.Training.Data;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>The samples of a site, or of a whole simulation, divided by the splitter of <c>skein train</c>.</summary>
+/// <param name="Train">The training samples.</param>
+/// <param name="Validation">The samples that choose the best round and the threshold; null for none.</param>
+/// <param name="Test">The samples of the reported metrics; null for none.</param>
+internal sealed record SiteSplit(Selection Train, Selection? Validation, Selection? Test)
+{
+    // A tenth of fewer training rows would choose a round by chance. A site's validation rows count together with the other sites'.
+    private const int FewestInSimulation = 100, FewestAtSite = 20;
+    private const uint ThresholdRowsOneIn = 4;
+
+    /// <summary>The <see cref="RowKeys.Blocks"/> of the test samples.</summary>
+    public byte[]? TestBlocks { get; private init; }
+
+    /// <summary>The target with the limits of its extreme values in these samples; null if they were not checked.</summary>
+    public Target? OwnTarget { get; private init; }
+
+    /// <summary>Splits a simulation's data before the clients get it, so that nothing is on both sides at two clients either.</summary>
+    /// <exception cref="UsageException">The data is bad, or too small.</exception>
+    public static SiteSplit Read(SimulationJob job, SchemaTask task, string? sourceColumn)
+    {
+        var files = OwnFiles.Find(job.Data!, job.TestData);
+        if (files.Test is null && task.Privacy is not null)
+        {
+            throw new UsageException("epsilon does not cover results on rows held out from private data: pass public data as --test-data");
+        }
+
+        SiteSplit whole = Read(task, job.ValidationSplit is null ? files : files with { Test = null }, job.TableOptions, sourceColumn);
+        TableTask asked = TaskOf(task, job.GroupColumn, job.TimeColumn, job.Seed) with
+        {
+            ValidationSplit = job.ValidationSplit ?? (task.Schema.HasTarget ? null : PreparedTable.DefaultSplit),
+        };
+        // The checks count private rows, which would be outside the guarantee.
+        if (task.Privacy is not null) return whole.Undivided(asked, "under differential privacy");
+        SiteSplit split = Usage.OfData(() => whole.Divide(task, asked, FewestInSimulation));
+        return (split.Test ?? split.Validation) is not null
+            ? split
+            : throw new UsageException("the data has too few samples to hold any out: add more, or pass --test-data");
+    }
+
+    /// <summary>Splits a device's data. Its notices stay on the device.</summary>
+    /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
+    public static SiteSplit Read(DeviceJob job, SchemaTask task, OwnFiles files)
+    {
+        SiteSplit whole = Read(task, files, job.TableOptions, sourceColumn: null);
+        TableTask asked = TaskOf(task, job.GroupColumn, job.TimeColumn, job.Seed) with
+        {
+            ValidationSplit = task.Schema.HasTarget ? null : 1.0 / ThresholdRowsOneIn,
+        };
+        if (task.HasEarlierRules) return Unchanged("in a federation that an earlier release began");
+
+        // One more row can move others across the split, which the accounting for samples does not allow. A device that keeps its own
+        // accounts does not take the coordinator's word for the protected unit.
+        if (task.Privacy == PrivacyScope.Samples || job.Options.Policy is { MaximumEpsilon: not null } or { Scope: PrivacyScope.Samples })
+        {
+            return Unchanged("under the privacy of samples or a device's own budget");
+        }
+
+        // A private run sends no scores, so it holds rows out only for the site's own use.
+        SiteSplit split = Usage.OfData(() => whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue));
+        if (!asked.HasTarget) return split.Validation is null ? throw TooFew() : split;
+        return task.Privacy is null || job.Compare || whole.Test is not null || NamesColumns(asked)
+            ? split
+            : whole with { OwnTarget = split.OwnTarget };
+
+        SiteSplit Unchanged(string reason)
+        {
+            if (job.Compare && whole.Test is null) throw new UsageException($"--compare needs --test-data {reason}");
+            SiteSplit undivided = whole.Undivided(asked, reason);
+            if (asked.HasTarget) return undivided;
+            PartySamples all = whole.Train.Samples;
+            return HoldOut.Hashed(all.Rows!.Inputs, ThresholdRowsOneIn) is ([_, ..] kept, [_, ..] heldOut)
+                ? new(new(all, kept), new(all, heldOut), whole.Test)
+                : throw TooFew();
+        }
+
+        UsageException TooFew() => new($"{files.Train} has too few rows to hold some out for the threshold: add rows");
+    }
+
+    private static SiteSplit Read(SchemaTask task, OwnFiles files, TableOptions options, string? sourceColumn) => new(
+        new(task.Read(files.Train, options, sourceColumn)), null, files.Test is null ? null : new(task.Read(files.Test, options)));
+
+    private static TableTask TaskOf(SchemaTask task, string? group, string? time, long seed) => new(task.Schema.Target.Name)
+    {
+        GroupColumn = group ?? task.Options.GroupColumn,
+        TimeColumn = time ?? task.Options.TimeColumn,
+        Seed = seed,
+    };
+
+    private static bool NamesColumns(TableTask asked) => (asked.GroupColumn ?? asked.TimeColumn) is not null;
+
+    private SiteSplit Undivided(TableTask asked, string reason)
+    {
+        if (NamesColumns(asked)) NoticeLog.Raise(NoticeCode.UnusedOption, $"--group-column and --time-column split no rows {reason}");
+        return this;
+    }
+
+    private SiteSplit Divide(SchemaTask task, TableTask asked, int fewestToValidate)
+    {
+        PartySamples all = Train.Samples;
+        PreparedTable? table;
+        try
+        {
+            table = all.Rows?.Prepare(asked with { TestData = Test?.Samples.Rows?.Table }, NoticeLog.Raise);
+        }
+        catch (InvalidDataException error) when (!NamesColumns(asked))
+        {
+            // A table that is too small or too uniform for a model of its own still helps the federation.
+            NoticeLog.Raise(NoticeCode.FewHeldOut, $"no rows are held out: {error.Message}");
+            return this;
+        }
+
+        ValidationSplit sides = table?.Split ?? HoldOut.Of(asked.ValidationSplit, asked.Seed, Test is not null)
+            .Stratified(ValidationSplit.CountClasses(all.Targets, task.Schema.ToTarget().Width));
+        RowRole[] roles = [.. all.Targets.Select(sides.StartRoles("the data"))];
+        if (!asked.HasTarget) return new(With(RowRole.Training)!, With(RowRole.Validation), Test);
+
+        Selection? test = Test ?? With(RowRole.Validation);
+        bool validates = sides.TrainingRows >= fewestToValidate;
+        if (Test is null || !validates) roles.AsSpan().Replace(RowRole.Validation, Test is null ? RowRole.Test : RowRole.Training);
+        if (Test is null && validates)
+        {
+            int[] rows = With(RowRole.Training)!.Rows;
+            RowKeys keys = table?.Keys.TrainingKeys() ?? new(Array.ConvertAll(rows, row => (short)all.Targets[row]));
+            foreach ((int row, RowRole role) in rows.Zip(keys.HoldOutForStopping(asked.Seed))) roles[row] = role;
+        }
+
+        return new(With(RowRole.Training)!, With(RowRole.Validation), test)
+        {
+            TestBlocks = table?.Keys.Of(RowRole.Test) is { } tested && tested.Count == test?.Rows.Length ? tested.Blocks() : null,
+            OwnTarget = table?.Preprocessor.Target,
+        };
+
+        Selection? With(RowRole role) => Array.FindAll(all.All, row => roles[row] == role) is [_, ..] found ? new(all, found) : null;
+    }
+}
+
+/// <summary>Some of a party's samples, in a given order.</summary>
+internal sealed record Selection(PartySamples Samples, int[] Rows)
+{
+    public Selection(PartySamples samples)
+        : this(samples, samples.All)
+    {
+    }
+
+    /// <exception cref="UsageException">The description does not suit the samples.</exception>
+    public InMemoryDataset Encode(ModelDescription agreed) => Usage.OfData(() => Samples.Encode(agreed, Rows));
+
+    /// <summary>Returns the places in <see cref="Rows"/> by the client that each sample names.</summary>
+    public ILookup<string, int> BySource() =>
+        Rows.Index().ToLookup(row => Samples.Rows!.Sources!.Texts[row.Item]!, static row => row.Index);
+}

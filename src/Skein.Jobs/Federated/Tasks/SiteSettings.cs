@@ -1,0 +1,22 @@
+using Skein.Federated.Privacy;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>The options that a coordinator publishes beside its schema. <see cref="FederatedJob"/> documents them.</summary>
+internal sealed record SiteSettings(
+    PrivacyScope? Privacy = null, string? GroupColumn = null, string? TimeColumn = null, float? Threshold = null, int? Trees = null,
+    IReadOnlyList<string>? TreeOptions = null)
+{
+    public static SiteSettings Of(FederatedJob job) =>
+        new(job.Privacy.Scope, job.GroupColumn, job.TimeColumn, job.Threshold, job.Trees, job.TreeOptions);
+
+    public TaskOptions ApplyTo(TaskOptions options) => options with
+    {
+        GroupColumn = GroupColumn,
+        TimeColumn = TimeColumn,
+        Threshold = Threshold,
+        Trees = Trees,
+        TreeOption = TreeOptions ?? [],
+    };
+}
