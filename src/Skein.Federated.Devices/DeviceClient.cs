@@ -93,6 +93,10 @@ public sealed class DeviceClient : IDisposable
         return await WithdrawOnErrorAsync(member.RunAsync(cancellationToken)).ConfigureAwait(false);
     }
 
+    /// <inheritdoc cref="SiteClient.RunAsync"/>
+    internal Task<IReadOnlyList<byte[]>> RunAsSiteAsync(string settings, Action<SiteClient> work, CancellationToken cancellationToken) =>
+        WithdrawOnErrorAsync(new SiteClient(coordinator, state, policy, options, cancellationToken).RunAsync(settings, work));
+
     /// <summary>Closes the connection and unlocks the state directory.</summary>
     public void Dispose()
     {

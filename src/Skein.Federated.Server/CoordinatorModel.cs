@@ -38,7 +38,7 @@ internal sealed class CoordinatorModel : IDisposable
 /// <param name="plan">The column statistics; null if the model does not depend on any.</param>
 internal sealed class ModelSlot(Statistics.StatisticsPlan? plan)
 {
-    private readonly TaskCompletionSource<CoordinatorModel> filled = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private readonly TaskCompletionSource filled = new(TaskCreationOptions.RunContinuationsAsynchronously);
 
     public Statistics.StatisticsPlan? Plan => plan;
 
@@ -49,13 +49,28 @@ internal sealed class ModelSlot(Statistics.StatisticsPlan? plan)
     public Task Filled => filled.Task;
 
     /// <exception cref="InvalidOperationException">The model does not exist yet.</exception>
-    public CoordinatorModel Value => filled.Task.IsCompleted
-        ? filled.Task.Result
-        : throw new InvalidOperationException("the model does not exist until the devices' column statistics are complete");
+    public CoordinatorModel Value =>
+        Network ?? throw new InvalidOperationException("the model does not exist until the devices' column statistics are complete");
 
-    public void Fill(CoordinatorModel model) => filled.SetResult(model);
+    /// <summary>The model; null before it exists, and in a federation of trees.</summary>
+    public CoordinatorModel? Network { get; private set; }
+
+    /// <inheritdoc cref="CoordinatorModel.Preprocessing"/>
+    public string? Preprocessing { get; private set; }
+
+    public void Fill(CoordinatorModel model)
+    {
+        Network = model;
+        Fill(model.Preprocessing);
+    }
+
+    public void Fill(string? preprocessing)
+    {
+        Preprocessing = preprocessing;
+        filled.SetResult();
+    }
 
     /// <summary>Returns the grain that devices are working for now.</summary>
     public IRoundsGrain CurrentGrain(IGrainFactory grains) =>
-        plan is null || Filled.IsCompleted ? grains.GetGrain<ITrainingGrain>(0) : grains.GetGrain<IStatisticsGrain>(0);
+        plan is null || Network is not null ? grains.GetGrain<ITrainingGrain>(0) : grains.GetGrain<IStatisticsGrain>(0);
 }

@@ -9,6 +9,7 @@ using Microsoft.Extensions.Logging;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Sites;
 using Skein.Federated.Server.Storage;
 using Skein.Federated.Statistics;
 using Skein.Training;
@@ -183,8 +184,31 @@ public sealed class FederatedServer : IAsyncDisposable
         await training.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         await host.DisposeAsync().ConfigureAwait(false);
         store.Dispose();
-        if (model.Filled.IsCompleted) model.Value.Dispose();
+        model.Network?.Dispose();
     }
+
+    /// <summary>Replaces <see cref="RoundsAsync"/> for trees: yields each record, and then waits for the sites to fetch them.</summary>
+    internal async IAsyncEnumerable<SiteRecord> RecordsAsync([EnumeratorCancellation] CancellationToken cancellationToken)
+    {
+        await training.WaitAsync(cancellationToken).ConfigureAwait(false);
+        ISitesGrain sites = host.Grains.GetGrain<ISitesGrain>(0);
+        int seen = 0;
+        while (await AskAsync(() => sites.FollowAsync(seen), cancellationToken).ConfigureAwait(false) is { } records)
+        {
+            seen += records.Length;
+            foreach (SiteRecord record in records) yield return record;
+        }
+
+        while (await AskAsync(sites.IsAwaitedAsync, cancellationToken).ConfigureAwait(false))
+        {
+            await Task.Delay(5 * Glance, cancellationToken).ConfigureAwait(false);
+        }
+    }
+
+    /// <summary>Returns all enrolled devices, and the numbers of those that a federation of trees has given up on.</summary>
+    internal async Task<(List<DeviceStatus> All, int[] Lost)> ListSitesAsync(CancellationToken cancellationToken) => (
+        await AskAsync(host.Grains.ListAsync, cancellationToken).ConfigureAwait(false),
+        await AskAsync(host.Grains.GetGrain<ISitesGrain>(0).LostAsync, cancellationToken).ConfigureAwait(false));
 
     /// <summary>Writes the enrolment token to where the operator finds it.</summary>
     internal static async Task WriteTokenAsync(CoordinatorStore store, IPopulationGrain population)
@@ -258,6 +282,15 @@ public sealed class FederatedServer : IAsyncDisposable
             PooledStatistics? statistics = null;
             while (statistics is null) statistics = await ReadStatisticsAsync(10 * Pause).ConfigureAwait(false);
             (nn.Module<Tensor, Tensor> module, string preprocessing) = preparation.CreateModel(statistics);
+            if (options.GrowsTrees)
+            {
+                // The sites hold the model. The log is read to refuse a damaged state at the start.
+                module.Dispose();
+                await new SiteLog(store).LoadAsync().ConfigureAwait(false);
+                model.Fill(preprocessing);
+                return;
+            }
+
             await FillAsync(model, new CoordinatorModel(module, loss, preprocessing, options), store).ConfigureAwait(false);
         }
 

@@ -138,6 +138,9 @@ public sealed record FederatedServerOptions
     /// <exception cref="ArgumentException">The value is a URL.</exception>
     public string Folder { get; init => field = LocalPath.Checked(value, nameof(Folder)); } = "federation";
 
+    /// <summary>Whether the devices grow trees in lockstep after the column statistics, instead of training the model in rounds.</summary>
+    internal bool GrowsTrees { get; init; }
+
     /// <summary>The address that devices connect to; port 0 picks a free port. Default: loopback, port 7443.</summary>
     public IPEndPoint Listen { get; init; } = new(IPAddress.Loopback, DefaultPort);
 

@@ -41,7 +41,7 @@ internal sealed class CoordinatorConnection : IDisposable
     /// <inheritdoc cref="FederationInfo.FetchAsync"/>
     public async Task<DescribeReply> DescribeAsync(ModelSignature? model, IEnumerable<string> columns, CancellationToken cancellationToken)
     {
-        var request = new DescribeRequest { Columns = { columns }, Name = options.Name ?? Environment.MachineName };
+        var request = new DescribeRequest { Columns = { columns }, Name = options.Name ?? Environment.MachineName, KnowsTrees = true };
         if (Identity?.Client is null) request.EnrolmentToken = CoordinatorChannel.ReadFile(options.TokenFile, "enrolment token").Trim();
         if (model is not null) request.Model = model.Digest;
         try
@@ -295,6 +295,12 @@ internal sealed class CoordinatorConnection : IDisposable
             return reply.Outcome == SumReply.Types.Outcome.Done ? reply.Parts : null;
         }
     }
+
+    public Task<GatherReply> GatherAsync(GatherRequest request, CancellationToken cancellationToken) =>
+        AskAsync(calls.GatherAsync, request, cancellationToken);
+
+    public Task<StepReply> StepAsync(SiteStep step, CancellationToken cancellationToken) =>
+        AskAsync(calls.StepAsync, step, cancellationToken);
 
     /// <summary>Says that the device has the last model, and how good that is for it.</summary>
     public Task LeaveAsync(Evaluation? evaluation, CancellationToken cancellationToken) =>

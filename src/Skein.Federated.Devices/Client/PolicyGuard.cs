@@ -52,6 +52,8 @@ internal sealed partial class PolicyGuard
     /// <remarks>Stored rather than computed, so that another thread can read it while the device runs.</remarks>
     public double? Epsilon { get; private set; }
 
+    public bool RequiresSecureAggregation => account.Policy.RequiresSecureAggregation;
+
     private double Delta => account.Policy.Delta ?? DefaultDelta;
 
     /// <summary>Checks a task against the policy, and records its cost on disk before the device trains for it.</summary>

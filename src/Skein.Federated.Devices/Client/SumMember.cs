@@ -26,8 +26,7 @@ internal sealed class SumMember
     {
         (this.coordinator, round, client) = (coordinator, task.Round, identity.Client!.Value);
         SecureSum sum = task.Protection.Sum;
-        Dictionary<int, ReadOnlyMemory<byte>> members = sum.Members.DistinctBy(static one => one.Client)
-            .ToDictionary(static one => one.Client, static one => one.Content.Memory);
+        Dictionary<int, ReadOnlyMemory<byte>> members = MembersOf(sum);
         if (known is not null) Check(known, members);
         var plan = new SecureSumPlan(new Guid(sum.Name.Span), 2 * (task.Length + 1), members, Math.Max(FewestMembers, sum.Minimum))
         {
@@ -36,6 +35,10 @@ internal sealed class SumMember
         };
         member = new SecureSumClient(plan, client, identity.ToSigner()) { Context = DigestOf(task) };
     }
+
+    /// <summary>Returns the signing key of each member.</summary>
+    public static Dictionary<int, ReadOnlyMemory<byte>> MembersOf(SecureSum sum) =>
+        sum.Members.DistinctBy(static one => one.Client).ToDictionary(static one => one.Client, static one => one.Content.Memory);
 
     /// <summary>Agrees on masks with the others, and hides numbers by them.</summary>
     /// <param name="numbers">Returns the numbers, of how many clients there are in the sum.</param>
@@ -95,7 +98,7 @@ internal sealed class SumMember
     }
 
     // Whoever made up the other members would learn this one's numbers.
-    private static void Check(string file, Dictionary<int, ReadOnlyMemory<byte>> members)
+    public static void Check(string file, Dictionary<int, ReadOnlyMemory<byte>> members)
     {
         HashSet<string> known;
         try

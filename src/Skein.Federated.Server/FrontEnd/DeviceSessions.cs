@@ -77,6 +77,25 @@ internal sealed class DeviceSessions(
         return new JoinReply();
     }
 
+    /// <summary>Returns the refusal of a device that can only train networks.</summary>
+    public static RpcException NeedsTrees() => new(new Status(
+        StatusCode.FailedPrecondition,
+        "this federation grows trees, which edge devices, custom trainers and older versions of Skein cannot: join with skein federated "
+        + "client --data, or a DeviceJob, of the coordinator's version"));
+
+    /// <summary>Returns the site that made a call in a federation of trees. A process's first call starts its session.</summary>
+    public async Task<int> IdentifySiteAsync(ServerCallContext context, bool isFirst = false)
+    {
+        if (!options.GrowsTrees || context.RequestHeaders.GetValue(SessionHeader) is not { Length: > 0 and <= LongestName } session)
+        {
+            throw UpdateReceiver.Refusal($"this call needs a federation of trees and a '{SessionHeader}' header");
+        }
+
+        int client = await AuthenticateAsync(context, isFirst ? null : session).ConfigureAwait(false);
+        if (isFirst) await grains.GetGrain<IDeviceGrain>(client).BeginSessionAsync(session, null).ConfigureAwait(false);
+        return client;
+    }
+
     /// <summary>Ends a device's session.</summary>
     public async Task EndAsync(int client)
     {
@@ -114,6 +133,7 @@ internal sealed class DeviceSessions(
 
     private async Task AwaitTrainingAsync(ServerCallContext context)
     {
+        if (options.GrowsTrees) throw NeedsTrees();
         await watch.Started.WaitAsync(StartTime, context.CancellationToken).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         if (watch.Started.IsCompleted) return;
         throw new RpcException(model.Filled.IsCompleted

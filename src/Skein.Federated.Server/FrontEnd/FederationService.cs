@@ -4,6 +4,7 @@ using Grpc.Core;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Sites;
 using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.FrontEnd;
@@ -23,6 +24,8 @@ internal sealed class FederationService(
     private static readonly TimeSpan TimeToReturn = TimeSpan.FromSeconds(10);
 
     private ITrainingGrain Training => grains.GetGrain<ITrainingGrain>(0);
+
+    private ISitesGrain Sites => grains.GetGrain<ISitesGrain>(0);
 
     public override async Task<DescribeReply> Describe(DescribeRequest request, ServerCallContext context)
     {
@@ -74,6 +77,8 @@ internal sealed class FederationService(
     public override async Task<Nothing> Withdraw(Withdrawal request, ServerCallContext context)
     {
         (int client, IRoundsGrain rounds) = await IdentifyInPhaseAsync(context).ConfigureAwait(false);
+        if (options.GrowsTrees) await Sites.RemoveAsync(await sessions.IdentifySiteAsync(context).ConfigureAwait(false))
+            .ConfigureAwait(false);
         await rounds.RemoveAsync(client, isRevoked: false).ConfigureAwait(false);
         string reason = request.IsPause
             ? "pauses until its daily traffic limit resets"
@@ -180,6 +185,20 @@ internal sealed class FederationService(
             .ConfigureAwait(false);
         await sessions.EndAsync(client).ConfigureAwait(false);
         return new Nothing();
+    }
+
+    public override async Task<GatherReply> Gather(GatherRequest request, ServerCallContext context)
+    {
+        const int SignedKeyBytes = 96;
+        int client = await sessions.IdentifySiteAsync(context, request.IsFirst).ConfigureAwait(false);
+        if (request.Key.Length != SignedKeyBytes) throw UpdateReceiver.Refusal($"a signed key has {SignedKeyBytes} bytes");
+        return GatherReply.Parser.ParseFrom(await Sites.GatherAsync(client, request.ToByteArray()).ConfigureAwait(false));
+    }
+
+    public override async Task<StepReply> Step(SiteStep request, ServerCallContext context)
+    {
+        int client = await sessions.IdentifySiteAsync(context).ConfigureAwait(false);
+        return StepReply.Parser.ParseFrom(await Sites.StepAsync(client, request.ToByteArray()).ConfigureAwait(false));
     }
 
     public override Task<UpdateReply> Announce(Update request, ServerCallContext context) =>

@@ -9,6 +9,7 @@ using Microsoft.AspNetCore.Routing;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Sites;
 using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.FrontEnd;
@@ -26,8 +27,10 @@ internal sealed class OperatorPages(CoordinatorStore store, ModelSlot model, Fed
     public void Map(IEndpointRouteBuilder routes)
     {
         IGrainFactory grains = routes.ServiceProvider.GetRequiredService<IGrainFactory>();
-        routes.MapGet("/status", Page(_ => model.CurrentGrain(grains).DescribeAsync()));
-        routes.MapGet("/devices", Page(_ => ListAsync(grains)));
+        routes.MapGet("/status", Page(_ => options.GrowsTrees && model.Filled.IsCompleted
+            ? grains.GetGrain<ISitesGrain>(0).DescribeAsync()
+            : model.CurrentGrain(grains).DescribeAsync()));
+        routes.MapGet("/devices", Page(_ => grains.ListAsync()));
         routes.MapDelete("/devices/{client:int}", Page(context => RevokeAsync(grains, context)));
     }
 
@@ -52,19 +55,6 @@ internal sealed class OperatorPages(CoordinatorStore store, ModelSlot model, Fed
         await context.Response.WriteAsJsonAsync(await ask(context).ConfigureAwait(false), CoordinatorStore.Json).ConfigureAwait(false);
     };
 
-    private static async Task<List<DeviceStatus>> ListAsync(IGrainFactory grains)
-    {
-        int count = await grains.GetGrain<IPopulationGrain>(0).CountAsync().ConfigureAwait(false);
-        var devices = new List<DeviceStatus>();
-        for (int client = 0; client < count; client++)
-        {
-            if (await grains.GetGrain<IDeviceGrain>(client).DescribeAsync().ConfigureAwait(false) is not { } device) continue;
-            devices.Add(device.ToStatus(client));
-        }
-
-        return devices;
-    }
-
     private async Task<bool> RevokeAsync(IGrainFactory grains, HttpContext context)
     {
         int client = int.Parse((string)context.GetRouteValue("client")!, CultureInfo.InvariantCulture);
@@ -72,6 +62,7 @@ internal sealed class OperatorPages(CoordinatorStore store, ModelSlot model, Fed
         if (!await population.RevokeAsync(client).ConfigureAwait(false)) return false;
         context.RequestServices.GetRequiredService<FinalDelivery>().Release(client);
         await model.CurrentGrain(grains).RemoveAsync(client, isRevoked: true).ConfigureAwait(false);
+        if (options.GrowsTrees) await grains.GetGrain<ISitesGrain>(0).RemoveAsync(client).ConfigureAwait(false);
         await FederatedServer.WriteTokenAsync(store, population).ConfigureAwait(false);
         options.Logger.LogWarning(
             "{Client} is revoked, and there is a new enrolment token", await grains.LabelAsync(client).ConfigureAwait(false));

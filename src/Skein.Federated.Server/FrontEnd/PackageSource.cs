@@ -17,6 +17,7 @@ internal sealed class PackageSource(ModelSlot model, FederatedServerOptions opti
     /// <exception cref="RpcException">There is no package for this model.</exception>
     public async Task SendAsync(PackageRequest request, IServerStreamWriter<PackagePart> parts, CancellationToken cancellationToken)
     {
+        if (options.GrowsTrees) throw DeviceSessions.NeedsTrees();
         if (options.CreateTrainingPackage is null)
         {
             throw Refusal($"it serves only LibTorch clients, because its {nameof(options.CreateTrainingPackage)} option is not set");

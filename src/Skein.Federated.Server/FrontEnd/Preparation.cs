@@ -22,6 +22,7 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
     /// <summary>Answers an authenticated device.</summary>
     public async Task<DescribeReply> DescribeAsync(DescribeRequest request)
     {
+        if (options.GrowsTrees && !request.KnowsTrees) throw DeviceSessions.NeedsTrees();
         var reply = new DescribeReply();
         if (options.Description is { } description) reply.Description = description;
         if (request.HasModel && model.Plan is null && request.Model != model.Value.Signature.Digest)
@@ -66,7 +67,7 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
             throw;
         }
 
-        return model.Filled.IsCompleted ? new QueryReply { Preprocessing = model.Value.Preprocessing } : new QueryReply { Nothing = new() };
+        return model.Filled.IsCompleted ? new QueryReply { Preprocessing = model.Preprocessing } : new QueryReply { Nothing = new() };
     }
 
     /// <summary>Stores a client's answer, and then lets it count.</summary>

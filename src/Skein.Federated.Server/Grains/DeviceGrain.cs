@@ -120,6 +120,20 @@ internal static class DeviceLookup
     public static Task<DeviceRecord?[]> DescribeAsync(this IGrainFactory grains, IEnumerable<int> clients) =>
         Task.WhenAll(clients.Select(client => grains.GetGrain<IDeviceGrain>(client).DescribeAsync()));
 
+    /// <summary>Returns all enrolled devices.</summary>
+    public static async Task<List<DeviceStatus>> ListAsync(this IGrainFactory grains)
+    {
+        int count = await grains.GetGrain<IPopulationGrain>(0).CountAsync();
+        var devices = new List<DeviceStatus>();
+        for (int client = 0; client < count; client++)
+        {
+            if (await grains.GetGrain<IDeviceGrain>(client).DescribeAsync() is not { } device) continue;
+            devices.Add(device.ToStatus(client));
+        }
+
+        return devices;
+    }
+
     /// <summary>Returns a client's number and name for a log message, such as <c>client 3 (north clinic)</c>.</summary>
     public static async Task<string> LabelAsync(this IGrainFactory grains, int client) =>
         $"client {client} ({(await grains.GetGrain<IDeviceGrain>(client).DescribeAsync())?.ToStatus(client).Name})";

@@ -7,7 +7,7 @@ namespace Skein.Workloads.Trees;
 /// does not depend on the order of the sites. Not thread-safe.
 /// </summary>
 /// <param name="add">Replaces a vector by its sum over the sites.</param>
-internal sealed class SiteSums(Action<Span<long>> add)
+internal sealed class SiteSums(Action<Memory<long>> add)
 {
     // A number of unknown size is spread over several integers, which cover 2^-144 to 2^192 and leave room for 32,000 sites.
     private const int Limbs = 7, LimbBits = 48, FractionBits = 144;
@@ -18,7 +18,7 @@ internal sealed class SiteSums(Action<Span<long>> add)
     /// <summary>Whether a sum has thrown.</summary>
     public bool HasFailed { get; private set; }
 
-    public void Sum(Span<long> values)
+    public void Sum(Memory<long> values)
     {
         HasFailed = true;
         add(values);
@@ -40,7 +40,7 @@ internal sealed class SiteSums(Action<Span<long>> add)
             }
         }
 
-        Sum(limbs);
+        Sum(buffer.AsMemory(0, limbs.Length));
         for (int at = 0; at < values.Length; at++)
         {
             BigInteger sum = 0;
@@ -60,7 +60,7 @@ internal sealed class SiteSums(Action<Span<long>> add)
             entries[at] = Math.Abs(entry) < LargestEntry ? (long)entry : throw TooLarge();
         }
 
-        Sum(entries);
+        Sum(buffer.AsMemory(0, entries.Length));
         for (int at = 0; at < pairs.Length; at++) pairs[at] = entries[at] * units[at & 1];
     }
 
