@@ -20,6 +20,7 @@ public sealed class DeviceClient : IDisposable
     private readonly DeviceState state;
     private readonly PolicyGuard policy;
     private readonly CoordinatorConnection coordinator;
+    private ScoringMember? scoring;
 
     /// <summary>Locks the device's state directory and loads its privacy account. It does not connect yet.</summary>
     /// <exception cref="FederatedException">The directory is in use or damaged, or the address or certificate is invalid.</exception>
@@ -45,6 +46,12 @@ public sealed class DeviceClient : IDisposable
 
     /// <summary>The ε that the device has spent; null unless it has a <see cref="DevicePolicy.MaximumEpsilon"/>.</summary>
     public double? Epsilon => policy.Epsilon;
+
+    /// <summary>Answers the coordinator's queries about held-out rows; null if the device takes no part in them.</summary>
+    internal IHeldOutScorer? Scorer { get; init; }
+
+    /// <summary>The calibration that came with the final model; empty for none.</summary>
+    internal double[] Settings { get; private set; } = [];
 
     /// <summary>Enrols if necessary, and downloads the package that a device needs to train without LibTorch.</summary>
     /// <param name="known">The package that the device has, or an empty array. It is returned if it is still current.</param>
@@ -81,7 +88,12 @@ public sealed class DeviceClient : IDisposable
     {
         ArgumentNullException.ThrowIfNull(trainer);
         await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
-        await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers).ConfigureAwait(false);
+        // A traffic limit that fits a round need not fit the sums.
+        scoring = Scorer is null || options.MaxBytesPerDay is not null
+            ? null
+            : new(coordinator, state, policy, options, Scorer, trainer.Length);
+        await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers, scoring is not null)
+            .ConfigureAwait(false);
         return await WithdrawOnErrorAsync(RunRoundsAsync(trainer, cancellationToken)).ConfigureAwait(false);
     }
 
@@ -121,24 +133,34 @@ public sealed class DeviceClient : IDisposable
     {
         // An earlier process may have left an update.
         int accepted = await DeliverAsync(cancellationToken).ConfigureAwait(false) ? 1 : 0;
-        int missedRound = 0;
+        int missedRound = 0, leftQuery = 0;
         // No evaluation is reported until a task shows that the run is not private.
         bool isPrivate = true;
         while (true)
         {
-            TaskReply task = await coordinator.NextTaskAsync(missedRound, cancellationToken).ConfigureAwait(false);
+            TaskReply task = await coordinator.NextTaskAsync(missedRound, cancellationToken, leftQuery).ConfigureAwait(false);
             if (await coordinator.PauseForAsync(BytesOf(task.Training, trainer.Length), cancellationToken).ConfigureAwait(false))
             {
                 await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken).ConfigureAwait(false);
                 continue;
             }
 
+            if (task.Scoring is { } query)
+            {
+                Task answer = scoring?.AnswerAsync(query, cancellationToken) ?? Task.CompletedTask;
+                await coordinator.AttendAsync(answer).ConfigureAwait(false);
+                await answer.ConfigureAwait(false);
+                leftQuery = query.Round;
+                continue;
+            }
+
             if (task.Finished is { } finished)
             {
-                float[]? last = await coordinator.DownloadAsync(finished.Model, trainer.Length, null, cancellationToken)
-                    .ConfigureAwait(false);
+                float[]? last = scoring?.Find(finished.Model)
+                    ?? await coordinator.DownloadAsync(finished.Model, trainer.Length, null, cancellationToken).ConfigureAwait(false);
                 if (last is null) continue;
                 trainer.Finish(last);
+                Settings = [.. finished.Settings];
                 Evaluation? evaluation = isPrivate ? null : await EvaluateAsync(trainer, last, cancellationToken).ConfigureAwait(false);
                 await coordinator.LeaveAsync(evaluation, cancellationToken).ConfigureAwait(false);
                 return accepted;
@@ -274,7 +296,8 @@ public sealed class DeviceClient : IDisposable
         }
 
         CompressionSpec? compression = task.HasModelCompression ? CompressionSpec.Parse(task.ModelCompression) : null;
-        float[]? parameters = await coordinator.DownloadAsync(task.Model, length, compression, cancellationToken).ConfigureAwait(false);
+        float[]? parameters = scoring?.Find(task.Model)
+            ?? await coordinator.DownloadAsync(task.Model, length, compression, cancellationToken).ConfigureAwait(false);
         float[]? correction = task.HasCorrection
             ? await coordinator.DownloadAsync(task.Correction, length, null, cancellationToken).ConfigureAwait(false)
             : [];

@@ -2,10 +2,12 @@ using System.Collections.ObjectModel;
 using System.Diagnostics;
 using System.Net;
 using System.Runtime.CompilerServices;
+using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
 using System.Text;
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Grains;
@@ -209,6 +211,17 @@ public sealed class FederatedServer : IAsyncDisposable
     internal async Task<(List<DeviceStatus> All, int[] Lost)> ListSitesAsync(CancellationToken cancellationToken) => (
         await AskAsync(host.Grains.ListAsync, cancellationToken).ConfigureAwait(false),
         await AskAsync(host.Grains.GetGrain<ISitesGrain>(0).LostAsync, cancellationToken).ConfigureAwait(false));
+
+    /// <summary>Returns the held-out sums after <see cref="RoundsAsync"/>; null if the run asks for none.</summary>
+    internal async Task<HeldOutSums?> ReadHeldOutAsync(CancellationToken cancellationToken)
+    {
+        return host.Watch.Current.Scoring is not { } state ? null : new(
+            state, await ReadAsync(ScoringStage.Calibration).ConfigureAwait(false),
+            await ReadAsync(ScoringStage.Score).ConfigureAwait(false));
+
+        async Task<long[]> ReadAsync(ScoringStage stage) => MemoryMarshal.Cast<byte, long>(
+            await AskAsync(() => store.ReadAsync(ScoringState.SumName(stage)), cancellationToken).ConfigureAwait(false)).ToArray();
+    }
 
     /// <summary>Writes the enrolment token to where the operator finds it.</summary>
     internal static async Task WriteTokenAsync(CoordinatorStore store, IPopulationGrain population)

@@ -176,6 +176,9 @@ public sealed record FederatedServerOptions
     /// <summary>Receives warnings and errors, such as refused updates and database outages. Default: none.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 
+    /// <summary>Has devices choose the best round and score it, from exact sums; null for neither. Called once the model exists.</summary>
+    internal Func<Grains.ScoringPlan>? CreateScoring { get; init; }
+
     /// <summary>Creates the coordinator's side of the column statistics, with this run's protection.</summary>
     internal StatisticsSurvey CreateSurvey(StatisticsPlan plan) => new(plan, CreatePrivacy?.Invoke().NoiseOfStatistics(SecureAggregation));
 

@@ -27,8 +27,8 @@ internal static class AuditCommand
         IReadOnlyList<LedgerEntry> entries = RoundLedger.Verify(path, out string head);
         string summary = Path.Combine(directory, RunFiles.Summary);
         bool hasResult = File.Exists(summary);
-        if (hasResult) CheckSummary(summary, entries);
-        else
+        string? model = hasResult ? CheckSummary(summary, entries) : entries is [.., var end] ? end.Model : null;
+        if (!hasResult)
         {
             NoticeLog.Raise(NoticeCode.UnfinishedRun,
                 $"{summary} does not exist, so the last round and model are not checked: audit the finished run directory");
@@ -44,7 +44,6 @@ internal static class AuditCommand
                 + "Skein that wrote it accounted --privacy updates at half its sensitivity");
         }
 
-        string? model = entries is [.., var end] ? end.Model : null;
         string cost = noiseIsSeeded ? "epsilon not confirmed"
             : privacy is null ? "no differential privacy"
             : $"epsilon {privacy.Epsilon:0.####} at delta {privacy.Delta}, recomputed from their sampling and noise";
@@ -67,8 +66,8 @@ internal static class AuditCommand
             && protection.TryGetProperty("noise_seed", out JsonElement seed) && seed.ValueKind == JsonValueKind.Number;
     }
 
-    // The hash chain cannot show that its end is missing, but the run's result can.
-    private static void CheckSummary(string path, IReadOnlyList<LedgerEntry> entries)
+    // The hash chain cannot show that its end is missing, but the run's result can. Returns the saved model's checksum.
+    private static string? CheckSummary(string path, IReadOnlyList<LedgerEntry> entries)
     {
         using JsonDocument summary = JsonDocument.Parse(File.ReadAllBytes(path));
         int rounds = summary.RootElement.GetProperty("rounds").GetInt32();
@@ -80,10 +79,13 @@ internal static class AuditCommand
 
         LedgerEntry last = entries[^1];
         string? model = summary.RootElement.GetProperty("parameter_checksum").GetString();
-        if (last.Model != model)
+        int saved = summary.RootElement.TryGetProperty("best_round", out JsonElement best) && best.ValueKind == JsonValueKind.Number
+            ? best.GetInt32()
+            : rounds;
+        if ((entries.ElementAtOrDefault(saved - 1)?.Model ?? "none") is var recorded && recorded != model)
         {
             throw new InvalidDataException(
-                $"the run's model is {model}, but the ledger has {last.Model} after round {rounds}: one of them was changed");
+                $"the run's model is {model}, but the ledger has {recorded} after round {saved}: one of them was changed");
         }
 
         if (summary.RootElement.TryGetProperty("epsilon", out JsonElement claimed) && claimed.ValueKind == JsonValueKind.Number
@@ -91,5 +93,7 @@ internal static class AuditCommand
         {
             throw new InvalidDataException($"{path} claims an epsilon of {claimed}, which the ledger does not support");
         }
+
+        return model;
     }
 }

@@ -118,7 +118,8 @@ internal static class ClientCommand
         DeviceResult result = await Usage.Of(() => Read(parsed)).RunAsync(interruption.Token);
         return parsed.Print(result,
             $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
-                + $"{result.ParameterChecksum[..12]}, saved in {result.ModelDirectory}");
+                + $"{result.ParameterChecksum[..12]}, saved in {result.ModelDirectory}"
+                + (result.ComparisonText is { } table ? $"\n{table}" : ""));
     }
 
     // The same device for the same coordinator, and another one for each part of the data.

@@ -20,7 +20,7 @@ internal enum NoticeCode
     // Warnings about the model or its metrics.
     TargetLeakage, GroupLeakage, TimeLeakage, DuplicateLeakage, AlreadyTrained, FewHeldOut, RareClass, SuspectLabels, UnknownLabels,
     MissingLabels, TargetRange, ImageRange, SmallObjects, Truncated, UnusedContent, Tokenization, TimeLimit, WorseThanBaseline,
-    WorseThanInitial, WorkloadWarning, AssumedThreshold, LowMemory, MissingLibrary,
+    WorseThanInitial, WorkloadWarning, AssumedThreshold, LowMemory, MissingLibrary, WorseRound,
 
     // Warnings about the running job.
     SharedGpu, Storage, Checkpoint, NothingToResume, ChangedSettings, ResumedStudy, WorkerLost, NoProgress, SkippedRound, RuntimeEvent,
@@ -28,5 +28,5 @@ internal enum NoticeCode
 
     // Warnings that follow from the settings alone.
     UnusedOption, PersonalModels, SlowSecureSum, SeededNoise, ExactSampleCount, OutsideGuarantee, LargeDelta, LargeNoise, BudgetSpent,
-    UnfinishedRun, UnderstatedEpsilon,
+    UnfinishedRun, UnderstatedEpsilon, WithheldScore,
 }

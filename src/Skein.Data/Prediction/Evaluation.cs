@@ -3,9 +3,11 @@ namespace Skein.Data.Prediction;
 /// <summary>Compares predictions with the truth, batch by batch and in bounded memory. Not thread-safe.</summary>
 public sealed class Evaluation
 {
+    /// <summary>The fewest positive rows for <see cref="TuneThreshold"/>.</summary>
+    internal const int RowsToTuneThreshold = 10;
+
     private const int CurvePoints = 100;
     private const double RareClassShare = 0.2, WorthwhileF1Gain = 0.1;
-    private const int RowsToTuneThreshold = 10;
 
     private readonly Dictionary<(int Actual, int Predicted), long> confusion = [];
     private readonly Dictionary<int, ScoreCurve> curves;
@@ -126,6 +128,21 @@ public sealed class Evaluation
     /// <summary>Returns whether <see cref="TuneThreshold"/> may change a target.</summary>
     internal static bool HasRareClass(Target target) => target.Shares.Count == 2 && target.Shares[target.PositiveClass] < RareClassShare;
 
+    /// <summary>Returns a regression's evaluation from sums of its errors, its baseline's, and the target's squared deviations.</summary>
+    internal static Evaluation OfErrors(
+        Target target, long rows, double spread, (double Squares, double Absolutes) model, (double Squares, double Absolutes) naive) =>
+        new(target) { Rows = rows, residuals = Residuals.Of(rows, spread, model), baselineResiduals = Residuals.Of(rows, spread, naive) };
+
+    /// <summary>Adds rows that were counted elsewhere. Their probabilities go to <see cref="AddScores"/>.</summary>
+    internal void AddDecisions(int actual, int predicted, long rows)
+    {
+        Rows += rows;
+        confusion[(actual, predicted)] = confusion.GetValueOrDefault((actual, predicted)) + rows;
+    }
+
+    /// <summary>Adds rows to the curves of a class that has any.</summary>
+    internal void AddScores(int label, float probability, bool isOfClass, long rows) => curves[label].Add(probability, isOfClass, rows);
+
     /// <summary>Adds the rows of the other processes, all of which call it.</summary>
     internal void Merge(ReadingGroup peers)
     {
@@ -155,9 +172,7 @@ public sealed class Evaluation
 
     private void AddClass(ReadOnlySpan<float> probabilities, int actual, long rows)
     {
-        Rows += rows;
-        (int, int) cell = (actual, Target.Decide(probabilities));
-        confusion[cell] = confusion.GetValueOrDefault(cell) + rows;
+        AddDecisions(actual, Target.Decide(probabilities), rows);
         foreach ((int label, ScoreCurve curve) in curves) curve.Add(probabilities[label], label == actual, rows);
     }
 
@@ -172,6 +187,9 @@ public sealed class Evaluation
     {
         private long count;
         private double squares, absolutes, mean, spread;
+
+        public static Residuals Of(long rows, double spread, (double Squares, double Absolutes) errors) =>
+            new() { count = rows, spread = spread, squares = errors.Squares, absolutes = errors.Absolutes };
 
         // Chan, Golub and LeVeque 1979.
         public static Residuals Merge(Residuals a, Residuals b) => a.count == 0 ? b : new()

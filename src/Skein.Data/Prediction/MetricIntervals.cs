@@ -50,21 +50,34 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
     {
         int[] present = [.. kept.Select(static row => row.Block).Distinct().Order()];
         Dictionary<string, double>[] without = target.IsClassification ? ClassMetrics(present) : NumberMetrics(present);
-        double quantile = StudentQuantile(present.Length - 1);
         int units = dependent is null || present.Length == RowKeys.UnitBlocks ? kept.Count * interval : present.Length;
+        return Around(metrics, without, units, target.IsClassification ? RarestClass() : 0, dependent is null ? interval : 1);
+    }
+
+    /// <summary>Returns the intervals of an <see cref="Evaluation"/>'s metrics.</summary>
+    /// <param name="metrics">The metrics of all rows.</param>
+    /// <param name="without">The metrics without each block in turn.</param>
+    /// <param name="units">The number of independent rows or groups.</param>
+    /// <param name="rarest">The number of rows of the rarest class.</param>
+    /// <param name="sampling">The blocks hold one in so many independent rows.</param>
+    public static OrderedDictionary<string, double[]> Around(
+        IReadOnlyDictionary<string, double> metrics, IReadOnlyList<IReadOnlyDictionary<string, double>> without, double units,
+        double rarest, int sampling = 1)
+    {
+        double quantile = StudentQuantile(without.Count - 1);
         var intervals = new OrderedDictionary<string, double[]>();
         foreach ((string name, double value) in metrics)
         {
             double[] values = [.. without.Select(one => one.GetValueOrDefault(name, double.NaN)).Where(double.IsFinite)];
-            double variance = VarianceOf(values) / (dependent is null ? interval : 1);
+            double variance = VarianceOf(values) / sampling;
             double margin = quantile * Math.Sqrt(variance), spread = value * (1 - value);
             intervals[name] = name switch
             {
                 "rmse" or "mae" => Scaled(value, margin),
                 "r2" => [.. Enumerable.Reverse(Scaled(1 - value, margin)).Select(static error => 1 - error)],
                 // Without any error, or with all rows of a class in one block, only the number of rows tells the uncertainty.
-                _ when variance < 1e-18 || spread < 1e-12 || values.Length < present.Length =>
-                    Wilson(value, name == "accuracy" ? units : Math.Min(units, RarestClass()), Normal),
+                _ when variance < 1e-18 || spread < 1e-12 || values.Length < without.Count =>
+                    Wilson(value, name == "accuracy" ? units : Math.Min(units, rarest), Normal),
                 "accuracy" or "f1" => Wilson(value, spread / variance, quantile),
                 _ => [.. Scaled(value / (1 - value), margin / Math.Pow(1 - value, 2)).Select(static odds => odds / (1 + odds))],
             };

@@ -39,8 +39,8 @@ public static class MetricTable
         string Cell(string text) => intervals is null ? "" : $"  {text,20}";
 
         string Old(string text) => initial is null ? "" : $"  {text,10}";
-
-        static string Text(double value) => value.ToString(
-            Math.Abs(value) switch { >= 1e9 or (> 0 and < 1e-4) => "0.00e0", >= 1000 => "0", _ => "0.0000" }, CultureInfo.InvariantCulture);
     }
+
+    internal static string Text(double value) => value.ToString(
+        Math.Abs(value) switch { >= 1e9 or (> 0 and < 1e-4) => "0.00e0", >= 1000 => "0", _ => "0.0000" }, CultureInfo.InvariantCulture);
 }

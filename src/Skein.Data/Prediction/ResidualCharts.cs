@@ -11,10 +11,13 @@ public sealed record ResidualCharts(IReadOnlyList<ResidualGroup> ByPrediction, d
     private const int MostRows = 10_000, MostGroups = 20, FewestGroupRows = 20, Bins = 21;
 
     /// <summary>Returns the charts of an evaluation; null for classes, or if it has kept no rows.</summary>
-    internal static ResidualCharts? Of(Evaluation evaluation)
+    internal static ResidualCharts? Of(Evaluation evaluation) =>
+        evaluation is { Target.IsClassification: false, Intervals: { } kept } ? Of(kept.Residuals) : null;
+
+    /// <summary>Returns the charts of some rows; null if there are none.</summary>
+    internal static ResidualCharts? Of(IEnumerable<(float Predicted, double Residual)> all)
     {
-        if (evaluation is not { Target.IsClassification: false, Intervals: { } kept }) return null;
-        (float Predicted, double Residual)[] rows = [.. kept.Residuals.Where(static row => float.IsFinite(row.Predicted))];
+        (float Predicted, double Residual)[] rows = [.. all.Where(static row => float.IsFinite(row.Predicted))];
         if (rows.Length > MostRows) new SplitMix64(0, 0).Shuffle(rows.AsSpan());
         rows = [.. rows.Take(MostRows).OrderBy(static row => row.Predicted)];
         if (rows.Length == 0) return null;

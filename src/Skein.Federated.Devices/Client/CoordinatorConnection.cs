@@ -76,9 +76,11 @@ internal sealed class CoordinatorConnection : IDisposable
     /// <summary>Starts this process's session, which ends any other with the same identity.</summary>
     /// <exception cref="FederatedException">The coordinator's model differs; the message names the tensor.</exception>
     public async Task JoinAsync(
-        ModelSignature model, bool hasOwnData, CancellationToken cancellationToken, OptimizerSupport optimizers = default)
+        ModelSignature model, bool hasOwnData, CancellationToken cancellationToken, OptimizerSupport optimizers = default,
+        bool scores = false)
     {
         var request = new JoinRequest { Model = model.Digest, HasOwnData = hasOwnData, Optimizers = (Optimizers)optimizers };
+        (request.Scores, request.FewestInSum) = (scores, options.Policy.MinimumSumClients ?? 0);
         request.Regularizes = optimizers != OptimizerSupport.SgdOnly;
         if (options.Name is { } name) request.Name = name;
         try
@@ -178,9 +180,10 @@ internal sealed class CoordinatorConnection : IDisposable
     /// <summary>Waits for something to do.</summary>
     /// <param name="left">A round that goes on without this device; 0 for none.</param>
     /// <param name="cancellationToken">Gives up.</param>
-    public async Task<TaskReply> NextTaskAsync(int left, CancellationToken cancellationToken)
+    /// <param name="leftQuery">The query about held-out rows that it has answered or left; 0 for none.</param>
+    public async Task<TaskReply> NextTaskAsync(int left, CancellationToken cancellationToken, int leftQuery = 0)
     {
-        var request = new NextTaskRequest { LeftRound = left };
+        var request = new NextTaskRequest { LeftRound = left, LeftQuery = leftQuery };
         while (true)
         {
             TaskReply reply = await AskAsync(calls.NextTaskAsync, request, cancellationToken).ConfigureAwait(false);

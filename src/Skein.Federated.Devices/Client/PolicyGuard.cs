@@ -179,7 +179,7 @@ internal sealed partial class PolicyGuard
     private static string Name(PrivacyScope scope) => JsonSerializer.Serialize(scope, AccountJson.Default.PrivacyScope);
 
     private static FederatedException Refusal(TrainingTask task, string reason) =>
-        new($"this device's policy refuses {(task.Round < 0 ? "the column statistics" : $"round {task.Round}")}: {reason}");
+        new($"this device's policy refuses {(task.Round < 0 ? "the statistics of its rows" : $"round {task.Round}")}: {reason}");
 
     /// <summary>The content of <c>privacy.json</c>.</summary>
     private sealed record Account(DevicePolicy Policy, Release[] Spent);

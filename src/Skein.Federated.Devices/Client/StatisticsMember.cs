@@ -1,5 +1,3 @@
-using System.Runtime.InteropServices;
-using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 using Skein.Federated.Statistics;
@@ -20,7 +18,8 @@ internal sealed class StatisticsMember(
             StatisticsQuery query = StatisticsQuery.Parse(reply.Task.Query.Span);
             TrainingTask round = AsRound(reply.Task, query);
             policy.Approve(round);
-            Task work = AnswerAsync(round, query, cancellationToken);
+            Task work = SumMember.AnswerAsync(
+                coordinator, round, state.Identity, options, members => Compute(round.Model, query, members), cancellationToken);
             await coordinator.AttendAsync(work).ConfigureAwait(false);
             await work.ConfigureAwait(false);
             left = round.Round;
@@ -52,41 +51,6 @@ internal sealed class StatisticsMember(
             Length = query.Length,
             Protection = protection,
         };
-    }
-
-    private async Task AnswerAsync(TrainingTask round, StatisticsQuery query, CancellationToken cancellationToken)
-    {
-        if (round.Protection.Sum is null)
-        {
-            byte[] answer = MemoryMarshal.AsBytes(Compute(round.Model, query, members: 1).AsSpan()).ToArray();
-            await coordinator.AnswerAsync(round.Round, answer, cancellationToken).ConfigureAwait(false);
-            return;
-        }
-
-        var sum = new SumMember(coordinator, round, state.Identity, options.Members);
-        bool isReading = false;
-        try
-        {
-            if (await sum.HideAsync(Read, cancellationToken).ConfigureAwait(false) is { } masked
-                && await coordinator.AnswerAsync(round.Round, masked, cancellationToken).ConfigureAwait(false))
-            {
-                await sum.RevealAsync(cancellationToken).ConfigureAwait(false);
-            }
-        }
-        catch (Exception error) when (!isReading && error is InvalidOperationException or InvalidDataException)
-        {
-            // The coordinator has at most the masked vector, which reveals nothing.
-            options.Logger.LogWarning("the column statistics continue without this client: {Reason}", error.Message);
-        }
-
-        // A fault in the device's own data would recur in every repetition of the query, so it must stop the device.
-        long[] Read(int members)
-        {
-            isReading = true;
-            long[] answer = Compute(round.Model, query, members);
-            isReading = false;
-            return answer;
-        }
     }
 
     /// <summary>Returns the answer with its noise, followed by a 1 that counts the device.</summary>

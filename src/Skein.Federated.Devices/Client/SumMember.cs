@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using Google.Protobuf;
+using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
 
@@ -39,6 +40,44 @@ internal sealed class SumMember
     /// <summary>Returns the signing key of each member.</summary>
     public static Dictionary<int, ReadOnlyMemory<byte>> MembersOf(SecureSum sum) =>
         sum.Members.DistinctBy(static one => one.Client).ToDictionary(static one => one.Client, static one => one.Content.Memory);
+
+    /// <summary>Sends the answer to a query, in a secure sum if it has one. The answer may depend on the number of members.</summary>
+    public static async Task AnswerAsync(
+        CoordinatorConnection coordinator, TrainingTask round, DeviceIdentity identity, FederatedClientOptions options,
+        Func<int, long[]> compute, CancellationToken cancellationToken)
+    {
+        if (round.Protection.Sum is null)
+        {
+            byte[] answer = MemoryMarshal.AsBytes(compute(1).AsSpan()).ToArray();
+            await coordinator.AnswerAsync(round.Round, answer, cancellationToken).ConfigureAwait(false);
+            return;
+        }
+
+        var sum = new SumMember(coordinator, round, identity, options.Members);
+        bool isReading = false;
+        try
+        {
+            if (await sum.HideAsync(Read, cancellationToken).ConfigureAwait(false) is { } masked
+                && await coordinator.AnswerAsync(round.Round, masked, cancellationToken).ConfigureAwait(false))
+            {
+                await sum.RevealAsync(cancellationToken).ConfigureAwait(false);
+            }
+        }
+        catch (Exception error) when (!isReading && error is InvalidOperationException or InvalidDataException)
+        {
+            // The coordinator has at most the masked vector, which reveals nothing.
+            options.Logger.LogWarning("a sum over the devices' rows continues without this client: {Reason}", error.Message);
+        }
+
+        // A fault in the device's own data would recur in every repetition of the query, so it must stop the device.
+        long[] Read(int members)
+        {
+            isReading = true;
+            long[] answer = compute(members);
+            isReading = false;
+            return answer;
+        }
+    }
 
     /// <summary>Agrees on masks with the others, and hides numbers by them.</summary>
     /// <param name="numbers">Returns the numbers, of how many clients there are in the sum.</param>

@@ -72,7 +72,8 @@ internal sealed class DeviceSessions(
             model.HasSeenOwnData = true;
         }
 
-        await grains.GetGrain<IDeviceGrain>(client).BeginSessionAsync(session, request.HasName ? request.Name : null).ConfigureAwait(false);
+        await grains.GetGrain<IDeviceGrain>(client)
+            .BeginSessionAsync(session, request.HasName ? request.Name : null, request.Scores, request.FewestInSum).ConfigureAwait(false);
         delivery.Join(client, ConnectionOf(context));
         return new JoinReply();
     }

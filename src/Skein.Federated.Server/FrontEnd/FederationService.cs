@@ -107,7 +107,14 @@ internal sealed class FederationService(
             {
                 if (view.IsFinished)
                 {
-                    return new TaskReply { Finished = new Finished { Model = view.Model } };
+                    return new TaskReply { Finished = new Finished { Model = view.Model, Settings = { view.Scoring?.Settings ?? [] } } };
+                }
+
+                if (view.Scoring is { Open: { } query } scoring && query.Round.Number != request.LeftQuery
+                    && Array.BinarySearch(query.Round.Clients, client) >= 0
+                    && await grains.GetGrain<IDeviceGrain>(client).DescribeAsync().ConfigureAwait(false) is { Scores: true })
+                {
+                    return new TaskReply { Scoring = TaskOf(scoring, query) };
                 }
 
                 if (view.Open is { } round && round.Number != request.LeftRound
@@ -220,6 +227,17 @@ internal sealed class FederationService(
             throw;
         }
     }
+
+    private ScoringTask TaskOf(ScoringState scoring, ScoringQuery query) => new()
+    {
+        Round = query.Round.Number,
+        Stage = query.Stage,
+        Best = scoring.Model,
+        Latest = query.Round.Model,
+        Length = query.Length,
+        Settings = { scoring.Settings },
+        Sum = SumExchange.Describe(query.Round, options),
+    };
 
     private TrainingTask TaskOf(OpenRound round, int place)
     {

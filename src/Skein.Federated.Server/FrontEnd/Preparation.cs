@@ -76,7 +76,8 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
         if (!await parts.MoveNext(cancellationToken).ConfigureAwait(false)) throw UpdateReceiver.Refusal("the answer is empty");
         int round = parts.Current.Round;
         var late = new UpdateReply { Outcome = UpdateReply.Types.Outcome.Late };
-        if (await Statistics.ExpectedBytesAsync(client, round).ConfigureAwait(false) is not { } expected) return late;
+        IRoundsGrain rounds = model.CurrentGrain(grains);
+        if (await rounds.ExpectedBytesAsync(client, round).ConfigureAwait(false) is not { } expected) return late;
         using var answer = new MemoryStream();
         do
         {
@@ -87,9 +88,9 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
         while (await parts.MoveNext(cancellationToken).ConfigureAwait(false));
         if (answer.Length < expected) throw UpdateReceiver.Refusal($"the answer has {answer.Length} bytes, but the query needs {expected}");
 
-        string name = StatisticsGrain.AnswerName(client, round);
+        string name = RoundsGrain.AnswerName(client, round);
         await store.WriteAsync(name, answer.GetBuffer().AsMemory(0, expected)).ConfigureAwait(false);
-        if (await Statistics.ArriveAsync(client, round).ConfigureAwait(false))
+        if (await rounds.AnswerAsync(client, round).ConfigureAwait(false))
         {
             return new() { Outcome = UpdateReply.Types.Outcome.Accepted };
         }

@@ -48,7 +48,7 @@ internal sealed class Aggregation(
     {
         foreach ((int client, DeviceUpdate update) in arrived.ToArray()) await store.DeleteAsync(update.NameFor(client));
         HashSet<string?> old = [before.ModelBefore, round.Model, .. round.Corrections];
-        old.ExceptWith([null, after.Model, after.ModelBefore]);
+        old.ExceptWith([null, after.Model, after.ModelBefore, after.Scoring?.Model]);
         foreach (string? hash in old) await store.DeleteAsync(CoordinatorStore.VectorName(hash!));
         if (before.Memory is { } memory && memory != after.Memory) await store.DeleteAsync(memory);
         if (round.Sum is not null) await SumExchange.ForgetAsync(round.Number, store);

@@ -19,7 +19,9 @@ internal interface IDeviceGrain : IGrainWithIntegerKey
     /// <summary>Makes this session the device's only one.</summary>
     /// <param name="session">The session's ID.</param>
     /// <param name="name">The device's new name; null to keep it.</param>
-    Task BeginSessionAsync(string session, string? name);
+    /// <param name="scores">See <see cref="DeviceRecord.Scores"/>.</param>
+    /// <param name="fewestInSum">See <see cref="DeviceRecord.FewestInSum"/>.</param>
+    Task BeginSessionAsync(string session, string? name, bool scores = false, int fewestInSum = 0);
 
     /// <summary>Notes that the device's process has ended, with the final model or with an error.</summary>
     Task EndSessionAsync();
@@ -105,6 +107,12 @@ internal sealed record DeviceRecord
     /// <summary>The session of the process that joined last; null before the first, and after it has ended.</summary>
     public string? Session { get; init; }
 
+    /// <summary>Whether that process answers queries about its held-out rows.</summary>
+    public bool Scores { get; init; }
+
+    /// <summary>The fewest members of a secure sum that its policy accepts.</summary>
+    public int FewestInSum { get; init; }
+
     /// <summary>Returns the update that the device delivered or began in that round; null if there is none.</summary>
     public DeviceUpdate? UpdateOf(int round) => Update is { } update && (update.Round == round || update.Begun == round) ? update : null;
 
@@ -160,8 +168,8 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
         : session is not null && stored.State.Session is { } current && current != session ? Credentials.Superseded
         : Credentials.Valid);
 
-    public Task BeginSessionAsync(string session, string? name) =>
-        stored.ReplaceAsync(stored.State with { Session = session, Name = name ?? stored.State.Name });
+    public Task BeginSessionAsync(string session, string? name, bool scores, int fewestInSum) => stored.ReplaceAsync(
+        stored.State with { Session = session, Name = name ?? stored.State.Name, Scores = scores, FewestInSum = fewestInSum });
 
     public Task EndSessionAsync() =>
         stored.State.Session is null ? Task.CompletedTask : stored.ReplaceAsync(stored.State with { Session = null });

@@ -23,6 +23,12 @@ internal interface IRoundsGrain : IGrainWithIntegerKey
     /// <summary>Takes a client's message of the open round's secure sum, and waits briefly for the other clients' messages.</summary>
     /// <returns>A serialized <c>SumReply</c>.</returns>
     Task<byte[]> ExchangeAsync(int client, int round, int step, byte[] message);
+
+    /// <summary>Returns the size in bytes of the answer that the round expects from this client; null if it expects none.</summary>
+    Task<int?> ExpectedBytesAsync(int client, int round);
+
+    /// <summary>Counts an answer that is stored already. Returns false if its round is over.</summary>
+    Task<bool> AnswerAsync(int client, int round);
 }
 
 /// <summary>Computes the column statistics that precede the first round, one query at a time.</summary>
@@ -34,12 +40,6 @@ internal interface IStatisticsGrain : IRoundsGrain
     /// <summary>Checks a client in, and waits briefly for a query that it has not answered or left.</summary>
     /// <returns>A serialized <c>StatisticsTask</c>; null if there is none.</returns>
     Task<byte[]?> NextAsync(int client, int left, Guid visit);
-
-    /// <summary>Returns the size in bytes of the answer that the round expects from this client; null if it expects none.</summary>
-    Task<int?> ExpectedBytesAsync(int client, int round);
-
-    /// <summary>Counts an answer that is stored already. Returns false if its round is over.</summary>
-    Task<bool> ArriveAsync(int client, int round);
 }
 
 /// <summary>The stored progress of the column statistics. The sums themselves are separate values in the store.</summary>

@@ -56,11 +56,15 @@ internal enum Arrival
 
 /// <summary>The progress of the training.</summary>
 /// <param name="Version">Grows with each change.</param>
-/// <param name="Model">The hash of the global model.</param>
+/// <param name="Model">The hash of the global model; once finished, of the one that all parties save.</param>
 /// <param name="Open">The round that waits for updates; null between rounds.</param>
 /// <param name="Rounds">How many are over.</param>
 /// <param name="IsFinished">Whether there will be no more.</param>
-internal sealed record TrainingView(long Version, string Model, OpenRound? Open, int Rounds, bool IsFinished);
+internal sealed record TrainingView(long Version, string Model, OpenRound? Open, int Rounds, bool IsFinished)
+{
+    /// <inheritdoc cref="TrainingState.Scoring"/>
+    public ScoringState? Scoring { get; init; }
+}
 
 /// <summary>A round that waits for updates.</summary>
 internal sealed record OpenRound
@@ -142,4 +146,7 @@ internal sealed record TrainingState
     public double? Budget { get; init; }
 
     public RoundRecord[] Rounds { get; init; } = [];
+
+    /// <summary>Null if the run began without queries about held-out rows. It then keeps its last round.</summary>
+    public ScoringState? Scoring { get; init; }
 }

@@ -6,7 +6,7 @@ using Skein.Core;
 namespace Skein.Federated.Server.Grains;
 
 /// <summary>Runs rounds of training or of statistics in the background, and tracks the devices that take part.</summary>
-internal abstract class RoundsGrain(TimeSpan roundTime, ILogger logger, CancellationToken stopping) : Grain, IDisposable
+internal abstract partial class RoundsGrain(TimeSpan roundTime, ILogger logger, CancellationToken stopping) : Grain, IDisposable
 {
     // Below the time after which a call counts as lost.
     public static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(10);
@@ -34,8 +34,10 @@ internal abstract class RoundsGrain(TimeSpan roundTime, ILogger logger, Cancella
         return Task.CompletedTask;
     }
 
-    public virtual Task RemoveAsync(int client, bool isRevoked)
+    public Task RemoveAsync(int client, bool isRevoked)
     {
+        // Unlike a round of training, a query loses little if it fails.
+        if (Query is not null) deadline.Abandon(client);
         attendance.Remove(client, isRevoked);
         deadline.Remove(client, isRevoked);
         arrival.Set();

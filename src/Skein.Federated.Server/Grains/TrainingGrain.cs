@@ -13,7 +13,7 @@ namespace Skein.Federated.Server.Grains;
 /// open round, its members, and the updates that their devices' grains have kept.
 /// </remarks>
 [Reentrant]
-internal sealed class TrainingGrain(
+internal sealed partial class TrainingGrain(
     [PersistentState("training")] IPersistentState<TrainingState> stored, CoordinatorStore store, RoundPlanning planning,
     Aggregation aggregation, ModelSlot model, FederatedServerOptions options, IHostApplicationLifetime host)
     : RoundsGrain(options.RoundTime, options.Logger, host.ApplicationStopping), ITrainingGrain
@@ -35,13 +35,16 @@ internal sealed class TrainingGrain(
     private bool isClosing;
     private int late;
 
-    protected override OpenRound? Open => state.Open;
+    protected override OpenRound? Open => state.Open ?? Query?.Round;
 
-    private bool IsFinished => state.Rounds.Length >= options.Rounds || state.IsSpent;
+    private bool IsTrained => state.Rounds.Length >= options.Rounds || state.IsSpent || state.Scoring?.Best.Stops(options.Rounds) == true;
+
+    private bool IsFinished => IsTrained && DueStage is null;
 
     private TrainingView View => new(
-        (2L * state.Rounds.Length) + (state.Open is null && !state.IsSpent ? 0 : 1), state.Model,
-        state.Open, state.Rounds.Length, IsFinished);
+        (2L * (state.Rounds.Length + (state.Scoring?.Queries ?? 0))) + (Open is null && !state.IsSpent ? 0 : 1),
+        (IsFinished ? state.Scoring?.Model : null) ?? state.Model, state.Open, state.Rounds.Length, IsFinished)
+    { Scoring = state.Scoring };
 
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {
@@ -58,7 +61,8 @@ internal sealed class TrainingGrain(
         if (!stored.RecordExists)
         {
             (TrainingOrigin origin, string first) = (model.Value.Origin, await store.WriteVectorAsync(aggregation.FirstModel));
-            await ReplaceAsync(new TrainingState { Origin = origin.Text, Model = first, Budget = origin.Budget });
+            ScoringState? scoring = options.CreateScoring is null ? null : new(first);
+            await ReplaceAsync(new TrainingState { Origin = origin.Text, Model = first, Budget = origin.Budget, Scoring = scoring });
             await GoOnAsync();
         }
 
@@ -185,7 +189,8 @@ internal sealed class TrainingGrain(
             deadline.Extend();
         }
 
-        rounds = RunRoundsAsync(() => IsFinished, RunRoundAsync);
+        await ResumeQueryAsync(store);
+        rounds = RunRoundsAsync(() => IsFinished, () => state.Open is null && DueStage is { } due ? RunQueryAsync(due) : RunRoundAsync());
     }
 
     private async Task RunRoundAsync()

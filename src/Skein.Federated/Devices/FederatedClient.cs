@@ -80,6 +80,15 @@ public sealed class FederatedClient : IDisposable
     /// <summary>The indices into <see cref="TestData"/> to use, for experiments. Null: all.</summary>
     public IReadOnlyList<int>? TestSamples { get; init; }
 
+    /// <summary>The rows on which it helps to choose the best round, if it has <see cref="CountHeldOut"/>.</summary>
+    internal Dataset<(Tensor Features, Tensor Labels)>? ValidationData { get; init; }
+
+    /// <summary>Implements <see cref="IHeldOutScorer.CountAsync"/> for <see cref="Model"/>; null if the device answers no query.</summary>
+    internal Func<double[]?, long[]>? CountHeldOut { get; init; }
+
+    /// <inheritdoc cref="DeviceClient.Settings"/>
+    internal double[] Settings => device?.Settings ?? [];
+
     /// <summary>
     /// Takes part in federated training, training locally whenever selected, until the coordinator's last round has ended.
     /// </summary>
@@ -91,8 +100,6 @@ public sealed class FederatedClient : IDisposable
     public async Task<int> RunAsync(CancellationToken cancellationToken = default)
     {
         await thread.RunAsync(1, (_, _) => CheckData(), cancellationToken).ConfigureAwait(false);
-        using var running = new DeviceClient(options);
-        device = running;
         var trainer = new TorchTrainer(global, thread, data, samples)
         {
             Signature = ModuleSignature.Of(Model),
@@ -100,7 +107,11 @@ public sealed class FederatedClient : IDisposable
             TestData = TestData,
             TestSamples = TestSamples,
             FinalMetrics = FinalMetrics is null ? null : () => FinalMetrics(Model),
+            ValidationData = ValidationData,
+            CountHeldOut = CountHeldOut,
         };
+        using var running = new DeviceClient(options) { Scorer = CountHeldOut is null ? null : trainer };
+        device = running;
         return await running.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
     }
 

@@ -5,7 +5,8 @@ namespace Skein.Federated.Devices;
 
 /// <summary>Trains a device's TorchSharp model on a worker thread. It owns none of its arguments.</summary>
 internal sealed class TorchTrainer(
-    ClientModel global, WorkerThreads thread, Dataset<(Tensor Features, Tensor Labels)> data, IReadOnlyList<int> samples) : ILocalTrainer
+    ClientModel global, WorkerThreads thread, Dataset<(Tensor Features, Tensor Labels)> data, IReadOnlyList<int> samples)
+    : ILocalTrainer, IHeldOutScorer
 {
     private bool isFinished;
 
@@ -18,6 +19,10 @@ internal sealed class TorchTrainer(
     public required IReadOnlyList<int>? TestSamples { get; init; }
 
     public Func<IReadOnlyDictionary<string, double>>? FinalMetrics { get; init; }
+
+    public Dataset<(Tensor Features, Tensor Labels)>? ValidationData { get; init; }
+
+    public Func<double[]?, long[]>? CountHeldOut { get; init; }
 
     public int Length => global.Length;
 
@@ -49,6 +54,20 @@ internal sealed class TorchTrainer(
             {
                 Metrics = isFinished ? FinalMetrics?.Invoke() : null,
             };
+        },
+        cancellationToken);
+
+    public Task<(double Loss, long Rows)> ValidateAsync(float[] parameters, CancellationToken cancellationToken) => RunAsync(
+        model => ValidationData is not { Count: > 0 } rows
+            ? (0.0, 0L)
+            : (model.Measure(parameters, rows, [.. Enumerable.Range(0, rows.Count).Select(static row => (long)row)]).Loss, rows.Count),
+        cancellationToken);
+
+    public Task<long[]> CountAsync(float[] parameters, double[]? settings, CancellationToken cancellationToken) => RunAsync(
+        model =>
+        {
+            model.Write(parameters);
+            return CountHeldOut!(settings);
         },
         cancellationToken);
 

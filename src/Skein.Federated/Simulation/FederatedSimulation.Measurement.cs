@@ -76,6 +76,21 @@ public sealed partial class FederatedSimulation
         return ClientEvaluation.Of([.. reports]) is { } all ? all with { Loss = null } : null;
     }
 
+    /// <summary>Returns the global model's mean loss, without recording it as a test result.</summary>
+    internal async Task<double> ValidateAsync(InMemoryDataset rows, CancellationToken cancellationToken) =>
+        (await JudgeAsync(rows, cancellationToken).ConfigureAwait(false)).Loss / rows.Count;
+
+    /// <summary>Returns a copy of the global parameters.</summary>
+    internal float[] Snapshot() => [.. parameters];
+
+    /// <summary>Returns to a <see cref="Snapshot"/> after the last round. The strategy's state is not restored.</summary>
+    internal void Restore(float[] snapshot)
+    {
+        snapshot.CopyTo(parameters, 0);
+        global.Write(parameters);
+        judged = default;
+    }
+
     private static IEnumerable<int> Spread(int count, int most) =>
         Enumerable.Range(0, Math.Min(count, most)).Select(index => (int)((long)index * count / Math.Min(count, most)));
 

@@ -3,7 +3,9 @@ using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
+using Skein.Federated.Server.Grains;
 using Skein.Federated.Statistics;
+using Skein.Training;
 using Skein.Workloads;
 using static TorchSharp.torch;
 
@@ -15,9 +17,20 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
     private WorkloadData? data;
     private ModelDescription? agreed;
 
+    private PooledScoring Scoring => field ??= new((SchemaTask)task, agreed!);
+
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
         if (job.CreateTrainingPackage is not null && task.SuitsEdgeDevices) options = options with { CreateTrainingPackage = Package };
+        if (task is SchemaTask own && job.Privacy.Scope is null)
+        {
+            options = options with
+            {
+                CreateScoring = () =>
+                    new(Scoring.CalibrationLength, Scoring.Calibrate, Scoring.ScoreLength) { ChoosesRound = own.ChoosesRound },
+            };
+        }
+
         data = await task.LoadPublicAsync(cancellationToken);
         if (data is not null) options = options with { TestData = data.Test, SkipsTestDataForOwnData = true };
         try
@@ -54,35 +67,45 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
         }
 
         RoundPrivacy? privacy = rounds[^1].Round.Privacy;
-        if (rounds.Count < job.Rounds)
+        if (privacy is not null && rounds.Count < job.Rounds)
         {
             NoticeLog.Raise(NoticeCode.BudgetSpent,
-                $"epsilon {privacy!.Epsilon:0.####} is spent after {rounds.Count} rounds, and another would exceed the budget: the "
+                $"epsilon {privacy.Epsilon:0.####} is spent after {rounds.Count} rounds, and another would exceed the budget: the "
                 + "training ends here");
         }
 
         server.Model.eval();
-        ModelDescription description = task.Describe(agreed, data, server.DevicesHaveOwnData, privacy is not null);
-        if (task.Calibration is { } calibration)
-        {
-            var sums = server.ClientEvaluations.Values.Select(static report => report.Metrics);
-            description = calibration.Apply(description, privacy is null ? sums : [], false);
-        }
-
+        HeldOutSums? heldOut = await server.ReadHeldOutAsync(cancellationToken);
+        int? best = heldOut?.State.Best.Chosen(rounds.Count);
+        EvaluationReport?[] evaluations = DeviceResults.EvaluationsOf(server, rounds);
+        // The devices' last report is about the saved model.
+        if (best < rounds.Count) (evaluations[best.Value - 1], evaluations[^1]) = (evaluations[^1] ?? evaluations[best.Value - 1], null);
+        ModelDescription description = Describe(server, heldOut, privacy is not null);
         TrainSummary summary = FederatedSummary.Of(
             task.Name, task.Model, job.Strategy, job.Seed, options.Local, server.Model, [.. rounds.Select(static record => record.Round)],
-            DeviceResults.EvaluationsOf(server, rounds), clock.Elapsed, directory.FullPath) with
+            evaluations, clock.Elapsed, directory.FullPath) with
         {
             // Under differential privacy, the number of clients that were sampled is not public.
             Clients = privacy is null
                 ? Math.Max(options.Clients, rounds.SelectMany(static record => record.Round.Members).Distinct().Count())
                 : options.Clients,
+            BestRound = best,
+            TestLoss = evaluations[(best ?? rounds.Count) - 1]?.Loss ?? double.NaN,
+            TestAccuracy = evaluations[(best ?? rounds.Count) - 1]?.Accuracy,
             Epsilon = privacy?.Epsilon,
             Delta = privacy?.Delta,
             NoiseMultiplier = privacy?.NoiseMultiplier,
             Task = description.Task,
             ModelDirectory = results.WriteModel(description, server.Model),
         };
+        if (task is SchemaTask { ChoosesRound: true })
+        {
+            summary = summary with { DecisionThreshold = description.ReadTarget().Threshold };
+            if (privacy is null) summary = AddScore(summary, heldOut, rounds);
+            else RoundNotices.Private(hasPublicTestData: false);
+        }
+
+        if (server.DevicesHaveOwnData && task.Calibration is null) RoundNotices.Saved(best, evaluations, job.Rounds);
         summary = await DeviceResults.AddAsync(summary, server, cancellationToken);
         if (data is not null && !server.DevicesHaveOwnData)
         {
@@ -96,6 +119,39 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
     }
 
     public void Dispose() => data?.Dispose();
+
+    private ModelDescription Describe(FederatedServer server, HeldOutSums? heldOut, bool isPrivate)
+    {
+        ModelDescription description = task.Describe(agreed, data, server.DevicesHaveOwnData, isPrivate);
+        if (task.Calibration is not { } calibration) return heldOut is null ? description : Scoring.Describe(heldOut.State.Settings);
+        // Without secure aggregation, devices of every release report their counts as they leave.
+        var reported = server.ClientEvaluations.Values.Select(static report => report.Metrics);
+        return heldOut is { Calibration: [_, ..] total }
+            && total.Sum(static rows => (double)rows) >= reported.Sum(static one => one.Values.Sum())
+            ? Scoring.DescribeFrom(total)
+            : calibration.Apply(description, isPrivate ? [] : reported, false);
+    }
+
+    private TrainSummary AddScore(TrainSummary summary, HeldOutSums? heldOut, List<RoundRecord> rounds)
+    {
+        if (heldOut is not null) summary = Scoring.AddTo(summary, heldOut.State.Settings, heldOut.Score);
+        int[] absent = [.. rounds.SelectMany(static record => record.Round.Members).Except(heldOut?.State.Answered ?? []).Order()];
+        if (summary.TestMetrics is null)
+        {
+            NoticeLog.Raise(NoticeCode.ScoreCaveat, "the result has no test metrics, because "
+                + (heldOut is null ? "an earlier version of Skein began this federation"
+                    : Scoring.ScoreLength == 0 ? $"there are more than {PooledScoring.MostClasses:N0} classes"
+                    : "too few devices sent sums over held-out rows (edge devices and earlier versions of Skein send none)"));
+        }
+        else if (absent.Length > 0)
+        {
+            NoticeLog.Raise(NoticeCode.ScoreCaveat,
+                $"the test metrics leave out {(absent.Length > 10 ? $"{absent.Length} clients" : $"client {string.Join(", ", absent)}")}: "
+                + "absent devices, edge devices and earlier versions of Skein send no sums, and the last two get no tuned threshold");
+        }
+
+        return summary;
+    }
 
     // Edge devices always bring their own data.
     private byte[] Package(string? preprocessing)

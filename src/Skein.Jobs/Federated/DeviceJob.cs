@@ -81,14 +81,19 @@ public sealed record DeviceJob
             throw new UsageException("--group-column and --time-column need a coordinator with the schema of a table");
         }
 
+        if (Compare && task is not SchemaTask) throw new UsageException("--compare needs --data, and a coordinator with a schema");
         await InstallLibTorch();
         using var claim = RunClaim.Take(RunDirectory, task.Name);
         using DeviceData data = await task.LoadAsync(this, files, cancellationToken);
+        // Whatever the coordinator asks later, a run that it has announced as private gets no exact sums.
+        PooledScoring? scoring = task is SchemaTask { Privacy: null } exact ? new(exact, data.Description) : null;
         using var client = new FederatedClient(data.Model, task.Loss, data.Train, Options, data.Samples)
         {
             TestData = data.Test,
             TestSamples = data.TestSamples,
             FinalMetrics = data.Calibration is { } heldOut ? model => task.Calibration!.Count(model, heldOut) : null,
+            ValidationData = data.Validation,
+            CountHeldOut = scoring is null ? null : Count,
         };
         int rounds = await client.RunAsync(cancellationToken);
 
@@ -97,15 +102,24 @@ public sealed record DeviceJob
         string folder = Path.Combine(directory.FullPath, ModelFolder.Name);
         client.Model.eval();
         ModelDescription description = data.Calibration is null
-            ? data.Description
+            ? scoring?.Describe(client.Settings) ?? data.Description
             : task.Calibration!.Apply(data.Description, [task.Calibration.Count(client.Model, data.Calibration)], true);
         ModelFolder.Write(folder, description, client.Model);
+        PublishedResults.RemovePersonalModels(directory.FullPath);
+        SiteComparison? comparison = Compare && task is SchemaTask own
+            ? await SiteComparison.RunAsync(own, description, client.Model, data.Rows, own.Options with { Seed = Seed }, cancellationToken)
+            : null;
         var result = new DeviceResult(
             client.Client!.Value, data.Samples?.Count ?? data.Train.Count, rounds, ParameterChecksum.Of(client.Model), client.Epsilon,
-            directory.FullPath, folder)
-        { Notices = NoticeLog.All };
+            directory.FullPath, folder).With(comparison);
         RunResults.WriteSummary(directory.Writer, result);
         return result;
+
+        long[] Count(double[]? settings)
+        {
+            data.Model.eval();
+            return settings is null ? scoring.CountCalibration(data.Model, data.Rows) : scoring.CountScore(data.Model, data.Rows, settings);
+        }
     }
 
     private async Task<FederatedTask> FindTaskAsync(CancellationToken cancellationToken)
@@ -137,4 +151,26 @@ public sealed record DeviceResult(
 {
     /// <summary>The device's notes and warnings.</summary>
     public IReadOnlyList<Notice> Notices { get; init; } = [];
+
+    /// <summary>With <see cref="DeviceJob.Compare"/>, the held-out metrics of a model trained on this device alone, or null.</summary>
+    public IReadOnlyDictionary<string, double>? OwnMetrics { get; init; }
+
+    /// <summary>The metrics of the federation's model on the same rows.</summary>
+    public IReadOnlyDictionary<string, double>? SharedMetrics { get; init; }
+
+    /// <summary>The table of both for a terminal, or null.</summary>
+    internal string? ComparisonText { get; private init; }
+
+    /// <summary>Adds a comparison, if any, and the job's notices.</summary>
+    internal DeviceResult With(SiteComparison? comparison)
+    {
+        foreach (Notice doubt in comparison?.Shared.Doubts ?? []) NoticeLog.Raise(doubt);
+        return this with
+        {
+            OwnMetrics = comparison?.Own.Metrics,
+            SharedMetrics = comparison?.Shared.Metrics,
+            ComparisonText = comparison?.ForPeople(),
+            Notices = NoticeLog.All,
+        };
+    }
 }

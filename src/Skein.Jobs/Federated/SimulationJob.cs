@@ -53,7 +53,7 @@ public sealed record SimulationJob : FederatedJob
     public double LocalWork { get => Spec.LocalWork ?? 1; init => Spec = Spec with { LocalWork = value }; }
 
     /// <summary>
-    /// Whether to also train each of at most 100 clients alone, and one model on the pooled data, and compare accuracies.
+    /// Whether to also train each of at most 100 clients alone, and one model on the pooled data, and compare their metrics.
     /// </summary>
     public bool Compare { get => Spec.Compare; init => Spec = Spec with { Compare = value }; }
 
@@ -169,7 +169,8 @@ public sealed record SimulationJob : FederatedJob
                 + $"{simulation.Privacy.Budget}: raise the noise multiplier, or omit it");
         }
 
-        if (Compare && await simulation.MeasureClientsAsync(data.Samples.Test, data.TestClients, cancellationToken) is null)
+        if (Compare && Schema is null
+            && await simulation.MeasureClientsAsync(data.Samples.Test, data.TestClients, cancellationToken) is null)
         {
             throw new UsageException($"the labels of {data.Name} are not classes, and --compare needs accuracies");
         }

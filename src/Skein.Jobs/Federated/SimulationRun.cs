@@ -2,6 +2,7 @@ using System.Diagnostics;
 using System.Text.Json.Nodes;
 using Skein.Core.Runs;
 using Skein.Federated;
+using Skein.Federated.Devices;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Training.Recording;
@@ -16,6 +17,9 @@ internal sealed class SimulationRun(
 {
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2);
 
+    private BestRound best = new();
+    private (double Loss, float[] Parameters)? kept;
+
     public async Task<FederatedResult> RunAsync(CancellationToken cancellationToken)
     {
         JsonObject configuration = RunJson.ConfigurationOf(SimulateConfiguration.Of(job, task, simulation.Local, data));
@@ -29,12 +33,17 @@ internal sealed class SimulationRun(
         ModelDescription description = data.Describe(isPrivate: simulation.Privacy is not null);
         summary = summary with { Task = description.Task, ModelDirectory = results.WriteModel(description, simulation.Model) };
         if (simulation.HasPersonalModels) WritePersonalModels(results, description);
-        if (!job.Compare) return results.Finish(simulation.Privacy?.Round, summary);
+        if (job.Compare && task is SchemaTask own)
+        {
+            summary = await ClientComparisons.AddAsync(summary, own, data, description, simulation.Model, cancellationToken);
+        }
+
+        if (!job.Compare || summary.ClientAccuracies is null) return results.Finish(simulation.Privacy?.Round, summary);
 
         Comparison comparison = await Comparison.TrainAsync(job, task, data, simulation.Local, cancellationToken);
         FederatedResult result = results.Finish(
             simulation.Privacy?.Round, summary with { LocalAccuracies = comparison.Local, PooledAccuracies = comparison.Pooled });
-        return simulation.Privacy is not null
+        return simulation.Privacy is not null || (task is SchemaTask && !simulation.HasPersonalModels)
             ? result
             : result with { Text = $"{result.Text}\n{comparison.ForPeople(data.Clients, summary.ClientAccuracies!)}" };
     }
@@ -58,6 +67,16 @@ internal sealed class SimulationRun(
             $"model/ has only what clients share; their personal models are in {PublishedResults.ClientFolder}/CLIENT/model");
     }
 
+    // The global model says little about personal ones, which would also have to return to that round.
+    private async Task ValidateAsync(int round, CancellationToken cancellationToken)
+    {
+        if (task is not SchemaTask { ChoosesRound: true } || simulation.HasPersonalModels || simulation.Privacy is not null) return;
+        if (data.Validation is not { Count: > 0 } rows) return;
+        double loss = double.MinNumber(await simulation.ValidateAsync(rows, cancellationToken), double.MaxValue);
+        best = best.After(round, !(loss >= kept?.Loss));
+        if (best.Round == round) kept = (loss, simulation.Snapshot());
+    }
+
     private async Task<TrainSummary> TrainAsync(PublishedResults results, CancellationToken cancellationToken)
     {
         var clock = Stopwatch.StartNew();
@@ -65,7 +84,7 @@ internal sealed class SimulationRun(
         var rounds = new List<FederatedRound>();
         var evaluations = new List<EvaluationReport>();
         using var ledger = new RoundLedger(Path.Combine(directory.FullPath, RunFiles.Ledger));
-        while (rounds.Count < job.Rounds)
+        while (rounds.Count < job.Rounds && !best.Stops(job.Rounds))
         {
             if (!simulation.IsWithinBudget)
             {
@@ -78,6 +97,7 @@ internal sealed class SimulationRun(
             TimeSpan start = clock.Elapsed;
             FederatedRound round = await simulation.RunRoundAsync(cancellationToken);
             training += clock.Elapsed - start;
+            if (round.IsApplied) await ValidateAsync(round.Round, cancellationToken);
             EvaluationReport evaluation = await simulation.EvaluateAsync(data.Samples.Test, cancellationToken);
             ledger.Add(round.ForLedger(ParameterChecksum.Of(simulation.Model), simulation.SecureAggregation));
             rounds.Add(round);
@@ -99,11 +119,21 @@ internal sealed class SimulationRun(
                 + FederatedSummary.Describe(evaluation));
         }
 
+        if (kept is { } chosen) simulation.Restore(chosen.Parameters);
+        int? saved = best.Chosen(rounds.Count);
+        if (task is SchemaTask { ChoosesRound: true })
+        {
+            if (simulation.Privacy is not null) RoundNotices.Private(hasPublicTestData: true);
+            RoundNotices.Saved(saved, evaluations, job.Rounds);
+        }
+
         IReadOnlyList<double>? accuracies = await simulation.MeasureClientsAsync(data.Samples.Test, data.TestClients, cancellationToken);
         return FederatedSummary.Of(
             task.Name, task.Model, job.Strategy, job.Seed, simulation.Local, simulation.Model, rounds, evaluations, training,
             directory.FullPath) with
         {
+            BestRound = saved,
+            TestLoss = evaluations[(saved ?? rounds.Count) - 1].Loss,
             Workers = job.Workers,
             ComputeSeconds = training.TotalSeconds,
             Compression = $"{simulation.Compression ?? CompressionSpec.None}",

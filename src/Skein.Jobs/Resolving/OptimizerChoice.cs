@@ -19,17 +19,18 @@ public static class OptimizerChoice
     public static IReadOnlyList<string> Names { get; } = JobOption.Get("--optimizer").Declared.Choices!;
 
     /// <summary>Makes the optimizer that was asked for.</summary>
-    internal static optim.Optimizer Create(TrainOptions asked, IReadOnlyList<Parameter> parameters)
+    internal static optim.Optimizer Create(TrainOptions asked, IReadOnlyList<Parameter> parameters) =>
+        Create(asked.Optimizer, asked.LearningRate, asked.Defaults!.WeightDecay, parameters);
+
+    internal static optim.Optimizer Create(string name, double rate, double? decay, IReadOnlyList<Parameter> parameters)
     {
-        double rate = asked.LearningRate;
-        double? decay = asked.Defaults!.WeightDecay;
-        return asked.Optimizer switch
+        return name switch
         {
             "sgd" => optim.SGD(parameters, rate, weight_decay: decay ?? 0),
             "momentum" => optim.SGD(parameters, rate, momentum: Momentum, weight_decay: decay ?? 0),
             "adam" => optim.Adam(parameters, rate, weight_decay: decay ?? 0),
             "adamw" => new DistributedAdam(parameters, rate, weightDecay: decay ?? 0.01),
-            _ => throw new ArgumentOutOfRangeException(nameof(asked), asked.Optimizer, "no such optimizer"),
+            _ => throw new ArgumentOutOfRangeException(nameof(name), name, "no such optimizer"),
         };
     }
 

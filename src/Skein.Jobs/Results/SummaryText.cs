@@ -25,6 +25,7 @@ internal static class SummaryText
             : $"{run.Invocations} invocations ({run.Retries} retries): {run.FunctionSeconds:0.0} function-seconds{Cost(run.FunctionCost)}; "
                 + $"on processes about {run.ProcessSeconds:0.0} process-seconds{Cost(run.ProcessCost)}",
         .. run is { TestMetrics: null } or { BaselineMetrics: null, TestUnit: null } ? [] : Quality(run),
+        ClientComparisons.ForPeople(run),
         run.TestMetrics is null && run.InitialMetrics?.TryGetValue("loss", out double loss) == true
             ? $"initial model: test loss {loss:0.0000}, perplexity {Math.Exp(loss):0.00}"
             : null,

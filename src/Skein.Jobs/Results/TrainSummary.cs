@@ -242,6 +242,9 @@ public sealed record TrainSummary
     /// <summary>The number of federated rounds.</summary>
     public int? Rounds { get; init; }
 
+    /// <summary>The round whose model was saved, chosen on validation rows; null if the last was saved without a choice.</summary>
+    public int? BestRound { get; init; }
+
     /// <summary>The number of federated clients.</summary>
     public int? Clients { get; init; }
 
@@ -294,6 +297,15 @@ public sealed record TrainSummary
 
     /// <summary>The accuracy of centralized training by client.</summary>
     public IReadOnlyList<double>? PooledAccuracies { get; init; }
+
+    /// <summary>With <see cref="JobSpec.Compare"/> on your own data, each client's held-out metrics if it trains alone.</summary>
+    public IReadOnlyList<IReadOnlyDictionary<string, double>>? OwnMetrics { get; init; }
+
+    /// <summary>Like <see cref="OwnMetrics"/>, for the federation's model.</summary>
+    public IReadOnlyList<IReadOnlyDictionary<string, double>>? SharedMetrics { get; init; }
+
+    /// <summary>Like <see cref="OwnMetrics"/>, for one model that is trained on all clients' rows.</summary>
+    public IReadOnlyList<IReadOnlyDictionary<string, double>>? PooledMetrics { get; init; }
 
     /// <summary>The number of client updates that did not arrive.</summary>
     public long? UpdatesDropped { get; init; }

@@ -19,7 +19,7 @@ internal static class FoldFit
         using TaskData data = options.Data!;
         using nn.Module<Tensor, Tensor> model = data.CreateModel(options.Model).MoveTo(device);
         (double? length, double? loss) = options.Network is null
-            ? (await LearnAsync(options, model, group, cancellationToken), null)
+            ? (await LearnAsync(data, options.Spec.MaxSteps, model, group, cancellationToken), null)
             : await TrainAsync(options, model, group, cancellationToken);
         if (!double.IsFinite(loss ?? 0))
         {
@@ -73,12 +73,13 @@ internal static class FoldFit
         }
     }
 
-    private static async Task<double?> LearnAsync(
-        TrainOptions options, nn.Module<Tensor, Tensor> model, ProcessGroup? group, CancellationToken stopping)
+    /// <summary>Fits the model of a task with a learner, and returns the steps that it keeps; null if it is unfinished.</summary>
+    public static async Task<double?> LearnAsync(
+        TaskData data, long? mostSteps, nn.Module<Tensor, Tensor> model, ProcessGroup? group, CancellationToken stopping)
     {
         await using ProcessGroup? alone = group is null ? (await ProcessGroup.CreateInProcessAsync(1))[0] : null;
-        using ILearner learner = options.Task.Fit(new(options.Data!, model, group ?? alone!, null, stopping));
-        for (long step = 0; !learner.IsFinished && step < (options.Spec.MaxSteps ?? long.MaxValue); step++)
+        using ILearner learner = data.Task.Fit(new(data, model, group ?? alone!, null, stopping));
+        for (long step = 0; !learner.IsFinished && step < (mostSteps ?? long.MaxValue); step++)
         {
             learner.Step();
             bool[] stops = SharedReading.Of(group).Concat(stopping.IsCancellationRequested);

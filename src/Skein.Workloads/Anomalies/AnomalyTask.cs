@@ -80,7 +80,11 @@ internal sealed class AnomalyTask : RowTask
         {
             Loss = AnomalyModel.Loss,
             Describe = pooled => settings.Describe(pooled!.With(NumberFeatures.Raw)),
-            Calibration = new(static (model, rows) => Calibration.Count(model, rows, ReadingGroup.Alone), Calibration.OfFederation),
+            DefaultsAlone = (agreed, rows, _) =>
+                Outline(TableWorkload.DefaultsFor(TablePreprocessor.FromJson(agreed.Preprocessing!), rows)).Defaults,
+            Calibration = new(
+                ScoreHistogram.Names(), static (model, rows) => Calibration.Count(model, rows, ReadingGroup.Alone),
+                Calibration.OfFederation),
             Defaults = new(Epochs: 2, BatchSize: 32, "adam", FederatedRate),
             SgdRate = FederatedRate,
         };

@@ -33,7 +33,7 @@ internal static class Calibration
 
     /// <summary>
     /// Sets the threshold of a device's copy from its own scores, or that of the coordinator's model from the devices' histograms, which
-    /// they send only in a run without differential privacy and secure aggregation.
+    /// they send only in a run without differential privacy.
     /// </summary>
     public static ModelDescription OfFederation(ModelDescription agreed, IEnumerable<IReadOnlyDictionary<string, double>> sums, bool isOwn)
     {
@@ -47,7 +47,7 @@ internal static class Calibration
         }
 
         var assumed = new Notice(NoticeCode.AssumedThreshold,
-            "no device has reported its scores, as is intended with differential privacy or secure aggregation, so this model's threshold "
+            "no device has reported its scores, as is intended with differential privacy, so this model's threshold "
             + "assumes Gaussian data: use a device's copy, whose threshold comes from its own rows");
         foreach (Notice warning in scores.Rows > 0 ? Check(agreed, scores.Rows) : [assumed]) NoticeLog.Raise(warning);
         return description;

@@ -31,12 +31,14 @@ internal sealed class ScoreHistogram
         }
     }
 
+    /// <summary>Every name that <see cref="ToMetrics"/> can return.</summary>
+    public static string[] Names() => [.. Enumerable.Range(BinOf(0), BinOf(float.MaxValue) - BinOf(0) + 1).Select(NameOf)];
+
     public double Rows { get; private set; }
 
-    public void Add(float score) => Add((int)Math.Floor(Math.Log(Math.Clamp(score, LeastScore, GreatestScore)) * BinsPerUnit), 1);
+    public void Add(float score) => Add(BinOf(score), 1);
 
-    public IReadOnlyDictionary<string, double> ToMetrics() => counts.ToDictionary(
-        static bin => string.Create(CultureInfo.InvariantCulture, $"{BinPrefix}{-bin.Key}"), static bin => bin.Value);
+    public IReadOnlyDictionary<string, double> ToMetrics() => counts.ToDictionary(static bin => NameOf(-bin.Key), static bin => bin.Value);
 
     /// <summary>
     /// Returns the score that the given share of new rows reaches. It is the edge of a bin, so rows with equal scores raise too few
@@ -58,6 +60,10 @@ internal sealed class ScoreHistogram
 
         return (float)Math.Clamp(Math.Exp(edge / BinsPerUnit), LeastScore, GreatestScore);
     }
+
+    private static int BinOf(float score) => (int)Math.Floor(Math.Log(Math.Clamp(score, LeastScore, GreatestScore)) * BinsPerUnit);
+
+    private static string NameOf(int bin) => string.Create(CultureInfo.InvariantCulture, $"{BinPrefix}{bin}");
 
     private void Add(int bin, double rows)
     {

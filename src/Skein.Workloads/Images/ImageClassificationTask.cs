@@ -91,6 +91,7 @@ internal sealed class ImageClassificationTask : LearningTask
             file => Read(schema, preprocessing, file), _ => ImageWorkload.Describe(preprocessing, schema.ToTarget(), ImageModels.Cnn))
         {
             Defaults = new(Epochs: 2, BatchSize: 32, "sgd", 1e-3),
+            DefaultsAlone = static (_, images, _) => ImageWorkload.DefaultsFor(images),
             SgdRate = 0.03,
         };
     }

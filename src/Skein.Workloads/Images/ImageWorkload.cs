@@ -78,11 +78,14 @@ public static class ImageWorkload
         Func<PreparedImages> prepare, ImageAugmentation augmentation, ResNetWeights? start, InitialModel? initial) =>
         Outline(DeferredWorkload.Unfitted, start, initial).FittedBy(() => Fit(prepare(), augmentation, start, initial));
 
+    internal static Hyperparameters DefaultsFor(int images) =>
+        Unfitted with { Epochs = Math.Clamp(UsualSteps / ((images + Batch - 1) / Batch), FewestEpochs, MostEpochs) };
+
     private static Workload Fit(PreparedImages images, ImageAugmentation augmentation, ResNetWeights? start, InitialModel? initial = null)
     {
         (ImagePreprocessing preprocessing, Target target) = (images.Preprocessing, images.Target);
         ImageShape shape = preprocessing.Shape;
-        int epochs = Math.Clamp(UsualSteps / ((images.Training.Classes.Count + Batch - 1) / Batch), FewestEpochs, MostEpochs);
+        int epochs = DefaultsFor(images.Training.Classes.Count).Epochs;
         if (start is not null) epochs = (epochs + FineTuningSpeedup - 1) / FineTuningSpeedup;
         if (start is not null && !preprocessing.MatchesImageNet)
         {

@@ -83,6 +83,8 @@ internal abstract class RowTask : LearningTask
         return new(model, TableModels.Loss, Read, pooled => TableModels.Describe(pooled!, model))
         {
             PoolsStatistics = true,
+            DefaultsAlone = (agreed, rows, _) =>
+                TableWorkload.DefaultsOf(model, TableWorkload.DefaultsFor(TablePreprocessor.FromJson(agreed.Preprocessing!), rows)),
             LossFor = TableModels.LossFor,
             Defaults = new(Epochs: 2, BatchSize: 32, "adam", 3e-3),
             // The gradient of the squared error is unbounded.

@@ -60,7 +60,7 @@ public static class TableWorkload
             Models =
             [
                 new("mlp", _ => create("mlp"), TensorPlan: static _ => TableMlp.TensorPlan),
-                new("linear", _ => create("linear"), defaults with { LearningRate = 3e-2, WeightDecay = 0.01 }),
+                new("linear", _ => create("linear"), DefaultsOf("linear", defaults)),
             ],
             Defaults = defaults,
             Loss = table is null ? TableModels.Loss : TableModels.LossFor(table.Preprocessor.Target),
@@ -83,6 +83,9 @@ public static class TableWorkload
         if (TableModels.HasEpisodes(preprocessor)) return defaults with { WeightDecay = EpisodeWeightDecay };
         return hasOnlyTokens ? defaults with { LearningRate = 1e-2, WeightDecay = 0.2 } : defaults;
     }
+
+    internal static Hyperparameters DefaultsOf(string model, Hyperparameters ofTable) =>
+        model == "linear" ? ofTable with { LearningRate = 3e-2, WeightDecay = 0.01 } : ofTable;
 
     internal static int Patience(Hyperparameters defaults) => 3 + (defaults.Epochs / 3);
 }

@@ -12,7 +12,9 @@ namespace Skein.Workloads.Tasks;
 internal sealed class BatchScorer(nn.Module<Tensor, Tensor> model, ReadingGroup peers, Func<Tensor, Tensor, Tensor>? loss = null)
 {
     // Trees, also those of a blend, are faster on many rows at once.
-    private const int NetworkBatch = 256, LearnerBatch = 4096;
+    public const int NetworkBatch = 256, LearnerBatch = 4096;
+
+    public int BatchSize { get; init; } = loss is null ? NetworkBatch : LearnerBatch;
 
     /// <summary>The mean loss of the last rows, over all ranks.</summary>
     public double? Loss { get; private set; }
@@ -33,7 +35,7 @@ internal sealed class BatchScorer(nn.Module<Tensor, Tensor> model, ReadingGroup 
     {
         using var noGradient = no_grad();
         List<double> losses = [];
-        foreach (long[] samples in Share(rows, peers, loss is null ? NetworkBatch : LearnerBatch))
+        foreach (long[] samples in Share(rows, peers, BatchSize))
         {
             using var scope = NewDisposeScope();
             (Tensor features, Tensor labels) = rows.Gather(samples, CPU);

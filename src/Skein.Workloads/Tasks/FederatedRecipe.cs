@@ -26,6 +26,9 @@ internal sealed record FederatedRecipe(
     /// <summary>The defaults of local training. The learning rate is that of Adam and AdamW.</summary>
     public required Hyperparameters Defaults { get; init; }
 
+    /// <summary>Returns the defaults of <c>skein train</c> for so many rows, with or without LoRA, for a site's own network.</summary>
+    public Func<ModelDescription, int, bool, Hyperparameters>? DefaultsAlone { get; init; }
+
     /// <summary>The default learning rate of plain SGD.</summary>
     public double SgdRate { get; init; } = 0.05;
 
@@ -45,9 +48,11 @@ internal sealed record FederatedRecipe(
 }
 
 /// <summary><see cref="LearningTask.Calibrate"/> in two halves, between which a federation carries the parties' statistics.</summary>
+/// <param name="Names">The names of all possible counts, in their order in a summed vector.</param>
 /// <param name="Count">Returns sums by name over one party's held-out rows.</param>
 /// <param name="Apply">Merges such sums, and returns the description to save. The flag says that they are one device's own.</param>
 internal sealed record FederatedCalibration(
+    IReadOnlyList<string> Names,
     Func<nn.Module<Tensor, Tensor>, InMemoryDataset, IReadOnlyDictionary<string, double>> Count,
     Func<ModelDescription, IEnumerable<IReadOnlyDictionary<string, double>>, bool, ModelDescription> Apply);
 

@@ -25,6 +25,9 @@ internal sealed record ScoreContext(TaskData Data, ModelDescription Description,
     /// <summary>Whether optional work must be cut short.</summary>
     public bool IsShortOfTime { get; init; }
 
+    /// <summary>The group or period of each test row, for data without a <see cref="TrainingData.Split"/>.</summary>
+    public byte[]? Blocks { get; init; }
+
     public TaskOptions Options => Data.Options;
 
     /// <summary>The data of a task whose rows are tensors.</summary>

@@ -53,7 +53,9 @@ internal static class TargetScore
         {
             BatchScorer scorer = ScorerOf(context);
             MetricIntervals? intervals = isTest
-                ? new(target, context.Rows.Count, context.Splits.Split?.Of(RowRole.Test).Blocks(), context.Rows.OwnersAmong(context.Peers))
+                ? new(
+                    target, context.Rows.Count, context.Blocks ?? context.Splits.Split?.Of(RowRole.Test).Blocks(),
+                    context.Rows.OwnersAmong(context.Peers))
                 : null;
             return new(scorer.Evaluate(context.Rows, target, intervals)) { Loss = scorer.Loss };
         }
@@ -84,7 +86,7 @@ internal static class TargetScore
         return effect is null ? null : $"the held-out rows also chose {effect}; --test-data gives an independent score";
     }
 
-    private static string[] Scarcity(Evaluation evaluation, string remedy)
+    public static string[] Scarcity(Evaluation evaluation, string remedy)
     {
         IReadOnlyList<string> labels = evaluation.Target.Labels;
         if (labels.Count == 0)

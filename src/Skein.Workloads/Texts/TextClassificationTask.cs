@@ -49,6 +49,7 @@ internal sealed class TextClassificationTask : FineTuningTask
         return new(pretrained, classifier.Whole.Loss, Read, _ => classifier.Description)
         {
             Defaults = new(Epochs: 1, BatchSize: 16, "adamw", classifier.Whole.Defaults.LearningRate),
+            DefaultsAlone = (_, _, hasLora) => (hasLora ? classifier.WithLora : classifier.Whole).Defaults,
             LoraRate = classifier.WithLora.Defaults.LearningRate,
             ConfigureLora = classifier.WithLora.ConfigureLora!,
             CreateModel = classifier.CreateModel,

@@ -32,6 +32,8 @@ internal sealed record DeviceData(
     /// <summary>The rows that set an anomaly detector's threshold; null for other models.</summary>
     public InMemoryDataset? Calibration => Description.Task == ModelTasks.Anomaly ? Validation : null;
 
+    public SiteRows Rows => new(Train, Validation, Test) { TestBlocks = TestBlocks };
+
     /// <summary>Reads the device's own files for a workload's model, or else its partition of the workload's data.</summary>
     public static async Task<DeviceData> LoadAsync(
         DeviceJob job, WorkloadTask workload, OwnFiles? files, CancellationToken cancellationToken)
@@ -73,6 +75,11 @@ internal sealed record DeviceData(
     public static async Task<DeviceData> LoadAsync(DeviceJob job, SchemaTask task, OwnFiles files, CancellationToken cancellationToken)
     {
         var split = SiteSplit.Read(job, task, files);
+        if (job.Compare && (split.Test ?? split.Validation) is null)
+        {
+            throw new UsageException($"--compare needs held-out rows, and {files.Train} has too few: pass --test-data");
+        }
+
         LocalColumns? columns =
             task.Plan is null ? null : ColumnPooling.ColumnsOf(task.Schema, split.Train.Samples.Rows!, split.Train.Rows);
         ModelDescription description = columns is null ? task.Agree(null) : ModelDescription.Parse(

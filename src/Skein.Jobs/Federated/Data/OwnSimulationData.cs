@@ -1,7 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Federated.Privacy;
 using Skein.Federated.Statistics;
-using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -67,23 +66,18 @@ internal sealed class OwnSimulationData(SchemaTask task, SiteSplit sides, IReadO
 
     public override TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model)
     {
-        summary = summary with { ClientNames = names is null ? null : summary.ClientIds?.Select(client => names[client]).ToArray() };
-        if (task.Calibration is { } calibration)
+        if (names is not null) summary = summary with { ClientNames = summary.ClientIds?.Select(id => names[id]).ToArray() ?? names };
+        // Without validation rows, as under differential privacy, a detector's threshold comes from the test rows.
+        SiteRows rows = task.Calibration is null ? Rows : Rows with { Validation = Validation ?? Samples.Test };
+        var scoring = new PooledScoring(task, Agreed!);
+        if (!isPrivate || task.Calibration is not null) Agreed = scoring.DescribeFrom(scoring.CountCalibration(model, rows));
+        TaskScore score = task.Score(Agreed!, model, rows);
+        var heldOut = HeldOutRows.Of(task.Options, sides.Test!.Samples != train.Samples);
+        summary = summary.With(score) with
         {
-            InMemoryDataset? own = Validation;
-            Agreed = calibration.Apply(Agreed!, [calibration.Count(model, own ?? Samples.Test)], false);
-            return summary.With(task.Score(Agreed, model, new(Samples.Train, Samples.Test) { Validation = new(own ?? Samples.Test) }));
-        }
-
-        Target target = Agreed!.ReadTarget();
-        if (target.IsClassification && !isPrivate)
-        {
-            var shares = new double[target.Width];
-            foreach (int row in train.Rows) shares[(int)train.Samples.Targets[row]] += 1.0 / train.Rows.Length;
-            target = target with { Shares = shares };
-        }
-
-        summary = summary.With(task.Score(Agreed, model, new(Samples.Train, Samples.Test) { Target = target }));
+            Validation =
+                new() { Kind = heldOut.Kind, Rows = score.Rows, GroupColumn = heldOut.GroupColumn, TimeColumn = task.Options.TimeColumn },
+        };
         return isPrivate ? summary with { BaselineMetrics = null } : summary;
     }
 }

@@ -27,6 +27,9 @@ internal class SimulationData(FederatedTask task) : IDisposable
     /// <inheritdoc cref="SiteSplit.TestBlocks"/>
     public byte[]? TestBlocks { get; protected set; }
 
+    /// <summary>All clients' rows together.</summary>
+    public SiteRows Rows => new(Samples.Train, Validation, Samples.Test) { TestBlocks = TestBlocks };
+
     /// <summary>The result of <see cref="FederatedTask.Agree"/>.</summary>
     protected ModelDescription? Agreed { get; set; }
 

@@ -27,7 +27,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         "clients", "round", "rounds", "is_applied", "epsilon", "delta", "noise_multiplier", "clip", "parameter_checksum", "run_directory",
         "test_loss", "test_accuracy", "test_rmse", "accuracy_history", "elapsed_seconds", "wall_seconds", "compute_seconds",
         "communication_seconds", "bytes_sent_per_worker", "peak_rss_bytes", "test_data", "model_directory", "task", "test_metrics",
-        "test_rows", "test_charts", "trainable_parameters",
+        "test_rows", "test_charts", "trainable_parameters", "test_intervals", "test_residuals", "column_importance", "decision_threshold",
     ];
 
     // Public unless the noise is to hide who participated.
@@ -75,6 +75,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
     {
         string folder = Path.Combine(directory.FullPath, client is null ? "" : Path.Combine(ClientFolder, $"{client}"), ModelFolder.Name);
         ModelFolder.Write(folder, description, model);
+        if (client is null) RemovePersonalModels(directory.FullPath);
         return folder;
     }
 

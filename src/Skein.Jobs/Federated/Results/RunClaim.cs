@@ -47,9 +47,7 @@ internal sealed class RunClaim : IDisposable
     {
         newFolders = null;
         held?.Dispose();
-        RunDirectory directory = RunDirectory.Create(FullPath, name, goesOn: false);
-        PublishedResults.RemovePersonalModels(FullPath);
-        return directory;
+        return RunDirectory.Create(FullPath, name, goesOn: false);
     }
 
     public void Dispose()

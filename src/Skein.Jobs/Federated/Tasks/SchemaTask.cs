@@ -58,6 +58,9 @@ internal sealed class SchemaTask : FederatedTask
 
     public override FederatedCalibration? Calibration => recipe.Calibration;
 
+    /// <summary>Whether validation rows choose the round. A detector's set its threshold, so they must not also choose its model.</summary>
+    public bool ChoosesRound => Calibration is null;
+
     public override bool SuitsEdgeDevices => !IsPretrained && Schema.HasTarget;
 
     protected override PublishedTask Published =>
@@ -109,8 +112,29 @@ internal sealed class SchemaTask : FederatedTask
         DeviceData.LoadAsync(job, this, files!, cancellationToken);
 
     /// <summary>Scores a model on rows of this process, as <c>skein train</c> would.</summary>
-    public TaskScore Score(ModelDescription description, nn.Module<Tensor, Tensor> model, TrainingData splits) => task.Score(
-        new(new DescribedData(task, new(), description, _ => splits) { Splits = splits }, description, model, ReadingGroup.Alone));
+    public TaskScore Score(ModelDescription description, nn.Module<Tensor, Tensor> model, SiteRows rows) =>
+        task.Score(ContextOf(description, model, rows));
+
+    /// <summary>Presents a site's rows, which must include test rows, as the data of a job on one machine.</summary>
+    public ScoreContext ContextOf(ModelDescription description, nn.Module<Tensor, Tensor> model, SiteRows rows, TaskOptions? options = null)
+    {
+        var splits = new TrainingData(rows.Train, rows.Test!)
+        {
+            Validation = (rows.Validation ?? (Schema.HasTarget ? null : rows.Test)) is { } heldOut ? new(heldOut) : null,
+            Target = Schema.HasTarget ? description.ReadTarget() : null,
+        };
+        var data = new DescribedData(task, options ?? new(), description, _ => splits) { Splits = splits };
+        return new(data, description, model, ReadingGroup.Alone) { Blocks = rows.TestBlocks };
+    }
+
+    /// <summary>Returns a description with no threshold but the user's.</summary>
+    public ModelDescription Uncalibrated(ModelDescription description) => Schema.HasTarget && Options.Threshold is null
+        ? description.WithTarget(description.ReadTarget() with { Threshold = null })
+        : description;
+
+    /// <inheritdoc cref="FederatedRecipe.DefaultsAlone"/>
+    public Hyperparameters DefaultsAlone(ModelDescription agreed, int rows) =>
+        recipe.DefaultsAlone?.Invoke(agreed, rows, Lora is not null) ?? recipe.Defaults;
 
     public override ModelDescription Agree(PooledStatistics? statistics)
     {

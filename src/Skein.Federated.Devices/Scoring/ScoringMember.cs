@@ -1,0 +1,71 @@
+using Google.Protobuf;
+using Skein.Federated.Devices.Protocol;
+
+namespace Skein.Federated.Devices;
+
+/// <summary>Answers a coordinator's queries about held-out rows. It owns none of its arguments.</summary>
+internal sealed class ScoringMember(
+    CoordinatorConnection coordinator, DeviceState state, PolicyGuard policy, FederatedClientOptions options, IHeldOutScorer scorer,
+    int length)
+{
+    private const double LossUnit = 1 << 20, LargestMeanChange = 1000;
+
+    // The losses of the last comparison's two models, one of which is the best in the next.
+    private Dictionary<string, (double Loss, long Rows)> losses = [];
+    private (string Hash, float[]? Parameters) latest;
+
+    /// <summary>Returns a model if it was the last to be measured, which saves the next round its download.</summary>
+    public float[]? Find(string hash) => latest.Hash == hash ? latest.Parameters : null;
+
+    /// <exception cref="FederatedException">The device's policy refuses exact sums, or the query does not fit its model.</exception>
+    public async Task AnswerAsync(ScoringTask task, CancellationToken cancellationToken)
+    {
+        var round = new TrainingTask
+        {
+            Round = task.Round,
+            Model = CoordinatorConnection.HashOf(task.ToByteArray()),
+            Length = task.Length,
+            Protection = new Protection { Sum = task.Sum },
+        };
+        policy.Approve(round);
+        if (await ComputeAsync(task, cancellationToken).ConfigureAwait(false) is not { } answer) return;
+        if (answer.Length != task.Length)
+        {
+            throw new FederatedException(
+                $"the coordinator asks for {task.Length} held-out sums, not {answer.Length}: use the same version of Skein");
+        }
+
+        await SumMember.AnswerAsync(coordinator, round, state.Identity, options, _ => [.. answer, 1], cancellationToken)
+            .ConfigureAwait(false);
+    }
+
+    /// <returns>The answer; null if the query is over, and its model gone.</returns>
+    private async Task<long[]?> ComputeAsync(ScoringTask task, CancellationToken cancellationToken)
+    {
+        if (task.Stage != ScoringStage.Comparison)
+        {
+            if (await DownloadAsync(task.Best, cancellationToken).ConfigureAwait(false) is not { } best) return null;
+            return await scorer.CountAsync(best, task.Stage == ScoringStage.Score ? [.. task.Settings] : null, cancellationToken)
+                .ConfigureAwait(false);
+        }
+
+        string[] models = [task.Best, task.Latest];
+        losses = losses.Where(known => models.Contains(known.Key)).ToDictionary();
+        foreach (string hash in models.Where(hash => !losses.ContainsKey(hash)))
+        {
+            if (await DownloadAsync(hash, cancellationToken).ConfigureAwait(false) is not { } parameters) return null;
+            losses[hash] = await scorer.ValidateAsync(parameters, cancellationToken).ConfigureAwait(false);
+        }
+
+        // Only the difference is sent: two sums of the same model's loss would reveal the loss of a site that is in only one of them.
+        (double loss, long rows) = losses[task.Latest];
+        double limit = LargestMeanChange * rows, change = double.MinNumber(loss - losses[task.Best].Loss, limit);
+        return [(long)(Math.Max(change, -limit) * LossUnit), rows];
+    }
+
+    private async Task<float[]?> DownloadAsync(string hash, CancellationToken cancellationToken)
+    {
+        latest = (hash, Find(hash) ?? await coordinator.DownloadAsync(hash, length, null, cancellationToken).ConfigureAwait(false));
+        return latest.Parameters;
+    }
+}

@@ -1,0 +1,76 @@
+using Skein.Federated.Devices;
+using Skein.Federated.Devices.Protocol;
+
+namespace Skein.Federated.Server.Grains;
+
+/// <summary>
+/// The stored progress of the queries about the devices' held-out rows. After each round, its model is compared with the best one. After
+/// the last, the best model is calibrated and scored. Immutable.
+/// </summary>
+/// <param name="Model">The hash of the best model.</param>
+internal sealed record ScoringState(string Model)
+{
+    // Far from the queries of the column statistics, which count down from -1.
+    private const int FirstQuery = -1_000_000;
+
+    public BestRound Best { get; init; } = new();
+
+    /// <summary>The number of rounds that <see cref="Best"/> has taken into account.</summary>
+    public int Rounds { get; init; }
+
+    /// <summary>The stage of the last query that has ended.</summary>
+    public ScoringStage Done { get; init; }
+
+    /// <summary>The number of queries that have ended.</summary>
+    public int Queries { get; init; }
+
+    public ScoringQuery? Open { get; init; }
+
+    /// <summary>The result of <see cref="ScoringPlan.Calibrate"/>; empty if there is none.</summary>
+    public double[] Settings { get; init; } = [];
+
+    /// <summary>The devices in the sum of the last query.</summary>
+    public int[] Answered { get; init; } = [];
+
+    /// <summary>Returns the name under which the sum of a final stage is stored. It is empty if the query has failed.</summary>
+    public static string SumName(ScoringStage stage) => $"statistics/held-out-{(int)stage}";
+
+    public int NextNumber() => FirstQuery - Queries;
+
+    /// <summary>Returns the stage that must come next, after so many rounds; null for none.</summary>
+    public ScoringStage? Due(int rounds, bool isTrained) => Open?.Stage
+        ?? (Rounds < rounds ? ScoringStage.Comparison : isTrained && Done < ScoringStage.Score ? Done + 1 : null);
+
+    /// <summary>Returns the state after a query, whose total is null if it has failed or was not needed.</summary>
+    public ScoringState After(ScoringStage stage, long[]? total, TrainingState training, ScoringPlan plan)
+    {
+        ScoringState next = this with { Done = stage, Queries = Queries + 1, Open = null, Rounds = training.Rounds.Length };
+        if (stage == ScoringStage.Calibration) return next with { Settings = total is null ? [] : plan.Calibrate(total) };
+        if (stage == ScoringStage.Score || !training.Rounds[^1].Round.IsApplied) return next;
+        BestRound best = Best.After(next.Rounds, total is [var change, > 0] ? change < 0 : null);
+        return next with { Best = best, Model = best.Round == next.Rounds ? training.Model : Model };
+    }
+}
+
+/// <summary>A query that waits for answers of <paramref name="Length"/> integers.</summary>
+internal sealed record ScoringQuery(ScoringStage Stage, OpenRound Round, int Length);
+
+/// <summary>The task's side of the final queries. A stage of length 0 is skipped.</summary>
+/// <param name="CalibrationLength">The number of integers in the sum over validation rows.</param>
+/// <param name="Calibrate">Turns that sum into the settings that devices receive, such as a threshold.</param>
+/// <param name="ScoreLength">The number of integers in the sum over test rows.</param>
+internal sealed record ScoringPlan(int CalibrationLength, Func<long[], double[]> Calibrate, int ScoreLength)
+{
+    /// <summary>False to keep the last round.</summary>
+    public bool ChoosesRound { get; init; }
+
+    public int LengthOf(ScoringStage stage) => stage switch
+    {
+        ScoringStage.Comparison => ChoosesRound ? 2 : 0,
+        ScoringStage.Calibration => CalibrationLength,
+        _ => ScoreLength,
+    };
+}
+
+/// <summary>The outcome of all queries. A sum is empty if too few devices have answered.</summary>
+internal sealed record HeldOutSums(ScoringState State, long[] Calibration, long[] Score);

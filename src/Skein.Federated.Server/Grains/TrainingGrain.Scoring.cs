@@ -1,0 +1,62 @@
+using System.Runtime.InteropServices;
+using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Server.Storage;
+
+namespace Skein.Federated.Server.Grains;
+
+/// <summary>Runs the queries of a <see cref="ScoringState"/> between the rounds. A query that fails is not repeated.</summary>
+internal sealed partial class TrainingGrain
+{
+    protected override (OpenRound Round, int Length)? Query => state.Scoring?.Open is { } open ? (open.Round, open.Length) : null;
+
+    private ScoringStage? DueStage => state.Scoring?.Due(state.Rounds.Length, IsTrained);
+
+    private async Task RunQueryAsync(ScoringStage stage)
+    {
+        ScoringPlan plan = options.CreateScoring?.Invoke() ?? new(0, static _ => [], 0);
+        if (Query is null) await OpenQueryAsync(stage, plan.LengthOf(stage));
+        ScoringState before = state.Scoring!;
+        // A robust strategy expects hostile devices, so each gets one vote.
+        bool votes = stage == ScoringStage.Comparison && options.CreateStrategy() is RobustStrategy;
+        long[]? total = Query is null ? null : (await CollectAsync(store, options, votes))?[..^1];
+        if (stage != ScoringStage.Comparison)
+        {
+            await store.WriteAsync(ScoringState.SumName(stage), MemoryMarshal.AsBytes(total.AsSpan()).ToArray());
+        }
+
+        ScoringState after = before.After(stage, total, state, plan) with { Answered = total is null ? [] : [.. answered.Order()] };
+        await ReplaceAsync(state with { Scoring = after });
+        change.Set();
+        if (before.Open is { } query) await ForgetQueryAsync(query.Round, store);
+        if (before.Model != after.Model && before.Model != state.ModelBefore)
+        {
+            await store.DeleteAsync(CoordinatorStore.VectorName(before.Model));
+        }
+    }
+
+    /// <summary>Opens a query, unless it is not needed or too few devices could answer it.</summary>
+    private async Task OpenQueryAsync(ScoringStage stage, int length)
+    {
+        ScoringState scoring = state.Scoring!;
+        FederatedRound? last = state.Rounds.LastOrDefault()?.Round;
+        if (last is null || length == 0 || (stage == ScoringStage.Comparison && (scoring.Best.Round == 0 || !last.IsApplied))) return;
+        // Only the round's own members compare, so the choice depends on the accepted updates alone, and waits for no straggler.
+        int[] delivered = [.. last.Members.Except(last.Dropped)];
+        int[] asked = stage switch
+        {
+            ScoringStage.Comparison => delivered,
+            ScoringStage.Calibration => attendance.Available(delivered),
+            _ => scoring.Answered,
+        };
+        DeviceRecord?[] devices = await GrainFactory.DescribeAsync(asked);
+        int[] clients = [.. asked.Where((_, place) => devices[place] is { Scores: true, IsRevoked: false, Session: not null })];
+        // A secure sum of fewer devices than a round's would hide less, and a device's policy might refuse it.
+        int least = options.SecureAggregation ? Math.Max(FewestInSum(options), devices.Max(static one => one?.FewestInSum) ?? 0) : 1;
+        if (clients.Length < least) return;
+        OpenRound round = await PlanQueryAsync(scoring.NextNumber(), clients, options.SecureAggregation ? least : 0, state.Model, options);
+        deadline.Begin(state.Working);
+        await ReplaceAsync(state with { Scoring = scoring with { Open = new(stage, round, length) } });
+        deadline.Expect(clients, isResumed: attendance.Waiting == 0);
+        change.Set();
+    }
+}

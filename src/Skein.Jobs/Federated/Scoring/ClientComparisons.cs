@@ -1,0 +1,57 @@
+using Skein.Data.Prediction;
+using Skein.Training.Data;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>The <see cref="SiteComparison"/> of each client that a simulation makes of a user's own data.</summary>
+internal static class ClientComparisons
+{
+    /// <summary>
+    /// Adds each client's metrics with its own model, the shared one, and one of the pooled rows. A client whose held-out rows are not
+    /// known gets its share of the validation rows, and is scored on all test rows.
+    /// </summary>
+    public static async Task<TrainSummary> AddAsync(
+        TrainSummary summary, SchemaTask task, SimulationData data, ModelDescription description, nn.Module<Tensor, Tensor> shared,
+        CancellationToken cancellationToken)
+    {
+        TaskOptions options = task.Options with { Seed = summary.Seed };
+        (nn.Module<Tensor, Tensor> Model, ModelDescription Description) trained =
+            await SiteComparison.TrainAsync(task, description, data.Rows, options, cancellationToken);
+        using nn.Module<Tensor, Tensor> pooled = trained.Model;
+        List<IReadOnlyDictionary<string, double>> own = [], common = [], together = [];
+        foreach ((int client, IReadOnlyList<int> samples) in data.Clients.Index())
+        {
+            int heldOut = data.Validation?.Count ?? 0, share = (int)((long)heldOut * samples.Count / data.Samples.Train.Count);
+            using InMemoryDataset train = Subset(data.Samples.Train, samples)!;
+            using InMemoryDataset? test = Subset(data.Samples.Test, data.TestClients?[client]);
+            using InMemoryDataset? validation = Subset(data.Validation, data.ValidationClients?[client]
+                ?? [.. Enumerable.Range(0, share).Select(row => (int)((client + ((long)row * heldOut / share)) % heldOut))]);
+            var rows = new SiteRows(train, validation, test ?? data.Samples.Test);
+            SiteComparison comparison = await SiteComparison.RunAsync(task, description, shared, rows, options, cancellationToken);
+            own.Add(comparison.Own.Metrics);
+            common.Add(comparison.Shared.Metrics);
+            together.Add(task.Score(trained.Description, pooled, rows).Metrics);
+        }
+
+        return summary with { OwnMetrics = own, SharedMetrics = common, PooledMetrics = together };
+
+        static InMemoryDataset? Subset(InMemoryDataset? all, IReadOnlyList<int>? rows) =>
+            rows is { Count: > 0 } ? all?.Subset([.. rows.Select(static row => (long)row)]) : null;
+    }
+
+    /// <summary>Returns a table of the main metric with a line for each client; null if none was compared.</summary>
+    public static string? ForPeople(TrainSummary run)
+    {
+        if (run is not { OwnMetrics: { } own, SharedMetrics: { } shared, PooledMetrics: { } pooled, TestMetrics: { } all }) return null;
+        string metric = run.TestCharts?.PositiveLabel is not null && all.ContainsKey("auc") ? "auc" : all.Keys.First();
+        return string.Join('\n', own
+            .Select((one, client) => Notice.Printable(
+                $"{client,6}  {Cell(one)}  {Cell(shared[client])}  {Cell(pooled[client])}  {run.ClientNames?[client]}".TrimEnd()))
+            .Prepend($"client       alone   federated      pooled  ({metric})"));
+
+        string Cell(IReadOnlyDictionary<string, double> metrics) => $"{MetricTable.Text(metrics.GetValueOrDefault(metric, double.NaN)),10}";
+    }
+}

@@ -1,0 +1,84 @@
+using Skein.Data.Prediction;
+using Skein.Training;
+using Skein.Training.Data;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// A block holds the sums of a regression's errors and of its baseline's. After the blocks comes a histogram of predictions against
+/// residuals. The calibration is one block, and the settings are the scales of that histogram.
+/// </summary>
+internal sealed record NumberSums(Target Target) : TargetSums(Target)
+{
+    private const int Rows = 0, Squares = 1, Absolutes = 2, Deviations = 3, BaselineSquares = 4, BaselineAbsolutes = 5;
+    private const int PredictionBins = 128, ResidualBins = 256, ChartRows = 10_000;
+    private const double Reach = 30;
+
+    public override int CalibrationLength => BlockLength;
+
+    public override int BlockLength => (BaselineAbsolutes + 1) * RealSum.Length;
+
+    public override int ScoreLength => base.ScoreLength + (PredictionBins * ResidualBins);
+
+    private (SignedBins Prediction, SignedBins Residual)? Axes { get; init; }
+
+    public override void AddCalibration(long[] sums, SiteRows rows, Action<InMemoryDataset, RowAction> predict)
+    {
+        if (rows.Validation is { } heldOut) predict(heldOut, (_, prediction, truth) => AddErrors(sums, prediction, truth));
+    }
+
+    public override double[] Calibrate(long[] total) => RealSum.Read(total, Rows) is > 0 and var rows
+        ? [RealSum.Read(total, BaselineAbsolutes) / rows, RealSum.Read(total, Absolutes) / rows]
+        : [];
+
+    public override TargetSums With(double[] settings) => settings is [> 0 and var spread, > 0 and var error]
+        ? this with { Axes = (new(PredictionBins, spread, Reach), new(ResidualBins, error, Reach)) }
+        : this;
+
+    public override void AddTest(Span<long> sums, int block, ReadOnlySpan<float> prediction, double truth)
+    {
+        AddErrors(sums[(block * BlockLength)..], prediction, truth);
+        if (Axes is not var (across, up)) return;
+        sums[base.ScoreLength + (across.IndexOf(prediction[0] - Target.Baseline) * ResidualBins) + up.IndexOf(truth - prediction[0])]++;
+    }
+
+    public override Evaluation Evaluate(ReadOnlySpan<long> block)
+    {
+        (double rows, double squares) = (RealSum.Read(block, Rows), RealSum.Read(block, BaselineSquares));
+        return Evaluation.OfErrors(
+            Target, (long)rows, spread: squares - (Math.Pow(RealSum.Read(block, Deviations), 2) / rows),
+            (RealSum.Read(block, Squares), RealSum.Read(block, Absolutes)), (squares, RealSum.Read(block, BaselineAbsolutes)));
+    }
+
+    /// <summary>Returns the charts of a systematic sample of the histogram; null without a calibration.</summary>
+    public ResidualCharts? Residuals(ReadOnlySpan<long> total)
+    {
+        if (Axes is not var (across, up)) return null;
+        double[] cells = Array.ConvertAll(total[base.ScoreLength..].ToArray(), static rows => Math.Max(0.0, rows));
+        List<(float, double)> sample = [];
+        double share = Math.Min(1, ChartRows / cells.Sum()), due = 0;
+        foreach ((int cell, double rows) in cells.Index())
+        {
+            for (due += rows * share; due >= 1; due--)
+            {
+                sample.Add(((float)(Target.Baseline + across.CenterOf(cell / ResidualBins)), up.CenterOf(cell % ResidualBins)));
+            }
+        }
+
+        // Equal predictions may be divided between two groups of the chart, and must not be sorted by their residuals.
+        (float, double)[] shuffled = [.. sample];
+        new SplitMix64(0, 0).Shuffle(shuffled.AsSpan());
+        return ResidualCharts.Of(shuffled);
+    }
+
+    private void AddErrors(Span<long> sums, ReadOnlySpan<float> prediction, double truth)
+    {
+        (double error, double deviation) = (truth - prediction[0], truth - Target.Baseline);
+        RealSum.Add(sums, Rows, 1);
+        RealSum.Add(sums, Squares, error * error);
+        RealSum.Add(sums, Absolutes, Math.Abs(error));
+        RealSum.Add(sums, Deviations, deviation);
+        RealSum.Add(sums, BaselineSquares, deviation * deviation);
+        RealSum.Add(sums, BaselineAbsolutes, Math.Abs(deviation));
+    }
+}

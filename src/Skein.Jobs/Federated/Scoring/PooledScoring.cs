@@ -1,0 +1,144 @@
+using System.Numerics.Tensors;
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Training.Data;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+using Tensor = TorchSharp.torch.Tensor;
+
+namespace Skein.Jobs;
+
+/// <summary>One site's encoded rows. It does not own them.</summary>
+/// <param name="Train">The rows that fit the model.</param>
+/// <param name="Validation">The rows that choose the round and the threshold; null for none.</param>
+/// <param name="Test">The rows behind the reported score; null for none.</param>
+internal sealed record SiteRows(InMemoryDataset Train, InMemoryDataset? Validation, InMemoryDataset? Test)
+{
+    /// <summary>The group or period of each test row, as in <see cref="MetricIntervals"/>; null for independent rows.</summary>
+    public byte[]? TestBlocks { get; init; }
+}
+
+/// <summary>
+/// Calibrates and scores any federated model from two vectors of integers that are summed over the sites. The first, over validation rows,
+/// gives the settings that all sites receive, such as the threshold. The second is over test rows. Models must be in evaluation mode.
+/// </summary>
+internal sealed class PooledScoring
+{
+    /// <summary>The confusion matrices of more classes would make the second sum too long.</summary>
+    public const int MostClasses = 1000;
+
+    private const int Loss = 0, ImportanceRows = 1, ImportanceWeight = 2, FirstColumn = 3;
+
+    private readonly SchemaTask task;
+    private readonly ModelDescription agreed;
+    private readonly TargetSums sums;
+    private readonly string[] columns;
+
+    public PooledScoring(SchemaTask task, ModelDescription agreed)
+    {
+        (this.task, this.agreed, sums) = (task, agreed, TargetSums.Of(agreed.ReadTarget()));
+        columns = agreed.PreprocessingKind == TablePreprocessor.Kind
+            ? [.. TablePreprocessor.FromJson(agreed.Preprocessing!).Columns.Select(static column => column.Name)]
+            : [];
+    }
+
+    public int CalibrationLength => task.Calibration?.Names.Count ?? sums.CalibrationLength;
+
+    /// <summary>Zero if the model has no target, or more than <see cref="MostClasses"/>.</summary>
+    public int ScoreLength => task.Calibration is null && sums.Target.Width <= MostClasses ? HeaderLength + sums.ScoreLength : 0;
+
+    private int HeaderLength => (FirstColumn + columns.Length) * RealSum.Length;
+
+    /// <summary>Returns a site's part of the first sum.</summary>
+    public long[] CountCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows)
+    {
+        if (task.Calibration is { } own)
+        {
+            IReadOnlyDictionary<string, double>? named = rows.Validation is null ? null : own.Count(model, rows.Validation);
+            return [.. own.Names.Select(name => (long)(named?.GetValueOrDefault(name) ?? 0))];
+        }
+
+        var counts = new long[CalibrationLength];
+        sums.AddCalibration(counts, rows, (some, add) => Predict(model, some, add));
+        return counts;
+    }
+
+    /// <summary>Returns the settings that follow from the first sum. Elsewhere, empty settings mean that this sum has failed.</summary>
+    public double[] Calibrate(long[] total) => task.Calibration is null ? sums.Calibrate(total) : [];
+
+    /// <summary>Returns the description that every party saves.</summary>
+    public ModelDescription Describe(double[] settings) =>
+        sums.With(settings).Target is var target && target != sums.Target ? agreed.WithTarget(target) : agreed;
+
+    /// <summary>Returns the description that follows from the first sum, also for a task with a calibration of its own.</summary>
+    public ModelDescription DescribeFrom(long[] total) => task.Calibration is { } own
+        ? own.Apply(agreed, [own.Names.Zip(total, static (name, rows) => (name, (double)rows)).ToDictionary()], false)
+        : Describe(Calibrate(total));
+
+    /// <summary>Returns a site's part of the second sum.</summary>
+    public long[] CountScore(nn.Module<Tensor, Tensor> model, SiteRows rows, double[] settings)
+    {
+        var counts = new long[ScoreLength];
+        if (rows.Test is not { Count: > 0 } test || counts.Length == 0) return counts;
+        TargetSums calibrated = sums.With(settings);
+        double loss = Predict(model, test, (row, prediction, truth) => calibrated.AddTest(
+            counts.AsSpan(HeaderLength), (int)((rows.TestBlocks?[row] ?? ValidationSplit.Mix((ulong)row)) % (ulong)sums.Blocks), prediction,
+            truth));
+        RealSum.Add(counts, Loss, loss * test.Count);
+        if (HeldOutImportance.Of(task.ContextOf(agreed, model, rows)) is not { } importance) return counts;
+        RealSum.Add(counts, ImportanceRows, importance.Rows);
+        RealSum.Add(counts, ImportanceWeight, test.Count);
+        foreach ((string name, double gain) in importance.Columns)
+        {
+            RealSum.Add(counts, FirstColumn + Array.IndexOf(columns, name), gain * test.Count);
+        }
+
+        return counts;
+    }
+
+    /// <summary>Adds the score that follows from the second sum, unless that has no rows.</summary>
+    public TrainSummary AddTo(TrainSummary summary, double[] settings, long[] total)
+    {
+        if (total.Length == 0) return summary;
+        TargetSums calibrated = sums.With(settings);
+        long[][] blocks = [.. total.Skip(HeaderLength).Chunk(sums.BlockLength).Take(sums.Blocks).Where(static one => one.Max() > 0)];
+        long[] all = new long[sums.BlockLength], rest = new long[sums.BlockLength];
+        foreach (long[] block in blocks) TensorPrimitives.Add<long>(all, block, all);
+        Evaluation evaluation = calibrated.Evaluate(all);
+        if (evaluation.Rows <= 0) return summary;
+        double weight = RealSum.Read(total, ImportanceWeight);
+        var gains = columns.Select((name, column) => new ColumnImportance(name, RealSum.Read(total, FirstColumn + column) / weight));
+        var score = new TaskScore(evaluation)
+        {
+            Loss = RealSum.Read(total, Loss) / evaluation.Rows,
+            Intervals = MetricIntervals.Around(
+                evaluation.Metrics(), Array.ConvertAll(blocks, Without), evaluation.Rows,
+                evaluation.RowsByClass().Values.DefaultIfEmpty().Min()),
+            Doubts = [.. TargetScore.Scarcity(evaluation, "add rows").Select(static text => new Notice(NoticeCode.FewHeldOut, text))],
+            Importance = weight <= 0 ? null : new(
+                sums.Target.IsClassification ? PermutationImportance.LogLoss : PermutationImportance.Rmse,
+                (int)RealSum.Read(total, ImportanceRows), [.. gains.OrderByDescending(static column => column.Importance)]),
+        };
+        return summary.With(score) with { TestResiduals = (calibrated as NumberSums)?.Residuals(total.AsSpan(HeaderLength)) };
+
+        IReadOnlyDictionary<string, double> Without(long[] block)
+        {
+            TensorPrimitives.Subtract<long>(all, block, rest);
+            return calibrated.Evaluate(rest).Metrics();
+        }
+    }
+
+    /// <summary>Passes on each row, and returns the mean loss.</summary>
+    private double Predict(nn.Module<Tensor, Tensor> model, InMemoryDataset rows, RowAction add)
+    {
+        var scorer = new BatchScorer(model, ReadingGroup.Alone, task.Loss) { BatchSize = BatchScorer.NetworkBatch };
+        int width = sums.Target.Width;
+        scorer.Predict(rows, sums.Target, (indices, predictions, truth) =>
+        {
+            for (int row = 0; row < indices.Length; row++) add(indices[row], predictions.AsSpan(row * width, width), truth[row]);
+        });
+        return scorer.Loss!.Value;
+    }
+}

@@ -1,0 +1,35 @@
+using Skein.Training;
+
+namespace Skein.Jobs;
+
+/// <summary>Tells the user which round of a federation on their own data was saved.</summary>
+internal static class RoundNotices
+{
+    private const double WorseLoss = 1.1, LeastGap = 0.01;
+
+    /// <summary>Says what differential privacy rules out.</summary>
+    public static void Private(bool hasPublicTestData) => NoticeLog.Raise(NoticeCode.WithheldScore,
+        "epsilon would not cover sums over the sites' held-out rows, so the last round is saved, no threshold is tuned, and the result has "
+        + (hasPublicTestData ? "no baseline" : "no test metrics: each site can measure the model with --compare"));
+
+    /// <summary>Names the saved round, and warns if it is clearly not the best on the test rows.</summary>
+    /// <param name="best">The round that validation rows have chosen; null if the last one was saved without a choice.</param>
+    /// <param name="evaluations">The test results after each round, where they are known.</param>
+    /// <param name="planned">The number of rounds that the user has asked for.</param>
+    public static void Saved(int? best, IReadOnlyList<EvaluationReport?> evaluations, int planned)
+    {
+        if (best < evaluations.Count)
+        {
+            NoticeLog.Raise(NoticeCode.ModelChoice,
+                $"the model of round {best} is saved, because the validation loss did not improve after it"
+                + (evaluations.Count < planned ? $"; training stopped after {evaluations.Count} of {planned} rounds" : ""));
+        }
+
+        (int index, EvaluationReport? lowest) = evaluations.Index().MinBy(static one => one.Item?.Loss ?? double.PositiveInfinity);
+        double? saved = evaluations[(best ?? evaluations.Count) - 1]?.Loss;
+        if (!(lowest is { Loss: > 0 } && saved > (WorseLoss * lowest.Loss) + LeastGap)) return;
+        NoticeLog.Raise(NoticeCode.WorseRound,
+            $"round {index + 1} was better than the saved model (test loss {lowest.Loss:G4}, against {saved:G4}): "
+            + (best is null ? "lower --rounds or the learning rate" : "the validation rows are too few or unlike the test rows"));
+    }
+}

@@ -1,0 +1,98 @@
+using Skein.Data.Prediction;
+using Skein.Training;
+using Skein.Workloads;
+using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Says whether joining paid: the scores of a site's own model and of the shared one, on the site's test rows.</summary>
+internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
+{
+    /// <summary>Trains the site's own model, and scores both. It sends nothing.</summary>
+    /// <param name="task">What the federation trains.</param>
+    /// <param name="description">The shared model's description, with its threshold.</param>
+    /// <param name="shared">The shared model.</param>
+    /// <param name="rows">The site's rows, which must include test rows.</param>
+    /// <param name="options">The seed, and a learner's settings.</param>
+    /// <param name="cancellationToken">Stops the training.</param>
+    public static async Task<SiteComparison> RunAsync(
+        SchemaTask task, ModelDescription description, nn.Module<Tensor, Tensor> shared, SiteRows rows, TaskOptions options,
+        CancellationToken cancellationToken)
+    {
+        (nn.Module<Tensor, Tensor> own, ModelDescription calibrated) =
+            await TrainAsync(task, description, rows, options, cancellationToken);
+        using (own) return new(task.Score(calibrated, own, rows), task.Score(description, shared, rows));
+    }
+
+    /// <summary>
+    /// Fits a model of the federation's kind and features with the defaults and the early stopping of <c>skein train</c>, and gives it a
+    /// threshold of its own. The caller disposes it.
+    /// </summary>
+    public static async Task<(nn.Module<Tensor, Tensor> Model, ModelDescription Description)> TrainAsync(
+        SchemaTask task, ModelDescription description, SiteRows rows, TaskOptions options, CancellationToken cancellationToken)
+    {
+        description = task.Uncalibrated(description);
+        nn.Module<Tensor, Tensor> model = task.CreateModel(description, options.Seed);
+        try
+        {
+            TaskData data = task.ContextOf(description, model, rows, options).Data;
+            await (data.Task.Traits.Learner is null
+                ? FitNetworkAsync(task, description, model, data, cancellationToken)
+                : FoldFit.LearnAsync(data, null, model, null, cancellationToken));
+            model.eval();
+            var scoring = new PooledScoring(task, description);
+            return (model, scoring.DescribeFrom(scoring.CountCalibration(model, rows)));
+        }
+        catch
+        {
+            model.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>Returns a table of both models' metrics and their intervals.</summary>
+    public string ForPeople()
+    {
+        string title = $"{Shared.Rows:N0} held-out rows";
+        int width = Shared.Metrics.Keys.Append(title).Max(static name => name.Length);
+        return string.Join('\n', Shared.Metrics.Keys
+            .Select(name => $"{name.PadRight(width)}  {Cell(Own, name),-32}  {Cell(Shared, name)}")
+            .Prepend($"{title.PadRight(width)}  {"own model (95% interval)",-32}  shared model"));
+
+        static string Cell(TaskScore score, string name) => MetricTable.Text(score.Metrics.GetValueOrDefault(name, double.NaN))
+            + (score.Intervals?.GetValueOrDefault(name) is [var low, var high]
+                ? $" ({MetricTable.Text(low)} to {MetricTable.Text(high)})"
+                : "");
+    }
+
+    private static async Task FitNetworkAsync(
+        SchemaTask task, ModelDescription description, nn.Module<Tensor, Tensor> model, TaskData data, CancellationToken cancellationToken)
+    {
+        Hyperparameters defaults = task.DefaultsAlone(description, data.Rows);
+        long steps = defaults.Epochs * ((data.Rows + defaults.BatchSize - 1L) / defaults.BatchSize);
+        var trainer = new Trainer(
+            model, parameters => OptimizerChoice.Create(defaults.Optimizer, defaults.LearningRate, defaults.WeightDecay, parameters),
+            task.Loss)
+        {
+            Strategy = new SingleProcess(),
+            BatchSize = defaults.BatchSize,
+            MaxGradientNorm = defaults.MaxGradientNorm,
+            Seed = data.Options.Seed,
+            LearningRate = step => defaults.LearningRateAt(step, defaults.LearningRate) * TableWorkload.CosineDecay(step, steps),
+            Validation = task.ChoosesRound && data.Splits!.Validation is { } heldOut
+                ? heldOut with { Patience = TableWorkload.Patience(defaults), KeepBest = true }
+                : null,
+        };
+        using Strategy strategy = trainer.Strategy;
+        try
+        {
+            await trainer.FitAsync(data.Splits!.Train, defaults.Epochs, cancellationToken);
+        }
+        finally
+        {
+            trainer.Optimizer?.Dispose();
+        }
+    }
+}

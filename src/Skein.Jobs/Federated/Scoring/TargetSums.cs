@@ -1,0 +1,83 @@
+using Skein.Data.Prediction;
+using Skein.Training.Data;
+
+namespace Skein.Jobs;
+
+/// <summary>Takes a row's index, its prediction and its true target.</summary>
+internal delegate void RowAction(long row, ReadOnlySpan<float> prediction, double truth);
+
+/// <summary>
+/// The layout of <see cref="PooledScoring"/>'s vectors for one kind of target. Test rows are counted in blocks, for the jackknife.
+/// </summary>
+internal abstract record TargetSums(Target Target)
+{
+    protected const int MostBlocks = 32;
+
+    public abstract int CalibrationLength { get; }
+
+    public abstract int BlockLength { get; }
+
+    public virtual int Blocks => MostBlocks;
+
+    public virtual int ScoreLength => Blocks * BlockLength;
+
+    public static TargetSums Of(Target target) => target.IsClassification ? new ClassSums(target) : new NumberSums(target);
+
+    /// <summary>Adds a site's part of the calibration. <paramref name="predict"/> runs the model on some of its rows.</summary>
+    public abstract void AddCalibration(long[] sums, SiteRows rows, Action<InMemoryDataset, RowAction> predict);
+
+    /// <summary>Returns the settings that follow from all sites' validation rows.</summary>
+    public abstract double[] Calibrate(long[] total);
+
+    /// <summary>Applies the result of <see cref="Calibrate"/>. Settings of another length change nothing.</summary>
+    public abstract TargetSums With(double[] settings);
+
+    public abstract void AddTest(Span<long> sums, int block, ReadOnlySpan<float> prediction, double truth);
+
+    /// <summary>Returns the evaluation of one block, or of the sum of several.</summary>
+    public abstract Evaluation Evaluate(ReadOnlySpan<long> block);
+}
+
+/// <summary>Bins that are even within one unit of zero, and logarithmic beyond. The outer bins also take all further values.</summary>
+/// <param name="Count">The number of bins.</param>
+/// <param name="Unit">The scale of the values.</param>
+/// <param name="Reach">The outer edge, in units.</param>
+internal readonly record struct SignedBins(int Count, double Unit, double Reach)
+{
+    public int IndexOf(double value) => (int)Math.Clamp(((Math.Asinh(value / Unit) / Math.Asinh(Reach)) + 1) / 2 * Count, 0, Count - 1);
+
+    public double CenterOf(int bin) => Unit * Math.Sinh((((2.0 * bin) + 1 - Count) / Count) * Math.Asinh(Reach));
+}
+
+/// <summary>Adds real numbers from 2^-128 to 2^256 as digits of 32 bits, so that the sum needs no agreed scale and has no order.</summary>
+internal static class RealSum
+{
+    /// <summary>The number of integers for each sum.</summary>
+    public const int Length = 12;
+
+    private const int DigitBits = 32, LowestBit = -128;
+    private const double Largest = 1e77;
+
+    public static void Add(Span<long> sums, int index, double value)
+    {
+        value = double.IsNaN(value) ? Largest : Math.Clamp(value, -Largest, Largest);
+        for (int place = Length - 1; place >= 0 && value != 0; place--)
+        {
+            int exponent = LowestBit + (place * DigitBits);
+            long digit = (long)Math.ScaleB(value, -exponent);
+            sums[(index * Length) + place] += digit;
+            value -= Math.ScaleB(digit, exponent);
+        }
+    }
+
+    public static double Read(ReadOnlySpan<long> sums, int index)
+    {
+        double sum = 0;
+        for (int place = Length - 1; place >= 0; place--)
+        {
+            sum += Math.ScaleB(sums[(index * Length) + place], LowestBit + (place * DigitBits));
+        }
+
+        return sum;
+    }
+}
