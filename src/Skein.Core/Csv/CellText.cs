@@ -30,8 +30,10 @@ public static class CellText
     }
 
     /// <summary>Whether a spreadsheet would run the text as a formula, once the apostrophes that prevent this are removed.</summary>
+    /// <remarks>A value in single quotes, such as Weka's <c>'-1'</c>, is none.</remarks>
     public static bool LooksLikeFormula(ReadOnlySpan<char> cell) =>
-        cell.TrimStart('\'') is ['=' or '+' or '-' or '@' or '\t' or '\r', _, ..] rest && !NumberParser.TryParsePlain(rest, '.', out _);
+        cell.TrimStart('\'') is ['=' or '+' or '-' or '@' or '\t' or '\r', _, ..] rest && !NumberParser.TryParsePlain(rest, '.', out _)
+        && !(cell is ['\'', .. var quoted, '\''] && !quoted.Contains('\''));
 
     /// <summary>Quotes a cell for a message, shortened and without control characters.</summary>
     public static string Quote(ReadOnlySpan<char> cell) =>
@@ -40,6 +42,10 @@ public static class CellText
 
     /// <summary>Removes the apostrophe that keeps a spreadsheet from running a cell as a formula.</summary>
     internal static ReadOnlySpan<char> Unescape(ReadOnlySpan<char> cell) => cell is ['\'', ..] && LooksLikeFormula(cell) ? cell[1..] : cell;
+
+    /// <summary>Restores a stored value such as <c>-1'</c>, whose opening quote earlier releases took for an escape.</summary>
+    internal static string Requote(string value) =>
+        value is [.., '\''] && LooksLikeFormula(value) ? Unescape($"'{value}").ToString() : value;
 
     /// <summary>Converts a full-width character or the typographic minus sign to ASCII.</summary>
     public static char Narrow(char c) => c is >= '\uFF01' and <= '\uFF5E' ? (char)(c - 0xFEE0) : c == '\u2212' ? '-' : c;

@@ -18,6 +18,7 @@ public sealed class LabelLookup
         foreach ((int index, string label) in labels.Index())
         {
             exact[label] = index;
+            exact.TryAdd(Csv.CellText.Requote(label), index);
             if (!byLetters.TryAdd(label, index)) byLetters[label] = -1;
             if (!byMeaning.TryAdd(MeaningOf(label), index)) byMeaning[MeaningOf(label)] = -1;
         }

@@ -16,6 +16,7 @@ internal static class CategorySpellings
         foreach (string value in values) ids.Add(value, ids.Count + 1);
         foreach ((int index, string value) in values.Index())
         {
+            ids.TryAdd(Csv.CellText.Requote(value), index + 1);
             string whole = value[..^Endings.Last(ending => value.EndsWith(ending, StringComparison.Ordinal)).Length];
             ReadOnlySpan<char> digits = whole.AsSpan(whole is ['-', ..] ? 1 : 0);
             if (digits is [] or ['0', _, ..] || digits.ContainsAnyExceptInRange('0', '9')) continue;
