@@ -1,6 +1,11 @@
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Workloads;
+using Skein.Workloads.Anomalies;
+using Skein.Workloads.Images;
+using Skein.Workloads.Language;
+using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -9,16 +14,24 @@ internal static class PretrainedChoice
 {
     /// <summary>Returns the absolute path that <c>--model</c> names, or null if it is the name of a built-in model.</summary>
     /// <exception cref="UsageException">It is a URL.</exception>
-    public static string? PathOf(JobSpec spec) => spec.Model is not null && DataChoice.NamesData(spec) ? PathOf(spec.Model) : null;
+    public static string? PathOf(JobSpec spec) =>
+        spec.Model is not null && DataChoice.NamesData(spec) ? PathOf(spec.Model, spec.Task) : null;
 
     /// <inheritdoc cref="PathOf(JobSpec)"/>
-    public static string? PathOf(string? model)
+    public static string? PathOf(string? model, string? task = null)
     {
         if (model is null) return null;
-        // A folder named like a built-in model, such as gpt2, counts only if it has a model in it.
-        if (!model.AsSpan().ContainsAny("./\\") && !HoldsModel(model)) return null;
+        if (!model.AsSpan().ContainsAny("./\\") && (!HoldsModel(model) || IsBuiltIn(model, task))) return null;
         string path = Usage.Of(() => Absolute(LocalPath.Checked(model, "--model"))), ofRun = Path.Combine(path, ModelFolder.Name);
         return File.Exists(Path.Combine(ofRun, ModelFolder.DescriptionFile)) ? ofRun : path;
+    }
+
+    /// <summary>Notes a folder of pretrained weights that has the name of the job's built-in model.</summary>
+    public static void NoteUnusedFolder(JobSpec spec)
+    {
+        if (spec.Model is not { } model || !IsBuiltIn(model, spec.Task) || !HoldsModel(model)) return;
+        if (File.Exists(Path.Combine(model, ModelFolder.DescriptionFile))) return;
+        NoticeLog.Raise(NoticeCode.ModelChoice, $"--model {model} is the built-in model; for the weights in that folder, pass ./{model}");
     }
 
     /// <exception cref="UsageException">A run in this directory would replace the pretrained model.</exception>
@@ -33,8 +46,12 @@ internal static class PretrainedChoice
         static error => error is InvalidDataException or IOException or UnauthorizedAccessException or NotSupportedException,
         () => Usage.Of(open));
 
+    // Without that task, gpt2 can only mean a downloaded folder.
+    private static bool IsBuiltIn(string model, string? task) => model is ImageModels.Cnn or ImageModels.ResNet or AnomalyTask.Model
+        || TableModels.Names.Contains(model) || TaskRegistry.All.Any(known => known.Traits.Learner?.Model == model)
+        || (task == ModelTasks.LanguageModel && LanguageModel.Workload.Models.Any(known => known.Name == model));
+
     private static bool HoldsModel(string folder) => File.Exists(Path.Combine(folder, RunFiles.Job))
-        // Run directories are often named after the built-in model that they trained.
         ? File.Exists(Path.Combine(folder, ModelFolder.Name, "config.json"))
         : Directory.Exists(folder) && Directory.EnumerateFiles(folder)
             .Any(static file => Path.GetExtension(file) is ".pth" or ".safetensors" or ".bin");
