@@ -31,7 +31,8 @@ internal sealed class BlendLearner : ILearner
     {
         (this.context, peers, blend) = (context, SharedReading.Of(context.Group), (BlendModel)context.Model);
         (preprocessor, budget) = (blend.Preprocessor, blend.Budget.Take(BlendModel.FittingShare));
-        candidates = [.. Candidate.All.Where(candidate => candidate.WhyNot(preprocessor) is null)];
+        candidates = [.. Candidate.All.Where(candidate =>
+            candidate.Joins(preprocessor, context.Options.HasEarlierRules) && candidate.WhyNot(preprocessor) is null)];
         splits = new(context.Splits, preprocessor.Width, context.Options.Seed, context.Options.ValidationMetrics, peers);
         try
         {
@@ -101,7 +102,8 @@ internal sealed class BlendLearner : ILearner
     {
         // Empty members keep the candidate's place in a checkpoint, which may be resumed on other machines.
         if (candidate is TreeCandidate && IsAny(!LightGbm.IsAvailable)) return [.. splits.All.Select(static _ => Array.Empty<byte>())];
-        BlendPart? earlier = initial?.Parts.FirstOrDefault(part => part.Candidate == candidate);
+        BlendPart? earlier = initial?.Parts.FirstOrDefault(part => part.Candidate == candidate)
+            ?? initial?.Parts.FirstOrDefault(part => (part.Candidate, candidate) is (LinearCandidate, LinearCandidate));
         int? sampled = candidate.SampleRows(preprocessor);
         using InMemoryDataset? trainingSample = SampleOf(splits.All[0].Training), validationSample = SampleOf(splits.All[0].Validation);
         if (splits.All.Count > 1 || sampled is not null)

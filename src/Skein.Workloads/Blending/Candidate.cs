@@ -12,7 +12,10 @@ internal abstract class Candidate(string name, int cost)
 {
     /// <summary>The candidates in the order of fitting. The network is last, because its schedule adapts to the time left.</summary>
     public static IReadOnlyList<Candidate> All { get; } =
-        [new LinearCandidate(), new TreeCandidate(isDeep: false), new TreeCandidate(isDeep: true), new NetworkCandidate()];
+    [
+        new LinearCandidate(isPlain: false), new LinearCandidate(isPlain: true), new TreeCandidate(isDeep: false),
+        new TreeCandidate(isDeep: true), new NetworkCandidate(),
+    ];
 
     public string Name => name;
 
@@ -21,6 +24,9 @@ internal abstract class Candidate(string name, int cost)
     /// <exception cref="ArgumentException">There is no such candidate.</exception>
     public static Candidate Named(string name) => All.FirstOrDefault(candidate => candidate.Name == name)
         ?? throw new ArgumentException($"its candidate '{name}' is unknown to this version of Skein");
+
+    /// <summary>Returns whether it is a candidate for such tables at all. Unlike <see cref="WhyNot"/>, that needs no note.</summary>
+    public virtual bool Joins(TablePreprocessor preprocessor, bool hasEarlierRules) => true;
 
     /// <summary>Returns the reason for leaving it out of a table's blend; null if there is none.</summary>
     public virtual string? WhyNot(TablePreprocessor preprocessor) => null;

@@ -8,7 +8,10 @@ namespace Skein.Workloads.Blending;
 /// Ridge or logistic regression, solved to convergence for ever weaker L2 penalties until the validation loss stops falling. A model that
 /// continues an earlier one is penalized for leaving that one's weights.
 /// </summary>
-internal sealed class LinearCandidate() : Candidate("linear", cost: 1)
+/// <param name="isPlain">
+/// Whether it reads only the untransformed numbers, as least squares does. It then extrapolates along a straight line.
+/// </param>
+internal sealed class LinearCandidate(bool isPlain) : Candidate(isPlain ? "least-squares" : "linear", cost: 1)
 {
     // A linear model gains little from more rows than this, so one rank fits a sample.
     private const int MostRows = 50_000, MostValues = 1 << 23, FewestRows = 256;
@@ -17,6 +20,12 @@ internal sealed class LinearCandidate() : Candidate("linear", cost: 1)
     private const int MostRotated = 1024;
     private const int Penalties = 14, PenaltyFactor = 4;
     private const double LeastImprovement = 1e-4;
+
+    // New values count up to so many times as far from the mean as any in training, so a typo cannot ruin a prediction.
+    private const int Reach = 2, PlainReach = 10;
+
+    public override bool Joins(TablePreprocessor preprocessor, bool hasEarlierRules) => !isPlain
+        || (!hasEarlierRules && !preprocessor.Target.IsClassification && preprocessor.Columns.Any(IsSquashed));
 
     public override int? SampleRows(TablePreprocessor preprocessor) => Math.Clamp(MostValues / preprocessor.Width, FewestRows, MostRows);
 
@@ -32,14 +41,15 @@ internal sealed class LinearCandidate() : Candidate("linear", cost: 1)
         var ridge = (RidgeModel)model;
         int most = SampleRows(fit.Preprocessor)!.Value;
         (Tensor Features, Tensor Labels) rows = Sample(fit.Training);
-        if (!fit.IsContinued) ridge.Standardize(rows.Features);
+        if (!fit.IsContinued) ridge.Standardize(rows.Features, isPlain ? PlainReach : Reach);
+        Tensor values = ridge.Design(rows.Features).Values.to(float64), mean = values.mean([0]);
+        Tensor used = UsedValues(fit.Preprocessor, (int)values.shape[1]), centered = (values - mean) * used;
 
         // A rotation leaves the penalty as it is. In the principal axes, a diagonal preconditioner undoes any collinearity.
-        Tensor values = ridge.Design(rows.Features).Values.to(float64), mean = values.mean([0]), centered = values - mean;
         Tensor? axes = values.shape[1] is > 0 and <= MostRotated ? linalg.eigh(centered.t().mm(centered), 'L').Item2 : null;
         RidgeProblem training = ProblemOf(rows), validation = ProblemOf(Sample(fit.Validation));
         (Tensor ofValues, Tensor ofIds, Tensor ofBias) = training.Divide(Search(training, validation, fit));
-        if (axes is not null) ofValues = ofValues.mm(axes.t());
+        ofValues = (axes is null ? ofValues : ofValues.mm(axes.t())) * used;
         ridge.Add(ofValues, ofIds, ofBias - ofValues.mv(mean));
 
         (Tensor Features, Tensor Labels) Sample(TreeRows all) => all.Gather([.. all.Spread(Math.Min(all.Count, most))]);
@@ -47,8 +57,23 @@ internal sealed class LinearCandidate() : Candidate("linear", cost: 1)
         RidgeProblem ProblemOf((Tensor Features, Tensor Labels) batch)
         {
             (Tensor own, Tensor ids, long count) = ridge.Design(batch.Features);
-            return new(axes is null ? own - mean : (own - mean).mm(axes), ids, (int)count, ridge.call(batch.Features), batch.Labels);
+            own = (own - mean) * used;
+            return new(axes is null ? own : own.mm(axes), ids, (int)count, ridge.call(batch.Features), batch.Labels);
         }
+    }
+
+    private static bool IsSquashed(ColumnEncoder column) => column is NumberEncoder or VectorEncoder;
+
+    // 1 for each value of the design that gets a weight, and 0 for the others. The flags of missing values always get one.
+    private Tensor UsedValues(TablePreprocessor preprocessor, int count)
+    {
+        double[] used = [.. Enumerable.Repeat(1.0, count)];
+        foreach (ColumnEncoder column in preprocessor.Columns.Where(column => isPlain && IsSquashed(column)))
+        {
+            Array.Clear(used, preprocessor.OffsetOf(column), RawFeatures.WidthOf(column));
+        }
+
+        return count == 0 ? ones(0, float64) : tensor(used);
     }
 
     // Each solution starts from the last. The first is always completed, so that even the shortest time limit leaves a model.

@@ -31,8 +31,8 @@ internal sealed class RidgeModel : nn.Module<Tensor, Tensor>
         if (raw is not null) InitialModel.Copy(earlier.raw!, raw, []);
     }
 
-    /// <summary>Fits the scales of the raw numbers to rows [n, width].</summary>
-    public void Standardize(Tensor input) => raw?.Fit(input);
+    /// <summary>Fits the scales of the raw numbers to rows [n, width], and limits new values to a multiple of their range.</summary>
+    public void Standardize(Tensor input, int ranges) => raw?.Fit(input, ranges);
 
     /// <inheritdoc cref="LinearModel.Design"/>
     public (Tensor Values, Tensor Ids, long IdCount) Design(Tensor input)
@@ -69,8 +69,7 @@ internal sealed class RidgeModel : nn.Module<Tensor, Tensor>
 
         public Tensor Weight => weight;
 
-        // New values count up to twice as far from the mean as any in training, so a typo cannot ruin a prediction.
-        public void Fit(Tensor input)
+        public void Fit(Tensor input, int ranges)
         {
             Tensor values = input.narrow(1, first, center.shape[0]).to(float64), known = values.isfinite();
             Tensor count = known.sum(dim: 0).clamp_min(1), mean = where(known, values, zeros_like(values)).sum(dim: 0) / count;
@@ -78,7 +77,7 @@ internal sealed class RidgeModel : nn.Module<Tensor, Tensor>
             Tensor deviation = (distances.square().sum(dim: 0) / count).sqrt().to(float32);
             center.copy_(mean);
             spread.copy_(where(deviation > 0, deviation, ones_like(deviation)));
-            reach.copy_(2 * distances.abs().amax([0]) / spread);
+            reach.copy_(ranges * distances.abs().amax([0]) / spread);
         }
 
         public Tensor Values(Tensor input) =>

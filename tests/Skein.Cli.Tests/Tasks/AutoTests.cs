@@ -14,7 +14,7 @@ public sealed class AutoTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
-    public async Task A_linear_target_gets_the_linear_model_alone_which_explains_and_continues()
+    public async Task A_linear_target_gets_the_linear_models_alone_which_explain_and_continue()
     {
         string data = Write("a,b,kind,y", 150, row => (random.Next(100), Math.Pow(random.Next(30), 2)) switch
         {
@@ -23,7 +23,8 @@ public sealed class AutoTests : IDisposable
 
         JsonElement run = await TrainAsync(data);
 
-        Assert.Equal([("linear", 1.0), ("trees", 0.0), ("deep-trees", 0.0), ("mlp", 0.0)], WeightsOf(run));
+        Assert.Equal(["linear", "least-squares"], WeightsOf(run)[..2].Select(static part => part.Item1));
+        Assert.Equal([("trees", 0.0), ("deep-trees", 0.0), ("mlp", 0.0)], WeightsOf(run)[2..]);
         Assert.InRange(run.GetProperty("test_metrics").GetProperty("rmse").GetDouble(), 0, 0.1);
         Assert.False(Directory.EnumerateFiles(Run, "index.json", SearchOption.AllDirectories).Any());
         JsonElement columns = (await NewTaskTests.JsonAsync("explain", Run, data)).GetProperty("columns");

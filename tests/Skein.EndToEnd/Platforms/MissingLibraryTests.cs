@@ -38,15 +38,15 @@ public sealed class MissingLibraryTests : IDisposable
     [Fact]
     public async Task A_blend_leaves_out_trees_while_any_rank_lacks_the_library_and_resumes_where_it_is_present()
     {
-        string rank = $"exec dotnet rank$RANK/Skein.Cli.dll {Train} --model auto --max-steps 2";
+        string rank = $"exec dotnet rank$RANK/Skein.Cli.dll {Train} --model auto --max-steps 3";
         await using SkeinProcess mixed = Start([SkeinProcess.Program, "launch", "-n", "2", "--", "sh", "-c", rank]);
         Assert.True(await mixed.ExitAsync() == 0, string.Join('\n', mixed.Errors));
 
-        await using SkeinProcess resumed = Start([SkeinProcess.Program, .. $"{Train} --model auto --max-steps 3 --resume".Split(' ')]);
+        await using SkeinProcess resumed = Start([SkeinProcess.Program, .. $"{Train} --model auto --max-steps 4 --resume".Split(' ')]);
         JsonElement result = await TrainingResult.OfAsync(resumed);
 
         Assert.Equal(
-            ["linear", "deep-trees"],
+            ["linear", "least-squares", "deep-trees"],
             result.GetProperty("candidates").EnumerateArray().Select(static candidate => candidate.GetProperty("model").GetString()));
         Assert.Matches("leaves out trees, .*LightGBM", result.GetProperty("warnings").ToString());
     }
