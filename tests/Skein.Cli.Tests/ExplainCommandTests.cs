@@ -117,6 +117,7 @@ public sealed class ExplainCommandTests : IDisposable
 
         await InProcess.RefusesAsync("…is not a table model…", "explain", Run, "digits");
         await InProcess.RefusesAsync("--explain needs a table model…", "predict", Run, "digits", "--output", Output, "--explain");
+        await InProcess.RefusesAsync("--interval needs a regression…", "predict", Run, "digits", "--output", Output, "--interval", "0.9");
     }
 
     private static double Number(JsonElement fields, string name) => fields.GetProperty(name).GetDouble();

@@ -38,6 +38,8 @@ internal static class PredictCommands
         "--copy", "A,B", "Input columns to copy to the output, such as an identifier");
     private static readonly Option<bool> Explain = NewOption.Flag(
         "--explain", "Add each column's contribution to the prediction, or to its log-odds; for table models");
+    private static readonly Option<double?> Interval = NewOption.Number<double?>(
+        "--interval", "P", "Add the columns lower and upper, which hold the true value with this probability; for regression on tables");
     private static readonly Option<int?> Top = NewOption.Number<int?>("--top", "K", "Items to recommend to each user [default: 10]");
     private static readonly Option<string?> History = NewOption.Text(
         "--history", "DATA", "Interactions from which a recommender must find those in DATA [default: a part of DATA]");
@@ -51,7 +53,7 @@ internal static class PredictCommands
     public static Command CreatePredict() => NewCommand.Of(
         "predict", "Write a trained model's predictions for new data",
         [
-            Model, Data, Output, Workers, LocalData, Copy, Explain, Top, Threshold, DeviceOption.Option, .. TableFlags.Layout,
+            Model, Data, Output, Workers, LocalData, Copy, Explain, Interval, Top, Threshold, DeviceOption.Option, .. TableFlags.Layout,
             CheckpointPlace.Endpoint,
         ],
         static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
@@ -188,6 +190,7 @@ internal static class PredictCommands
                 ?? Math.Clamp(Environment.ProcessorCount / (group?.LocalWorldSize ?? 1), 1, MostDefaultWorkers),
             LocalData = parsed.GetValue(LocalData),
             Threshold = parsed.GetValue(Threshold),
+            Interval = parsed.GetValue(Interval),
             TargetColumn = parsed.GetValue(Labels),
             History = parsed.GetValue(History),
             Table = table,

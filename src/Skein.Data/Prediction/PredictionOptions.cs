@@ -17,9 +17,15 @@ public sealed record PredictionOptions
 
     /// <summary>
     /// Whether a table model's predictions come with <c>contribution_base</c> and a <c>contribution_COLUMN</c> for each of its inputs (see
-    /// <see cref="RowPrediction.Contributions"/>), which takes about 256 predictions for each row. Other models refuse it.
+    /// <see cref="RowPrediction.Contributions"/>), which takes up to 32 predictions for each cell. Other models refuse it.
     /// </summary>
     public bool Explain { get; init; }
+
+    /// <summary>
+    /// Adds <c>lower</c> and <c>upper</c> to the predictions of a table's regression model. They hold the true value with this probability,
+    /// above 0 and below 1, for rows like those that its run has held out. Other models refuse it. Default null: no interval.
+    /// </summary>
+    public double? Interval { get; init; }
 
     /// <summary>The number of items to recommend to each user, 1 or more. Other models refuse it. Default null: 10.</summary>
     public int? Top { get; init; }
@@ -59,6 +65,7 @@ public sealed record PredictionOptions
     {
         Top is null ? null : "--top", Explain ? "--explain" : null, CopyColumns.Count == 0 ? null : "--copy",
         Threshold is null ? null : "--threshold", TargetColumn is null ? null : "--target", History is null ? null : "--history",
+        Interval is null ? null : "--interval",
     }.OfType<string>();
 
     /// <summary>Opens this rank's share of a table, for one pass. Collective.</summary>
@@ -102,9 +109,13 @@ public sealed record PredictedRows(float[] Predictions, double[] Truth, IReadOnl
 /// <param name="Probabilities">The probabilities in the order of <see cref="Target.Labels"/>; empty for regression.</param>
 public sealed record RowPrediction(string? Label, float Value, IReadOnlyList<float> Probabilities)
 {
-    /// <summary>
-    /// With <see cref="PredictionOptions.Explain"/>, the score of a reference row: median numbers, unknown categories and empty texts.
-    /// </summary>
+    /// <summary>With <see cref="PredictionOptions.Interval"/>, the lower end of the prediction interval.</summary>
+    public float? Lower { get; init; }
+
+    /// <summary>With <see cref="PredictionOptions.Interval"/>, the upper end of the prediction interval.</summary>
+    public float? Upper { get; init; }
+
+    /// <summary>With <see cref="PredictionOptions.Explain"/>, the mean score of reference rows that span each column's values.</summary>
     public double? ContributionBase { get; init; }
 
     /// <summary>

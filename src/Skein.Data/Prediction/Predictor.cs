@@ -24,6 +24,9 @@ public abstract class Predictor : IDisposable
     /// <summary>The preprocessing of a model that predicts once for each row of a table; null for any other.</summary>
     internal virtual Preprocessing.TablePreprocessor? RowPreprocessor => null;
 
+    /// <summary>The source of a regression's prediction intervals, or null.</summary>
+    internal IntervalCalibration? Calibration { get; init; }
+
     /// <summary>Whether it takes only its share of the data from <see cref="PredictionOptions.Group"/>.</summary>
     internal virtual bool DividesRows => false;
 
@@ -126,21 +129,41 @@ public abstract class Predictor : IDisposable
     private protected virtual RowExplainer CreateExplainer(Target target, PredictionOptions options) =>
         throw new ArgumentException("--explain needs a table model, and this model has no input columns: remove the option");
 
+    /// <summary>Returns the function from a prediction to its interval; null if the options ask for none.</summary>
+    private protected Func<float, (float Lower, float Upper)>? BoundsFor(PredictionOptions options) => options.Interval switch
+    {
+        null => null,
+        _ when Target.IsClassification || RowPreprocessor is null => throw new ArgumentException(
+            $"--interval needs a regression model of a table, not a {(Target.IsClassification ? "classifier" : "text model")}: "
+            + "remove the option"),
+        { } probability => Calibration?.For(probability) ?? throw new ArgumentException(
+            "--interval needs the model's errors on held-out rows, which older versions of Skein and federations do not store: train it "
+            + "again with skein train, from scratch or with --init-from"),
+    };
+
     /// <summary>Opens the data, and returns the content of the predictions' file.</summary>
     private protected virtual PredictionTable CreateTable(string data, PredictionOptions options)
     {
         Target target = TargetFor(options);
         RowExplainer? explainer = options.Explain ? CreateExplainer(target, options) : null;
+        Func<float, (float Lower, float Upper)>? bounds = BoundsFor(options);
         PredictionInput input = Open(data, options, withTarget: false);
         ColumnSpec[] own =
         [
             new("prediction", Target.IsClassification ? ColumnKind.Text : ColumnKind.Number),
             .. Target.Labels.Select(static label => new ColumnSpec($"probability_{label}", ColumnKind.Number)),
+            .. bounds is null ? [] : IntervalCalibration.Specs,
             .. explainer?.Specs ?? [],
         ];
         return new(input.Files, [.. input.Columns, .. own], Run<IReadOnlyList<Column>>(
-            input, options, rows => [.. ColumnsOf(rows, target, own), .. explainer?.ColumnsOf(rows) ?? []]))
+            input, options, rows => [.. ColumnsOf(rows, target, own), .. BoundsOf(rows), .. explainer?.ColumnsOf(rows) ?? []]))
         { Conclude = input.Conclude };
+
+        Column[] BoundsOf(PredictedRows rows) => bounds is null ? [] :
+        [
+            Column.FromNumbers(own[1].Name, Array.ConvertAll(rows.Predictions, value => Widen(bounds(value).Lower))),
+            Column.FromNumbers(own[2].Name, Array.ConvertAll(rows.Predictions, value => Widen(bounds(value).Upper))),
+        ];
     }
 
     /// <summary>Returns the result of <see cref="Score"/>.</summary>

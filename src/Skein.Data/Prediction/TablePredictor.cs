@@ -27,11 +27,13 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
         table = table.As(preprocessor.Reading, keepsEmptyRows: true);
         Target target = Target.DecidingAt(options.Threshold);
         RowExplainer? explainer = options.Explain ? CreateExplainer(target, options) : null;
+        Func<float, (float Lower, float Upper)>? bounds = BoundsFor(options);
         return Run(Open(table, options, withTarget: false), options, rows => explainer?.AddTo(Decide(rows), rows) ?? Decide(rows))
             .SelectMany(static rows => rows);
 
         IEnumerable<RowPrediction> Decide(PredictedRows rows) =>
-            rows.Predictions.Chunk(target.Width).Select(row => RowPrediction.Of(target, row));
+            rows.Predictions.Chunk(target.Width).Select(row => RowPrediction.Of(target, row))
+                .Select(row => bounds?.Invoke(row.Value) is var (lower, upper) ? row with { Lower = lower, Upper = upper } : row);
     }
 
     /// <summary>Ranks the model's columns by their permutation importance on up to 10,000 random rows. The result is repeatable.</summary>

@@ -19,6 +19,9 @@ internal sealed record ColumnSummary(string Name, ColumnType Type)
     /// <inheritdoc cref="NumberEncoder.Range"/>
     public double[]? Range { get; init; }
 
+    /// <inheritdoc cref="NumberEncoder.IsLinear"/>
+    public bool IsLinear { get; init; }
+
     public bool HasMissing { get; init; }
 
     /// <summary>The first and the last date, in seconds since 1970.</summary>
@@ -49,6 +52,7 @@ internal sealed record ColumnSummary(string Name, ColumnType Type)
             Offset = Offset,
             LogScale = LogScale,
             Range = Range,
+            IsLinear = IsLinear,
         },
         ColumnType.Vector => new VectorEncoder
         {

@@ -34,13 +34,17 @@ internal abstract class EncoderFit
     public virtual void Follow(EncoderFit first) => Counts = first.Counts?.Recount();
 
     /// <summary>Returns the encoder, or null if it would give the same features for all training rows and is not to be kept.</summary>
-    public ColumnEncoder? Fit(long rows, List<Notice> notices, bool keepsConstant = false) =>
-        ((keepsConstant ? SummarizeConstant(rows) : null) ?? Summarize(rows, notices))?.ToEncoder();
+    public ColumnEncoder? Fit(long rows, List<Notice> notices, bool keepsConstant = false, bool isLinear = false) =>
+        ((keepsConstant ? SummarizeConstant(rows) : null) ?? (isLinear ? SummarizeLinear() : null) ?? Summarize(rows, notices))
+        ?.ToEncoder();
 
     protected abstract ColumnSummary? Summarize(long rows, List<Notice> notices);
 
     /// <summary>Describes a column that has one value, so that a model notices any other; null if it has none, or several.</summary>
     protected virtual ColumnSummary? SummarizeConstant(long rows) => null;
+
+    /// <summary>Describes a column for <see cref="NumberEncoder.IsLinear"/>; null if that does not suit it.</summary>
+    protected virtual ColumnSummary? SummarizeLinear() => null;
 
     // The interquartile range, unless more than half of the values are equal.
     protected static (float Center, float Spread) ScaleOf(NumberSketch sketch)

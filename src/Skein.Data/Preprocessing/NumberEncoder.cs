@@ -46,6 +46,11 @@ public sealed class NumberEncoder : ColumnEncoder
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal double[]? Range { get; init; }
 
+    /// <summary>Whether the feature is the <c>z</c> of <see cref="Squash"/>, without the smooth clipping.</summary>
+    [JsonInclude]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    internal bool IsLinear { get; init; }
+
     /// <summary>
     /// Returns <c>z / sqrt(1 + z * z / 9)</c> for <c>z = clamp((value - center) / spread, -Limit, Limit)</c>, computed in float32, or 0 for
     /// NaN. The result is within ±3, so an outlier cannot dominate a row.
@@ -53,8 +58,7 @@ public sealed class NumberEncoder : ColumnEncoder
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public static float Squash(float value, float center, float spread)
     {
-        if (float.IsNaN(value)) return 0;
-        float z = Math.Clamp((value - center) / spread, -Limit, Limit);
+        float z = Scale(value, center, spread);
         return z / MathF.Sqrt(1 + (z * z / 9));
     }
 
@@ -69,7 +73,8 @@ public sealed class NumberEncoder : ColumnEncoder
         float center = OnScale(Center, LogScale);
         for (int row = 0; row < values.Length; row++)
         {
-            features[row * stride] = Squash(OnScale((float)(values[row] - Offset), LogScale), center, Spread);
+            float value = OnScale((float)(values[row] - Offset), LogScale);
+            features[row * stride] = IsLinear ? Scale(value, center, Spread) : Squash(value, center, Spread);
             if (FlagsMissing && double.IsNaN(values[row])) features[(row * stride) + 1] = 1;
         }
     }
@@ -78,6 +83,10 @@ public sealed class NumberEncoder : ColumnEncoder
         && Knots.Zip(Knots.Skip(1)).All(static pair => pair.First < pair.Second);
 
     private protected override int CountFeatures() => FlagsMissing ? 2 : 1;
+
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private static float Scale(float value, float center, float spread) =>
+        float.IsNaN(value) ? 0 : Math.Clamp((value - center) / spread, -Limit, Limit);
 }
 
 /// <summary>

@@ -98,6 +98,17 @@ internal sealed class NumberFit(string name, bool hasFirstRules) : EncoderFit
         }
         : null;
 
+    // A typo or a placeholder far from all other values would decide the slope, so its column keeps the robust scale.
+    protected override ColumnSummary? SummarizeLinear()
+    {
+        if (rounded is not null && !NeedsOffset()) return rounded.SummarizeLinear();
+        if (sketch.Count == 0 || sketch.FindBulk(TargetStatistics.ExtremeGap) is not null) return null;
+        (float mean, float deviation) = ((float, float))sketch.Moments();
+        return NumberEncoder.IsScale(mean, deviation) && Summarize(sketch.Count, []) is { } robust
+            ? robust with { Scales = [(mean, deviation)], Knots = [], LogScale = null, IsLinear = true }
+            : null;
+    }
+
     // A column that mostly repeats one value only seemed narrow.
     private bool NeedsOffset() => (sketch.Quantiles(0.1, 0.9) is [var low, var high] && low < high)
         || (sketch.Minimum < sketch.Maximum && sketch.Maximum - sketch.Minimum < NumberSketch.NarrowestRange * Math.Abs(offset));

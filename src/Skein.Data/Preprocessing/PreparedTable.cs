@@ -219,13 +219,16 @@ public sealed class PreparedTable
         FittedColumns[] shares = group.Run(() => FitOwnColumns(statistics, leakage, target, task));
         // By kind, and then by column, whichever rank has fitted it.
         for (int kind = 0; kind < shares[0].Notices.Length; kind++) notices.AddRange(shares.SelectMany(share => share.Notices[kind]));
+        bool isRegression = task.HasTarget && !target.IsClassification;
+        if (isRegression && leakage.CheckFormula(group, inputs, target, task) is { } formula) notices.Add(formula);
         double count = Split.TrainingRows;
         target = target.IsClassification
             ? target with { Shares = [.. Enumerable.Range(0, classes).Select(label => Split.TrainingRowsOf(label) / count)] }
-            : TargetStatistics.Fit(target, values, group, task, mayBeSkewed: true);
+            : TargetStatistics.Fit(target, values, group, task, mayBeSkewed: !task.IsLinear);
         ColumnEncoder[] encoders = [.. shares.SelectMany(static share => share.Encoders)];
         if (task.Initial is { } initial) return KeptColumns.Extend(initial, encoders, target, Profile.Reading, notices);
-        return encoders.Length > 0 ? new(encoders, target) { Reading = Profile.Reading } : throw NoInputs();
+        Dictionary<string, double?[]>? quantiles = task.HasTarget ? new(shares.SelectMany(static share => share.Quantiles)) : null;
+        return encoders.Length > 0 ? new(encoders, target) { Reading = Profile.Reading, Quantiles = quantiles } : throw NoInputs();
 
         void AddTrainingRows(bool isFirstPass)
         {
@@ -247,8 +250,9 @@ public sealed class PreparedTable
 
     private FittedColumns FitOwnColumns(TableStatistics statistics, LeakageCheck leakage, Target target, TableTask task)
     {
-        List<Notice> found = [], episodes = [];
-        ColumnEncoder?[] encoders = statistics.Fit(Split.TrainingRows, found, keepsConstants: !task.HasTarget);
+        List<Notice> found = [], episodes = [], leaks = [];
+        ColumnEncoder?[] encoders =
+            statistics.Fit(Split.TrainingRows, found, keepsConstants: !task.HasTarget, task.IsLinear && !target.IsClassification);
         for (int i = 0; i < encoders.Length && target.IsClassification; i++)
         {
             if (encoders[i] is not DateTimeEncoder { FlagsMissing: false } time || !leakage.HasEpisodes(i, time)) continue;
@@ -257,14 +261,15 @@ public sealed class PreparedTable
                 $"'{target.Name}' changes rarely along '{time.Name}', so the default model is regularized more strongly");
         }
 
-        IEnumerable<Notice> leaks =
-            from column in encoders.Index()
-            where task.HasTarget && column.Item is not null && leakage.GivesAway(column.Index, column.Item, target.IsClassification)
-            where column.Item is not DateTimeEncoder { FlagsMissing: false }
-            select new Notice(NoticeCode.TargetLeakage,
-                $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
-                + $"not known at prediction time, pass --ignore {column.Item.Name}{(task.Initial is null ? "" : " without --init-from")}");
-        return new([.. encoders.OfType<ColumnEncoder>()], [found, episodes, [.. leaks]]);
+        Dictionary<string, double?[]> quantiles = [];
+        for (int i = 0; i < encoders.Length && task.HasTarget; i++)
+        {
+            if (encoders[i] is not { } encoder) continue;
+            if (leakage.Check(i, encoder, target, task) is { } leak) leaks.Add(leak);
+            quantiles[encoder.Name] = ReferenceRows.QuantilesOf(encoder, leakage.KeysOf(i));
+        }
+
+        return new([.. encoders.OfType<ColumnEncoder>()], [found, episodes, leaks], quantiles);
     }
 
     private void NoteUnusedColumns(string[] noted)
@@ -330,5 +335,5 @@ public sealed class PreparedTable
         $"{Table.Name} has no column to learn from: all but the target are ignored, constant or identifiers; --column NAME:TYPE overrides "
         + "a type");
 
-    private sealed record FittedColumns(ColumnEncoder[] Encoders, List<Notice>[] Notices);
+    private sealed record FittedColumns(ColumnEncoder[] Encoders, List<Notice>[] Notices, Dictionary<string, double?[]> Quantiles);
 }

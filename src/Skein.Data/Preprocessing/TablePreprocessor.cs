@@ -76,6 +76,12 @@ public sealed class TablePreprocessor
 
     internal NumberFeatures Numbers { get; }
 
+    /// <summary>
+    /// Evenly spaced quantiles of each column's training values or category ids, with null for a missing value. They give the
+    /// <see cref="ReferenceRows"/>, and do not change the features. Null if they are unknown.
+    /// </summary>
+    internal Dictionary<string, double?[]>? Quantiles { get; init; }
+
     /// <summary>Reads the <c>preprocessing</c> object of a <c>model.json</c>.</summary>
     /// <exception cref="InvalidDataException">The object is damaged.</exception>
     public static TablePreprocessor FromJson(JsonObject json)
@@ -83,7 +89,11 @@ public sealed class TablePreprocessor
         try
         {
             Stored stored = json.Deserialize<Stored>(Json) ?? throw new JsonException("it is missing");
-            return new TablePreprocessor(stored.Columns, stored.Target, stored.Numbers) { Reading = TableReading.FromJson(stored.Reading) };
+            return new TablePreprocessor(stored.Columns, stored.Target, stored.Numbers)
+            {
+                Reading = TableReading.FromJson(stored.Reading),
+                Quantiles = stored.Quantiles,
+            };
         }
         catch (Exception error) when (error is JsonException or ArgumentException or NotSupportedException)
         {
@@ -93,7 +103,7 @@ public sealed class TablePreprocessor
 
     /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>
     public JsonObject ToJson() => JsonSerializer.SerializeToNode(
-        new Stored(Kind, Target, Columns) { Numbers = Numbers, Reading = Reading?.ToJson() }, Json)!.AsObject();
+        new Stored(Kind, Target, Columns) { Numbers = Numbers, Reading = Reading?.ToJson(), Quantiles = Quantiles }, Json)!.AsObject();
 
     /// <summary>Returns the index of a column's first feature within a row.</summary>
     public int OffsetOf(ColumnEncoder column) => offsets.TryGetValue(column, out int offset) ? offset : rawOffsets[column];
@@ -136,8 +146,9 @@ public sealed class TablePreprocessor
     internal EncodedRows EncodeLabeled(LabeledRows rows) => new(Encode(rows.Columns), rows.Targets);
 
     /// <summary>Returns the same columns with their numbers in other forms. Raw numbers come with an unscaled target.</summary>
-    internal TablePreprocessor With(NumberFeatures numbers) =>
-        numbers == Numbers ? this : new(Columns, numbers == NumberFeatures.Raw ? Target.Unscaled() : Target, numbers) { Reading = Reading };
+    internal TablePreprocessor With(NumberFeatures numbers) => numbers == Numbers
+        ? this
+        : new(Columns, numbers == NumberFeatures.Raw ? Target.Unscaled() : Target, numbers) { Reading = Reading, Quantiles = Quantiles };
 
     /// <summary>Returns the indices of a column's encoder's features; none if its raw features replace them.</summary>
     internal IEnumerable<int> ScaledFeaturesOf(ColumnEncoder column) =>
@@ -157,6 +168,9 @@ public sealed class TablePreprocessor
 
         [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
         public JsonNode? Reading { get; init; }
+
+        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+        public Dictionary<string, double?[]>? Quantiles { get; init; }
     }
 }
 

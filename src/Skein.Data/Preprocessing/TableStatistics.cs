@@ -71,8 +71,8 @@ internal sealed class TableStatistics(ReadingGroup group, ColumnProfile[] column
     }
 
     /// <summary>Returns an encoder for each of the <see cref="Own"/> columns, or null for one that tells no rows apart.</summary>
-    public ColumnEncoder?[] Fit(long rows, List<Notice> notices, bool keepsConstants) =>
-        Array.ConvertAll(Own, column => fits[column].Fit(rows, notices, keepsConstants));
+    public ColumnEncoder?[] Fit(long rows, List<Notice> notices, bool keepsConstants, bool isLinear = false) =>
+        Array.ConvertAll(Own, column => fits[column].Fit(rows, notices, keepsConstants, isLinear));
 
     private EncoderFit Reset(int column) => fits[column] = EncoderFit.For(columns[column], hasFirstRules);
 

@@ -84,6 +84,9 @@ public sealed record TableTask(string Target)
     /// </summary>
     internal int MostSmallRows { get; init; } = int.MaxValue;
 
+    /// <summary>Whether a regression's numbers and target are only standardized, so that a linear model is linear in them.</summary>
+    internal bool IsLinear { get; init; }
+
     /// <summary>Whether the prepared table has only this rank's rows. Otherwise the <see cref="Group"/> only shares the work.</summary>
     internal bool DividesRows { get; init; }
 

@@ -6,7 +6,10 @@ namespace Skein.Data.Preprocessing;
 /// <summary>Chooses the scale of a regression's target from its training values.</summary>
 internal static class TargetStatistics
 {
-    private const double ExtremeGap = 10, MostExtremeShare = 0.01;
+    /// <summary>An extreme value is so many times as far from the middle as all others.</summary>
+    public const double ExtremeGap = 10;
+
+    private const double MostExtremeShare = 0.01;
 
     // That of a log-normal amount whose logarithm has a standard deviation of 2/3.
     private const double SkewRatio = 3;

@@ -59,7 +59,10 @@ internal abstract class InputFormat
             {
                 _ when description.PreprocessingKind is { } kind && kind != task.PreprocessingKind =>
                     throw new InvalidDataException($"the model's preprocessing '{kind}' is unknown: upgrade Skein"),
-                ExportedInput.Table => new TableFormat(TablePreprocessor.FromJson(description.Preprocessing!)),
+                ExportedInput.Table => new TableFormat(TablePreprocessor.FromJson(description.Preprocessing!))
+                {
+                    Calibration = description.IntervalCalibration,
+                },
                 _ when description.Input is null => throw new InvalidDataException(
                     $"the model's {ModelFolder.DescriptionFile} does not state its input: use {nameof(OnnxExporter)} with an example"),
                 ExportedInput.Image => new ImageFormat(description),

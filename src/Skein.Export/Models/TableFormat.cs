@@ -34,6 +34,8 @@ internal sealed class TableFormat : InputFormat
 
     public override IReadOnlyList<string> Names { get; }
 
+    public IntervalCalibration? Calibration { get; init; }
+
     public override long Width => preprocessor.Width;
 
     public override IEnumerable<string> Notices => preprocessor.Columns.Zip(Names)
@@ -103,7 +105,10 @@ internal sealed class TableFormat : InputFormat
     }
 
     public override Predictor CreatePredictor(OnnxModel model) =>
-        new TablePredictor(preprocessor, columns => ModelGraph.Predict(model, Feed(columns), preprocessor.Target), model);
+        new TablePredictor(preprocessor, columns => ModelGraph.Predict(model, Feed(columns), preprocessor.Target), model)
+        {
+            Calibration = Calibration,
+        };
 
     /// <summary>Converts the columns of <see cref="TablePreprocessor.Inputs"/> to the file's inputs.</summary>
     /// <exception cref="InvalidDataException">A vector has the wrong length.</exception>

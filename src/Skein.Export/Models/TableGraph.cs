@@ -75,7 +75,8 @@ internal static class TableGraph
         }
 
         IEnumerable<float> centers = columns.Select(static column => NumberEncoder.OnScale(column.Center, column.LogScale));
-        return Squash(x, centers, columns.Select(static column => column.Spread));
+        float[] bends = Array.ConvertAll(columns, static column => column.IsLinear ? 0f : 1f);
+        return Squash(x, centers, columns.Select(static column => column.Spread), bends.Contains(0) ? bends : null);
     }
 
     private static Value Raw(ColumnEncoder column, Value input)
@@ -87,11 +88,12 @@ internal static class TableGraph
         return input.Graph.Concat(1, [(input - date.Start) / RawFeatures.DaySeconds, .. phases]).Cast(DataType.Float);
     }
 
-    private static Value Squash(Value x, IEnumerable<float> centers, IEnumerable<float> spreads)
+    private static Value Squash(Value x, IEnumerable<float> centers, IEnumerable<float> spreads, float[]? bends = null)
     {
         Value scaled = (x - x.Graph.Floats([.. centers])) / x.Graph.Floats([.. spreads]);
         Value z = scaled.Op("Clip", x.Like(-NumberEncoder.Limit), x.Like(NumberEncoder.Limit));
-        return x.Op("IsNaN").Where(x.Like(0), z / ((z * z / 9) + 1).Op("Sqrt"));
+        Value bent = bends is null ? z : z * x.Graph.Floats(bends);
+        return x.Op("IsNaN").Where(x.Like(0), z / ((bent * bent / 9) + 1).Op("Sqrt"));
     }
 
     private static Value Category(CategoryEncoder column, Value input)

@@ -1,4 +1,5 @@
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -32,6 +33,12 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         context = context with { Description = task.Calibrate(context) };
         TaskScore test = task.Score(context);
         if (!double.IsFinite(test.Loss ?? 0)) throw new InvalidOperationException($"{DivergenceGuard.Diverged}: test loss {test.Loss}");
+        if (context.Description.PreprocessingKind == TablePreprocessor.Kind
+            && test.Evaluation is { Target.IsClassification: false, Intervals.Residuals: var residuals })
+        {
+            context = context with { Description = context.Description with { IntervalCalibration = IntervalCalibration.Of(residuals) } };
+        }
+
         try
         {
             using TrainedModel? before = data.Options.Initial is { } initial ? TrainedModel.Load(initial.Folder) : null;

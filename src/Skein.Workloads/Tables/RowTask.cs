@@ -31,7 +31,7 @@ internal abstract class RowTask : LearningTask
     {
         if (description.PreprocessingKind != TablePreprocessor.Kind) throw new InvalidDataException($"{folder} holds no table model");
         var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
-        return new TablePredictor(preprocessor, Predict, module);
+        return new TablePredictor(preprocessor, Predict, module) { Calibration = description.IntervalCalibration };
 
         float[] Predict(IReadOnlyList<Column> columns)
         {
@@ -58,21 +58,22 @@ internal abstract class RowTask : LearningTask
     protected static Func<EncodedTable> Opening(TaskOptions options, NumberFeatures numbers = NumberFeatures.Scaled)
     {
         ReadingGroup group = options.Group;
+        bool isLinear = options is { Model: TableModels.Linear, HasEarlierRules: false };
         Func<PreparedTable> prepare = options.PreparingTable(
-            (table, task) => new PreparedTable(table, task with { Group = group, DividesRows = true, Numbers = numbers }));
+            (table, task) => new PreparedTable(table, task with { Group = group, DividesRows = true, Numbers = numbers, IsLinear = isLinear }));
         return () => EncodedTable.Open(prepare, new()
         {
             Group = group,
             LocalWorkers = options.Workers.Local,
             MayDivide = !options.NeedsAllRows && !options.HasEarlierRules,
             IsShared = options.Workers.Total > 1 && group.Size == 1,
-            // The model's options do not change the rows, so all trials of a study share them.
+            // The model's other options do not change the rows, so all trials of a study share them.
             Identify = () => JsonSerializer.Serialize<object?[]>(
             [
                 DataVersion.Of(options.Data), options.TestData, options.TestData is null ? null : DataVersion.Of(options.TestData),
                 options.ReadingKey, options.Seed, options.Goal, numbers, options.Target, options.Ignore, options.Column, options.Positive,
                 options.ValidationSplit, options.GroupColumn, options.TimeColumn, options.Folds, options.Fold, options.Window,
-                options.HasFirstRules, options.HasEarlierRules, options.MostSmallRows, group.HasLocalData,
+                options.HasFirstRules, options.HasEarlierRules, options.MostSmallRows, group.HasLocalData, isLinear,
             ]),
         });
     }

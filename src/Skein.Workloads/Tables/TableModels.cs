@@ -14,7 +14,8 @@ public static class TableModels
     /// <summary>The name of the workload, and of the architecture in <c>model.json</c>.</summary>
     public const string WorkloadName = "table";
 
-    private const string Mlp = "mlp", Linear = "linear";
+    internal const string Mlp = "mlp", Linear = "linear";
+
     private const int Width = 128, Blocks = 1;
 
     /// <summary>The names of the models; the first is the default.</summary>

@@ -62,6 +62,11 @@ public sealed record ModelDescription
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal IReadOnlyList<string>? Settings { get; init; }
 
+    /// <summary>The held-out errors of a table's regression model; null if they are unknown.</summary>
+    [JsonInclude]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal IntervalCalibration? IntervalCalibration { get; init; }
+
     /// <summary>Describes one of a workload's models.</summary>
     /// <param name="workload">A built-in workload or your own.</param>
     /// <param name="model">The name of one of its models.</param>
@@ -136,6 +141,7 @@ public sealed record ModelDescription
         Target target = ReadTarget();
         fitted["target"] = JsonSerializer.SerializeToNode<object[]>([target.Labels, target.Center, target.Spread, target.IsSkewed]);
         fitted.Remove("reading");
+        fitted.Remove("quantiles");
         return Convert.ToHexStringLower(SHA256.HashData(JsonSerializer.SerializeToUtf8Bytes(fitted)));
     }
 

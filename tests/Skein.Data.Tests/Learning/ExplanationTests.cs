@@ -65,6 +65,40 @@ public sealed class ExplanationTests : TableTest
         Assert.Equal(sign * -2, row.Contributions["x1"], 1e-5);
     }
 
+    [Theory]
+    [InlineData("category", "smoker", "never", 1)]
+    [InlineData("category", "", "never", 6)]
+    [InlineData("number", "1", "0", 6)]
+    [InlineData("number", "", "7", 1)]
+    [InlineData("boolean", "false", "true", 1)]
+    [InlineData("datetime", "2024-01-01", "2024-06-01", 1)]
+    [InlineData("text", "very urgent", "very calm", 1)]
+    [InlineData("sequence", "ACGT", "CCGT", 1)]
+    public void Both_values_of_a_deciding_column_contribute(string type, string rare, string common, int others)
+    {
+        File.WriteAllLines(Input, RandomRows(2000, others)
+            .Select((row, at) => $"{(at % 4 == 0 ? rare : common)},{string.Join(',', row)},{at % 97}.5")
+            .Prepend($"key,{string.Join(',', "abcdef".Take(others))},y"));
+        var task = new TableTask("y") { ColumnTypes = ColumnTypes.ParseOverrides([$"key:{type}"]) };
+        var stored = TablePreprocessor.FromJson(new PreparedTable(Table.Open(Input), task).Preprocessor.ToJson());
+        File.WriteAllLines(Input, File.ReadAllLines(Input)[..3]);
+        // Like a tree, it treats unknown values as it does the rare one.
+        using var predictor = new TablePredictor(stored, cells => [.. Enumerable.Range(0, cells[0].Length).Select(row =>
+            cells[^1].Format(row) is { } cell && type switch
+            {
+                "text" => !cell.Contains("urgent"),
+                "sequence" => cell[0] != 'A',
+                _ => cell == common,
+            } ? 0f : 100f)]);
+
+        double[] shares = [.. predictor.Predict(Table.Open(Input), Explained).Select(static row => row.Contributions!["key"])];
+
+        Assert.Equal(100, shares[0] - shares[1], 1e-6);
+        // The reference texts are random words, which do not have the shares of the training rows.
+        if (type is "text" or "sequence") Assert.InRange(shares[1], -90, -10);
+        else Assert.Equal(-25, shares[1], 1e-6);
+    }
+
     [Fact]
     public void A_column_named_base_does_not_replace_the_base()
     {

@@ -3,20 +3,20 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Prediction;
 
 /// <summary>
-/// Divides the difference between a row's score and that of a reference row among the columns, by their <see cref="ShapleyValues"/>
-/// (Sundararajan and Najmi 2020, "The many Shapley values for model explanation"). The score is the predicted number, or the log-odds of
-/// the positive class of two, or of the predicted class of more. The reference row follows from the preprocessing, so any stored model has
-/// one, and no other row affects an explanation. Thread-safe.
+/// Divides the difference between a row's score and the mean score of the <see cref="ReferenceRows"/> among the columns, by their
+/// <see cref="ShapleyValues"/> (Sundararajan and Najmi 2020, "The many Shapley values for model explanation"). The score is the predicted
+/// number, or the log-odds of the positive class of two, or of the predicted class of more. The reference rows follow from the
+/// preprocessing, so no other row of the data affects an explanation. Thread-safe.
 /// </summary>
 internal sealed class RowExplainer
 {
-    private const string Prefix = "contribution_", UnknownCategory = "\uFFFD\uFFFD";
+    private const string Prefix = "contribution_";
 
     private readonly Target target;
     private readonly Func<IReadOnlyList<Column>, float[]> predict;
     private readonly CancellationToken cancellationToken;
     private readonly Column[] reference;
-    private readonly float[] referencePrediction;
+    private readonly float[][] referencePredictions;
     private readonly int batchRows;
 
     /// <param name="preprocessor">Describes the columns.</param>
@@ -27,8 +27,8 @@ internal sealed class RowExplainer
         TablePreprocessor preprocessor, Target target, Func<IReadOnlyList<Column>, float[]> predict, CancellationToken cancellationToken)
     {
         (this.target, this.predict, this.cancellationToken) = (target, predict, cancellationToken);
-        reference = [.. preprocessor.Columns.Select(column => new Column(column.Name, column.ToSpec().Kind, TypicalCell(column)))];
-        referencePrediction = predict(reference);
+        reference = ReferenceRows.Of(preprocessor);
+        referencePredictions = [.. predict(reference).Chunk(target.Width)];
         batchRows = Math.Max(16, (1 << 18) / preprocessor.Width);
 
         // A column named "base" gets an underscore.
@@ -41,6 +41,8 @@ internal sealed class RowExplainer
 
     /// <summary>The output columns: the base, then one for each input.</summary>
     public IReadOnlyList<ColumnSpec> Specs { get; }
+
+    private int References => referencePredictions.Length;
 
     /// <summary>Returns the columns of <see cref="Specs"/>.</summary>
     public IEnumerable<Column> ColumnsOf(PredictedRows rows)
@@ -57,23 +59,11 @@ internal sealed class RowExplainer
             Contributions = reference.Index().ToDictionary(static column => column.Item.Name, column => explained[column.Index + 1]),
         });
 
-    // The median, or else the value about which the model knows least. To a detector, an unknown category is an anomaly.
-    private Array TypicalCell(ColumnEncoder column) => column switch
-    {
-        NumberEncoder number => new[] { number.Offset + number.Center },
-        VectorEncoder vector => new double[][] { [.. vector.Centers.Select(static center => (double)center)] },
-        DateTimeEncoder { FlagsMissing: true } time => new[] { (time.Start + time.End) / 2 },
-        DateTimeEncoder or BooleanEncoder => new[] { double.NaN },
-        CategoryEncoder { Values: [var commonest, ..] } when target.IsAbsent => new[] { commonest },
-        CategoryEncoder => new[] { UnknownCategory },
-        _ => new string?[] { null },
-    };
-
     private double[][] Explain(PredictedRows rows)
     {
-        // Index 0 is the reference row.
+        // The reference rows come first.
         Column[] cells = [.. reference.Zip(rows.Inputs, static (typical, column) => Column.Concat([typical, column]))];
-        return [.. rows.Predictions.Chunk(target.Width).Select((prediction, row) => Explain(cells, row + 1, prediction))];
+        return [.. rows.Predictions.Chunk(target.Width).Select((prediction, row) => Explain(cells, References + row, prediction))];
     }
 
     private double[] Explain(Column[] cells, int row, float[] prediction)
@@ -82,16 +72,20 @@ internal sealed class RowExplainer
         int label = target.Width == 2 ? target.PositiveClass : target.Decide(prediction);
         // A detector infers a missing number from the others. The median in its place would blame them for not matching it.
         bool[] isKept = Array.ConvertAll(cells, column => target.IsAbsent && column.Kind != ColumnKind.Text && column.IsMissing(row));
-        int[] players = [.. Enumerable.Range(0, cells.Length).Where(at => !isKept[at] && cells[at].Format(row) != cells[at].Format(0))];
-        double[] shares = ShapleyValues.Of(players.Length, Play);
+        int[] players = [.. Enumerable.Range(0, cells.Length).Where(at => !isKept[at] && Differs(cells[at]))];
+        double[] shares = ShapleyValues.Of(players.Length, References, Play);
         var explained = new double[cells.Length + 1];
-        explained[0] = isKept.Contains(true) ? Play(1, static (_, _) => false)[0] : Score(referencePrediction, label);
+        explained[0] = isKept.Contains(true)
+            ? Play(References, static (_, _) => false).Average()
+            : referencePredictions.Average(one => Score(one, label));
         for (int player = 0; player < players.Length; player++) explained[players[player] + 1] = shares[player];
 
         // Float32 results vary in their last bits with the batch. The largest share absorbs that, so that the sum is the written score.
         int largest = Enumerable.Range(1, cells.Length).MaxBy(at => Math.Abs(explained[at]));
         explained[explained[largest] == 0 ? 0 : largest] += Score(prediction, label) - explained.Sum();
         return explained;
+
+        bool Differs(Column column) => Enumerable.Range(0, References).Any(other => column.Format(other) != column.Format(row));
 
         double[] Play(int coalitions, Func<int, int, bool> has)
         {
@@ -104,7 +98,12 @@ internal sealed class RowExplainer
                 for (int column = 0; column < cells.Length; column++)
                 {
                     int player = Array.BinarySearch(players, column);
-                    for (int i = 0; i < count; i++) sources[i] = isKept[column] || (player >= 0 && has(start + i, player)) ? row : 0;
+                    for (int i = 0; i < count; i++)
+                    {
+                        bool isOwn = isKept[column] || (player >= 0 && has(start + i, player));
+                        sources[i] = isOwn ? row : (start + i) / (coalitions / References);
+                    }
+
                     mixed[column] = cells[column].Take(sources);
                 }
 

@@ -7,20 +7,25 @@ namespace Skein.Data.Prediction;
 /// Divides the value of a game among its players (Shapley 1953). Up to eight players get their exact values. For more, each gets its mean
 /// gain over fixed random orders and their reverses, which is exact where players interact only in pairs (Mitchell et al. 2022, "Sampling
 /// permutations for Shapley value estimation"). Either way the values add up, and a player without effect gets zero.
+/// The mean of several games is exact for fewer players, and otherwise takes one order and its reverse for each game.
 /// </summary>
 internal static class ShapleyValues
 {
     private const int MostExactPlayers = 8, Coalitions = 1 << MostExactPlayers, FewestOrders = 2;
 
-    /// <summary>Returns the values of a number of coalitions, given whether a coalition (first argument) has a player (second).</summary>
+    /// <summary>
+    /// Returns the values of a number of coalitions, given whether a coalition (first argument) has a player (second). Each game has an
+    /// equal, consecutive part of them.
+    /// </summary>
     public delegate double[] Game(int coalitions, Func<int, int, bool> has);
 
-    /// <summary>Returns each player's share of the difference between the values of all players and of none.</summary>
-    public static double[] Of(int players, Game game) => players <= MostExactPlayers ? Exact(players, game) : Sampled(players, game);
+    /// <summary>Returns each player's share of the mean difference between the values of all players and of none.</summary>
+    public static double[] Of(int players, int games, Game game) =>
+        players <= MostExactPlayers && games << players <= Coalitions ? Exact(players, games, game) : Sampled(players, games, game);
 
-    private static double[] Exact(int players, Game game)
+    private static double[] Exact(int players, int games, Game game)
     {
-        double[] values = game(1 << players, static (coalition, player) => ((coalition >> player) & 1) == 1);
+        double[] values = game(games << players, static (coalition, player) => ((coalition >> player) & 1) == 1);
 
         // The probability that a random order puts one particular coalition of each size before a player.
         var weights = new double[players];
@@ -32,17 +37,18 @@ internal static class ShapleyValues
             {
                 int joined = coalition | (1 << player);
                 if (joined == coalition) continue;
-                shares[player] += weights[BitOperations.PopCount((uint)coalition)] * (values[joined] - values[coalition]);
+                int size = BitOperations.PopCount((uint)(coalition % (1 << players)));
+                shares[player] += weights[size] * (values[joined] - values[coalition]) / games;
             }
         }
 
         return shares;
     }
 
-    private static double[] Sampled(int players, Game game)
+    private static double[] Sampled(int players, int games, Game game)
     {
         var random = new SplitMix64(0, 0);
-        var places = new int[2 * Math.Max(FewestOrders, Coalitions / 2 / players)][];
+        var places = new int[2 * (games > 1 ? games : Math.Max(FewestOrders, Coalitions / 2 / players))][];
         for (int order = 0; order < places.Length; order += 2)
         {
             places[order] = [.. Enumerable.Range(0, players)];

@@ -1,3 +1,4 @@
+using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
 using Skein.Training;
 
@@ -27,6 +28,13 @@ internal static class TableImportance
         }
 
         NoteUnusedColumns(preprocessor, table, options);
+        string[] constant = [.. preprocessor.Columns.Where((_, at) => IsConstant(sample.Columns[at])).Select(static one => one.Name)];
+        if (constant.Length > 0)
+        {
+            options.Notify(NoticeCode.UnusedColumn,
+                $"shuffling cannot measure {NameLookup.List(constant)}, which these rows all share: add others, or use predict --explain");
+        }
+
         return PermutationImportance.Of(preprocessor, rows, hasTarget ? sample.Targets : null, most, Shuffled, options);
 
         LabeledRows Usable(PredictedRows chunk)
@@ -42,6 +50,8 @@ internal static class TableImportance
         float[] Shuffled(int start, int shuffled, int[] donors) =>
             predict([.. sample.Columns.Select((column, at) => at == shuffled ? column.Take(donors) : column.Slice(start, donors.Length))]);
     }
+
+    private static bool IsConstant(Column column) => Enumerable.Range(0, column.Length).All(row => column.Format(row) == column.Format(0));
 
     // Each row draws a key, and the smallest keys are kept in order. The result does not depend on how the rows are batched.
     private static LabeledRows? Sample(IEnumerable<LabeledRows> chunks, int most)

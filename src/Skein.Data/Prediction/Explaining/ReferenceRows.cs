@@ -1,0 +1,81 @@
+using Skein.Data.Preprocessing;
+using Skein.Training;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>
+/// The rows with which a <see cref="RowExplainer"/> compares. Against a single row, a column would explain nothing wherever the model
+/// treats both values alike. The columns vary independently, so a model stores their quantiles and no training row.
+/// </summary>
+internal static class ReferenceRows
+{
+    // Each reference row costs two predictions per column.
+    private const int Most = 16, Fewest = 4, MostCells = 1024;
+    private const double RarestShare = 0.005;
+    private const string UnknownCategory = "\uFFFD\uFFFD";
+
+    /// <summary>Returns a column's entry of <see cref="TablePreprocessor.Quantiles"/>; empty for a text, sequence or vector.</summary>
+    /// <param name="column">The column.</param>
+    /// <param name="keys">The <see cref="LeakageCheck.KeyOf"/> of a sample of its cells.</param>
+    public static double?[] QuantilesOf(ColumnEncoder column, double[] keys)
+    {
+        if (column is TokenEncoder or VectorEncoder || keys is []) return [];
+        double[] sorted = [.. keys];
+        if (column is CategoryEncoder category)
+        {
+            Dictionary<double, double> ids = [];
+            var known = Column.FromTexts(column.Name, [.. category.Values.Select(static value => value is "" ? null : value)]);
+            for (int at = 0; at < known.Length; at++) ids[LeakageCheck.KeyOf(known, at)] = at + 1;
+            sorted = Array.ConvertAll(keys, key => ids.GetValueOrDefault(key));
+        }
+
+        Array.Sort(sorted);
+        double[] quantiles = [.. Enumerable.Range(0, Most).Select(at => At((at + 0.5) / Most))];
+        if (quantiles[0] == quantiles[^1]) (quantiles[0], quantiles[^1]) = (At(RarestShare), At(1 - RarestShare));
+        return Array.ConvertAll(quantiles, static value => double.IsFinite(value) ? value : (double?)null);
+
+        double At(double share) => sorted[(int)(share * sorted.Length)];
+    }
+
+    /// <summary>Returns the rows as the model's input columns.</summary>
+    public static Column[] Of(TablePreprocessor preprocessor)
+    {
+        // To a detector, independent columns are an anomaly, so it gets the one most ordinary row.
+        bool isSingle = preprocessor.Target.IsAbsent
+            || (preprocessor.Quantiles is null && preprocessor.Columns.All(static column => column is NumberEncoder));
+        int count = isSingle ? 1 : Math.Clamp(MostCells / preprocessor.Columns.Count, Fewest, Most);
+        var random = new SplitMix64(0, 1);
+        return [.. preprocessor.Columns.Select(column => new Column(column.Name, column.ToSpec().Kind, CellsOf(column)))];
+
+        // A model without quantiles still has its medians, and its categories and tokens in the order of their frequency.
+        Array CellsOf(ColumnEncoder column) => (column, preprocessor.Quantiles?.GetValueOrDefault(column.Name)) switch
+        {
+            (VectorEncoder vector, _) => Draw(_ => vector.Centers
+                .Zip(vector.Spreads, (center, spread) => center + (isSingle ? 0 : spread * ((2 * random.NextDouble()) - 1))).ToArray()),
+            (TokenEncoder tokens, _) => Draw(share => isSingle || tokens.Vocabulary is [] ? null : TextOf(tokens, share)),
+            (CategoryEncoder category, [_, ..] ids) => Draw(share => ValueOf(category, (int)(ids[(int)(share * ids.Length)] ?? 0) - 1)),
+            (CategoryEncoder category, _) => Draw(share => ValueOf(category, isSingle ? 0 : Zipf(category.Values.Count, share))),
+            (_, [_, ..] values) => Draw(share => values[(int)(share * values.Length)] ?? double.NaN),
+            (NumberEncoder number, _) => Draw(_ => number.Offset + number.Center),
+            (DateTimeEncoder time, _) when time.FlagsMissing || !isSingle => Draw(share => double.Lerp(time.Start, time.End, share)),
+            _ => Draw(share => isSingle ? double.NaN : Math.Round(share)),
+        };
+
+        T[] Draw<T>(Func<double, T> quantile)
+        {
+            T[] cells = [.. Enumerable.Range(0, count).Select(row => quantile((row + 0.5) / count))];
+            random.Shuffle(cells.AsSpan());
+            return cells;
+        }
+
+        string TextOf(TokenEncoder tokens, double share) => string.Join(
+            tokens is TextEncoder ? " " : "",
+            Enumerable.Range(0, tokens is TextEncoder ? (int)(share * (tokens.Length + 1)) : tokens.Length)
+                .Select(_ => tokens.Vocabulary[Zipf(tokens.Vocabulary.Count, random.NextDouble())]));
+    }
+
+    private static string ValueOf(CategoryEncoder category, int index) => category.Values.ElementAtOrDefault(index) ?? UnknownCategory;
+
+    // The quantile of ranks whose frequencies follow Zipf's law.
+    private static int Zipf(int ranks, double share) => (int)Math.Pow(ranks + 1, share) - 1;
+}

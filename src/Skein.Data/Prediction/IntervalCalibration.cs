@@ -1,0 +1,101 @@
+namespace Skein.Data.Prediction;
+
+/// <summary>
+/// Gives a regression's predictions their intervals, by split conformal prediction with normalized errors (Lei et al. 2018,
+/// "Distribution-free predictive inference for regression"). The usual error is a piecewise-linear function of the prediction.
+/// </summary>
+/// <param name="Rows">The number of held-out rows.</param>
+/// <param name="Knots">Strictly ascending predictions.</param>
+/// <param name="Scales">The mean absolute error around each knot, above 0.</param>
+/// <param name="Quantiles">Evenly spaced order statistics of the absolute errors divided by their scale. The last is the largest.</param>
+/// <param name="IsNonNegative">Whether no held-out target was negative.</param>
+internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scales, float[] Quantiles, bool IsNonNegative)
+{
+    // Scales from fewer rows would fit their errors too closely, and the intervals would be too narrow.
+    private const int RowsPerKnot = 50, MostKnots = 10, MostQuantiles = 200;
+    private const double LeastScale = 0.05, Rounding = 1e-6;
+
+    /// <summary>The output columns.</summary>
+    public static ColumnSpec[] Specs { get; } = [new("lower", ColumnKind.Number), new("upper", ColumnKind.Number)];
+
+    /// <summary>Calibrates on held-out rows, in any order; returns null if there are none.</summary>
+    public static IntervalCalibration? Of(IEnumerable<(float Predicted, double Residual)> heldOut)
+    {
+        (float Predicted, double Residual)[] rows = [.. heldOut.Where(static row => float.IsFinite((float)row.Residual))];
+        if (rows.Length == 0) return null;
+        float[] predictions = Array.ConvertAll(rows, static row => row.Predicted);
+        double[] errors = Array.ConvertAll(rows, static row => Math.Abs(row.Residual));
+        Array.Sort(predictions, errors);
+        double least = Math.Max(LeastScale * errors.Average(), float.Epsilon);
+        int size = Math.Max(RowsPerKnot, rows.Length / MostKnots);
+        List<float> knots = [], scales = [];
+        for (int start = 0, end; start < rows.Length; start = end)
+        {
+            // Equal predictions stay together, and the last group takes the remainder.
+            end = start + size;
+            while (end < rows.Length && predictions[end] == predictions[end - 1]) end++;
+            if (end + size > rows.Length) end = rows.Length;
+            knots.Add(predictions[start..end].Average());
+            scales.Add((float)Math.Max(least, errors[start..end].Average()));
+        }
+
+        // The targets were standardized in float32, so a zero may have become slightly negative.
+        double zero = -Rounding * Math.Abs(predictions[^1]);
+        var fitted = new IntervalCalibration(
+            rows.Length, [.. knots], [.. scales], new float[Math.Min(rows.Length, MostQuantiles)],
+            Array.TrueForAll(rows, row => row.Predicted + row.Residual >= zero));
+        for (int row = 0; row < errors.Length; row++) errors[row] /= fitted.ScaleAt(predictions[row]);
+        Array.Sort(errors);
+        for (int at = 0, count = fitted.Quantiles.Length; at < count; at++)
+        {
+            fitted.Quantiles[at] = (float)errors[(((at + 1L) * rows.Length) - 1) / count];
+        }
+
+        return fitted;
+    }
+
+    /// <summary>Returns the function from a prediction to the bounds that hold the true value with a probability.</summary>
+    /// <exception cref="ArgumentException">The probability is out of range, or too high for the number of rows.</exception>
+    /// <exception cref="InvalidDataException">The stored calibration is damaged.</exception>
+    public Func<float, (float Lower, float Upper)> For(double probability)
+    {
+        if (probability is not (> 0 and < 1))
+        {
+            throw new ArgumentException($"--interval is {probability}: it must be a probability above 0 and below 1, such as 0.9");
+        }
+
+        if (Knots is [] || Knots.Length != Scales.Length || Quantiles is [] || Scales.Concat(Quantiles).Min() < 0
+            || Knots.Zip(Knots.Skip(1)).Any(static pair => pair.First >= pair.Second))
+        {
+            throw new InvalidDataException("the model's 'interval_calibration' is damaged: restore the model, or train it again");
+        }
+
+        long rank = Math.Max(1, (long)Math.Ceiling(((Rows + 1.0) * probability) - Rounding));
+        if (rank > Rows)
+        {
+            throw new ArgumentException(
+                $"--interval {probability} needs {Math.Ceiling((probability / (1 - probability)) - Rounding):N0} held-out rows, but the "
+                + $"model was calibrated on {Rows:N0}: lower it, or train with more test rows or with --folds 5");
+        }
+
+        float quantile = Quantiles[(rank - 1) * Quantiles.Length / Rows];
+        return predicted =>
+        {
+            float margin = (float)(quantile * ScaleAt(predicted));
+            return (IsNonNegative && predicted >= 0 ? Math.Max(0, predicted - margin) : predicted - margin, predicted + margin);
+        };
+    }
+
+    private double ScaleAt(double predicted)
+    {
+        if (Knots.Length == 1) return Scales[0];
+        int next = 0;
+        while (next < Knots.Length && Knots[next] < predicted) next++;
+        // Beyond the knots, errors may keep growing along the overall trend, but do not shrink.
+        return next > 0 && next < Knots.Length
+            ? Along(next - 1, next)
+            : Math.Max(Along(0, Knots.Length - 1), next == 0 ? Scales[0] : Scales[^1]);
+
+        double Along(int from, int to) => double.Lerp(Scales[from], Scales[to], (predicted - Knots[from]) / (Knots[to] - Knots[from]));
+    }
+}
