@@ -54,6 +54,7 @@
     - href: how-to/simulate-federation.md
     - href: how-to/deploy-federation.md
     - href: how-to/federate-your-data.md
+    - href: how-to/federate-trees.md
     - href: how-to/configure-privacy.md
 - name: Reference
   items:

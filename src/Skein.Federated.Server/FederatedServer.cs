@@ -75,6 +75,9 @@ public sealed class FederatedServer : IAsyncDisposable
     /// </summary>
     public string Folder => store.Folder;
 
+    /// <summary>Completes when the model has been built from the column statistics.</summary>
+    internal Task Prepared => training;
+
     /// <summary>Checks options as <see cref="StartAsync"/> does, without connecting to anything or writing a file.</summary>
     /// <exception cref="ArgumentException">An option is out of range, or two options conflict.</exception>
     /// <exception cref="FederatedException">The certificate or the URL of the state is invalid.</exception>
@@ -192,7 +195,6 @@ public sealed class FederatedServer : IAsyncDisposable
     /// <summary>Replaces <see cref="RoundsAsync"/> for trees: yields each record, and then waits for the sites to fetch them.</summary>
     internal async IAsyncEnumerable<SiteRecord> RecordsAsync([EnumeratorCancellation] CancellationToken cancellationToken)
     {
-        await training.WaitAsync(cancellationToken).ConfigureAwait(false);
         ISitesGrain sites = host.Grains.GetGrain<ISitesGrain>(0);
         int seen = 0;
         while (await AskAsync(() => sites.FollowAsync(seen), cancellationToken).ConfigureAwait(false) is { } records)

@@ -20,7 +20,7 @@ internal enum NoticeCode
     // Warnings about the model or its metrics.
     TargetLeakage, GroupLeakage, TimeLeakage, DuplicateLeakage, AlreadyTrained, FewHeldOut, RareClass, SuspectLabels, UnknownLabels,
     MissingLabels, TargetRange, ImageRange, SmallObjects, Truncated, UnusedContent, Tokenization, TimeLimit, WorseThanBaseline,
-    WorseThanInitial, WorkloadWarning, AssumedThreshold, LowMemory, MissingLibrary, WorseRound,
+    WorseThanInitial, WorkloadWarning, AssumedThreshold, LowMemory, MissingLibrary, WorseRound, AbsentSite,
 
     // Warnings about the running job.
     SharedGpu, Storage, Checkpoint, NothingToResume, ChangedSettings, ResumedStudy, WorkerLost, NoProgress, SkippedRound, RuntimeEvent,

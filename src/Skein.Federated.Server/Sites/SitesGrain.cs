@@ -227,8 +227,8 @@ internal sealed class SitesGrain(CoordinatorStore store, FederatedServerOptions 
         Advance();
         stored.Set();
         options.Logger.LogWarning(
-            "{Client} {Reason}; {Count} sites remain, and {Minimum} are needed", await GrainFactory.LabelAsync(client), reason,
-            members.Count, Minimum);
+            "{Client} {Reason}; {Count} site(s) remain, and the minimum is {Minimum}", await GrainFactory.LabelAsync(client),
+            reason, members.Count, Minimum);
     }
 
     private void Break()

@@ -49,6 +49,12 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
     public async Task<FederatedResult> CoordinateAsync(
         FederatedServer server, FederatedServerOptions options, RunDirectory directory, CancellationToken cancellationToken)
     {
+        if (job.GrowsTrees)
+        {
+            await server.Prepared.WaitAsync(cancellationToken);
+            return await new TreeCoordination(job, (SchemaTask)task, agreed!, server).RunAsync(directory, cancellationToken);
+        }
+
         var clock = Stopwatch.StartNew();
         var rounds = new List<RoundRecord>();
         using var results = new PublishedResults(directory, configuration: null);

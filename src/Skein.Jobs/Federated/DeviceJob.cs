@@ -4,6 +4,7 @@ using Skein.Federated;
 using Skein.Training;
 using Skein.Training.Recording;
 using Skein.Workloads;
+using Skein.Workloads.Trees;
 
 namespace Skein.Jobs;
 
@@ -83,8 +84,17 @@ public sealed record DeviceJob
 
         if (Compare && task is not SchemaTask) throw new UsageException("--compare needs --data, and a coordinator with a schema");
         await InstallLibTorch();
+        if (task is SchemaTask { Model: TreeTask.Model }) LightGbm.Load();
         using var claim = RunClaim.Take(RunDirectory, task.Name);
         using DeviceData data = await task.LoadAsync(this, files, cancellationToken);
+        using var trees = data.Model as TreeModel;
+        if (trees is not null)
+        {
+            (int site, int grown, ModelDescription calibrated) =
+                await new TreeDevice(Options, (SchemaTask)task, data).RunAsync(cancellationToken);
+            return await SaveAsync(site, grown, calibrated, epsilon: null);
+        }
+
         // Whatever the coordinator asks later, a run that it has announced as private gets no exact sums.
         PooledScoring? scoring = task is SchemaTask { Privacy: null } exact ? new(exact, data.Description) : null;
         using var client = new FederatedClient(data.Model, task.Loss, data.Train, Options, data.Samples)
@@ -96,24 +106,28 @@ public sealed record DeviceJob
             CountHeldOut = scoring is null ? null : Count,
         };
         int rounds = await client.RunAsync(cancellationToken);
-
-        // An earlier run's model stays until this one exists.
-        using RunDirectory directory = claim.Begin();
-        string folder = Path.Combine(directory.FullPath, ModelFolder.Name);
         client.Model.eval();
         ModelDescription description = data.Calibration is null
             ? scoring?.Describe(client.Settings) ?? data.Description
             : task.Calibration!.Apply(data.Description, [task.Calibration.Count(client.Model, data.Calibration)], true);
-        ModelFolder.Write(folder, description, client.Model);
-        PublishedResults.RemovePersonalModels(directory.FullPath);
-        SiteComparison? comparison = Compare && task is SchemaTask own
-            ? await SiteComparison.RunAsync(own, description, client.Model, data.Rows, own.Options with { Seed = Seed }, cancellationToken)
-            : null;
-        var result = new DeviceResult(
-            client.Client!.Value, data.Samples?.Count ?? data.Train.Count, rounds, ParameterChecksum.Of(client.Model), client.Epsilon,
-            directory.FullPath, folder).With(comparison);
-        RunResults.WriteSummary(directory.Writer, result);
-        return result;
+        return await SaveAsync(client.Client!.Value, rounds, description, client.Epsilon);
+
+        async Task<DeviceResult> SaveAsync(int number, int accepted, ModelDescription final, double? epsilon)
+        {
+            // An earlier run's model stays until this one exists.
+            using RunDirectory directory = claim.Begin();
+            string folder = Path.Combine(directory.FullPath, ModelFolder.Name);
+            ModelFolder.Write(folder, final, data.Model);
+            PublishedResults.RemovePersonalModels(directory.FullPath);
+            SiteComparison? comparison = Compare && task is SchemaTask own
+                ? await SiteComparison.RunAsync(own, final, data.Model, data.Rows, own.Options with { Seed = Seed }, cancellationToken)
+                : null;
+            var result = new DeviceResult(
+                number, data.Samples?.Count ?? data.Train.Count, accepted, ParameterChecksum.Of(data.Model), epsilon, directory.FullPath,
+                folder).With(comparison);
+            RunResults.WriteSummary(directory.Writer, result);
+            return result;
+        }
 
         long[] Count(double[]? settings)
         {

@@ -4,6 +4,7 @@ using Skein.Federated;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Workloads;
+using Skein.Workloads.Trees;
 
 namespace Skein.Jobs;
 
@@ -14,7 +15,7 @@ namespace Skein.Jobs;
 /// </summary>
 public abstract record FederatedJob
 {
-    private const string DefaultStrategy = "fedavg";
+    internal const string DefaultStrategy = "fedavg";
 
     private protected FederatedJob()
     {
@@ -121,6 +122,8 @@ public abstract record FederatedJob
 
     internal JobSpec Spec { get; init; } = new();
 
+    internal bool GrowsTrees => Schema is not null && Model == TreeTask.Model;
+
     internal CompressionSpec? UpdateCodec => CodecOf("--compression", Compression);
 
     internal CompressionSpec? ModelCodec => CodecOf("--model-compression", ModelCompression, "fp16", "bf16", "int8", "qsgd");
@@ -153,7 +156,8 @@ public abstract record FederatedJob
             throw new UsageException("--false-alarm-rate needs --task anomaly, or a schema with that task");
         }
 
-        Require(Model == "trees", "--model trees", "--trees", "--tree-option");
+        if (GrowsTrees) TreeFederation.Check(this);
+        Require(GrowsTrees, "--model trees", "--trees", "--tree-option");
         Require(Schema is { Image: null }, "your own tables", "--group-column", "--time-column");
         Require(Schema is { HasTarget: true }, "your own data with two classes", "--positive", "--threshold");
         FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)

@@ -310,6 +310,12 @@ public sealed record TrainSummary
     /// <summary>The number of client updates that did not arrive.</summary>
     public long? UpdatesDropped { get; init; }
 
+    /// <summary>For federated trees, the number of each site's exchanges with the coordinator while the trees were grown.</summary>
+    public long? RoundTrips { get; init; }
+
+    /// <summary>For a coordinator of trees, the names of the enrolled sites that missed a round or the end of the training.</summary>
+    public IReadOnlyList<string>? AbsentClients { get; init; }
+
     /// <summary>The simulated duration of a federation.</summary>
     public double? VirtualSeconds { get; init; }
 

@@ -18,7 +18,7 @@ internal abstract class TableLearnerTask : RowTask
     public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial) => initial.SupervisedOptions(Name);
 
     public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options) => Claims(options)
-        ? throw new ArgumentException($"--model {Name} cannot be federated, because trees have no weights to average: use mlp or linear")
+        ? throw new ArgumentException($"--model {Name} cannot be federated: use trees, mlp or linear")
         : null;
 
     /// <summary>Returns the result of <see cref="LearningTask.Prepare"/>, with the task's own notes in its report.</summary>

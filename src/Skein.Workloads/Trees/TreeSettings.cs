@@ -136,9 +136,9 @@ internal sealed class TreeSettings
 
     public string ObjectiveOf(Target target) => Text("objective") ?? DefaultObjective(target);
 
-    /// <summary>Checks the options against a table, and returns all notes for the user.</summary>
+    /// <summary>Checks the options against a table, whose features may not be known yet, and returns all notes for the user.</summary>
     /// <exception cref="ArgumentException">An option does not suit the table.</exception>
-    public IEnumerable<Notice> Check(Target target, TreeFeatures features)
+    public IEnumerable<Notice> Check(Target target, TreeFeatures? features)
     {
         string objective = ObjectiveOf(target);
         if (!ObjectivesOf(target).Contains(objective))
@@ -153,7 +153,7 @@ internal sealed class TreeSettings
                 $"--tree-option {unused.Name} applies to the objective {string.Join(" or ", unused.Objectives!)}, but it is {objective}");
         }
 
-        if (Text("monotone_constraints")?.Split(',') is not { } signs) return Notes;
+        if (features is null || Text("monotone_constraints")?.Split(',') is not { } signs) return Notes;
         if (signs.Length != features.Count || signs.Zip(features.All).Any(static one => one is (not "0", { Kind: FeatureKind.Category })))
         {
             throw new ArgumentException(

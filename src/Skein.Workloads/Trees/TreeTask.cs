@@ -2,6 +2,7 @@ using System.Text;
 using Skein.Collectives.Files;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Tables;
@@ -48,6 +49,23 @@ internal sealed class TreeTask : TableLearnerTask
         }
 
         return DataOf(options, table, notes);
+    }
+
+    public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options)
+    {
+        if (!Claims(options)) return null;
+        if (schema.Image is not null) throw new ArgumentException("--model trees needs a table, but the schema describes images");
+        TreeSettings settings = SettingsOf(options);
+        settings.Check(schema.ToTarget(), features: null);
+        return settings.Unsummable is { } option
+            ? throw new ArgumentException($"--tree-option {option} cannot be federated, because the sites exchange only sums: remove it")
+            : RecipeOf(schema, Model) with { Describe = pooled => Describe(pooled!.With(NumberFeatures.Raw)), LossFor = null };
+
+        ModelDescription Describe(TablePreprocessor raw)
+        {
+            settings.Check(raw.Target, new(raw));
+            return TableModels.Describe(raw) with { Architecture = new(Model, Model) };
+        }
     }
 
     public override bool? IsWholeNumber(string parameter) => TreeOption.Get(parameter).IsWhole;

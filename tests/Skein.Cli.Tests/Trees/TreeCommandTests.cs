@@ -163,7 +163,7 @@ public sealed class TreeCommandTests : IDisposable
     [InlineData("--tree-option subsample=0.5", "--tree-option bagging_fraction has no effect without bagging_freq…")]
     [InlineData("--tree-option objective=huber", "--tree-option objective=huber does not suit 'y': use binary")]
     [InlineData("--learning-rate 0.1", "--learning-rate does not apply to …: --model trees takes no gradient steps…")]
-    [InlineData("--strategy federated", "…trees…")]
+    [InlineData("--strategy federated --local-epochs 2", "--local-epochs cannot be used with --model trees…")]
     public Task Bad_options_are_refused_in_one_line(string options, string message) => InProcess.RefusesAsync(
         message, ["train", table.Write(2, 60), "--target", "y", "--model", "trees", "--run-dir", table.Run, .. options.Split(' ')]);
 

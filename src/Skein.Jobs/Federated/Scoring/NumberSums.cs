@@ -1,6 +1,7 @@
 using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 

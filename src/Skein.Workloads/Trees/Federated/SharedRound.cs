@@ -1,6 +1,6 @@
 namespace Skein.Workloads.Trees;
 
-/// <summary>One round of boosting in a federation. It is the same at all sites, and the rounds so far are all that resuming needs.</summary>
+/// <summary>One round of boosting in a federation. It is the same at all sites, and resuming needs only the rounds so far.</summary>
 /// <param name="Trees">The round's trees in LightGBM's format; none if it found no split.</param>
 /// <param name="Header">The model's content without trees.</param>
 /// <param name="Progress">The state of early stopping after the round.</param>
@@ -46,6 +46,13 @@ internal sealed record SharedRound(
         }
     }
 
+    /// <summary>Appends this round's trees to those of the earlier rounds, and gives a model the trees up to the best round.</summary>
     /// <exception cref="FormatException">A tree is damaged.</exception>
-    public IEnumerable<Tree> ReadTrees() => Trees.Select(static text => new Tree(text));
+    public void AddTo(List<Tree> earlier, TreeModel model)
+    {
+        earlier.AddRange(ReadTrees());
+        model.Content = Header with { Trees = [.. earlier.Take(Progress.Best * model.Scores)] };
+    }
+
+    private IEnumerable<Tree> ReadTrees() => Trees.Select(static text => new Tree(text));
 }

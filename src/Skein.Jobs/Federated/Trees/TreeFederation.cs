@@ -1,0 +1,66 @@
+using System.Text.Json;
+using Skein.Federated;
+using Skein.Workloads.Trees;
+
+namespace Skein.Jobs;
+
+/// <summary>The rules of <c>--model trees</c> that simulations, coordinators and devices share.</summary>
+internal static class TreeFederation
+{
+    /// <summary>A site runs two ranks of LightGBM, and each needs a row.</summary>
+    public const int FewestRows = 2;
+
+    private static readonly JsonSerializerOptions Json = new(JsonSerializerDefaults.Web)
+    {
+        RespectNullableAnnotations = true,
+        RespectRequiredConstructorParameters = true,
+    };
+
+    /// <summary>Refuses the options that mean nothing for trees, or promise what they cannot keep.</summary>
+    /// <exception cref="UsageException">The job has one.</exception>
+    public static void Check(FederatedJob job)
+    {
+        string? noise = job.Privacy switch
+        {
+            { TargetEpsilon: not null } => "--target-epsilon",
+            { NoiseMultiplier: not null } => "--noise-multiplier",
+            { Scope: not null } => "--privacy",
+            _ => null,
+        };
+        Refuse(noise, "their histograms get no noise, so there is no differential privacy. Use --secure-aggregation, or --model mlp");
+        Refuse(Given("--rounds"), "set the rounds of boosting with --trees");
+        Refuse(Given("--learning-rate"), "pass --tree-option learning_rate=RATE");
+        Refuse(
+            job.Lora is not null ? "--lora"
+                : Given("--local-epochs", "--batch-size", "--optimizer", "--weight-decay", "--max-gradient-norm"),
+            "they take no gradient steps, and are configured by --trees and --tree-option");
+        Refuse(
+            job.Strategy != FederatedJob.DefaultStrategy ? $"--strategy {job.Strategy}"
+                : Given("--compression", "--model-compression", "--max-client-weight"),
+            "the sites add up exact histograms, and send no updates");
+        Refuse(
+            job.Fraction < 1 ? "--fraction"
+                : Given("--over-selection", "--dropout", "--selection", "--speeds", "--availability", "--local-work"),
+            "every site takes part in every split");
+
+        string? Given(params string[] options) => Array.Find(options, job.Spec.Has);
+
+        static void Refuse(string? option, string reason)
+        {
+            if (option is not null) throw new UsageException($"{option} cannot be used with --model trees: {reason}");
+        }
+    }
+
+    /// <summary>Returns the options of the trees, with this party's defaults for those that the federation does not set.</summary>
+    public static TreeSettings SettingsOf(SchemaTask task, params string[] defaults) =>
+        TreeSettings.Parse(task.Options.Trees, [.. defaults, .. task.Options.TreeOption], task.Options.Seed);
+
+    public static byte[] Serialize(TreeRecord record) => JsonSerializer.SerializeToUtf8Bytes(record, Json);
+
+    /// <exception cref="FederatedException">It is not a record.</exception>
+    public static TreeRecord Parse(byte[] record) => ForeignJson.ParseOrNull<TreeRecord>(record, Json)
+        ?? throw new FederatedException("a round of the trees cannot be read: use the same version of Skein at all parties");
+}
+
+/// <summary>What the sites have their coordinator store: a round, or in the end the two sums of <see cref="PooledScoring"/>.</summary>
+internal sealed record TreeRecord(SharedRound? Round, long[]? Calibration = null, long[]? Score = null);

@@ -1,0 +1,107 @@
+using Skein.Collectives;
+using Skein.TestKit;
+using Skein.Workloads.Tasks;
+using Skein.Workloads.Trees;
+
+namespace Skein.Cli.Tests.Trees;
+
+/// <summary>Sites as threads. The table is sorted by its target, so most sites have one class, and one has two rows.</summary>
+[Trait("Tier", "Full")]
+public sealed class SiteTreeTests : IDisposable
+{
+    private static readonly Range[] Skewed = [0..2, 2..100, 100..330, 330..];
+
+    private readonly TreeTable table = new();
+
+    public void Dispose() => table.Dispose();
+
+    // Every value of these columns is frequent, so the sites' bins are those that LightGBM derives from the pooled rows.
+    [Theory]
+    [InlineData(0)]
+    [InlineData(2)]
+    [InlineData(3)]
+    public async Task Skewed_sites_grow_and_stop_like_one_machine_with_the_pooled_rows(int classes)
+    {
+        using TaskData data = await TreeTable.LoadAsync(TreeTable.Job(table.Write(classes, columns: "city,flag,level,twice,note")));
+        var settings = TreeSettings.Parse(60, ["num_leaves=7", "min_data_per_group=10", "eta=0.7", "early_stopping_round=2"], 0);
+        using var pooled = (TreeModel)data.CreateModel("trees");
+        Ranks.Run(1, TransportKind.InProcess, group =>
+        {
+            using var learner = new TreeLearner(pooled, new(data.Splits!.Train), new(data.Splits.Test), settings, group, null);
+            while (!learner.IsFinished) learner.Step();
+        });
+
+        (string text, SharedRound[] rounds) = await GrowAsync(data, settings, Skewed);
+
+        Assert.Contains("cat_threshold=", text);
+        Assert.Equal(pooled.ToText(), text);
+        Assert.Equal(pooled.Rounds + 2, rounds.Length);
+    }
+
+    [Theory]
+    [InlineData("num_leaves=7")]
+    [InlineData("min_gain_to_split=1e9")]
+    public async Task Continuous_columns_give_the_same_trees_for_any_sites_and_after_resuming(string option)
+    {
+        using TaskData data = await TreeTable.LoadAsync(TreeTable.Job(table.Write(0)));
+        var settings = TreeSettings.Parse(6, [option, "bin_construct_sample_cnt=300"], 0);
+
+        (string alone, SharedRound[] rounds) = await GrowAsync(data, settings, [Range.All]);
+
+        Assert.Equal(alone, (await GrowAsync(data, settings, Skewed)).Text);
+        Assert.Equal(alone, (await GrowAsync(data, settings, Skewed, [.. rounds.Take(3)])).Text);
+    }
+
+    [Theory]
+    [InlineData(0, "objective=tweedie")]
+    [InlineData(0, "objective=huber")]
+    [InlineData(2, "scale_pos_weight=3")]
+    public async Task LightGBMs_own_objectives_give_the_leaves_of_its_serial_learner(int classes, string option)
+    {
+        using TaskData data = await TreeTable.LoadAsync(TreeTable.Job(table.Write(classes, columns: "flag,level,note")));
+        var settings = TreeSettings.Parse(5, [option, "num_leaves=4", "early_stopping_round=0"], 0);
+        using var pooled = (TreeModel)data.CreateModel("trees");
+        using var learner = new TreeLearner(pooled, new(data.Splits!.Train), null, settings, null, null);
+        while (!learner.IsFinished) learner.Step();
+
+        var grown = TreeText.Parse((await GrowAsync(data, settings, Skewed)).Text);
+
+        Assert.Equal(Leaves(pooled.Content), Leaves(grown), static (a, b) => Math.Abs(a - b) < 1e-6);
+
+        static IEnumerable<double> Leaves(TreeText text) => text.Trees.SelectMany(static tree => tree.Leaves);
+    }
+
+    [Fact]
+    public async Task Pooled_values_are_exact_if_they_are_frequent_and_coarse_if_they_are_rare()
+    {
+        using TaskData data = await TreeTable.LoadAsync(TreeTable.Job(table.Write(0, 60, "level")));
+        using var model = (TreeModel)data.CreateModel("trees");
+        float[][] sites = [[0.1f, 123_456, 0.1f, float.NaN], [0.1f, -3, 0.1f, 0.1f]];
+
+        await new ThreadSites(2, 1).RunAsync(
+            (site, sums) => Assert.Equal(
+                [0.1f, 0.1f, 0.1f, 0.1f, 0.1f, 123_392, -3, float.NaN],
+                new PooledValues([sites[site]], model.Features, 9, sums).Sample(0, 9)),
+            TestContext.Current.CancellationToken);
+    }
+
+    // Only the last site has rows to stop by.
+    private static async Task<(string Text, SharedRound[] Rounds)> GrowAsync(
+        TaskData data, TreeSettings settings, Range[] sites, params SharedRound[] earlier)
+    {
+        long[] rows = [.. Enumerable.Range(0, data.Splits!.Train.Count)];
+        var results = new (string Text, SharedRound[] Rounds)[sites.Length];
+        await new ThreadSites(sites.Length, workers: 2).RunAsync(Grow, TestContext.Current.CancellationToken);
+        Assert.Single(results.Select(static result => result.Text).Distinct());
+        return results[0];
+
+        void Grow(int site, SiteSums sums)
+        {
+            using var model = (TreeModel)data.CreateModel("trees");
+            TreeRows training = new(data.Splits.Train, rows[sites[site]]);
+            TreeRows stopping = new(data.Splits.Test, site == sites.Length - 1 ? null : []);
+            SharedRound[] rounds = [.. SharedRound.Grow(model, training, stopping, settings, sums, earlier)];
+            results[site] = (model.ToText(), rounds);
+        }
+    }
+}
