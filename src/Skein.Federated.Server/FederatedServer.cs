@@ -247,6 +247,7 @@ public sealed class FederatedServer : IAsyncDisposable
             if (options.EarlierDescription is { } earlier && await StartChecks.HasEarlierRulesAsync(store).ConfigureAwait(false))
             {
                 options = options with { Description = earlier };
+                if (preparation is not null) preparation = preparation with { Plan = preparation.Plan with { Histograms = [] } };
             }
 
             await StartChecks.ClaimStatisticsAsync(store, preparation is null ? null : TrainingOrigin.Of(preparation.Plan, options).Text)

@@ -70,7 +70,8 @@ public sealed class FederatedBertTests : IDisposable
 
         ModelExportResult result = await ModelExporter.ExportAsync(run, federation.PathOf("model.onnx"));
 
-        Assert.Equal(8, result.Rows);
+        // Two of the eight texts, each with its five copies.
+        Assert.Equal(10, result.Rows);
     }
 
     [Fact]

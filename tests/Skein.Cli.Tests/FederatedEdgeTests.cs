@@ -34,7 +34,10 @@ public sealed class FederatedEdgeTests : IDisposable
         string[] files = [Write("east", 0), Write("north", 20), Write("south", 40)];
         using var edge = new EdgeClient(federation.Device("edge", files[0]).Options, new() { Data = files[0] });
 
-        Task[] devices = [edge.RunAsync(), federation.Device("b", files[1]).RunAsync(), federation.Device("c", files[2]).RunAsync()];
+        // Beside test data, such small devices train on all of their rows.
+        string test = Write("west", 60);
+        IEnumerable<DeviceJob> others = files[1..].Select((file, at) => federation.Device($"d{at}", file) with { TestData = test });
+        Task[] devices = [edge.RunAsync(), .. others.Select(static device => device.RunAsync())];
         await foreach (Task device in Task.WhenEach([.. devices, server])) await device;
 
         // The sizes are 0 to 59, and the days are 1 to 20 January on each device.
@@ -56,6 +59,25 @@ public sealed class FederatedEdgeTests : IDisposable
             ["place"] = (int[])[1, 0],
         });
         Assert.Equal(double.Parse(File.ReadLines(scores).ElementAt(1), CultureInfo.InvariantCulture), first.Value!.Value, 1e-2);
+    }
+
+    [Fact]
+    public async Task An_edge_device_learns_a_skewed_amount_beside_an_extreme_value()
+    {
+        const string Amounts = """
+            { "format": "skein-schema", "version": 1, "target": { "name": "price" }, "columns": [{ "name": "size", "type": "number" }] }
+            """;
+        Task<FederatedResult> server = await StartAsync(Amounts, clients: 1);
+        IEnumerable<long> sizes = Enumerable.Range(0, 600).Select(static row => (long)(100 * Math.Exp(row / 100.0)));
+        string file = federation.PathOf("amounts.csv");
+        await File.WriteAllLinesAsync(file, ["size,price", .. sizes.Select(static size => $"{size},{2 * size}"), "30000,999999999"]);
+        using var edge = new EdgeClient(federation.Device("edge", file).Options, new() { Data = file });
+
+        await foreach (Task party in Task.WhenEach((Task)edge.RunAsync(), server)) await party;
+
+        Assert.True(ModelFolder.Describe((await server).Summary.RunDirectory).ReadTarget().IsSkewed);
+        using var predictor = EdgePredictor.Open(edge.ModelPath);
+        Assert.InRange(predictor.Predict(new Dictionary<string, object?> { ["size"] = 1000 }).Value!.Value, 1400, 2800);
     }
 
     [Fact]

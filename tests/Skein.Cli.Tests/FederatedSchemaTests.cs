@@ -105,9 +105,16 @@ public sealed class FederatedSchemaTests : IDisposable
         string description = await File.ReadAllTextAsync(Path.Combine(run, "model", "model.json"));
         Assert.All(devices, device => Assert.Equal(description, File.ReadAllText(Path.Combine(device.ModelDirectory, "model.json"))));
 
-        // The values 100 … 149 occur four times each.
+        var task = SchemaTask.Of(new CoordinatorJob { Schema = DataSchema.Parse(Schema, "schema") });
+        double[] trained =
+        [
+            .. from file in files
+               from row in SiteSplit.Read(federation.Device("any", file), task, new(file, null)).Train.Rows
+               select 100.0 + (row % 50),
+        ];
+        double mean = trained.Average(), deviation = Math.Sqrt(trained.Average(value => Math.Pow(value - mean, 2)));
         var preprocessor = TablePreprocessor.FromJson(ModelFolder.Describe(run).Preprocessing!);
-        Assert.Equal((124.5f, (float)Math.Sqrt((2500 - 1) / 12.0)), preprocessor.Columns[0] is NumberEncoder sugar
+        Assert.Equal(((float)mean, (float)deviation), preprocessor.Columns[0] is NumberEncoder sugar
             ? (sugar.Center, sugar.Spread)
             : default);
         Assert.Equal(["east", "north", "south"], ((CategoryEncoder)preprocessor.Columns[1]).Values);

@@ -10,6 +10,7 @@ internal static class FederatedCommand
         SimulationThroughput.Command(),
         SimulationMemory.Command(),
         FederatedAccuracy.Command(),
+        FederatedQuality.Command(),
         CoordinatorBenchmark.Command(),
         CoordinatorChaos.Command(),
     };

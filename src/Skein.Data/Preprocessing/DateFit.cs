@@ -8,7 +8,10 @@ namespace Skein.Data.Preprocessing;
 /// </summary>
 internal sealed class DateFit(ColumnProfile profile, bool hasFirstRules) : EncoderFit
 {
-    private const double Day = 86_400, FarGap = 5;
+    /// <summary>The gap of <see cref="NumberSketch.FindBulk"/> beyond which a date is a placeholder.</summary>
+    public const double FarGap = 5;
+
+    private const double Day = 86_400;
 
     private readonly NumberSketch sketch = new();
     private (double From, double To) window = (double.MinValue, double.MaxValue);

@@ -47,7 +47,7 @@ internal abstract class EncoderFit
     protected virtual ColumnSummary? SummarizeLinear() => null;
 
     // The interquartile range, unless more than half of the values are equal.
-    protected static (float Center, float Spread) ScaleOf(NumberSketch sketch)
+    public static (float Center, float Spread) ScaleOf(NumberSketch sketch)
     {
         if (sketch.Count == 0) return (0, 1);
         float[] quartiles = sketch.Quantiles(0.25, 0.5, 0.75);

@@ -60,11 +60,18 @@ internal sealed class NumberFit(string name, bool hasFirstRules) : EncoderFit
     {
         if (rounded is not null && !NeedsOffset()) return rounded.Summarize(rows, notices);
         if (sketch.Count == 0 || (sketch.Minimum == sketch.Maximum && sketch.Missing == 0)) return null;
-        (float center, float spread) = ScaleOf(sketch);
+        return Describe(name, sketch, ScaleOf(sketch), offset, mayBeSkewed: !hasFirstRules && offset == 0);
+    }
+
+    /// <summary>Describes a column by a sketch of its values, with the given scale unless it is a skewed amount.</summary>
+    public static ColumnSummary Describe(string name, NumberSketch sketch, (float, float) scale, double offset, bool mayBeSkewed)
+    {
+        (float center, float spread) = scale;
         float[] quantiles = sketch.Quantiles([.. Enumerable.Range(0, Pieces + 1).Select(static i => (double)i / Pieces)]);
         float? logScale = null;
-        if (!hasFirstRules && offset == 0 && sketch.Distinct > FewestAmounts && sketch.IsSkewed(SkewRatio))
+        if (mayBeSkewed && sketch.Distinct > FewestAmounts && sketch.IsSkewed(SkewRatio))
         {
+            center = quantiles[Pieces / 2];
             logScale = quantiles[1..^1].FirstOrDefault(static value => value > 0, sketch.Quantiles(0.95)[0]);
             quantiles = Array.ConvertAll(quantiles, value => NumberEncoder.OnScale(value, logScale));
             float quartiles = quantiles[3 * Pieces / 4] - quantiles[Pieces / 4];

@@ -44,6 +44,13 @@ internal sealed class NumberSketch(int capacity = 2048)
     /// <summary>Counts a value. Infinities are left out, since they would decide every scale.</summary>
     public void Add(float value) => Add(new ReadOnlySpan<float>(in value));
 
+    /// <summary>Counts a finite value one or more times.</summary>
+    public void Add(float value, long times)
+    {
+        (Count, Minimum, Maximum) = (Count + times, Math.Min(Minimum, value), Math.Max(Maximum, value));
+        if (AddTo(OrderedBits(value) >> shift, times)) MakeRoom();
+    }
+
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public void Add(ReadOnlySpan<float> values)
     {

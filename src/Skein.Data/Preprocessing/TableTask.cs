@@ -97,6 +97,21 @@ public sealed record TableTask(string Target)
     [EditorBrowsable(EditorBrowsableState.Never)]
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 
+    /// <summary>Returns the task with a federation's inputs and target, of whose classes the table may lack some.</summary>
+    /// <exception cref="InvalidDataException">A column is absent.</exception>
+    internal TableTask WithColumns(Table table, IEnumerable<(string Name, ColumnType Type)> inputs, Target target)
+    {
+        var types = inputs.ToDictionary(column => table.GetColumn(column.Name), static column => column.Type);
+        return WithSplitColumns(table) with
+        {
+            IsClassification = target.IsClassification,
+            InitialTarget = HasTarget ? target : null,
+            ColumnTypes = types,
+            Ignore = [.. table.ColumnNames.Except([.. types.Keys, table.GetColumn(Target)])],
+            MostSmallRows = SmallTableRows,
+        };
+    }
+
     /// <summary>Checks the columns of the split, and returns the task with its group column among the ignored ones.</summary>
     /// <exception cref="InvalidDataException">A column is absent.</exception>
     /// <exception cref="ArgumentException">A column has two purposes.</exception>

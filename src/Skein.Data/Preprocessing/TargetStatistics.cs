@@ -60,14 +60,14 @@ internal static class TargetStatistics
         (double mean, double squares) =
             sketch.Count > task.MostSmallRows ? ExactMoments(values, sketch.Count, group) : WelfordMoments(group.Concat(values));
         if (task.InitialTarget is not null) return target with { Mean = (float)mean };
-        if (mayBeSkewed && !task.HasFirstRules && sketch.Minimum >= 0 && (float)mean > 0 && sketch.IsSkewed(SkewRatio))
-        {
-            return target with { IsSkewed = true, Spread = (float)mean, Mean = (float)mean };
-        }
-
-        float deviation = (float)Math.Sqrt(squares / sketch.Count);
-        return target with { Center = (float)mean, Spread = deviation > 0 ? deviation : 1 };
+        return Scale(target, mayBeSkewed && !task.HasFirstRules ? sketch : null, (float)mean, (float)Math.Sqrt(squares / sketch.Count));
     }
+
+    /// <summary>Returns the target with the scale of its clamped values. Without their sketch it does not count as skewed.</summary>
+    public static Target Scale(Target target, NumberSketch? sketch, float mean, float deviation) =>
+        sketch is { Minimum: >= 0 } && mean > 0 && sketch.IsSkewed(SkewRatio)
+            ? target with { IsSkewed = true, Spread = mean, Mean = mean }
+            : target with { Center = mean, Spread = deviation > 0 ? deviation : 1 };
 
     private static (double Mean, double Squares) WelfordMoments(double[] values)
     {

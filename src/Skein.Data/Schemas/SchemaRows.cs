@@ -67,17 +67,8 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
     /// <exception cref="InvalidDataException">A column of the split is bad, or there are too few rows, groups or times.</exception>
     public PreparedTable Prepare(TableTask task, Action<Notice> notice)
     {
-        var types = Schema.Inputs.ToDictionary(column => Table.GetColumn(column.Name), static column => column.Type);
-        _ = task.WithSplitColumns(Table);
-        var prepared = new PreparedTable(Table, task with
-        {
-            IsClassification = Schema.Target.Type == ColumnType.Category,
-            // A site may lack some classes.
-            InitialTarget = Schema.HasTarget ? Schema.ToTarget() : null,
-            ColumnTypes = types,
-            Ignore = [.. Table.ColumnNames.Except([.. types.Keys, Table.GetColumn(task.Target)])],
-            MostSmallRows = TableTask.SmallTableRows,
-        });
+        task = task.WithColumns(Table, Schema.Inputs.Select(static column => (column.Name, column.Type)), Schema.ToTarget());
+        var prepared = new PreparedTable(Table, task);
         foreach (Notice found in prepared.Findings.Where(static found => !OfOwnModel.Contains(found.Kind)))
         {
             notice(found.Kind == NoticeCode.TargetLeakage
@@ -87,7 +78,7 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
 
         foreach (string group in Table.GetColumns(task.GroupColumn))
         {
-            notice.Invoke(NoticeCode.UnusedColumn, types.ContainsKey(group)
+            notice.Invoke(NoticeCode.UnusedColumn, task.ColumnTypes.ContainsKey(group)
                 ? $"'{group}' groups the rows, and stays an input because the coordinator's schema has it"
                 : $"'{group}' only groups the rows, and is not an input of the model");
         }

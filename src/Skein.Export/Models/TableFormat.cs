@@ -67,9 +67,10 @@ internal sealed class TableFormat : InputFormat
         TableOptions reading = run.Reading with { Trained = preprocessor.Reading };
         if (whole is not null) return Task.FromResult(Read(Table.Open(whole, reading), limit, static _ => true, cancellationToken));
         if (run.Data is "") return Task.FromResult<List<Batch>>([]);
-        if (!run.HasFirstRules) return Task.FromResult(ReadPrepared(run, split.IsTraining, limit, cancellationToken));
+        bool isPlain = IsFederated(run) ? run.HasEarlierRules : run.HasFirstRules;
+        if (!isPlain) return Task.FromResult(ReadPrepared(run, split.IsTraining, limit, cancellationToken));
 
-        // A federation, or a run of the first rules, was split by the labels alone.
+        // Such a run was split by the labels alone.
         Table table = Table.Open(run.Data, run.Reading);
         var reader = new TargetReader(preprocessor.Target);
         IEnumerable<double> targets = table.Read(run.SkipBadRows ? [reader.Spec, .. preprocessor.Inputs] : [reader.Spec])
@@ -132,16 +133,22 @@ internal sealed class TableFormat : InputFormat
     private Batch ToBatch(Column[] columns, double[]? truth) =>
         new(Feed(columns), () => tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]), truth);
 
+    private static bool IsFederated(TaskOptions run) => run.Strategy?.Split(':')[0] == "federated";
+
     private List<Batch> ReadPrepared(TaskOptions run, bool isTraining, int limit, CancellationToken cancellationToken)
     {
-        PreparedTable prepared = (run with { Progress = _ => cancellationToken.ThrowIfCancellationRequested() })
-            .PreparingTable(static (table, task) => new PreparedTable(table, task), preprocessor.Target.Name)();
+        PreparedTable prepared = (run with { Progress = _ => cancellationToken.ThrowIfCancellationRequested() }).PreparingTable(
+            (table, task) => new PreparedTable(table, IsFederated(run) ? OfSchema(table, task) : task), preprocessor.Target.Name)();
         if (!isTraining && prepared.TestData is { } test) return Read(test, limit, static _ => true, cancellationToken);
         // After cross-validation no rows are held out, but real rows still verify the export, without metrics.
         RowRole role = isTraining || prepared.Split.ValidationRows == 0 ? RowRole.Training : RowRole.Validation;
         Func<double, RowRole> roleOf = prepared.Split.StartRoles(run.Data);
         List<Batch> batches = Read(prepared.Table, limit, truth => roleOf(truth) == role, cancellationToken);
         return isTraining || role == RowRole.Validation ? batches : batches.ConvertAll(static batch => batch with { Truth = null });
+
+        // A federation's job names its columns only in its schema.
+        TableTask OfSchema(Table table, TableTask task) =>
+            task.WithColumns(table, preprocessor.Columns.Select(static column => (column.Name, column.Type)), preprocessor.Target);
     }
 
     private List<Batch> Read(Table table, int limit, Func<double, bool> keeps, CancellationToken cancellationToken)

@@ -28,12 +28,24 @@ internal abstract record ColumnSum
 /// <summary>The number of a number column's values that are not missing, or with a null column the number of rows.</summary>
 internal sealed record ValueCount(string? Column) : ColumnSum
 {
+    /// <summary>
+    /// Counts only the values below this bound, and no rows. Earlier releases refuse a new kind of sum, but ignore this field: their
+    /// answers cancel in the difference of two counts, and make up a count of rows.
+    /// </summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public double? Below { get; init; }
+
     internal override long Length => 1;
 
     public override bool IsValid(bool hasNoise) => !hasNoise;
 
-    public override void AddTo(Span<long> sum, LocalColumns columns, double? unit) =>
-        sum[0] += Column is null ? columns.Rows : columns.NumbersOf(Column).Length;
+    public override void AddTo(Span<long> sum, LocalColumns columns, double? unit) => sum[0] += (Column, Below) switch
+    {
+        (null, null) => columns.Rows,
+        (null, _) => 0,
+        ({ } name, null) => columns.NumbersOf(name).Length,
+        ({ } name, { } bound) => columns.CountBelow(name, bound),
+    };
 }
 
 /// <summary>

@@ -10,6 +10,7 @@ public sealed class LocalColumns
     private readonly Dictionary<string, (KeyValuePair<string, int>[] Rows, int MostPerRow)> categories = [];
     private readonly Func<string, IEnumerable<double>> readNumbers = static name => throw Missing(name);
     private readonly Func<string, IEnumerable<string?>> readCategories = static name => throw Missing(name);
+    private (string? Name, float[] Values) sorted = (null, []);
 
     /// <summary>Creates an empty set of columns for the given number of rows, 1 or more.</summary>
     public LocalColumns(int rows)
@@ -58,6 +59,25 @@ public sealed class LocalColumns
         values = numbers[name];
         if ((long)numbers.Count * Rows > CachedNumbers) numbers.Remove(name);
         return values;
+    }
+
+    /// <summary>Returns the number of values that are below a bound in float32. Consecutive calls for a column share one sort.</summary>
+    internal int CountBelow(string name, double bound)
+    {
+        if (sorted.Name != name)
+        {
+            sorted = (name, Array.ConvertAll(NumbersOf(name), static value => (float)value));
+            Array.Sort(sorted.Values);
+        }
+
+        (int low, int high) = (0, sorted.Values.Length);
+        while (low < high)
+        {
+            int middle = (low + high) >>> 1;
+            (low, high) = sorted.Values[middle] < bound ? (middle + 1, high) : (low, middle);
+        }
+
+        return low;
     }
 
     /// <summary>Returns each category with its number of rows, and the largest number of categories in one row.</summary>

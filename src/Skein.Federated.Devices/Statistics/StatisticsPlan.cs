@@ -1,3 +1,5 @@
+using System.Text.Json.Serialization;
+
 namespace Skein.Federated.Statistics;
 
 /// <summary>The columns whose statistics a federation computes before it trains. The plan is public: every device receives it.</summary>
@@ -16,6 +18,9 @@ public sealed record StatisticsPlan(IReadOnlyList<NumberPlan> Numbers, IReadOnly
 
     /// <summary>The largest number of categories that devices add to one vocabulary; the most frequent are kept. Default 1000.</summary>
     public int MaximumCategories { get; init; } = 1000;
+
+    /// <summary>The number columns that also get a <see cref="NumberStatistics.Histogram"/>.</summary>
+    internal IReadOnlyList<string> Histograms { get; init; } = [];
 }
 
 /// <summary>A number column of a <see cref="StatisticsPlan"/>.</summary>
@@ -38,7 +43,12 @@ public sealed record CategoryPlan(string Name, IReadOnlyList<string> Known)
 /// <param name="Numbers">The statistics of each number column, by name.</param>
 /// <param name="Categories">Each category column's known and frequent categories in ordinal order, by name.</param>
 public sealed record PooledStatistics(
-    long? Rows, IReadOnlyDictionary<string, NumberStatistics> Numbers, IReadOnlyDictionary<string, IReadOnlyList<string>> Categories);
+    long? Rows, IReadOnlyDictionary<string, NumberStatistics> Numbers, IReadOnlyDictionary<string, IReadOnlyList<string>> Categories)
+{
+    /// <summary>Whether the histograms were left out, because a device of an earlier release cannot count them.</summary>
+    [JsonInclude]
+    internal bool HasEarlierDevices { get; init; }
+}
 
 /// <summary>
 /// The statistics of a number column. With too few values, or too much noise, they are the middle of the plan's range and a quarter of
@@ -47,4 +57,12 @@ public sealed record PooledStatistics(
 /// <param name="Count">The number of values that are not missing; null under differential privacy.</param>
 /// <param name="Mean">Their mean.</param>
 /// <param name="Deviation">Their population standard deviation.</param>
-public sealed record NumberStatistics(long? Count, double Mean, double Deviation);
+public sealed record NumberStatistics(long? Count, double Mean, double Deviation)
+{
+    /// <summary>The filled buckets in ascending order; null under differential privacy, and with too few values.</summary>
+    [JsonInclude]
+    internal HistogramBucket[]? Histogram { get; init; }
+}
+
+/// <summary>The number of values from one float32 to another, inclusive.</summary>
+internal sealed record HistogramBucket(float First, float Last, long Count);

@@ -22,6 +22,9 @@ public sealed class StatisticsSurvey
     // Limit an answer to 32 MiB where more queries cost no privacy.
     private const int UsualLength = 1 << 22, PrefixesPerSum = 1000;
 
+    // Limits a query to a few megabytes.
+    private const int MostBounds = 50_000;
+
     // Rare categories can add up to a frequent prefix, so more prefixes are followed than categories are kept.
     private const int SparePrefixes = 4096;
 
@@ -31,7 +34,10 @@ public sealed class StatisticsSurvey
     private readonly Dictionary<string, NumberStatistics> numbers = [];
     private readonly Dictionary<string, SortedSet<string>> vocabularies = [];
     private readonly Dictionary<string, List<(long Prefix, long Count)>> frequent = [];
+    private readonly Queue<HistogramSearch> searches = [];
+    private readonly List<HistogramSearch> asked = [];
     private long? rows;
+    private bool hasEarlierDevices;
 
     /// <summary>Plans the first query.</summary>
     /// <param name="plan">The columns.</param>
@@ -44,6 +50,7 @@ public sealed class StatisticsSurvey
         ArgumentOutOfRangeException.ThrowIfNegative(plan.MaximumCategories);
         (this.plan, this.noise) = (plan, noise);
         if (noise is null) pending.Enqueue(new ValueCount(null));
+        if (noise is null && plan.Histograms.Count > 0) pending.Enqueue(new ValueCount(null) { Below = 0 });
         foreach ((string name, double? minimum, double? maximum) in plan.Numbers)
         {
             numbers.Add(name, new NumberStatistics(null, (minimum + maximum) / 2 ?? 0, (maximum - minimum) / 4 ?? 1));
@@ -69,7 +76,8 @@ public sealed class StatisticsSurvey
     /// <summary>The statistics, which are complete once <see cref="Query"/> is null.</summary>
     public PooledStatistics Result => new(
         rows, numbers.ToDictionary(),
-        vocabularies.ToDictionary(static one => one.Key, static one => (IReadOnlyList<string>)[.. one.Value]));
+        vocabularies.ToDictionary(static one => one.Key, static one => (IReadOnlyList<string>)[.. one.Value]))
+    { HasEarlierDevices = hasEarlierDevices };
 
     /// <summary>Runs all queries on clients in this process. Adds one noise sample, distributed as the sum of the clients' noise.</summary>
     /// <param name="clients">Each client's values.</param>
@@ -104,10 +112,19 @@ public sealed class StatisticsSurvey
         double deviation = noise?.Scale * noise?.DeviationOfSum(devices) ?? 0;
         // A device's mean over its rows is no count, so only the noise sets a threshold for it.
         double least = noise is null or { Scope: PrivacyScope.Samples } ? plan.MinimumCount * Math.Floor(query.Unit) : 0;
-        foreach (ColumnSum part in query.Sums)
+        foreach (ColumnSum part in query.Sums.SkipLast(asked.Sum(static search => search.Length)))
         {
             Read(part, sum[..(int)part.Length], deviation, Math.Max(least, BucketSignal * deviation));
             sum = sum[(int)part.Length..];
+        }
+
+        foreach (HistogramSearch search in asked)
+        {
+            int length = search.Length;
+            search.Apply(sum[..length]);
+            sum = sum[length..];
+            if (search.Length > 0) searches.Enqueue(search);
+            else numbers[search.Column] = numbers[search.Column] with { Histogram = search.Result };
         }
 
         foreach (HashCounts counts in query.Sums.OfType<HashCounts>().DistinctBy(static counts => counts.Column))
@@ -125,7 +142,12 @@ public sealed class StatisticsSurvey
             case ValueCount { Column: { } column }:
                 numbers[column] = numbers[column] with { Count = sum[0] };
                 // The mean of one or two values would give them away.
-                if (sum[0] >= plan.MinimumCount) pending.Enqueue(new ExactMoments(column));
+                if (sum[0] < plan.MinimumCount) break;
+                pending.Enqueue(new ExactMoments(column));
+                if (!hasEarlierDevices && plan.Histograms.Contains(column)) searches.Enqueue(new(column, plan.MinimumCount));
+                break;
+            case ValueCount { Below: not null }:
+                hasEarlierDevices = sum[0] != 0;
                 break;
             case ValueCount:
                 rows = sum[0];
@@ -175,6 +197,13 @@ public sealed class StatisticsSurvey
         for (long length = 0; pending.TryPeek(out ColumnSum? next) && (length += next.Length) <= limit;) sums.Add(pending.Dequeue());
         // The privacy budget covers two queries, so what does not fit into them is dropped.
         if (noise is not null) pending.Clear();
+        asked.Clear();
+        while (sums.Count < MostBounds && searches.TryDequeue(out HistogramSearch? search))
+        {
+            asked.Add(search);
+            sums.AddRange(search.Sums);
+        }
+
         return sums.Count == 0 ? null : new StatisticsQuery(sums, noise);
     }
 }

@@ -55,14 +55,15 @@ internal static class FederatedTraining
         {
             Data = data,
             TableOptions = DataChoice.ReadingOptions(spec),
-            Specification = (spec with { Workload = spec.Workload ?? WorkloadChoice.Default }).ToRepeatable(),
+            Specification =
+                (spec with { Workload = spec.Workload ?? WorkloadChoice.Default, DataRules = DataRules.Of(spec) }).ToRepeatable(),
         };
         if (!LacksSchema(job) && SchemaFiles.DraftOptions.FirstOrDefault(spec.Has) is { } useless)
         {
             throw new UsageException($"{useless} applies only to your own data, and not together with --schema");
         }
 
-        if (data is null && TableOptions.Flags.Append("--skip-bad-rows").FirstOrDefault(spec.Has) is { } flag)
+        if (data is null && TableOptions.Flags.Concat(["--skip-bad-rows", "--data-rules"]).FirstOrDefault(spec.Has) is { } flag)
         {
             throw new UsageException($"{flag} applies only to your own data: name a file, such as ./data.csv");
         }

@@ -16,6 +16,7 @@ internal static class TaskOptionsOfJob
         Initial = spec.InitFrom is { } model ? InitialModel.Open(ModelFolder.Find(model)) : null,
         Goal = spec.Task,
         Model = spec.Model,
+        Strategy = spec.Strategy,
         Target = spec.Target,
         TestData = spec.TestData,
         ValidationSplit = spec.ValidationSplit,

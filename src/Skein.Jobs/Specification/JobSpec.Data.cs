@@ -86,7 +86,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Data, "--data-rules", "N",
         "Version of the split and preprocessing; 1 and 2 repeat older runs [default: 3, or the resumed run's]",
-        AtLeast = 1, AtMost = 3, For = Strategies.Workers)]
+        AtLeast = 1, AtMost = 3, For = Strategies.Train)]
     public int? DataRules { get; init; }
 
     /// <summary>

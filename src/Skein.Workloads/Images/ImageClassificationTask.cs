@@ -1,3 +1,4 @@
+using System.Security.Cryptography;
 using Skein.Collectives.Files;
 using Skein.Data;
 using Skein.Data.Images;
@@ -148,6 +149,9 @@ internal sealed class ImageClassificationTask : LearningTask
 
         return usable.Length > 0
             ? new([.. usable.Select(static image => (double)image.Class)], (_, samples) => Encode(samples))
+            {
+                Hashes = Array.ConvertAll(usable, static image => BitConverter.ToInt64(SHA256.HashData(image.Pixels!))),
+            }
             : throw new InvalidDataException($"{file.Path} has no image that can be decoded");
 
         byte[]? Decode(ImageEntry image)

@@ -72,5 +72,8 @@ internal sealed record PartyFile(string Path, TableOptions Options, string? Sour
 /// <param name="Rows">The cells, if the samples are the rows of a table.</param>
 internal sealed record PartySamples(double[] Targets, Func<ModelDescription, int[], InMemoryDataset> Encode, SchemaRows? Rows = null)
 {
+    /// <summary>A hash of each sample's content, by which duplicates are found without <see cref="Rows"/>.</summary>
+    public long[]? Hashes { get; init; }
+
     public int[] All => [.. Enumerable.Range(0, Targets.Length)];
 }

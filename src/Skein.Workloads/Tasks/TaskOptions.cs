@@ -32,6 +32,7 @@ internal sealed record TaskOptions
     [JsonPropertyName("task")]
     public string? Goal { get; init; }
     public string? Model { get; init; }
+    public string? Strategy { get; init; }
     public string? Target { get; init; }
     public string? TestData { get; init; }
     public double? ValidationSplit { get; init; }

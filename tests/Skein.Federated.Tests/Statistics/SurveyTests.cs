@@ -26,6 +26,27 @@ public sealed class SurveyTests
         Assert.Equal(2 * spread, pooled.Numbers["x"].Deviation, 1e-4 * spread);
     }
 
+    [Theory]
+    [InlineData(0)]
+    [InlineData(1)]
+    public void A_device_of_an_earlier_release_prevents_the_histogram_or_drops_out_of_it(int firstQuery)
+    {
+        LocalColumns current = Columns([.. Enumerable.Repeat(-2.5, 30), 1234.5], new string?[31]), earlier = Columns([7], [null]);
+        var survey = new StatisticsSurvey(Plan with { Histograms = ["x"] }, null);
+        for (int number = 0; survey.Query is { } query; number++)
+        {
+            var sum = new long[query.Length];
+            query.AddTo(sum, current);
+            string withoutBounds = Encoding.UTF8.GetString(query.ToJson()).Replace("below", "unknown", StringComparison.Ordinal);
+            if (number >= firstQuery) StatisticsQuery.Parse(Encoding.UTF8.GetBytes(withoutBounds)).AddTo(sum, earlier);
+            survey.Apply(sum, devices: 2);
+        }
+
+        // The frequent value is found exactly, and the lone one to an eighth of a power of two.
+        HistogramBucket[]? expected = firstQuery == 0 ? null : [new(-2.5f, -2.5f, 30), new(1152, MathF.BitDecrement(1280), 1)];
+        Assert.Equal(expected, survey.Result.Numbers["x"].Histogram);
+    }
+
     [Fact]
     public void The_vocabulary_has_exactly_the_known_categories_and_those_frequent_in_the_pool()
     {

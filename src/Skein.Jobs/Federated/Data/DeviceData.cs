@@ -1,4 +1,5 @@
 using System.Text;
+using Skein.Data.Preprocessing;
 using Skein.Federated;
 using Skein.Federated.Devices;
 using Skein.Federated.Statistics;
@@ -87,6 +88,7 @@ internal sealed record DeviceData(
             "the coordinator's model description");
         task.Adopt(description, split.OwnTarget);
         InMemoryDataset train = split.Train.Encode(description);
+        if (columns is not null) ColumnPooling.CheckScales(columns, TablePreprocessor.FromJson(description.Preprocessing!));
         InMemoryDataset? validation = split.Validation?.Encode(description), test = split.Test?.Encode(description) ?? validation;
         return new(Usage.OfData(() => task.CreateModel(description, job.Seed)), description, train, test)
         {

@@ -35,13 +35,12 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         }
 
         SiteSplit whole = Read(task, job.ValidationSplit is null ? files : files with { Test = null }, job.TableOptions, sourceColumn);
-        TableTask asked = TaskOf(task, job.GroupColumn, job.TimeColumn, job.Seed) with
-        {
-            ValidationSplit = job.ValidationSplit ?? (task.Schema.HasTarget ? null : PreparedTable.DefaultSplit),
-        };
+        TableTask asked = TaskOf(task, job.GroupColumn, job.TimeColumn, job.Seed) with { ValidationSplit = job.ValidationSplit };
         // The checks count private rows, which would be outside the guarantee.
         if (task.Privacy is not null) return whole.Undivided(asked, "under differential privacy");
-        SiteSplit split = Usage.OfData(() => whole.Divide(task, asked, FewestInSimulation));
+        SiteSplit split = task.HasEarlierRules
+            ? whole.Undivided(asked, "with --data-rules 1 or 2").Divide(task, asked, int.MaxValue)
+            : whole.Divide(task, asked, FewestInSimulation);
         return (split.Test ?? split.Validation) is not null
             ? split
             : throw new UsageException("the data has too few samples to hold any out: add more, or pass --test-data");
@@ -66,7 +65,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         }
 
         // A private run sends no scores, so it holds rows out only for the site's own use.
-        SiteSplit split = Usage.OfData(() => whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue));
+        SiteSplit split = whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue);
         if (!asked.HasTarget) return split.Validation is null ? throw TooFew() : split;
         return task.Privacy is null || job.Compare || whole.Test is not null || NamesColumns(asked)
             ? split
@@ -98,6 +97,22 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
     private static bool NamesColumns(TableTask asked) => (asked.GroupColumn ?? asked.TimeColumn) is not null;
 
+    // As in training on one machine, the copies of an image follow the first one, and those of a test image are left out.
+    private static RowRole[] JoinCopies(RowRole[] roles, long[] hashes, long[] tested)
+    {
+        var first = tested.Distinct().ToDictionary(static hash => hash, static _ => RowRole.LeftOut);
+        RowRole[] joined = [.. hashes.Zip(roles, (hash, role) => first.TryAdd(hash, role) ? role : first[hash])];
+        if (roles.Except(joined).Any(static role => role != RowRole.Validation))
+        {
+            NoticeLog.Raise(NoticeCode.DuplicateLeakage,
+                "too few images differ to keep their copies on one side of the split, so the score is too good: add other images");
+            return roles;
+        }
+
+        if (!joined.SequenceEqual(roles)) NoticeLog.Raise(NoticeCode.Duplicates, "the copies of an image stay on one side of the split");
+        return joined;
+    }
+
     private SiteSplit Undivided(TableTask asked, string reason)
     {
         if (NamesColumns(asked)) NoticeLog.Raise(NoticeCode.UnusedOption, $"--group-column and --time-column split no rows {reason}");
@@ -110,21 +125,21 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         PreparedTable? table;
         try
         {
-            table = all.Rows?.Prepare(asked with { TestData = Test?.Samples.Rows?.Table }, NoticeLog.Raise);
+            table = task.HasEarlierRules ? null : Usage.Refusing(
+                Usage.IsBadDataOrArgument, () => all.Rows?.Prepare(asked with { TestData = Test?.Samples.Rows?.Table }, NoticeLog.Raise));
         }
-        catch (InvalidDataException error) when (!NamesColumns(asked))
+        catch (UsageException error) when (!NamesColumns(asked))
         {
             // A table that is too small or too uniform for a model of its own still helps the federation.
             NoticeLog.Raise(NoticeCode.FewHeldOut, $"no rows are held out: {error.Message}");
             return this;
         }
 
-        ValidationSplit sides = table?.Split ?? HoldOut.Of(asked.ValidationSplit, asked.Seed, Test is not null)
+        ValidationSplit sides = table?.Split ?? HoldOut.Of(asked.ValidationSplit, asked.Seed, Test is not null && asked.HasTarget)
             .Stratified(ValidationSplit.CountClasses(all.Targets, task.Schema.ToTarget().Width));
         RowRole[] roles = [.. all.Targets.Select(sides.StartRoles("the data"))];
         if (!asked.HasTarget) return new(With(RowRole.Training)!, With(RowRole.Validation), Test);
 
-        Selection? test = Test ?? With(RowRole.Validation);
         bool validates = sides.TrainingRows >= fewestToValidate;
         if (Test is null || !validates) roles.AsSpan().Replace(RowRole.Validation, Test is null ? RowRole.Test : RowRole.Training);
         if (Test is null && validates)
@@ -134,6 +149,8 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             foreach ((int row, RowRole role) in rows.Zip(keys.HoldOutForStopping(asked.Seed))) roles[row] = role;
         }
 
+        if (all.Hashes is { } hashes && !task.HasEarlierRules) roles = JoinCopies(roles, hashes, Test?.Samples.Hashes ?? []);
+        Selection? test = Test ?? With(RowRole.Test);
         return new(With(RowRole.Training)!, With(RowRole.Validation), test)
         {
             TestBlocks = table?.Keys.Of(RowRole.Test) is { } tested && tested.Count == test?.Rows.Length ? tested.Blocks() : null,

@@ -9,7 +9,10 @@ namespace Skein.Jobs;
 /// <summary>Fits a table's preprocessing across a federation: what the coordinator asks, what a party answers, and the result.</summary>
 internal static class ColumnPooling
 {
-    private const int MostNewValues = 5000;
+    private const int MostNewValues = 5000, LongestCountedVector = 256, SketchValues = 1000;
+
+    // A standard deviation of so many robust spreads comes from a few values.
+    private const double InflatedDeviation = 2;
 
     public static StatisticsPlan PlanOf(DataSchema schema) => new(
         [
@@ -24,6 +27,7 @@ internal static class ColumnPooling
     {
         MinimumCount = schema.MinimumCount,
         MaximumCategories = MostNewValues,
+        Histograms = [.. schema.Inputs.Append(schema.Target).Where(static one => one.Length <= LongestCountedVector).SelectMany(NumbersOf)],
     };
 
     /// <summary>Returns the values of some of a party's rows.</summary>
@@ -49,30 +53,99 @@ internal static class ColumnPooling
 
     public static TablePreprocessor Fit(DataSchema schema, PooledStatistics statistics)
     {
-        Target target = schema.ToTarget();
-        ColumnSummary values = Summarize(schema.Target, statistics, keepsConstants: false);
-        if (values.Scales is [var (center, spread)]) target = target with { Center = center, Spread = spread };
-        return new([.. schema.Inputs.Select(column => Summarize(column, statistics, !schema.HasTarget).ToEncoder())], target);
+        if (statistics.HasEarlierDevices)
+        {
+            NoticeLog.Raise(NoticeCode.OutOfRange,
+                "a device runs an earlier release, so the columns and the target are scaled by their mean and standard deviation, which an "
+                + "extreme value distorts: update all devices before the next federation");
+        }
+
+        return new([.. schema.Inputs.Select(column => Summarize(column, statistics, schema).ToEncoder())], FitTarget(schema, statistics));
     }
 
-    private static ColumnSummary Summarize(SchemaColumn column, PooledStatistics statistics, bool keepsConstants)
+    /// <summary>Names the columns whose agreed scale a site's extreme values have distorted, as they can without histograms.</summary>
+    public static void CheckScales(LocalColumns columns, TablePreprocessor agreed)
+    {
+        var scales = agreed.Columns.OfType<NumberEncoder>().Where(static one => one.LogScale is null)
+            .Select(static one => (one.Name, one.Spread)).ToList();
+        if (agreed.Target is { IsClassification: false, IsAbsent: false } target) scales.Add((target.Name, target.Spread));
+        foreach ((string name, float spread) in scales)
+        {
+            var sketch = new NumberSketch();
+            foreach (double value in columns.NumbersOf(name)) sketch.Add((float)value);
+            if (sketch.FindBulk(TargetStatistics.ExtremeGap) is not var (low, high, outside) || spread <= high - low) continue;
+            NoticeLog.Raise(NoticeCode.OutOfRange,
+                $"{outside} extreme value(s) of '{name}' lie outside {low} to {high}, and the federation's scale of {spread} hardly tells "
+                + "the others apart: if they are placeholders, pass --missing in a new federation");
+        }
+    }
+
+    private static Target FitTarget(DataSchema schema, PooledStatistics statistics)
+    {
+        Target target = schema.ToTarget();
+        if (!NumbersOf(schema.Target).Any()) return target;
+        NumberStatistics values = statistics.Numbers[target.Name];
+        // The sites warn of their own extreme values.
+        if (SketchOf(values, schema) is { } all) target = TargetStatistics.Check(target, all, warnings: []);
+        NumberSketch? clamped = SketchOf(values, schema, target.Low, target.High);
+        (double mean, double deviation) = target.Low is null ? (values.Mean, values.Deviation) : clamped!.Moments();
+        return TargetStatistics.Scale(target, clamped, (float)mean, (float)deviation);
+    }
+
+    private static ColumnSummary Summarize(SchemaColumn column, PooledStatistics statistics, DataSchema schema)
     {
         NumberStatistics[] numbers = [.. NumbersOf(column).Select(name => statistics.Numbers[name])];
-        // The first and last date would be single rows' values, so the span is that of evenly spread dates with the same moments.
-        (double mean, double radius) = numbers is [var dates] ? (dates.Mean, Math.Max(1, Math.Sqrt(3) * dates.Deviation)) : default;
-        return new(column.Name, column.Type)
+        NumberSketch?[] sketches = Array.ConvertAll(numbers, one => SketchOf(one, schema));
+        (float, float)[] scales = [.. numbers.Zip(sketches, ScaleOf)];
+        ColumnSummary summary = column.Type == ColumnType.Number && sketches is [{ } sketch]
+            ? NumberFit.Describe(column.Name, sketch, scales[0], offset: 0, mayBeSkewed: true)
+            : new(column.Name, column.Type) { Scales = scales };
+        return summary with
         {
-            Scales = Array.ConvertAll(numbers, one => ((float)one.Mean, SpreadOf(one))),
+            // The least and the greatest value are single rows', and are known only roughly.
+            Range = null,
             HasMissing = numbers.Any(one => one.Count < statistics.Rows),
-            Dates = (mean - radius, mean + radius),
+            Dates = column.Type == ColumnType.DateTime ? SpanOf(numbers[0], sketches[0]) : default,
             HasTime = column.HasTime,
             DayFirst = column.DayFirst,
             Values = statistics.Categories.GetValueOrDefault(column.Name, []),
             Length = column.Length,
         };
 
-        float SpreadOf(NumberStatistics one) =>
-            (float)one.Deviation is > 0 and var spread ? spread : keepsConstants ? ColumnSummary.SpreadOfConstant(one.Mean) : 1;
+        // The moments are exact and the quantiles are not, so the moments stay wherever they describe most rows.
+        (float, float) ScaleOf(NumberStatistics one, NumberSketch? values) =>
+            values is not null && EncoderFit.ScaleOf(values) is var robust && one.Deviation > InflatedDeviation * robust.Spread ? robust
+            : (float)one.Deviation > 0 ? ((float)one.Mean, (float)one.Deviation)
+            : ((float)one.Mean, schema.HasTarget ? 1 : ColumnSummary.SpreadOfConstant(one.Mean));
+    }
+
+    private static (double, double) SpanOf(NumberStatistics dates, NumberSketch? sketch)
+    {
+        if (sketch?.FindBulk(DateFit.FarGap) is var (first, last, _)) return (first, last);
+        // The first and last date would be single rows' values, so the span is that of evenly spread dates with the same moments.
+        double radius = Math.Max(1, Math.Sqrt(3) * dates.Deviation);
+        return (dates.Mean - radius, dates.Mean + radius);
+    }
+
+    /// <summary>Returns values that have a column's histogram, clamped to any limits; null if it has none.</summary>
+    private static NumberSketch? SketchOf(NumberStatistics column, DataSchema schema, float? low = null, float? high = null)
+    {
+        if (column.Histogram is not [_, ..] buckets) return null;
+        var sketch = new NumberSketch();
+        long total = buckets.Sum(static bucket => bucket.Count);
+        foreach ((float first, float last, long count) in buckets)
+        {
+            // A rare bucket can be wider than all others together. Its edge towards the median makes no ordinary value look extreme.
+            bool isRare = count < schema.MinimumCount;
+            long points = isRare ? 1 : Math.Clamp(count * SketchValues / total, 1, count);
+            for (int point = 0; point < points; point++)
+            {
+                float value = !isRare ? first + ((last - first) / points * (point + 0.5f)) : 2 * sketch.Count < total ? last : first;
+                sketch.Add(Math.Clamp(value, low ?? float.MinValue, high ?? float.MaxValue), (count + point) / points);
+            }
+        }
+
+        return sketch;
     }
 
     // A column's numbers are summed under its own name, or under one name for each element of a vector.

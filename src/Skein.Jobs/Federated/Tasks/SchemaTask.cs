@@ -29,6 +29,7 @@ internal sealed class SchemaTask : FederatedTask
         (task, recipe) = PretrainedChoice.Opening(() => TaskRegistry.All
             .Select(one => (one, Recipe: one.Federate(Schema, Options)!)).First(static offer => offer.Recipe is not null));
         Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) : null;
+        if (Plan is not null && HasEarlierRules) Plan = Plan with { Histograms = [] };
     }
 
     public DataSchema Schema { get; }
@@ -36,8 +37,8 @@ internal sealed class SchemaTask : FederatedTask
     /// <summary>The options that all parties share.</summary>
     public TaskOptions Options { get; }
 
-    /// <summary>On a device, whether an earlier release began the federation. It then keeps training on all rows.</summary>
-    public bool HasEarlierRules => sites is null;
+    /// <summary>Whether a simulation repeats an earlier release, or a device is in a federation that one began.</summary>
+    public bool HasEarlierRules => sites is null || Options.HasEarlierRules;
 
     /// <summary>The unit that the run's differential privacy protects; null for none.</summary>
     public PrivacyScope? Privacy => sites?.Privacy;
@@ -74,7 +75,13 @@ internal sealed class SchemaTask : FederatedTask
         Usage.Of(() => schema.ToTarget().DecidingAt(job.Threshold));
         return new(
             schema.ToJson(), "the schema",
-            new() { Model = job.Model, Pretrained = PretrainedChoice.PathOf(job.Model), FalseAlarmRate = job.FalseAlarmRate },
+            new()
+            {
+                Model = job.Model,
+                Pretrained = PretrainedChoice.PathOf(job.Model),
+                FalseAlarmRate = job.FalseAlarmRate,
+                DataRules = job.Spec.DataRules,
+            },
             SiteSettings.Of(job));
     }
 
