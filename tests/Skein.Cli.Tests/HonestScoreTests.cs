@@ -1,5 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using Skein.Data;
+using Skein.Data.Prediction;
 
 namespace Skein.Cli.Tests;
 
@@ -95,9 +97,9 @@ public sealed class HonestScoreTests : IDisposable
     }
 
     [Theory]
-    [InlineData(null, null, "the best epoch and the threshold,")]
-    [InlineData(2, null, "the threshold,")]
-    [InlineData(null, 0.3f, "the best epoch,")]
+    [InlineData(null, null, "the epoch and the threshold")]
+    [InlineData(2, null, "the threshold")]
+    [InlineData(null, 0.3f, "the epoch")]
     [InlineData(2, 0.3f, null)]
     public async Task A_note_names_the_choices_that_the_scored_rows_made(int? folds, float? threshold, string? choices)
     {
@@ -109,7 +111,52 @@ public sealed class HonestScoreTests : IDisposable
             Job with { Model = "linear", Epochs = 1, LearningRate = 1e-4, Folds = folds, Threshold = threshold });
 
         if (choices is null) Assert.Null(summary.Validation!.Note);
-        else Assert.Contains($"note: the held-out rows also chose {choices}", summary.ForPeople(), StringComparison.Ordinal);
+        else Assert.Contains($"is scored with {choices} that the others chose", summary.ForPeople(), StringComparison.Ordinal);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task The_epoch_with_the_best_AUC_on_random_labels_is_not_scored_by_it_even_after_a_resume()
+    {
+        var random = new Random(3);
+        string[] rows = [.. Enumerable.Range(0, 400).Select(row => $"c,{string.Join(',', Noise())},{row % 2}")];
+        await File.WriteAllLinesAsync(Data, ["customer_id,a,b,c,d,e,f,g,h,y", .. rows], TestContext.Current.CancellationToken);
+        JobSpec job = Job with { Model = "linear", Metric = "auc", LearningRate = 3, Epochs = 4, EvaluateEvery = 1 };
+
+        TrainSummary reused = await NewTaskTests.TrainAsync(job with { DataRules = 2 }), whole = await NewTaskTests.TrainAsync(job);
+        await NewTaskTests.TrainAsync(job with { MaxSteps = 35, CheckpointEvery = 35 });
+        TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });
+
+        Assert.Equal(reused.ParameterChecksum, whole.ParameterChecksum);
+        Assert.InRange(whole.TestMetrics!["auc"], 0, reused.TestMetrics!["auc"] - 0.02);
+        Assert.Equal(whole.TestMetrics, resumed.TestMetrics);
+
+        IEnumerable<double> Noise() => Enumerable.Range(0, 8).Select(_ => random.NextDouble());
+    }
+
+    [Fact]
+    public void A_cross_fitted_threshold_scores_random_labels_as_fresh_rows_do()
+    {
+        const int Rows = 300, Tables = 200;
+        var random = new Random(4);
+        var target = new Target("y") { Labels = ["0", "1"], Metric = "f1" };
+        double reused = 0, crossFitted = 0, fresh = 0;
+        for (int table = 0; table < Tables; table++)
+        {
+            ScoredBatch[] heldOut = [Draw()];
+            Target tuned = ScoredBatch.Evaluate(heldOut, target, ReadingGroup.Alone).TuneThreshold();
+            (reused, fresh) = (reused + F1(heldOut), fresh + F1([Draw()]));
+            crossFitted += F1(new CrossFit(null, ReadingGroup.Alone).Decide(heldOut, tuned, ReadingGroup.Alone));
+
+            double F1(IEnumerable<ScoredBatch> rows) => ScoredBatch.Evaluate(rows, tuned, ReadingGroup.Alone).Metrics()["f1"] / Tables;
+        }
+
+        Assert.InRange(reused - fresh, 0.03, 1);
+        Assert.Equal(fresh, crossFitted, 0.012);
+
+        ScoredBatch Draw() => new(
+            [.. Enumerable.Sequence(0L, Rows - 1, 1)], [.. Enumerable.Range(0, 2 * Rows).Select(_ => random.NextSingle())],
+            [.. Enumerable.Range(0, Rows).Select(_ => random.Next(12) == 0 ? 1.0 : 0)], null);
     }
 
     [Theory]

@@ -49,8 +49,8 @@ internal static class TuneCommand
         [Space, Trials, Parallel, SamplerName, Scheduler, Rungs, Factor, Metric, Submit, TrialDirectory, JobFlags.Get("--resume")];
 
     public static Command Create() => NewCommand.Of(
-        "tune", "Search for the best hyperparameters; also takes the options of skein train", [.. TrainSyntax.Symbols.Union(Options)],
-        Read, RunAsync);
+        "tune", "Search for the best hyperparameters; also takes the options of skein train",
+        [.. TrainSyntax.Symbols.Except([JobFlags.Get(Metric.Name)]).Union(Options)], Read, RunAsync);
 
     private static Request Read(ParseResult parsed)
     {

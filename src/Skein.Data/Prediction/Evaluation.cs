@@ -1,3 +1,5 @@
+using System.Runtime.InteropServices;
+
 namespace Skein.Data.Prediction;
 
 /// <summary>Compares predictions with the truth, batch by batch and in bounded memory. Not thread-safe.</summary>
@@ -7,9 +9,9 @@ public sealed class Evaluation
     internal const int RowsToTuneThreshold = 10;
 
     private const int CurvePoints = 100;
-    private const double RareClassShare = 0.2, WorthwhileF1Gain = 0.1;
+    private const double RareClassShare = 0.2, WorthwhileF1Gain = 0.1, Rounding = 1e-12;
 
-    private readonly Dictionary<(int Actual, int Predicted), long> confusion = [];
+    private readonly Dictionary<(int Actual, int Predicted), (long Rows, double Weight)> confusion = [];
     private readonly Dictionary<int, ScoreCurve> curves;
     private Residuals residuals, baselineResiduals;
 
@@ -33,7 +35,10 @@ public sealed class Evaluation
     public long RowsWithoutTarget { get; private set; }
 
     /// <summary>The number of rows with a label that the model does not know. They count as wrong.</summary>
-    public long RowsWithUnknownLabel => confusion.Where(static cell => cell.Key.Actual < 0).Sum(static cell => cell.Value);
+    public long RowsWithUnknownLabel => confusion.Where(static cell => cell.Key.Actual < 0).Sum(static cell => cell.Value.Rows);
+
+    /// <summary>The sum of the weights of the <see cref="Rows"/>.</summary>
+    internal double Weight => Target.IsClassification ? confusion.Sum(static cell => cell.Value.Weight) : residuals.Weight;
 
     /// <summary>The same rows, kept for the metrics' confidence intervals; null if they were not.</summary>
     internal MetricIntervals? Intervals { get; init; }
@@ -41,15 +46,19 @@ public sealed class Evaluation
     /// <summary>Adds a batch.</summary>
     /// <param name="predictions">For each row, the probability of every class, or the predicted number.</param>
     /// <param name="truth">For each row, the index of its class (-1 if unknown) or its number; NaN if the target is missing.</param>
-    public void Add(ReadOnlySpan<float> predictions, ReadOnlySpan<double> truth)
+    public void Add(ReadOnlySpan<float> predictions, ReadOnlySpan<double> truth) => Add(predictions, truth, null);
+
+    /// <summary>Adds a batch with any weights, and with any decisions that replace those of the target's threshold.</summary>
+    internal void Add(ReadOnlySpan<float> predictions, ReadOnlySpan<double> truth, double[]? weights, int[]? decisions = null)
     {
         int width = Target.Width;
         ArgumentOutOfRangeException.ThrowIfNotEqual(predictions.Length, truth.Length * width, nameof(predictions));
         for (int row = 0; row < truth.Length; row++)
         {
+            double weight = weights?[row] ?? 1;
             if (!double.IsFinite(truth[row])) RowsWithoutTarget++;
-            else if (Target.IsClassification) AddClass(predictions.Slice(row * width, width), (int)truth[row], 1);
-            else AddNumber(predictions[row], truth[row]);
+            else if (Target.IsClassification) AddClass(predictions.Slice(row * width, width), (int)truth[row], weight, decisions?[row]);
+            else AddNumber(predictions[row], truth[row], weight);
         }
     }
 
@@ -62,9 +71,9 @@ public sealed class Evaluation
     {
         if (!Target.IsClassification) return residuals.Metrics();
         var metrics = new OrderedDictionary<string, double>();
-        if (Rows == 0) return metrics;
-        metrics["accuracy"] = confusion.Where(static cell => cell.Key.Actual == cell.Key.Predicted).Sum(static cell => cell.Value)
-            / (double)Rows;
+        if (Weight == 0) return metrics;
+        metrics["accuracy"] = confusion.Where(static cell => cell.Key.Actual == cell.Key.Predicted).Sum(static cell => cell.Value.Weight)
+            / Weight;
         (double Auc, double AveragePrecision)[] areas =
             [.. curves.Values.Where(static curve => curve.IsDefined).Select(static curve => curve.Areas())];
         if (areas.Length > 0)
@@ -73,9 +82,10 @@ public sealed class Evaluation
             metrics["average_precision"] = areas.Average(static area => area.AveragePrecision);
         }
 
-        Dictionary<int, long> actual = Totals(static cell => cell.Actual), predicted = Totals(static cell => cell.Predicted);
+        Dictionary<int, double> actual = Totals(static cell => cell.Actual), predicted = Totals(static cell => cell.Predicted);
         metrics["f1"] = curves.Keys.Where(label => actual.ContainsKey(label) || predicted.ContainsKey(label))
-            .Select(label => 2.0 * Confusion(label, label) / (actual.GetValueOrDefault(label) + predicted.GetValueOrDefault(label)))
+            .Select(label => 2 * confusion.GetValueOrDefault((label, label)).Weight
+                / (actual.GetValueOrDefault(label) + predicted.GetValueOrDefault(label)))
             .DefaultIfEmpty(0).Average();
         return metrics;
     }
@@ -86,12 +96,12 @@ public sealed class Evaluation
         if (!Target.IsClassification) return baselineResiduals.Metrics();
         var baseline = new Evaluation(Target with { Threshold = null });
         float[] shares = [.. Target.Labels.Select((_, label) => (float)Target.Shares.ElementAtOrDefault(label))];
-        foreach ((int label, long rows) in Totals(static cell => cell.Actual)) baseline.AddClass(shares, label, rows);
+        foreach ((int label, double weight) in WeightByClass()) baseline.AddClass(shares, label, weight);
         return baseline.Metrics();
     }
 
     /// <summary>Returns the number of rows of one class for which another, or the same, was predicted.</summary>
-    public long Confusion(int actual, int predicted) => confusion.GetValueOrDefault((actual, predicted));
+    public long Confusion(int actual, int predicted) => confusion.GetValueOrDefault((actual, predicted)).Rows;
 
     /// <summary>
     /// Returns about 100 points of a class's ROC and precision-recall curves, or none if they are undefined. Of two classes, only the
@@ -108,24 +118,25 @@ public sealed class Evaluation
     /// <summary>
     /// Returns the target with the decision threshold that maximizes F1 on these rows, if the positive class of two is under a fifth of
     /// the training data and F1 gains at least 0.1. Otherwise returns it unchanged. Unlike class weights, a threshold finds rare cases
-    /// without distorting the probabilities.
+    /// without distorting the probabilities. If the <see cref="Target.Metric"/> is F1 or accuracy, any gain in it is taken.
     /// </summary>
     public Target TuneThreshold()
     {
         int positive = Target.PositiveClass;
-        if (!HasRareClass(Target) || !curves[positive].IsDefined) return Target;
-        if (Confusion(positive, 0) + Confusion(positive, 1) < RowsToTuneThreshold) return Target;
-        CurvePoint[] points = [.. curves[positive].Points()];
-        int best = points.Index().MaxBy(static entry => F1(entry.Item)).Index;
-        if (best == points.Length - 1 || F1(points[best]) < Metrics()["f1"] + WorthwhileF1Gain) return Target;
-
-        // Halfway to the next score, so that rounding in an exported model does not change a decision.
-        return Target with { Threshold = (points[best].Threshold + points[best + 1].Threshold) / 2 };
-
-        static double F1(CurvePoint point) => point.Recall == 0 ? 0 : 2 / ((1 / point.Precision) + (1 / point.Recall));
+        if (!(Target.OptimizesDecisions || HasRareClass(Target)) || !curves[positive].IsDefined) return Target;
+        (float threshold, double value, bool flagsAll) = curves[positive].BestThreshold(Target.Metric == "accuracy");
+        bool gains = Target.OptimizesDecisions
+            ? value > Metrics()[Target.Metric!] + Rounding
+            : !flagsAll && RowsByClass()[positive] >= RowsToTuneThreshold && value >= Metrics()["f1"] + WorthwhileF1Gain;
+        return gains ? Target with { Threshold = threshold } : Target;
     }
 
-    /// <summary>Returns whether <see cref="TuneThreshold"/> may change a target.</summary>
+    /// <summary>Returns the <see cref="Target.Metric"/>, at the best threshold if that is still open; 0 if it is undefined.</summary>
+    internal double BestValue() => Target is { OptimizesDecisions: true, Threshold: null } && curves[Target.PositiveClass].IsDefined
+        ? curves[Target.PositiveClass].BestThreshold(Target.Metric == "accuracy").Value
+        : Metrics().GetValueOrDefault(Target.Metric!);
+
+    /// <summary>Returns whether a target gets a threshold even without a metric that asks for one.</summary>
     internal static bool HasRareClass(Target target) => target.Shares.Count == 2 && target.Shares[target.PositiveClass] < RareClassShare;
 
     /// <summary>Returns a regression's evaluation from sums of its errors, its baseline's, and the target's squared deviations.</summary>
@@ -137,7 +148,7 @@ public sealed class Evaluation
     internal void AddDecisions(int actual, int predicted, long rows)
     {
         Rows += rows;
-        confusion[(actual, predicted)] = confusion.GetValueOrDefault((actual, predicted)) + rows;
+        Count((actual, predicted), rows, rows);
     }
 
     /// <summary>Adds rows to the curves of a class that has any.</summary>
@@ -147,9 +158,9 @@ public sealed class Evaluation
     internal void Merge(ReadingGroup peers)
     {
         if (peers.Size == 1) return;
-        KeyValuePair<(int, int), long>[] cells = peers.Concat(confusion.ToArray());
+        KeyValuePair<(int, int), (long, double)>[] cells = peers.Concat(confusion.ToArray());
         confusion.Clear();
-        foreach (((int, int) cell, long rows) in cells) confusion[cell] = confusion.GetValueOrDefault(cell) + rows;
+        foreach (((int, int) cell, (long rows, double weight)) in cells) Count(cell, rows, weight);
         foreach (ScoreCurve curve in curves.Values) curve.Merge(peers);
         (Rows, RowsWithoutTarget) = (peers.Concat(Rows).Sum(), peers.Concat(RowsWithoutTarget).Sum());
         residuals = peers.Concat(residuals).Aggregate(Residuals.Merge);
@@ -162,31 +173,44 @@ public sealed class Evaluation
 
     /// <summary>Counts each error for both its true and its predicted class.</summary>
     internal Dictionary<int, long> ErrorsByClass() => confusion.Where(static cell => cell.Key.Actual != cell.Key.Predicted)
-        .SelectMany(static cell => ((int Label, long Rows)[])[(cell.Key.Actual, cell.Value), (cell.Key.Predicted, cell.Value)])
+        .SelectMany(static cell => ((int Label, long Rows)[])[(cell.Key.Actual, cell.Value.Rows), (cell.Key.Predicted, cell.Value.Rows)])
         .AggregateBy(static error => error.Label, 0L, static (sum, error) => sum + error.Rows).ToDictionary();
 
-    internal Dictionary<int, long> RowsByClass() => Totals(static cell => cell.Actual);
+    internal Dictionary<int, long> RowsByClass() =>
+        confusion.AggregateBy(static cell => cell.Key.Actual, 0L, static (sum, cell) => sum + cell.Value.Rows).ToDictionary();
 
-    private Dictionary<int, long> Totals(Func<(int Actual, int Predicted), int> side) =>
-        confusion.AggregateBy(cell => side(cell.Key), 0L, static (sum, cell) => sum + cell.Value).ToDictionary();
+    internal Dictionary<int, double> WeightByClass() => Totals(static cell => cell.Actual);
 
-    private void AddClass(ReadOnlySpan<float> probabilities, int actual, long rows)
+    private Dictionary<int, double> Totals(Func<(int Actual, int Predicted), int> side) => confusion
+        .Where(static cell => cell.Value.Weight > 0)
+        .AggregateBy(cell => side(cell.Key), 0.0, static (sum, cell) => sum + cell.Value.Weight).ToDictionary();
+
+    private void Count((int, int) cell, long rows, double weight)
     {
-        AddDecisions(actual, Target.Decide(probabilities), rows);
-        foreach ((int label, ScoreCurve curve) in curves) curve.Add(probabilities[label], label == actual, rows);
+        ref (long Rows, double Weight) sum = ref CollectionsMarshal.GetValueRefOrAddDefault(confusion, cell, out _);
+        sum = (sum.Rows + rows, sum.Weight + weight);
     }
 
-    private void AddNumber(float predicted, double actual)
+    private void AddClass(ReadOnlySpan<float> probabilities, int actual, double weight, int? decision = null)
     {
         Rows++;
-        residuals.Add(predicted, actual);
-        baselineResiduals.Add(Target.Baseline, actual);
+        Count((actual, decision ?? Target.Decide(probabilities)), 1, weight);
+        foreach ((int label, ScoreCurve curve) in curves) curve.Add(probabilities[label], label == actual, weight);
+    }
+
+    private void AddNumber(float predicted, double actual, double weight)
+    {
+        Rows++;
+        if (weight == 0) return;
+        residuals.Add(predicted, actual, weight);
+        baselineResiduals.Add(Target.Baseline, actual, weight);
     }
 
     internal struct Residuals
     {
-        private long count;
-        private double squares, absolutes, mean, spread;
+        private double count, squares, absolutes, mean, spread;
+
+        public readonly double Weight => count;
 
         public static Residuals Of(long rows, double spread, (double Squares, double Absolutes) errors) =>
             new() { count = rows, spread = spread, squares = errors.Squares, absolutes = errors.Absolutes };
@@ -201,12 +225,13 @@ public sealed class Evaluation
             spread = a.spread + b.spread + (Math.Pow(b.mean - a.mean, 2) * a.count * b.count / (a.count + b.count)),
         };
 
-        public void Add(double predicted, double actual)
+        public void Add(double predicted, double actual, double weight = 1)
         {
-            (squares, absolutes) = (squares + Math.Pow(predicted - actual, 2), absolutes + Math.Abs(predicted - actual));
+            squares += weight * Math.Pow(predicted - actual, 2);
+            absolutes += weight * Math.Abs(predicted - actual);
             double step = actual - mean;    // Welford's update
-            mean += step / ++count;
-            spread += step * (actual - mean);
+            mean += step / ((count += weight) / weight);
+            spread += weight * step * (actual - mean);
         }
 
         public readonly OrderedDictionary<string, double> Metrics()

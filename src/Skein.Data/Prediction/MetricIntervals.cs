@@ -22,7 +22,7 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
     private readonly byte[]? dependent = AreUsable(blocks ?? [], rows, owners ?? ReadingGroup.Alone) ? blocks : null;
     private readonly long firstRow = owners?.Starts(blocks?.Length ?? 0)[owners.Rank] ?? 0;
     private List<float> scores = [];
-    private List<(double Truth, int Decision, int Block)> kept = [];
+    private List<(double Truth, int Decision, int Block, double Weight)> kept = [];
 
     /// <summary>The rows of a regression that were kept.</summary>
     public IEnumerable<(float Predicted, double Residual)> Residuals => scores.Zip(kept, static (score, row) => (score, row.Truth - score));
@@ -30,18 +30,20 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
     /// <summary>Adds the rows of the other processes.</summary>
     public void Merge(ReadingGroup peers) => (scores, kept) = ([.. peers.Concat(scores.ToArray())], [.. peers.Concat(kept.ToArray())]);
 
-    /// <summary>Adds rows, given by their indices, like <see cref="Evaluation.Add"/>. Every row must have a known target.</summary>
-    public void Add(ReadOnlySpan<long> indices, ReadOnlySpan<float> predictions, ReadOnlySpan<double> truth)
+    /// <summary>Adds rows, given by their indices, like an <see cref="Evaluation"/>. Every row must have a known target.</summary>
+    public void Add(
+        ReadOnlySpan<long> indices, ReadOnlySpan<float> predictions, ReadOnlySpan<double> truth, double[]? weights = null,
+        int[]? decisions = null)
     {
         for (int i = 0; i < indices.Length; i++)
         {
             ulong random = ValidationSplit.Mix((ulong)indices[i]);
-            if ((random >> 32) % (ulong)interval != 0) continue;
+            if ((random >> 32) % (ulong)interval != 0 || weights?[i] == 0) continue;
             ReadOnlySpan<float> row = predictions.Slice(i * target.Width, target.Width);
             int block = dependent?[indices[i] - firstRow]
                 ?? (int)((rows <= RowKeys.UnitBlocks ? (ulong)indices[i] : random) % RowKeys.UnitBlocks);
             scores.AddRange(row);
-            kept.Add((truth[i], target.IsClassification ? target.Decide(row) : 0, block));
+            kept.Add((truth[i], target.IsClassification ? decisions?[i] ?? target.Decide(row) : 0, block, weights?[i] ?? 1));
         }
     }
 
@@ -145,17 +147,17 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
     private int RarestClass() => interval * kept.CountBy(static row => row.Truth).Select(static one => one.Value).DefaultIfEmpty().Min();
 
     /// <summary>Returns the rows by their score for a class, highest first.</summary>
-    private (byte Block, byte IsOfClass, bool EndsTie)[] Ranked(int label)
+    private (byte Block, byte IsOfClass, bool EndsTie, float Weight)[] Ranked(int label)
     {
         var keys = new float[kept.Count];
-        var ranked = new (byte Block, byte IsOfClass, bool EndsTie)[keys.Length];
+        var ranked = new (byte Block, byte IsOfClass, bool EndsTie, float Weight)[keys.Length];
         int[] order = [.. Enumerable.Range(0, keys.Length)];
         for (int row = 0, width = target.Width; row < keys.Length; row++) keys[row] = -scores[(row * width) + label];
         Array.Sort(keys, order);
         for (int i = 0; i < ranked.Length; i++)
         {
-            (double truth, _, int block) = kept[order[i]];
-            ranked[i] = ((byte)block, (byte)(truth == label ? 1 : 0), i + 1 == keys.Length || keys[i + 1] != keys[i]);
+            (double truth, _, int block, double weight) = kept[order[i]];
+            ranked[i] = ((byte)block, (byte)(truth == label ? 1 : 0), i + 1 == keys.Length || keys[i + 1] != keys[i], (float)weight);
         }
 
         return ranked;
@@ -165,7 +167,7 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
     private Dictionary<string, double>[] NumberMetrics(int[] present)
     {
         var ofBlocks = new Evaluation.Residuals[present.LastOrDefault() + 1];
-        for (int row = 0; row < kept.Count; row++) ofBlocks[kept[row].Block].Add(scores[row], kept[row].Truth);
+        for (int row = 0; row < kept.Count; row++) ofBlocks[kept[row].Block].Add(scores[row], kept[row].Truth, kept[row].Weight);
         return Array.ConvertAll(present, skipped => new Dictionary<string, double>(
             ofBlocks.Where((_, block) => block != skipped).DefaultIfEmpty().Aggregate(Evaluation.Residuals.Merge).Metrics()));
     }
@@ -174,22 +176,22 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
     private Dictionary<string, double>[] ClassMetrics(int[] present)
     {
         int[] scored = target.Labels.Count == 2 ? [target.PositiveClass] : [.. Enumerable.Range(0, target.Labels.Count)];
-        (byte, byte, bool)[][] orders = Array.ConvertAll(scored, Ranked);
+        (byte, byte, bool, float)[][] orders = Array.ConvertAll(scored, Ranked);
         int all = present.LastOrDefault() + 1;
-        var counts = new (int Actual, int Predicted, int Right)[all + 1, target.Width];
-        foreach ((double truth, int decision, int block) in CollectionsMarshal.AsSpan(kept))
+        var counts = new (double Actual, double Predicted, double Right)[all + 1, target.Width];
+        foreach ((double truth, int decision, int block, double weight) in CollectionsMarshal.AsSpan(kept))
         {
-            Count(block, (int)truth, decision);
-            Count(all, (int)truth, decision);
+            Count(block, (int)truth, decision, weight);
+            Count(all, (int)truth, decision, weight);
         }
 
         return Array.ConvertAll(present, Without);
 
-        void Count(int block, int truth, int decision)
+        void Count(int block, int truth, int decision, double weight)
         {
-            counts[block, truth].Actual++;
-            counts[block, decision].Predicted++;
-            if (decision == truth) counts[block, decision].Right++;
+            counts[block, truth].Actual += weight;
+            counts[block, decision].Predicted += weight;
+            if (decision == truth) counts[block, decision].Right += weight;
         }
 
         Dictionary<string, double> Without(int skipped)
@@ -211,22 +213,21 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
                     .Select(label => 2 * right[label] / (actual[label] + predicted[label])).DefaultIfEmpty(0).Average(),
             };
 
-            double[] Rest(Func<(int Actual, int Predicted, int Right), double> part) =>
+            double[] Rest(Func<(double Actual, double Predicted, double Right), double> part) =>
                 [.. Enumerable.Range(0, target.Width).Select(label => part(counts[all, label]) - part(counts[skipped, label]))];
         }
     }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private static (double Auc, double Precision) Areas((byte, byte, bool)[] ranked, int skipped)
+    private static (double Auc, double Precision) Areas((byte, byte, bool, float)[] ranked, int skipped)
     {
-        long found = 0, wrong = 0, foundBefore = 0, wrongBefore = 0, twiceAuc = 0;
-        double precision = 0;
-        foreach ((byte block, byte isOfClass, bool endsTie) in ranked)
+        double found = 0, wrong = 0, foundBefore = 0, wrongBefore = 0, twiceAuc = 0, precision = 0;
+        foreach ((byte block, byte isOfClass, bool endsTie, float weight) in ranked)
         {
-            if (block != skipped) (found, wrong) = (found + isOfClass, wrong + 1 - isOfClass);
+            if (block != skipped) (found, wrong) = (found + (weight * isOfClass), wrong + (weight * (1 - isOfClass)));
             if (!endsTie) continue;
             twiceAuc += (wrong - wrongBefore) * (found + foundBefore);
-            precision += (double)((found - foundBefore) * found) / Math.Max(1, found + wrong);
+            if (found > 0) precision += (found - foundBefore) * found / (found + wrong);
             (foundBefore, wrongBefore) = (found, wrong);
         }
 

@@ -101,6 +101,9 @@ public sealed record PredictedRows(float[] Predictions, double[] Truth, IReadOnl
 {
     /// <summary>The columns that a table model was given.</summary>
     internal IReadOnlyList<Column> Inputs { get; init; } = [];
+
+    /// <summary>The weights that were read with the <see cref="Truth"/>, or null.</summary>
+    internal double[]? Weights { get; init; }
 }
 
 /// <summary>The prediction for one row.</summary>

@@ -71,7 +71,10 @@ public abstract class Predictor : IDisposable
         PredictionInput input = Open(data, options, withTarget: true);
         options.Group.Together(() =>
         {
-            foreach (PredictedRows rows in Run(input, options, static rows => rows)) evaluation.Add(rows.Predictions, rows.Truth);
+            foreach (PredictedRows rows in Run(input, options, static rows => rows))
+            {
+                evaluation.Add(rows.Predictions, rows.Truth, rows.Weights);
+            }
         });
         input.Conclude?.Invoke();
         if (options.Group.Size > 1) evaluation.Merge(options.Group);
@@ -81,6 +84,7 @@ public abstract class Predictor : IDisposable
             options.NoticeRaised?.Invoke(NoticeCode.UnknownLabels, $"{unknown} row(s) have unknown labels, which count as wrong");
         }
 
+        if (evaluation is { Rows: > 0, Weight: 0 }) throw Preprocessing.RowWeights.AllZero(Target, $"rows of {data}");
         return evaluation.Rows > 0 ? evaluation : throw new InvalidDataException($"{data} has no rows to evaluate");
     }
 

@@ -10,17 +10,20 @@ namespace Skein.Data.Prediction;
 /// </summary>
 internal sealed class ScoreCurve(int capacity)
 {
-    private Dictionary<uint, (long Positives, long Negatives)> counts = [];
+    private Dictionary<uint, (double Positives, double Negatives)> counts = [];
 
     // The counts in ascending order of their keys, which the metrics and charts read many times; null after a change.
-    private (uint[] Keys, (long, long)[] Counts)? sorted;
+    private (uint[] Keys, (double, double)[] Counts)? sorted;
     private int shift;
-    private long positives, negatives;
+    private double positives, negatives;
 
     /// <summary>Whether rows of both kinds were seen, without which no curve is defined.</summary>
     public bool IsDefined => positives > 0 && negatives > 0;
 
-    public void Add(float score, bool isPositive, long rows) => Add(NumberSketch.OrderedBits(score), isPositive ? (rows, 0) : (0, rows));
+    public void Add(float score, bool isPositive, double weight)
+    {
+        if (weight > 0) Add(NumberSketch.OrderedBits(score), isPositive ? (weight, 0) : (0, weight));
+    }
 
     /// <summary>Adds the rows of the other processes. The result does not depend on how the rows were divided.</summary>
     public void Merge(ReadingGroup peers)
@@ -28,19 +31,19 @@ internal sealed class ScoreCurve(int capacity)
         // Each process first merges some of the scores, so that none receives more than about the capacity. Possible ties go to one.
         int coarsest = 32 - BitOperations.Log2((uint)capacity);
         var byOwner = Entries().ToLookup(entry => peers.OwnerOf(ValidationSplit.Mix(entry.Bits >> coarsest)));
-        (uint, (long, long))[][] parts = [.. Enumerable.Range(0, peers.Size).Select(rank => byOwner[rank].ToArray())];
+        (uint, (double, double))[][] parts = [.. Enumerable.Range(0, peers.Size).Select(rank => byOwner[rank].ToArray())];
         shift = peers.Concat(shift).Max();
         Refill(peers.Exchange(parts).SelectMany(static part => part));
         for (int agreed = peers.Concat(shift).Max(); shift < agreed;) Coarsen();
         while (peers.Concat(counts.Count).Sum() > capacity) Coarsen();
         Refill(peers.Concat(Entries().ToArray()));
 
-        IEnumerable<(uint Bits, (long, long) Rows)> Entries() => counts.Select(one => (one.Key << shift, one.Value));
+        IEnumerable<(uint Bits, (double, double) Rows)> Entries() => counts.Select(one => (one.Key << shift, one.Value));
 
-        void Refill(IEnumerable<(uint, (long, long))> entries)
+        void Refill(IEnumerable<(uint, (double, double))> entries)
         {
             (counts, positives, negatives, sorted) = ([], 0, 0, null);
-            foreach ((uint bits, (long, long) rows) in entries) Add(bits, rows);
+            foreach ((uint bits, (double, double) rows) in entries) Add(bits, rows);
         }
     }
 
@@ -59,20 +62,37 @@ internal sealed class ScoreCurve(int capacity)
         return (auc, precision);
     }
 
+    /// <summary>Returns the threshold with the best F1 or accuracy, that value, and whether it flags every row.</summary>
+    public (float Threshold, double Value, bool FlagsAll) BestThreshold(bool maximizesAccuracy)
+    {
+        CurvePoint[] points = [.. Points()];
+        // For a rare class, it may be most accurate to flag no row.
+        if (maximizesAccuracy && points[0].Threshold < 1) points = [new(1, 0, 0, 0), .. points];
+        int best = points.Index().MaxBy(entry => ValueAt(entry.Item)).Index;
+
+        // Halfway to the next score, so that rounding in an exported model does not change a decision.
+        float threshold = (points[best].Threshold + points.ElementAtOrDefault(best + 1).Threshold) / 2;
+        return (threshold, ValueAt(points[best]), best == points.Length - 1);
+
+        double ValueAt(CurvePoint point) => maximizesAccuracy
+            ? ((point.Recall * positives) + ((1 - point.FalsePositiveRate) * negatives)) / (positives + negatives)
+            : point.Recall == 0 ? 0 : 2 / ((1 / point.Precision) + (1 / point.Recall));
+    }
+
     /// <summary>Returns a point for every distinct score, from the highest to the lowest.</summary>
     public IEnumerable<CurvePoint> Points()
     {
         double found = 0, wrong = 0;
-        (uint[] keys, (long, long)[] rows) = sorted ??= Sort();
+        (uint[] keys, (double, double)[] rows) = sorted ??= Sort();
         for (int at = keys.Length - 1; at >= 0; at--)
         {
-            (uint key, (long own, long others)) = (keys[at], rows[at]);
+            (uint key, (double own, double others)) = (keys[at], rows[at]);
             (found, wrong) = (found + own, wrong + others);
             yield return new(NumberSketch.FromOrderedBits(key << shift), wrong / negatives, found / positives, found / (found + wrong));
         }
     }
 
-    private void Add(uint bits, (long Positives, long Negatives) added)
+    private void Add(uint bits, (double Positives, double Negatives) added)
     {
         (positives, negatives, sorted) = (positives + added.Positives, negatives + added.Negatives, null);
         Add(counts, bits >> shift, added);
@@ -81,21 +101,21 @@ internal sealed class ScoreCurve(int capacity)
 
     private void Coarsen()
     {
-        Dictionary<uint, (long, long)> coarser = new(counts.Count);
-        foreach ((uint key, (long, long) count) in counts) Add(coarser, key >> 1, count);
+        Dictionary<uint, (double, double)> coarser = new(counts.Count);
+        foreach ((uint key, (double, double) count) in counts) Add(coarser, key >> 1, count);
         (counts, shift) = (coarser, shift + 1);
     }
 
-    private (uint[], (long, long)[]) Sort()
+    private (uint[], (double, double)[]) Sort()
     {
-        (uint[] keys, (long, long)[] rows) = (counts.Keys.ToArray(), counts.Values.ToArray());
+        (uint[] keys, (double, double)[] rows) = (counts.Keys.ToArray(), counts.Values.ToArray());
         Array.Sort(keys, rows);
         return (keys, rows);
     }
 
-    private static void Add(Dictionary<uint, (long, long)> counts, uint key, (long Positives, long Negatives) added)
+    private static void Add(Dictionary<uint, (double, double)> counts, uint key, (double Positives, double Negatives) added)
     {
-        ref (long Positives, long Negatives) count = ref CollectionsMarshal.GetValueRefOrAddDefault(counts, key, out _);
+        ref (double Positives, double Negatives) count = ref CollectionsMarshal.GetValueRefOrAddDefault(counts, key, out _);
         count = (count.Positives + added.Positives, count.Negatives + added.Negatives);
     }
 }

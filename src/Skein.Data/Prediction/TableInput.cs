@@ -19,11 +19,12 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
     public PredictionInput Open(Target? target, int width, Func<IReadOnlyList<Column>, float[]> predict)
     {
         ColumnSpec[] copied = TablePredictor.CheckColumns(table, inputs.Select(static column => column.Name), target, options);
+        foreach (Notice absent in RowWeights.NoteAbsent(table, target)) options.Notify(absent);
         return new(table.Files, copied, Chunks(target is null ? null : new(target))) { Conclude = table.Group.Size > 1 ? Conclude : null };
 
         IEnumerable<Func<PredictedRows>> Chunks(TargetReader? targets)
         {
-            ColumnSpec[] truth = targets is null ? [] : [targets.Spec];
+            ColumnSpec[] truth = targets is null ? [] : [.. RowWeights.SpecIn(table, target!.WeightColumn), targets.Spec];
             foreach (TableBatch batch in table.Read([.. inputs, .. copied, .. truth]))
             {
                 for (int i = 0; i < monitors.Length; i++) Check(batch[i], monitors[i]);
@@ -33,7 +34,11 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
                 foreach (LabeledRows rows in all.Chunks(width))
                 {
                     Column[] given = [.. rows.Columns.Take(inputs.Count)], kept = [.. rows.Columns.Skip(inputs.Count).Take(copied.Length)];
-                    yield return () => new(predict(given), targets is null ? [] : rows.Targets, kept) { Inputs = given };
+                    yield return () => new(predict(given), targets is null ? [] : rows.Targets, kept)
+                    {
+                        Inputs = given,
+                        Weights = truth.Length > 1 ? rows.Weights.ToArray() : null,
+                    };
                 }
             }
 

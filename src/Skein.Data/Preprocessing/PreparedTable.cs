@@ -20,6 +20,7 @@ public sealed class PreparedTable
     private readonly TargetReader targets;
     private readonly bool isFold;
     private readonly long[] ownRows;
+    private readonly RowWeights? weights, testWeights;
 
     // The test data, read like the training data.
     private readonly Table? test;
@@ -37,7 +38,7 @@ public sealed class PreparedTable
         (Table whole, ReadingGroup group, isFold) = (table.Whole, task.Group, task.Fold is not null);
         CheckSplitFiles(table, task);
         Table = table = table.ShareOf(group);
-        task = task.WithSplitColumns(table);
+        task = RowWeights.Select(table, task.WithSplitColumns(table), notices);
         if (!task.HasTarget) task = task with { ValidationSplit = task.ValidationSplit ?? SplitWithoutTarget };
         TablePreprocessor? initial = task.Initial;
         if (initial is not null) task = KeptColumns.Select(table, task, initial.Columns.Select(static c => (c.Name, c.Type)), notices);
@@ -56,13 +57,16 @@ public sealed class PreparedTable
         var targetSpec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
 
         // Every pass must skip the same rows, so it must convert the same columns.
-        Columns = [.. initial?.Inputs ?? inputs.Select(static column => column.ToSpec()), targetSpec];
-        IEnumerable<TableBatch> labels = table.Read(table.Options.SkipBadRows ? Columns : [targetSpec]);
+        ColumnSpec[] labeling = [.. RowWeights.SpecIn(table, task.WeightColumn), targetSpec];
+        Columns = [.. initial?.Inputs ?? inputs.Select(static column => column.ToSpec()), .. labeling];
+        IEnumerable<TableBatch> labels = table.Read(table.Options.SkipBadRows ? Columns : labeling);
         (Target target, long[] classRows) = TargetFit.Count(targetSpec, labels, table, notices, task);
-        targets = new TargetReader(target);
+        target = TargetFit.WithGoal(target, task, notices);
+        (targets, weights) = (new TargetReader(target), target.IsWeighted ? new(target) : null);
         if (Profile.Rows > classRows.Sum())
         {
-            notices.Add(NoticeCode.UnusedRows, $"skipped {Profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
+            string weight = weights is null ? "" : " or a valid weight";
+            notices.Add(NoticeCode.UnusedRows, $"skipped {Profile.Rows - classRows.Sum()} row(s) without a value in '{name}'{weight}");
         }
 
         if (inputs.Length == 0) throw NoInputs();
@@ -71,7 +75,9 @@ public sealed class PreparedTable
         (Split, Keys, IsLarge) = (split.Split, split.Keys, split.IsLarge);
         ownRows = [split.OwnRows(RowRole.Training), split.OwnRows(RowRole.Validation), split.OwnRows(RowRole.Test)];
         notices.AddRange(split.Notices);
-        notices.AddRange(SplitCheck.Run(table, task, Profile, targets));
+        notices.AddRange(SplitCheck.Run(table, task, Profile, targets, except: task.WeightColumn));
+        if (test is not null) notices.AddRange(RowWeights.NoteAbsent(test, target));
+        if (test is not null && RowWeights.SpecIn(test, task.WeightColumn) is [_]) testWeights = new(target);
 
         Preprocessor = Fit(inputs, target, classRows.Length, task).With(task.Numbers);
         if (initial is null) NoteUnusedColumns(unscored);
@@ -134,7 +140,7 @@ public sealed class PreparedTable
     /// <summary>Reads and encodes the rows of the fold, or else those of any test data.</summary>
     internal IEnumerable<EncodedRows> ReadTest() => isFold ? Read(RowRole.Test, RowRole.Test).Select(static batch => batch.Rows)
         : test is null ? []
-        : Preprocessor.ReadLabeled(test).Select(Preprocessor.EncodeLabeled);
+        : Preprocessor.ReadLabeled(test).Select(rows => Encode(rows, testWeights?.MeanOf(RowRole.Test)));
 
     /// <summary>Returns the number of training, validation or usable test rows that this rank reads.</summary>
     internal int OwnRows(RowRole role) => (int)ownRows[(int)role];
@@ -188,15 +194,22 @@ public sealed class PreparedTable
     private IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read(RowRole least, RowRole most)
     {
         var places = Columns.Index().ToDictionary(static column => column.Item.Name, static column => column.Index);
-        int[] used = [.. Preprocessor.Inputs.Select(input => places[input.Name])];
+        int[] used = [.. Preprocessor.Inputs.Concat(Columns.TakeLast(weights is null ? 0 : 2)).Select(input => places[input.Name])];
+        // Learning rates and penalties assume weights of about 1. The folds' rows are scored together, so they keep their common unit.
+        double? unit = weights is null ? null : least == RowRole.Test ? 1 : weights.MeanOf(RowRole.Training);
         foreach ((LabeledRows all, RowRole[] roles) in WithRoles(ReadLabeled().SelectMany(batch => batch.Chunks(Preprocessor.Width))))
         {
             int[] kept = RowsOf(roles, least, most);
             if (kept.Length == 0) continue;
             LabeledRows rows = all with { Columns = Array.ConvertAll(used, index => all.Columns[index]) };
-            yield return (Preprocessor.EncodeLabeled(rows.Take(kept)), Array.ConvertAll(kept, row => roles[row] == RowRole.Validation));
+            yield return (Encode(rows.Take(kept), unit), Array.ConvertAll(kept, row => roles[row] == RowRole.Validation));
         }
     }
+
+    private EncodedRows Encode(LabeledRows rows, double? unitWeight) => Preprocessor.EncodeLabeled(rows) with
+    {
+        Weights = unitWeight is { } unit ? Array.ConvertAll(rows.Weights.ToArray(), weight => (float)(weight / unit)) : null,
+    };
 
     private IEnumerable<LabeledRows> ReadLabeled() => Table.Read(Columns).Select(batch => LabeledRows.Of(batch, targets, Table.Options));
 
@@ -212,7 +225,10 @@ public sealed class PreparedTable
         var statistics = new TableStatistics(group, inputs, task.HasFirstRules);
         var leakage = new LeakageCheck(Split.TrainingRows, group.Starts(OwnRows(RowRole.Training))[group.Rank], inputs.Length);
         var values = new double[target.IsClassification ? 0 : OwnRows(RowRole.Training)];
+        int next = 0;
         AddTrainingRows(isFirstPass: true);
+        weights?.Merge(Table);
+        Array.Resize(ref values, next);
         if (statistics.StartSecondPass()) AddTrainingRows(isFirstPass: false);
         leakage.Merge(group);
 
@@ -225,6 +241,7 @@ public sealed class PreparedTable
         target = target.IsClassification
             ? target with { Shares = [.. Enumerable.Range(0, classes).Select(label => Split.TrainingRowsOf(label) / count)] }
             : TargetStatistics.Fit(target, values, group, task, mayBeSkewed: !task.IsLinear);
+        target = weights?.Apply(target) ?? target;
         ColumnEncoder[] encoders = [.. shares.SelectMany(static share => share.Encoders)];
         if (task.Initial is { } initial) return KeptColumns.Extend(initial, encoders, target, Profile.Reading, notices);
         Dictionary<string, double?[]>? quantiles = task.HasTarget ? new(shares.SelectMany(static share => share.Quantiles)) : null;
@@ -234,14 +251,17 @@ public sealed class PreparedTable
         {
             group.Together(() =>
             {
-                int next = 0;
                 foreach ((LabeledRows rows, RowRole[] roles) in WithRoles(ReadLabeled()))
                 {
                     int[] training = RowsOf(roles, RowRole.Training, RowRole.Training);
                     statistics.Add(rows.Columns, training);
                     if (!isFirstPass) continue;
                     leakage.Add(rows, training);
-                    for (int at = 0; at < training.Length && next < values.Length; at++) values[next++] = rows.Targets[training[at]];
+                    weights?.Add(rows, row => roles[row]);
+                    for (int at = 0; at < training.Length && next < values.Length; at++)
+                    {
+                        if (weights is null || rows.Weights[training[at]] > 0) values[next++] = rows.Targets[training[at]];
+                    }
                 }
             });
             statistics.Merge();
@@ -316,11 +336,13 @@ public sealed class PreparedTable
                 // Only encoding checks their lengths.
                 if (hasVectors) Preprocessor.EncodeLabeled(batch);
                 rows += batch.Targets.Length;
+                testWeights?.Add(batch, static _ => RowRole.Test);
                 if (Preprocessor.Target.IsClassification) unknown += batch.Targets.AsSpan().Count(-1);
             }
         });
         (long own, rows, unknown) = (rows - unknown, test.Group.Total(rows), test.Group.Total(unknown));
         notices.AddRange(NoteSkipped(test, rows));
+        testWeights?.Merge(test);
         if (unknown == rows) throw new InvalidDataException($"{test.Name} has no row with a label or value that the model could predict");
         if (unknown > 0)
         {

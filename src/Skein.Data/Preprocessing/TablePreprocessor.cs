@@ -140,7 +140,8 @@ public sealed class TablePreprocessor
     internal IEnumerable<LabeledRows> ReadLabeled(Table table)
     {
         var targets = new TargetReader(Target);
-        return table.Read([.. Inputs, targets.Spec]).SelectMany(batch => LabeledRows.Of(batch, targets, table.Options).Chunks(Width));
+        return table.Read([.. Inputs, .. RowWeights.SpecIn(table, Target.WeightColumn), targets.Spec])
+            .SelectMany(batch => LabeledRows.Of(batch, targets, table.Options).Chunks(Width));
     }
 
     internal EncodedRows EncodeLabeled(LabeledRows rows) => new(Encode(rows.Columns), rows.Targets);
@@ -177,4 +178,8 @@ public sealed class TablePreprocessor
 /// <summary>Consecutive preprocessed rows.</summary>
 /// <param name="Features"><see cref="TablePreprocessor.Width"/> values for each row.</param>
 /// <param name="Targets">For each row, the index of its class (-1 for a label that the model lacks), or its unscaled number.</param>
-public sealed record EncodedRows(float[] Features, double[] Targets);
+public sealed record EncodedRows(float[] Features, double[] Targets)
+{
+    /// <summary>The rows' weights; null if they are equal.</summary>
+    internal float[]? Weights { get; init; }
+}

@@ -33,6 +33,15 @@ public sealed record TableTask(string Target)
     /// </summary>
     public string? TimeColumn { get; init; }
 
+    /// <inheritdoc cref="Prediction.Target.WeightColumn"/>
+    internal string? WeightColumn { get; init; }
+
+    /// <inheritdoc cref="Prediction.Target.Metric"/>
+    internal string? Metric { get; init; }
+
+    /// <summary>The user's threshold, at which a <see cref="Metric"/> is measured; or null.</summary>
+    internal float? Threshold { get; init; }
+
     /// <summary>False for an anomaly detector, which also keeps constant columns, and reads no dates or texts.</summary>
     internal bool HasTarget => Target != Table.NoTarget;
 

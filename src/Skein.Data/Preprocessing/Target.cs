@@ -45,6 +45,14 @@ public sealed record Target(string Name)
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public float? High { get; init; }
 
+    /// <summary>The column that weights rows in training and in the metrics, or null. Prediction does not read it.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? WeightColumn { get; init; }
+
+    /// <summary>The metric that early stopping, blending and the threshold optimize, such as <c>auc</c>; null for the loss.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? Metric { get; init; }
+
     /// <summary>Whether there are classes.</summary>
     [JsonIgnore]
     public bool IsClassification => Labels.Count > 0;
@@ -55,6 +63,14 @@ public sealed record Target(string Name)
 
     /// <summary>Whether this stands in for the target of a task without labels.</summary>
     internal bool IsAbsent => Name == Table.NoTarget;
+
+    internal bool IsWeighted => WeightColumn is not null;
+
+    /// <summary>Whether the threshold is still to be chosen: for a rare class, or for a metric that depends on it.</summary>
+    internal bool NeedsThreshold => Threshold is null && (OptimizesDecisions || Evaluation.HasRareClass(this));
+
+    /// <summary>Whether the <see cref="Metric"/> depends on the threshold.</summary>
+    internal bool OptimizesDecisions => Labels.Count == 2 && Metric is "f1" or "accuracy";
 
     /// <summary>The number that a regression's baseline predicts.</summary>
     internal float Baseline => Mean ?? Center;

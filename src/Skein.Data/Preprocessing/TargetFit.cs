@@ -78,6 +78,24 @@ internal static class TargetFit
             + "--task regression if it holds quantities");
     }
 
+    /// <summary>Returns the target with the task's weight column and metric. Without a metric, an initial model's is kept.</summary>
+    /// <exception cref="ArgumentException">The metric does not suit the target.</exception>
+    public static Target WithGoal(Target target, TableTask task, List<Notice> notices)
+    {
+        target = target with { WeightColumn = task.WeightColumn };
+        if ((task.Metric ?? target.Metric) is not { } metric) return target;
+        string[] names = target.IsClassification ? ["accuracy", "auc", "average_precision", "f1"] : ["rmse", "mae", "r2"];
+        if (!names.Contains(metric))
+        {
+            string kind = target.IsClassification ? "has classes" : "is a number";
+            throw new ArgumentException($"--metric is {metric}, but '{target.Name}' {kind}; choose one of: {string.Join(", ", names)}");
+        }
+
+        if (task.Metric is null) notices.Add(NoticeCode.OptionEffect, $"--metric {metric} is kept from the initial model");
+        target = target with { Metric = metric };
+        return (target.OptimizesDecisions ? target with { Threshold = null } : target).DecidingAt(task.Threshold);
+    }
+
     /// <summary>Returns the target that has the given <see cref="Classes"/>, and the number of rows of each of its labels.</summary>
     /// <param name="name">The column.</param>
     /// <param name="classes">The classes in the data.</param>

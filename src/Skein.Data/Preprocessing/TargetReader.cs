@@ -61,6 +61,9 @@ public sealed class TargetReader
 /// <param name="Targets">What <see cref="TargetReader.Read"/> made of it.</param>
 internal sealed record LabeledRows(IReadOnlyList<Column> Columns, double[] Targets)
 {
+    /// <summary>The weights of rows that were read with <see cref="RowWeights.SpecIn"/>.</summary>
+    public ReadOnlySpan<double> Weights => Columns[^2].Numbers;
+
     /// <summary>Returns the rows of a batch whose last column is the target.</summary>
     /// <exception cref="InvalidDataException">A row has no target, and bad rows are not to be skipped.</exception>
     public static LabeledRows Of(TableBatch batch, TargetReader reader, TableOptions options)

@@ -43,7 +43,8 @@ internal static class WindowedTable
 
     private static SeriesWindow Choose(Table table, TableTask task, int rows, IReadOnlyList<WindowStatistic> statistics)
     {
-        string[] others = [.. task.Ignore, .. new[] { task.HasTarget ? task.Target : null, task.TimeColumn }.OfType<string>()];
+        string[] others =
+            [.. task.Ignore, .. new[] { task.HasTarget ? task.Target : null, task.TimeColumn, task.WeightColumn }.OfType<string>()];
         string[] columns =
         [
             .. from column in TableProfile.Infer(table, task.ColumnTypes, others).Columns

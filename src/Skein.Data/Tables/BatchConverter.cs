@@ -7,6 +7,9 @@ namespace Skein.Data;
 /// <summary>Converts stored cells to the requested kinds, by the same rules for every format.</summary>
 internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOptions options, DateOrders dateOrders, Action<Notice> notify)
 {
+    // Leaves room for the products with losses in float32.
+    private const double LargestWeight = 1e30;
+
     private readonly ColumnReading?[] trained = Array.ConvertAll(specs, spec => options.Trained?.Find(spec.Name));
     private readonly bool[] isNoted = new bool[specs.Length];
 
@@ -35,6 +38,7 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         bool[]? bad = null;
         Column[] columns = [.. specs.Select((spec, at) => Follow(at, batch, Convert(at, batch.Columns[at], batch, row =>
         {
+            if (spec.IsWeight) return;
             ReadOnlySpan<char> text = batch.Columns[at].TextOf(row);
             if (!options.SkipBadRows)
             {
@@ -43,8 +47,27 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
 
             (bad ??= new bool[batch.Count])[row] = true;
         })))];
+        if (Array.FindIndex(specs, static spec => spec.IsWeight) is >= 0 and var weights)
+        {
+            CheckWeights(columns[weights], batch.Columns[weights], batch, ref bad);
+        }
+
         isBad = bad;
         return columns;
+    }
+
+    private void CheckWeights(Column weights, Cells cells, RawBatch batch, ref bool[]? isBad)
+    {
+        for (int row = 0; row < batch.Count; row++)
+        {
+            if (weights.Numbers[row] is >= 0 and <= LargestWeight) continue;
+            (isBad ??= new bool[batch.Count])[row] = true;
+            if (options.SkipBadRows) continue;
+            string value = cells.TextOf(row) is { IsEmpty: false } text ? CellText.Quote(text) : "missing";
+            throw BadRow(
+                $"{batch.Places.Describe(row)}, column '{weights.Name}': the weight is {value}, but must be a number from 0 to "
+                + $"{LargestWeight:0e0}; correct the cell");
+        }
     }
 
     private static string? FindMissingWord(Column column, Cells cells)

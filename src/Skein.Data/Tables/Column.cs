@@ -39,6 +39,9 @@ public sealed record ColumnSpec(string Name, ColumnKind Kind)
     /// <summary>Whether a timestamp at midnight is written with its time, like the others in its column.</summary>
     internal bool ShowsMidnight { get; init; }
 
+    /// <summary>Whether the numbers are the rows' weights, so that a missing or negative one makes its row bad.</summary>
+    internal bool IsWeight { get; init; }
+
     /// <summary>Returns a cell as text for a file, or null if it is missing.</summary>
     internal string? Format(Column column, int row) => column.Format(row) is var text && (IsUtc || ShowsMidnight) && text is not null
         ? text + (text.Contains('T') ? "" : "T00:00:00") + (IsUtc ? "Z" : "")

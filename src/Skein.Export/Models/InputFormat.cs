@@ -16,6 +16,9 @@ namespace Skein.Export.Models;
 internal sealed record Batch(IReadOnlyDictionary<string, OnnxTensor> Inputs, Func<Tensor> Features, double[]? Truth)
 {
     public int Rows => (int)Inputs.Values.First().Shape[0];
+
+    /// <summary>The rows' weights in the metrics; null if they are equal.</summary>
+    public double[]? Weights { get; init; }
 }
 
 /// <summary>A file to write beside the model, for a step that ONNX cannot express.</summary>

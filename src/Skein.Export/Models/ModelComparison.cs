@@ -51,8 +51,8 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
             (float[] expected, float[] actual) = (Original(batch), Exported(batch));
             if (batch.Truth is { } truth)
             {
-                scores.Original.Add(expected, truth);
-                scores.Export.Add(actual, truth);
+                scores.Original.Add(expected, truth, batch.Weights);
+                scores.Export.Add(actual, truth, batch.Weights);
             }
 
             MaxDifference = Math.Max(MaxDifference, Difference.Between<float>(expected, actual, graph.Target?.Spread ?? 1));
@@ -129,9 +129,9 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
         private double surprise;
         private long tokens, correct;
 
-        public void Add(float[] outputs, double[] truth)
+        public void Add(float[] outputs, double[] truth, double[]? weights)
         {
-            evaluation?.Add(outputs, truth);
+            evaluation?.Add(outputs, truth, weights);
             if (!graph.IsLanguageModel) return;
             int vocabulary = outputs.Length / truth.Length;
             var shifted = new float[vocabulary];

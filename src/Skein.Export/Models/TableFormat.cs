@@ -156,7 +156,8 @@ internal sealed class TableFormat : InputFormat
         Target target = preprocessor.Target;
         TargetReader? reader = target.IsAbsent || table.FindColumn(target.Name) is not null ? new(target) : null;
         List<Batch> batches = [];
-        foreach (TableBatch batch in table.Read(reader is null ? preprocessor.Inputs : [.. preprocessor.Inputs, reader.Spec]))
+        ColumnSpec[] labeling = reader is null ? [] : [.. RowWeights.SpecIn(table, target.WeightColumn), reader.Spec];
+        foreach (TableBatch batch in table.Read([.. preprocessor.Inputs, .. labeling]))
         {
             cancellationToken.ThrowIfCancellationRequested();
             double[]? truth = reader?.Read(batch.Columns[^1]);
@@ -165,7 +166,8 @@ internal sealed class TableFormat : InputFormat
             foreach (int[] rows in kept.Take(limit).Chunk(BatchRows))
             {
                 Column[] columns = [.. batch.Columns.Take(Names.Count).Select(column => column.Take(rows))];
-                batches.Add(ToBatch(columns, truth is null ? null : Array.ConvertAll(rows, row => truth[row])));
+                double[]? weights = labeling.Length > 1 ? batch.Columns[^2].Take(rows).Numbers.ToArray() : null;
+                batches.Add(ToBatch(columns, truth is null ? null : Array.ConvertAll(rows, row => truth[row])) with { Weights = weights });
                 limit -= rows.Length;
             }
 

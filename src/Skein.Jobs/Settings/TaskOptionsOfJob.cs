@@ -30,6 +30,8 @@ internal static class TaskOptionsOfJob
         Folds = spec.Folds,
         Ignore = spec.Ignore ?? [],
         Column = spec.Columns ?? [],
+        WeightColumn = spec.WeightColumn,
+        Metric = spec.Metric,
         Positive = spec.Positive,
         Threshold = spec.Threshold,
         Separator = spec.Separator,

@@ -47,6 +47,19 @@ public sealed partial record JobSpec
         AtLeast = 2, AtMost = 100, For = Strategies.Single | Strategies.Grouped)]
     public int? Folds { get; init; }
 
+    /// <summary>Column with each row's weight in training and in the metrics: 0 or more. The model does not see it.</summary>
+    [JobOption(
+        HelpGroup.Data, "--weight-column", "COLUMN", "Weight the rows of a table by this column, in training and in the metrics",
+        For = Strategies.Workers)]
+    public string? WeightColumn { get; init; }
+
+    /// <summary>The entry of <see cref="TrainSummary.TestMetrics"/> that early stopping, blending and the threshold optimize.</summary>
+    [JobOption(
+        HelpGroup.Data, "--metric", "NAME",
+        "Metric of a table that early stopping, blending and the threshold optimize, such as auc, f1 or mae [default: the loss]",
+        For = Strategies.Workers)]
+    public string? Metric { get; init; }
+
     /// <summary>Columns to leave out. An entry may list several, separated by commas.</summary>
     [JobOption(HelpGroup.Data, "--ignore", "A,B", "Columns to leave out", For = Strategies.Train)]
     public IReadOnlyList<string>? Ignore { get; init; }

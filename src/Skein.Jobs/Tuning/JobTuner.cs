@@ -17,6 +17,7 @@ public sealed record JobTuner
     /// The metric: <c>loss</c> (the default), <c>accuracy</c>, <c>auc</c>, <c>average_precision</c>, <c>f1</c>, <c>rmse</c>, <c>mae</c>,
     /// <c>r2</c>, <c>perplexity</c> or <c>recall_at_10</c>. A workload's own metric needs its direction: <c>NAME:min</c> or
     /// <c>NAME:max</c>. A task with metrics of its own, such as <c>ndcg_at_10</c>, takes those, and by default its main one.
+    /// A job's <see cref="JobSpec.Metric"/> replaces the default.
     /// </summary>
     public string Metric { get => ChosenMetric ?? "loss"; init => ChosenMetric = value; }
 
@@ -75,10 +76,10 @@ public sealed record JobTuner
             Resume = study.Resume || spec.Resume,
         };
         study.Validate();
-        TuningMetric metric = TuningMetric.Parse(Metric);
+        TuningMetric metric = TuningMetric.Parse(ChosenMetric ?? spec.Metric ?? Metric);
         spec = Shared(spec);
         IReadOnlyList<TrainOptions> jobs = JobSpace.Check(study.Space, spec);
-        if (ChosenMetric is null) metric = TuningMetric.DefaultFor(jobs[0]);
+        if ((ChosenMetric ?? spec.Metric) is null) metric = TuningMetric.DefaultFor(jobs[0]);
         if (study.Scheduler is not null && !jobs.All(static job => job.Strategy.CanValidate))
         {
             throw new UsageException("--scheduler asha needs workers that synchronize during training: use --scheduler none");

@@ -103,6 +103,12 @@ internal sealed class NetworkFit : WorkerFit
         if (validation is not null && options.Strategy is ServerTraining) validation = validation with { KeepBest = false };
         // An earlier model has not reached the final sparsity.
         if (validation is not null && options.Spec.Sparsity is not null) validation = validation with { Patience = null, KeepBest = false };
+        if (validation is { KeepBest: true }) validation = validation with { Judge = EpochChoice.For(options.Data!) };
+        else if (data.Target?.Metric is { } metric)
+        {
+            NoticeLog.Raise(NoticeCode.OptionEffect, $"--metric {metric} does not choose the epoch, because this job keeps its last one");
+        }
+
         return options.Spec.EvaluateEvery is { } every ? (validation ?? new(data.Test)) with { EverySteps = every } : validation;
     }
 
@@ -128,7 +134,8 @@ internal sealed class NetworkFit : WorkerFit
         {
             test = await Trainer.EvaluateAsync(Splits.Test, cancellationToken);
             guard?.Check(test, report.Steps);
-            Recording.Add(test, Trainer.Position.TotalSteps);
+            // Scoring gives the loss of weighted rows.
+            if (Splits.Target is not { IsWeighted: true }) Recording.Add(test, Trainer.Position.TotalSteps);
         }
 
         // Before the next collective, so that the other ranks are still there.
@@ -158,8 +165,12 @@ internal sealed class NetworkFit : WorkerFit
         if (Data.IsScored && peers is not null)
         {
             using nn.Module<Tensor, Tensor> whole = Gather();
-            bool choseEpoch = Trainer.Validation is { KeepBest: true };
-            return SavedModel.Write(folder, new(Data, description, whole, peers) { Folds = Worker.Folds, ChoseEpoch = choseEpoch });
+            return SavedModel.Write(folder, new(Data, description, whole, peers)
+            {
+                Folds = Worker.Folds,
+                ChoseEpoch = Trainer.Validation is { KeepBest: true },
+                Epochs = Trainer.Validation?.Judge is EpochChoice { IsCrossFitted: true } epochs ? epochs : null,
+            });
         }
 
         if (Data.IsScored) foreach (var _ in Job.Strategy.FullState(Worker.Model)) { }

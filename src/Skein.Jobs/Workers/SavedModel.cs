@@ -83,9 +83,10 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
     private void WarnIfWorse(TrainSummary summary, IReadOnlyDictionary<string, double> before, TaskData data)
     {
         // An AUC over two classes cannot be compared with one over three.
-        (string metric, bool maximizes) = Description.Labels.Count == 2 && before.ContainsKey("auc")
-            ? new TaskMetric("auc", true)
-            : data.Task.Traits.Metrics.Concat(TaskMetric.Of(Description.Task)).First();
+        (string metric, bool maximizes) = TaskMetric.Of(Description.Task).FirstOrDefault(one => one.Name == data.Splits?.Target?.Metric)
+            ?? (Description.Labels.Count == 2 && before.ContainsKey("auc")
+                ? new TaskMetric("auc", true)
+                : data.Task.Traits.Metrics.Concat(TaskMetric.Of(Description.Task)).First());
         double old = before.GetValueOrDefault(metric, double.NaN);
         double now = Test?.Metrics.GetValueOrDefault(metric, double.NaN) ?? summary.TestLoss;
         if (!(maximizes ? now < old - (Tolerance / 2) : now > old * (1 + Tolerance))) return;

@@ -59,6 +59,8 @@ internal sealed class SharedSamples<TBatch>(
 
     public override int Count => indices.Length;
 
+    public ReadOnlySpan<long> Indices => indices;
+
     public override bool IsComparable => data.Division is null;
 
     public override int GlobalCount => share.GlobalBatchSize;

@@ -16,6 +16,9 @@ internal sealed class EvaluationTotals
     /// <summary>The samples so far.</summary>
     public double Samples { get; private set; }
 
+    /// <summary>Takes the outputs and the labels of the current batch, or null.</summary>
+    public Action<Tensor, Tensor>? OutputsComputed { get; set; }
+
     /// <summary>True if the sum of the losses is finite.</summary>
     public bool IsFinite => double.IsFinite(loss);
 

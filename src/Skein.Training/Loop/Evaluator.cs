@@ -24,7 +24,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
     }
 
     /// <summary>Evaluates the attached model; null if any rank was cancelled. Collective.</summary>
-    public EvaluationReport? Measure(Dataset<TBatch> data, CancellationToken cancellationToken)
+    public EvaluationReport? Measure(Dataset<TBatch> data, CancellationToken cancellationToken, IValidationJudge? judge = null)
     {
         Strategy.SynchronizeBuffers();
         using var modes = TrainingModes.Evaluate(state.Model);
@@ -33,10 +33,12 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         Device device = state.Device;
         int[] counts = TrainingAgreement.CountsOfRanks(Strategy, data);
         var totals = new EvaluationTotals();
+        judge?.Begin();
         foreach (SharedSamples<TBatch> step in ReadAhead.Of(Steps(), data.IsInMemory ? 0 : prefetch))
         {
             // Where a forward pass needs other ranks, they would wait for this one.
             if (cancellationToken.IsCancellationRequested && !Strategy.Layout.ForwardIsCollective) break;
+            if (judge is not null) totals.OutputsComputed = (outputs, labels) => judge.Add(step.Indices, outputs, labels);
             Measure(step, totals);
         }
 

@@ -7,7 +7,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>The evaluations of a fit, and whether they still get better. The same on all ranks, as the values are.</summary>
-internal sealed class FitEvaluations(bool largerIsBetter, int? patience, double minimumChange)
+internal sealed class FitEvaluations(bool largerIsBetter, int? patience, double minimumChange, IValidationJudge? judge = null)
 {
     /// <summary>The kind of state that they are.</summary>
     public const string Kind = StateKinds.Evaluations;
@@ -44,7 +44,7 @@ internal sealed class FitEvaluations(bool largerIsBetter, int? patience, double 
     /// <summary>Returns them as JSON, should the fit go on elsewhere.</summary>
     public StateTensor State()
     {
-        byte[] text = JsonSerializer.SerializeToUtf8Bytes(new Course(TotalSteps, all), Json);
+        byte[] text = JsonSerializer.SerializeToUtf8Bytes(new Course(TotalSteps, all, judge?.State), Json);
         // Checkpoints and mirrors are planned anew whenever a shape changes.
         var padded = new byte[Math.Max(FewestBytes, BitOperations.RoundUpToPowerOf2((uint)text.Length))];
         text.CopyTo(padded, 0);
@@ -59,11 +59,13 @@ internal sealed class FitEvaluations(bool largerIsBetter, int? patience, double 
         Course course = JsonSerializer.Deserialize<Course>(text.bytes.TrimEnd((byte)0), Json)!;
         foreach (EvaluationInfo one in course.All) Add(one.Step, one.Epoch, one.Report, one.Value);
         TotalSteps = course.TotalSteps;
+        judge?.State = course.Judged;
     }
 
     // What is no number is never better.
     private bool IsBetter(double value, double than, double by) =>
         !double.IsNaN(value) && (double.IsNaN(than) || (largerIsBetter ? value - than : than - value) > by);
 
-    private sealed record Course(long TotalSteps, List<EvaluationInfo> All);
+    private sealed record Course(
+        long TotalSteps, List<EvaluationInfo> All, [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)] byte[]? Judged);
 }

@@ -47,6 +47,7 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
         using var offer = ChunkedCrossEntropy.Begin(OffersLabels ? labels : null);
         if (strategy.Layout.Predict(model, Input(batch.Features)) is not { } output || samples == 0) return;
         Tensor wide = LossTerm.Wide(output);
+        totals.OutputsComputed?.Invoke(wide, labels);
         if (here!.Mean is { } mean) totals.Add(LossTerm.Of(mean(wide, labels), labels).Value * samples, samples, samples);
         else totals.Add(here.Sum!(wide, labels), samples);
         if (binary!.Of(wide, labels) is { } threshold) totals.Classify(wide, labels, threshold);

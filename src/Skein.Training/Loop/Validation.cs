@@ -49,4 +49,7 @@ public sealed record Validation<TBatch>(Dataset<TBatch> Data)
     /// memory. Not supported with parameter servers.
     /// </summary>
     public bool KeepBest { get; init; }
+
+    /// <summary>Sees the outputs of one trainer's validations, or null.</summary>
+    internal IValidationJudge? Judge { get; init; }
 }

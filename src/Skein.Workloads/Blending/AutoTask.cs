@@ -14,7 +14,7 @@ internal sealed class AutoTask : TableLearnerTask
     private const string Model = "auto", TimeLimit = "--time-limit";
 
     public override TaskTraits Traits { get; } =
-        TraitsOf(Model, $"--model auto chooses the settings of its models itself, within any {TimeLimit}", TimeLimit)
+        TraitsOf(Model, $"--model auto chooses the settings of its models itself, within any {TimeLimit}", [TimeLimit, .. TaskOptions.OfGoals])
             .WithLearner(Model, "candidates");
 
     public override Workload? Check(TaskOptions options)
@@ -45,9 +45,7 @@ internal sealed class AutoTask : TableLearnerTask
     public override TaskScore Score(ScoreContext context)
     {
         var blend = (BlendModel)context.Model;
-        TaskScore score = base.Score(context with { IsShortOfTime = blend.IsShortOfTime });
-        // Only --folds chooses its threshold on the scored rows.
-        if (context.Folds is null) score.Note = null;
+        TaskScore score = base.Score(context with { IsShortOfTime = blend.IsShortOfTime, HasOwnValidation = true });
         score.Parts = [.. blend.Parts.Select(static part => (part.Candidate.Name, part.Weight, part.ValidationMetrics!))];
         score.Doubts = [.. Omissions(blend), .. score.Doubts];
         return score;

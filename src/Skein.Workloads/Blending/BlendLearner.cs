@@ -52,7 +52,7 @@ internal sealed class BlendLearner : ILearner
 
     public long? CheckpointEvery => 1;
 
-    /// <summary>Returns the blend's <see cref="BlendWeights.Loss"/>. Stopping discards any candidate but the first.</summary>
+    /// <summary>Returns the blend's mean squared error. Stopping discards any candidate but the first.</summary>
     public double Step()
     {
         Candidate candidate = candidates[steps.Count];
@@ -152,12 +152,12 @@ internal sealed class BlendLearner : ILearner
         foreach ((byte[] state, nn.Module member) in packed.Zip(members)) BlendFiles.Unpack(state, member);
         float[] outputs = splits.Predict(members);
         fitted.Add(new(outputs, splits.Recall(members, outputs)));
-        BlendPart[] parts = [.. blend.Parts, new(candidate, 0, members) { ValidationMetrics = splits.Evaluate(outputs).Metrics() }];
+        BlendPart[] parts = [.. blend.Parts, new(candidate, 0, members) { ValidationMetrics = splits.Rows.Evaluate(outputs).Metrics() }];
 
-        double[] weights = BlendWeights.Choose([.. fitted.Select(static one => one.Recalled)], splits.Labels, preprocessor.Target, peers);
+        double[] weights = BlendWeights.Choose([.. fitted.Select(static one => one.Recalled)], splits.Rows, peers);
         float[] mixed = BlendWeights.Mix([.. fitted.Select(static one => one.Outputs)], weights);
         blend.Parts = [.. parts.Zip(weights, static (part, weight) => part with { Weight = weight })];
-        (blend.Validation, loss) = (splits.Evaluate(mixed), BlendWeights.Loss(mixed, splits.Labels, preprocessor.Target));
+        (blend.Validation, loss) = (splits.Rows.Evaluate(mixed), splits.Rows.SquaredError(mixed));
     }
 
     private bool IsAny(bool own)

@@ -49,7 +49,7 @@ internal sealed class BlendSplits : IDisposable
             int[] folds = all.Folds(parts, seed);
             All = [.. Enumerable.Range(0, parts).Select(fold => Divide(pooled, row => folds[row] == fold))];
             scored = [.. All.Select(static split => split.Validation)];
-            Labels = Read(static (_, _, labels) => labels);
+            Rows = ReadLabels();
             if (all is { Units: { } units, HasGroups: false }) repeats = FindRepeats(units);
             return;
         }
@@ -67,7 +67,7 @@ internal sealed class BlendSplits : IDisposable
         TreeRows held = All[0].Validation;
         IEnumerable<long> sample = held.Spread(Math.Min(held.Count, Math.Min(MostScoredRows, MostScoredOutputs / target.Width)));
         scored = [held.Keep([.. sample.Where(held.Owns)], peers)];
-        (Labels, IsLarge) = (Read(static (_, _, labels) => labels), keys.IsLarge);
+        (Rows, IsLarge) = (ReadLabels(), keys.IsLarge);
 
         RowKeys GatherKeys() => spare is null ? keys.Gathered() : new SplitKeys(role => data.Split.Of(role).Gathered()).PooledKeys();
     }
@@ -77,10 +77,10 @@ internal sealed class BlendSplits : IDisposable
 
     public IReadOnlyList<(TreeRows Training, TreeRows Validation)> All { get; }
 
-    /// <summary>The classes or standardized numbers of the rows that choose the blend.</summary>
-    public float[] Labels { get; }
+    /// <summary>The rows that choose the blend.</summary>
+    public HeldOutLabels Rows { get; }
 
-    /// <summary>Returns the outputs for the rows of <see cref="Labels"/>, each from the member that was not trained on it.</summary>
+    /// <summary>Returns the outputs for the <see cref="Rows"/>, each from the member that was not trained on it.</summary>
     public float[] Predict(IReadOnlyList<nn.Module<Tensor, Tensor>> members) => Read((split, features, _) => members[split].call(features));
 
     /// <summary>
@@ -95,17 +95,6 @@ internal sealed class BlendSplits : IDisposable
         float[] seen = Predict([.. members.Skip(1), members[0]]), mixed = [.. outputs];
         foreach (int place in repeats) Array.Copy(seen, place * target.Width, mixed, place * target.Width, target.Width);
         return mixed;
-    }
-
-    /// <summary>Evaluates outputs for the rows of <see cref="Labels"/>.</summary>
-    public Evaluation Evaluate(float[] outputs)
-    {
-        float[] predictions = [.. outputs], truth = [.. Labels];
-        target.Decode(predictions);
-        if (!target.IsClassification) target.Decode(truth);
-        var evaluation = new Evaluation(target);
-        evaluation.Add(predictions, Array.ConvertAll(truth, static value => (double)value));
-        return evaluation;
     }
 
     public void Dispose() => pooled?.Dispose();
@@ -136,11 +125,16 @@ internal sealed class BlendSplits : IDisposable
         int[][] copies =
             [.. Enumerable.Range(0, rows.Length).GroupBy(place => units[rows[place]]).Select(static same => same.ToArray())
                 .Where(static same => same.Length > 1)];
-        int[] agreeing = [.. copies.Where(same => same.All(place => Labels[place] == Labels[same[0]])).SelectMany(static same => same)];
+        float[] labels = Rows.Labels;
+        int[] agreeing = [.. copies.Where(same => same.All(place => labels[place] == labels[same[0]])).SelectMany(static same => same)];
         return agreeing.Length >= Math.Max(FewestRepeats * rows.Length, LeastAgreement * copies.Sum(static same => same.Length))
             ? agreeing
             : [];
     }
+
+    private HeldOutLabels ReadLabels() => new(
+        target, Read((_, _, labels) => RowLabels.Split(labels, target).Labels),
+        target.IsWeighted ? [.. Read((_, _, labels) => RowLabels.Split(labels, target).Weights!)] : null);
 
     // Concatenates a function of the split's index, the features and the labels over all scored rows.
     private float[] Read(Func<int, Tensor, Tensor, Tensor> select)

@@ -1,6 +1,6 @@
 using System.Numerics.Tensors;
 using Skein.Data;
-using Skein.Data.Prediction;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Blending;
 
@@ -17,10 +17,9 @@ internal static class BlendWeights
 
     /// <summary>Returns weights that add up to 1. A model that does not help gets exactly 0.</summary>
     /// <param name="outputs">Each model's logits or standardized numbers for the same rows.</param>
-    /// <param name="labels">The rows' classes or standardized numbers.</param>
-    /// <param name="target">What the models predict.</param>
+    /// <param name="rows">Those rows.</param>
     /// <param name="peers">The ranks, which divide the moves of the search.</param>
-    public static double[] Choose(IReadOnlyList<float[]> outputs, float[] labels, Target target, ReadingGroup peers)
+    public static double[] Choose(IReadOnlyList<float[]> outputs, HeldOutLabels rows, ReadingGroup peers)
     {
         int count = outputs.Count;
         int[] units = [.. Enumerable.Range(0, count).Select(model => (Units + model) / count)];
@@ -44,7 +43,7 @@ internal static class BlendWeights
         double Cost(int[] shares)
         {
             double[] weights = WeightsOf(shares);
-            return (labels.Length / 2.0 * Math.Log(Loss(Mix(outputs, weights), labels, target) + 1e-12))
+            return (rows.EffectiveRows / 2 * Math.Log(Loss(Mix(outputs, weights), rows) + 1e-12))
                 + (Shrinkage * weights.Sum(weight => Math.Pow(weight - (1.0 / count), 2)));
         }
 
@@ -59,19 +58,11 @@ internal static class BlendWeights
         return sum;
     }
 
-    /// <summary>Returns the mean squared error of the standardized numbers, or of the classes' probabilities (the Brier score).</summary>
-    public static double Loss(float[] outputs, float[] labels, Target target)
+    // Any metric takes the place of the variance.
+    private static double Loss(float[] outputs, HeldOutLabels rows) => rows.Target.Metric switch
     {
-        float[] errors = [.. outputs];
-        if (target.IsClassification) target.Decode(errors);
-        for (int row = 0; row < labels.Length; row++)
-        {
-            if (target.IsClassification) errors[(row * target.Width) + (int)labels[row]]--;
-            else errors[row] -= labels[row];
-        }
-
-        double sum = 0;
-        foreach (float error in errors) sum += (double)error * error;
-        return sum / labels.Length;
-    }
+        null or "rmse" or "r2" => rows.SquaredError(outputs),
+        "mae" => Math.Pow(rows.Error(outputs), 2),
+        _ => rows.Error(outputs),
+    };
 }

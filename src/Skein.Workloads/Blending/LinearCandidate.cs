@@ -1,4 +1,5 @@
 using Skein.Data.Preprocessing;
+using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 
@@ -58,7 +59,8 @@ internal sealed class LinearCandidate(bool isPlain) : Candidate(isPlain ? "least
         {
             (Tensor own, Tensor ids, long count) = ridge.Design(batch.Features);
             own = (own - mean) * used;
-            return new(axes is null ? own : own.mm(axes), ids, (int)count, ridge.call(batch.Features), batch.Labels);
+            (Tensor labels, Tensor? weights) = RowLabels.Split(batch.Labels, fit.Preprocessor.Target);
+            return new(axes is null ? own : own.mm(axes), ids, (int)count, ridge.call(batch.Features), labels, weights);
         }
     }
 

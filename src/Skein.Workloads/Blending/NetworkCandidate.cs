@@ -4,6 +4,7 @@ using Skein.Training;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;
 using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
@@ -89,15 +90,17 @@ internal sealed class NetworkCandidate() : Candidate("mlp", cost: 4)
     private static double Validate(nn.Module<Tensor, Tensor> model, MemberFit fit, Func<Tensor, Tensor, Tensor> loss)
     {
         using var noGradient = no_grad();
-        Span<double> sum = [0];
+        OutputSample? sample = fit.Preprocessor.Target is { Metric: not null } target ? new(target, fit.Validation.Count) : null;
+        Span<double> sum = sample?.Values ?? [0];
         foreach (long[] rows in fit.Validation.ShareOf(fit.Group?.Rank ?? 0, fit.Group?.WorldSize ?? 1).Chunk(EvaluationRows))
         {
             using var scope = NewDisposeScope();
             (Tensor features, Tensor labels) = fit.Validation.Gather(rows);
-            sum[0] += loss(model.call(features), labels).item<float>() * (double)rows.Length;
+            if (sample is not null) sample.Set(rows, model.call(features), labels);
+            else sum[0] += loss(model.call(features), labels).item<float>() * (double)rows.Length;
         }
 
         fit.Group?.AllReduce(sum);
-        return sum[0] / fit.Validation.Count;
+        return sample?.Error() ?? (sum[0] / fit.Validation.Count);
     }
 }

@@ -15,6 +15,7 @@ internal sealed class RidgeProblem
     private const float LogitCurvature = 0.1f;
 
     private readonly float[] values, offsets, labels;
+    private readonly float[]? rowWeights;
     private readonly int[][] ids;
     private readonly int width, outputs, idCount;
 
@@ -23,8 +24,10 @@ internal sealed class RidgeProblem
     /// <param name="idCount">The number of different ids.</param>
     /// <param name="offsets">The outputs at weights of 0: [n, outputs].</param>
     /// <param name="labels">The classes or the standardized numbers: [n].</param>
-    public RidgeProblem(Tensor values, Tensor ids, int idCount, Tensor offsets, Tensor labels)
+    /// <param name="rowWeights">The weights of the rows, about 1 on average: [n]; null if they are equal.</param>
+    public RidgeProblem(Tensor values, Tensor ids, int idCount, Tensor offsets, Tensor labels, Tensor? rowWeights = null)
     {
+        this.rowWeights = rowWeights is null ? null : Read(rowWeights);
         (this.values, this.offsets, this.labels) = (Read(values), Read(offsets), Read(labels));
         (width, outputs, this.idCount) = ((int)values.shape[1], (int)offsets.shape[1], idCount);
         int each = (int)ids.shape[1];
@@ -98,7 +101,8 @@ internal sealed class RidgeProblem
                 scores[k] = score + TensorPrimitives.Dot(own, weights.Slice(k * width, width));
             }
 
-            loss += Differentiate(scores, labels[row]);
+            loss += Differentiate(scores, labels[row]) * (rowWeights?[row] ?? 1);
+            if (rowWeights is not null) TensorPrimitives.Multiply(scores, rowWeights[row], scores);
             for (int k = 0; k < scores.Length && !gradient.IsEmpty; k++)
             {
                 Span<float> ofValues = gradient.Slice(k * width, width);

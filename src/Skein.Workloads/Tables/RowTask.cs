@@ -74,6 +74,7 @@ internal abstract class RowTask : LearningTask
                 options.ReadingKey, options.Seed, options.Goal, numbers, options.Target, options.Ignore, options.Column, options.Positive,
                 options.ValidationSplit, options.GroupColumn, options.TimeColumn, options.Folds, options.Fold, options.Window,
                 options.HasFirstRules, options.HasEarlierRules, options.MostSmallRows, group.HasLocalData, isLinear,
+                options.WeightColumn, options.Metric, options.Threshold,
             ]),
         });
     }

@@ -27,7 +27,7 @@ internal abstract class TableLearnerTask : RowTask
         new(this, options, TableModels.Describe(table.Preprocessor) with { Architecture = new(Name, Name) }, table.Load)
         {
             Report = table.Report.With(notes),
-            Loss = TableModels.Loss,
+            Loss = TableModels.LossFor(table.Preprocessor.Target with { IsSkewed = false, Low = null, High = null }),
             Create = create,
         };
 }

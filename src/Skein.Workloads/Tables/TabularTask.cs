@@ -7,8 +7,8 @@ namespace Skein.Workloads.Tables;
 /// <summary>Predicts one column of a table from the others, with a network.</summary>
 internal sealed class TabularTask : RowTask
 {
-    public override TaskTraits Traits { get; } =
-        TraitsOf(TableModels.WorkloadName, "it is read as a table, whose --target is predicted from the other columns");
+    public override TaskTraits Traits { get; } = TraitsOf(
+        TableModels.WorkloadName, "it is read as a table, whose --target is predicted from the other columns", [.. TaskOptions.OfGoals]);
 
     public override bool Claims(TaskOptions options) => true;
 

@@ -30,34 +30,29 @@ internal sealed class BatchScorer(nn.Module<Tensor, Tensor> model, ReadingGroup 
             Enumerable.Range(first + start, Math.Min(size, count - start)).Select(i => (long)(order?[i] ?? i)).ToArray());
     }
 
-    /// <summary>Passes the indices, predictions and true targets of each batch to <paramref name="add"/>.</summary>
-    public void Predict(Dataset<(Tensor Features, Tensor Labels)> rows, Target target, Action<long[], float[], double[]> add)
+    /// <summary>Predicts this rank's batches as they are enumerated. All ranks must enumerate to the end.</summary>
+    public IEnumerable<ScoredBatch> Predict(Dataset<(Tensor Features, Tensor Labels)> rows, Target target)
     {
-        using var noGradient = no_grad();
-        List<double> losses = [];
-        foreach (long[] samples in Share(rows, peers, BatchSize))
+        List<(double Sum, double Weight)> losses = [];
+        foreach (long[] samples in Share(rows, peers, BatchSize)) yield return Run(samples);
+        if (loss is null) yield break;
+        (double Sum, double Weight)[] all = peers.Concat(losses.ToArray());
+        Loss = all.Sum(static batch => batch.Sum) / all.Sum(static batch => batch.Weight);
+
+        ScoredBatch Run(long[] samples)
         {
+            using var noGradient = no_grad();
             using var scope = NewDisposeScope();
             (Tensor features, Tensor labels) = rows.Gather(samples, CPU);
             Tensor outputs = model.call(features.to(ModelScoring.DeviceOf(model)));
-            Tensor truth = target.IsClassification ? labels.to(float64) : (labels.to(float64) * target.Spread) + target.Center;
-            if (loss is not null) losses.Add((double)loss(outputs, labels).item<float>() * samples.Length);
-            add(samples, ModelScoring.Decode(outputs, target), truth.data<double>().ToArray());
+            (double[] truth, double[]? weights) = RowLabels.Read(labels, target);
+            double weight = weights?.Sum() ?? samples.Length;
+            if (loss is not null) losses.Add(((double)loss(outputs.cpu(), labels).item<float>() * samples.Length, weight));
+            return new(samples, ModelScoring.Decode(outputs, target), truth, weights);
         }
-
-        if (loss is not null) Loss = peers.Concat(losses.ToArray()).Sum() / rows.Count;
     }
 
     /// <summary>Returns the merged evaluation of rows whose labels are scaled as the target says.</summary>
-    public Evaluation Evaluate(Dataset<(Tensor Features, Tensor Labels)> rows, Target target, MetricIntervals? intervals = null)
-    {
-        var evaluation = new Evaluation(target) { Intervals = intervals };
-        Predict(rows, target, (samples, predictions, truth) =>
-        {
-            evaluation.Add(predictions, truth);
-            intervals?.Add(samples, predictions, truth);
-        });
-        evaluation.Merge(peers);
-        return evaluation;
-    }
+    public Evaluation Evaluate(Dataset<(Tensor Features, Tensor Labels)> rows, Target target, MetricIntervals? intervals = null) =>
+        ScoredBatch.Evaluate(Predict(rows, target), target, peers, intervals);
 }

@@ -37,6 +37,7 @@ internal static class HeldOutImportance
 
         using var scope = NewDisposeScope();
         (Tensor gathered, Tensor labels) = heldOut.Collect(Sample(heldOut.Count, most), context.Peers);
+        labels = RowLabels.Split(labels, target).Labels;
         float[] features = gathered.contiguous().data<float>().ToArray(), truth = labels.to(float32).contiguous().data<float>().ToArray();
         if (!target.IsClassification) target.Decode(truth);
         return PermutationImportance.Of(

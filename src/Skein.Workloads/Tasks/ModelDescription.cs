@@ -142,6 +142,8 @@ public sealed record ModelDescription
         fitted["target"] = JsonSerializer.SerializeToNode<object[]>([target.Labels, target.Center, target.Spread, target.IsSkewed]);
         fitted.Remove("reading");
         fitted.Remove("quantiles");
+        // A checkpoint's best value so far is one of this metric.
+        if (target.Metric is { } metric) fitted["metric"] = metric;
         return Convert.ToHexStringLower(SHA256.HashData(JsonSerializer.SerializeToUtf8Bytes(fitted)));
     }
 

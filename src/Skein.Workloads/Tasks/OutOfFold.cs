@@ -20,25 +20,23 @@ internal sealed record OutOfFold(string Key, FoldResult[] Folds)
         ? 1
         : 1 + ((data.Rows - 1) / Math.Max(TableTask.SmallTableRows, MostScores / data.Splits!.Target!.Width));
 
-    public TaskScore Score(Target target, bool isByTime)
+    public TaskScore Score(Target target, bool isByTime, bool crossFitsThreshold = false)
     {
-        int rows = Folds.Sum(static fold => fold.Rows);
-        return new(Measure(target, new(target, rows, Blocks(isByTime)))) { Loss = Folds.Sum(static fold => fold.Loss * fold.Rows) / rows };
-    }
-
-    public Evaluation Measure(Target target, MetricIntervals? intervals = null)
-    {
-        var evaluation = new Evaluation(target) { Intervals = intervals };
-        foreach (FoldResult fold in Folds)
+        (ScoredBatch[] batches, byte[]? blocks, ReadingGroup alone) = ([.. Batches()], Blocks(isByTime), ReadingGroup.Alone);
+        double[] weights = Array.ConvertAll(batches, static batch => batch.Weights?.Sum() ?? batch.Rows.Length);
+        IEnumerable<ScoredBatch> decided = crossFitsThreshold ? new CrossFit(blocks, alone).Decide(batches, target, alone) : batches;
+        return new(ScoredBatch.Evaluate(decided, target, alone, new(target, Folds.Sum(static fold => fold.Rows), blocks)))
         {
-            ReadOnlySpan<float> predictions = MemoryMarshal.Cast<byte, float>(fold.Predictions);
-            ReadOnlySpan<double> truth = MemoryMarshal.Cast<byte, double>(fold.Truth);
-            intervals?.Add([.. Enumerable.Range((int)evaluation.Rows, truth.Length).Select(static row => (long)row)], predictions, truth);
-            evaluation.Add(predictions, truth);
-        }
-
-        return evaluation;
+            Loss = Folds.Zip(weights, static (fold, weight) => fold.Loss * weight).Sum() / weights.Sum(),
+        };
     }
+
+    public Evaluation Measure(Target target) => ScoredBatch.Evaluate(Batches(), target, ReadingGroup.Alone);
+
+    private IEnumerable<ScoredBatch> Batches() => Folds.Select((fold, index) => new ScoredBatch(
+        [.. Enumerable.InfiniteSequence<long>(Folds.Take(index).Sum(static earlier => earlier.Rows), 1).Take(fold.Rows)],
+        [.. MemoryMarshal.Cast<byte, float>(fold.Predictions)], [.. MemoryMarshal.Cast<byte, double>(fold.Truth)],
+        fold.Weights is null ? null : [.. MemoryMarshal.Cast<byte, double>(fold.Weights)]));
 
     // Each fold numbers its blocks from 0. Those of time are merged with their neighbors, so that they stay long.
     private byte[]? Blocks(bool isByTime)
@@ -70,6 +68,9 @@ internal sealed record FoldResult(byte[] Predictions, byte[] Truth, byte[]? Bloc
     /// <summary>The importance of a table's columns; only for the last fold, which by time has the most training rows.</summary>
     public ImportanceReport? Importance { get; init; }
 
+    /// <summary>The bytes of the float64 weights; null if they are equal.</summary>
+    public byte[]? Weights { get; init; }
+
     internal int Rows => Truth.Length / sizeof(double);
 
     /// <summary>Predicts the rows of a fold. All of the context's peers call it.</summary>
@@ -81,26 +82,28 @@ internal sealed record FoldResult(byte[] Predictions, byte[] Truth, byte[]? Bloc
     {
         (Target target, BatchScorer scorer) = (context.Splits.Target!, TargetScore.ScorerOf(context));
         (ReadingGroup peers, int width, int first) = (context.Peers, target.Width, context.Rows.Owned.First);
-        List<(long Row, double Truth)> own = [];
+        List<(long Row, double Truth, double Weight)> own = [];
         List<float> scores = [];
-        scorer.Predict(context.Rows, target, (rows, predicted, actual) =>
+        foreach ((long[] rows, float[] predicted, double[] actual, double[]? weights) in scorer.Predict(context.Rows, target))
         {
             for (int i = 0; i < rows.Length; i++)
             {
                 if (!IsKept(rows[i])) continue;
-                own.Add((rows[i], actual[i]));
+                own.Add((rows[i], actual[i], weights?[i] ?? 1));
                 scores.AddRange(predicted.AsSpan(i * width, width));
             }
-        });
-        ((long Row, double Truth)[] kept, float[] all) = (peers.Concat(own.ToArray()), peers.Concat(scores.ToArray()));
+        }
+
+        ((long Row, double Truth, double Weight)[] kept, float[] all) = (peers.Concat(own.ToArray()), peers.Concat(scores.ToArray()));
         int[] order = [.. Enumerable.Range(0, kept.Length).OrderBy(at => kept[at].Row)];
         float[] predictions = [.. order.SelectMany(at => new ArraySegment<float>(all, at * width, width))];
         double[] truth = Array.ConvertAll(order, at => kept[at].Truth);
         byte[]? blocks = context.Splits.Split!.Of(RowRole.Test).Blocks()?.Where((_, row) => IsKept(first + row)).ToArray();
         return new(
             [.. MemoryMarshal.AsBytes(predictions.AsSpan())], [.. MemoryMarshal.AsBytes(truth.AsSpan())],
-            blocks is null ? null : context.Rows.OwnersAmong(peers).Concat(blocks), loss ?? scorer.Loss!.Value, length)
+            blocks is null ? null : context.Rows.OwnersAmong(peers).Concat(blocks), scorer.Loss ?? loss!.Value, length)
         {
+            Weights = target.IsWeighted ? [.. MemoryMarshal.AsBytes(Array.ConvertAll(order, at => kept[at].Weight).AsSpan())] : null,
             Importance = context.Options.Fold + 1 == context.Options.Folds ? HeldOutImportance.Of(context) : null,
         };
 

@@ -22,6 +22,12 @@ internal sealed record ScoreContext(TaskData Data, ModelDescription Description,
     /// <summary>Whether the validation rows chose the model's epoch.</summary>
     public bool ChoseEpoch { get; init; }
 
+    /// <summary>The cross-fitted choice of that epoch, or null.</summary>
+    public EpochChoice? Epochs { get; init; }
+
+    /// <summary>Whether the learner held out rows of its own, which choose the threshold unless there are folds.</summary>
+    public bool HasOwnValidation { get; init; }
+
     /// <summary>Whether optional work must be cut short.</summary>
     public bool IsShortOfTime { get; init; }
 

@@ -1,5 +1,7 @@
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Workloads.Tables;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
@@ -9,22 +11,20 @@ internal static class TargetScore
 {
     private const int FewRows = 10, MostNames = 3;
 
-    /// <summary>Chooses the threshold of a rare class, unless the user has: on the folds, or else on validation rows.</summary>
+    /// <summary>Chooses the threshold if one is needed, unless the user has: on the folds, or else on validation rows.</summary>
     /// <param name="context">The model.</param>
     /// <param name="own">Its results on rows that its learner has held out, which replace the job's validation rows.</param>
     public static ModelDescription Calibrate(ScoreContext context, Evaluation? own = null)
     {
         if (context.Splits.Target is not { } target) return context.Description;
-        if (IsOpen() && context.Folds is { } folds) target = folds.Measure(target).TuneThreshold();
-        if (IsOpen() && !context.Samples.IsCrossValidated)
+        if (target.NeedsThreshold && context.Folds is { } folds) target = folds.Measure(target).TuneThreshold();
+        if (target.NeedsThreshold && !context.Samples.IsCrossValidated)
         {
             own ??= context.Splits.Validation is { } heldOut ? ScorerOf(context).Evaluate(heldOut.Data, target) : null;
             target = target with { Threshold = own?.TuneThreshold().Threshold };
         }
 
         return context.Description.WithTarget(target);
-
-        bool IsOpen() => target.Threshold is null && Evaluation.HasRareClass(target);
     }
 
     public static TaskScore Of(ScoreContext context)
@@ -33,7 +33,11 @@ internal static class TargetScore
         (SampleData data, bool isTest) = (context.Samples, context.Purpose == ScorePurpose.Test);
         Target target = context.Splits.Target! with { Threshold = (float?)context.Description.Preprocessing?["target"]?["threshold"] };
         OutOfFold? folds = data.IsCrossValidated || !isTest ? context.Folds : null;
-        TaskScore score = folds?.Score(target, context.Options is { TimeColumn: not null, GroupColumn: null }) ?? Measure();
+        bool isReused = isTest && data.TestsOnValidation && (folds is not null || !context.HasOwnValidation);
+        bool choseThreshold = isReused && target.Threshold != context.Splits.Target!.Threshold;
+        bool crossFitsThreshold = choseThreshold && !context.Options.HasEarlierRules;
+        TaskScore score = folds?.Score(target, context.Options is { TimeColumn: not null, GroupColumn: null }, crossFitsThreshold)
+            ?? Measure();
         if (!isTest) return score;
 
         bool canFold = !data.HasTestData && context.Folds is null && context.Splits.Split is not null;
@@ -46,33 +50,48 @@ internal static class TargetScore
         }
 
         score.Importance = folds is null ? HeldOutImportance.Of(context) : folds.Folds[^1].Importance;
-        if (data.TestsOnValidation) score.Note = NoteReuse(context.ChoseEpoch, target.Threshold != context.Splits.Target!.Threshold);
+        string?[] notes =
+        [
+            NoteCrossFit(context.Epochs is not null, crossFitsThreshold),
+            NoteReuse(isReused && context is { ChoseEpoch: true, Epochs: null }, choseThreshold && !crossFitsThreshold),
+        ];
+        if (string.Join("; ", notes.OfType<string>()) is [_, ..] note) score.Note = note;
         return score;
 
         TaskScore Measure()
         {
             BatchScorer scorer = ScorerOf(context);
-            MetricIntervals? intervals = isTest
-                ? new(
-                    target, context.Rows.Count, context.Blocks ?? context.Splits.Split?.Of(RowRole.Test).Blocks(),
-                    context.Rows.OwnersAmong(context.Peers))
-                : null;
-            return new(scorer.Evaluate(context.Rows, target, intervals)) { Loss = scorer.Loss };
+            ReadingGroup owners = context.Rows.OwnersAmong(context.Peers);
+            byte[]? blocks = isTest ? context.Blocks ?? context.Splits.Split?.Of(RowRole.Test).Blocks() : null;
+            MetricIntervals? intervals = isTest ? new(target, context.Rows.Count, blocks, owners) : null;
+            IEnumerable<ScoredBatch> batches = scorer.Predict(context.Rows, target);
+            if (context.Epochs is { } epochs) batches = batches.Select(epochs.Replace);
+            if (crossFitsThreshold) batches = new CrossFit(blocks, owners).Decide([.. batches], target, context.Peers);
+            return new(ScoredBatch.Evaluate(batches, target, context.Peers, intervals)) { Loss = scorer.Loss };
         }
     }
 
-    public static BatchScorer ScorerOf(ScoreContext context) => new(context.Model, context.Peers, context.Samples.Loss);
+    // A trainer divides a weighted loss by the number of rows, not by their weight.
+    public static BatchScorer ScorerOf(ScoreContext context) => new(
+        context.Model, context.Peers,
+        context.Samples.Loss ?? (context.Splits.Target is { IsWeighted: true } target ? TableModels.LossFor(target) : null));
 
     // With its own classes and threshold, as skein evaluate would measure it.
     private static TaskScore OfInitial(ScoreContext context)
     {
-        Target target = context.Description.ReadTarget();
+        Target target = context.Description.ReadTarget() with { WeightColumn = context.Splits.Target!.WeightColumn };
         Func<Tensor, Tensor> toInput = context.Data.Task.InputOf(context.Options.Initial!);
         return new(new BatchScorer(context.Model, context.Peers).Evaluate(context.Rows.Select(AsInitial), target));
 
         (Tensor Features, Tensor Labels) AsInitial((Tensor Features, Tensor Labels) batch) =>
-            (toInput(batch.Features), target.IsClassification ? batch.Labels.masked_fill(batch.Labels >= target.Width, -1) : batch.Labels);
+            (toInput(batch.Features), RowLabels.Map(batch.Labels, target, Known));
+
+        Tensor Known(Tensor labels) => target.IsClassification ? labels.masked_fill(labels >= target.Width, -1) : labels;
     }
+
+    private static string? NoteCrossFit(bool ofEpoch, bool ofThreshold) => !ofEpoch && !ofThreshold ? null
+        : "the metrics are cross-fitted: each fifth of the held-out rows is scored with "
+            + $"{(!ofThreshold ? "the epoch" : ofEpoch ? "the epoch and the threshold" : "the threshold")} that the others chose";
 
     private static string? NoteReuse(bool choseEpoch, bool choseThreshold)
     {

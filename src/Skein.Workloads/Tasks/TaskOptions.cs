@@ -21,6 +21,9 @@ internal sealed record TaskOptions
     /// <summary>The further options of a task whose rows <see cref="TableSplit"/> divides.</summary>
     public static IReadOnlyList<string> OfSplits { get; } = ["--group-column", "--time-column", "--folds"];
 
+    /// <summary>The further options of a task that predicts a column of a table from the others.</summary>
+    public static IReadOnlyList<string> OfGoals { get; } = ["--weight-column", "--metric"];
+
     /// <summary>The path of the training data; empty for a named workload.</summary>
     [JsonPropertyName("workload")]
     public string Data { get; init; } = "";
@@ -46,6 +49,8 @@ internal sealed record TaskOptions
     public int? Folds { get; init; }
     public IReadOnlyList<string> Ignore { get; init; } = [];
     public IReadOnlyList<string> Column { get; init; } = [];
+    public string? WeightColumn { get; init; }
+    public string? Metric { get; init; }
     public string? Positive { get; init; }
     public float? Threshold { get; init; }
     public string? Separator { get; init; }
@@ -179,6 +184,9 @@ internal sealed record TaskOptions
             MostSmallRows = HasEarlierRules ? int.MaxValue : MostSmallRows,
             Seed = Seed,
             PositiveLabel = Positive,
+            WeightColumn = WeightColumn,
+            Metric = Metric,
+            Threshold = Threshold,
             Initial = Initial?.Table,
             InitialTarget = Initial?.Description.ReadTarget(),
         };

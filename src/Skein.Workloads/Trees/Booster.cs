@@ -1,4 +1,6 @@
 using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Trees;
 
@@ -25,7 +27,11 @@ internal sealed record BoosterPlan(TreeModel Model, TreeRows Training, TreeRows?
 /// <param name="Text">The round's trees; null if no split was found.</param>
 /// <param name="Loss">The mean training loss after it.</param>
 /// <param name="StoppingLoss">The mean loss of the stopping rows; null if there are none.</param>
-internal sealed record BoostingRound(TreeText? Text, double Loss, double? StoppingLoss);
+internal sealed record BoostingRound(TreeText? Text, double Loss, double? StoppingLoss)
+{
+    /// <summary>The value that early stopping minimizes: the error by the target's metric, or else the loss.</summary>
+    public double? StoppingError { get => field ?? StoppingLoss; init; }
+}
 
 /// <summary>One rank's LightGBM booster, with its share of the rows as bins. All ranks make the same calls.</summary>
 /// <remarks>It has no rows until <see cref="Load"/> is called.</remarks>
@@ -35,9 +41,12 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     private readonly Share training = new(), stopping = new();
     private TreeLoss? loss;
     private double[]? firstScores;
+    private OutputSample? sample;
     private float[] gradients = [], hessians = [];
     private nint handle;
     private int rounds;
+
+    private Target Target => plan.Model.Target;
 
     /// <summary>Streams this rank's rows into the bins of <see cref="TreeBins"/>, and starts LightGBM's booster.</summary>
     public void Load(nint bins) => network.Run(() =>
@@ -45,6 +54,8 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         Read(training, plan.Training, bins);
         if (plan.Stopping is not null) Read(stopping, plan.Stopping, bins);
         CheckLabels();
+        SetWeights(training, null);
+        if (plan.Stopping is { } held) SetWeights(stopping, held.TakesClassWeights ? plan.Settings.PositiveWeight(Imbalance) : null);
         ChooseLoss();
         SetScores(training);
         SetScores(stopping);
@@ -53,7 +64,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         network.Check(LightGbm.CreateBooster(training.Dataset, parameters, out handle));
         if (stopping.Dataset != 0) network.Check(LightGbm.AddValidation(handle, stopping.Dataset));
         if (loss is not null) (gradients, hessians) = (new float[training.Scores.Length], new float[training.Scores.Length]);
-        return loss?.Measure(training.Labels, training.Scores, gradients, hessians);
+        return loss?.Measure(training.Labels, training.Scores, gradients, hessians, training.Weights);
     });
 
     /// <summary>Grows one tree for each score.</summary>
@@ -78,7 +89,11 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
             text = text! with { Trees = [.. text!.Trees.Zip(firstScores, static (tree, first) => tree.WithValues(x => x + first))] };
         }
 
-        return new BoostingRound(text, sums[0] / plan.Training.PooledCount, sums[1] / plan.Stopping?.PooledCount);
+        double? stoppingLoss = stopping.Total == 0 ? null : sums[1] / (stopping.Total ?? plan.Stopping?.PooledCount);
+        return new BoostingRound(text, sums[0] / (training.Total ?? plan.Training.PooledCount), stoppingLoss)
+        {
+            StoppingError = stoppingLoss is null || Target.Metric is null ? null : MeasureMetric(),
+        };
     });
 
     public void Dispose()
@@ -95,16 +110,66 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         (TreeModel model, int count, int done) = (plan.Model, own.Count(), 0);
         if (count == 0) return;
         (share.Labels, share.Scores) = (new float[count], new double[checked(count * model.Scores)]);
+        (share.Weights, int stride) = Target.IsWeighted ? (new float[count], 2) : (null, 1);
         LightGbm.Check(LightGbm.CreateDataset(bins, count, out share.Dataset));
         foreach ((ReadOnlyMemory<float> features, float[] labels) in isDealt ? rows.Deal(plan.Peers, model) : rows.Read(own, model))
         {
-            LightGbm.Check(LightGbm.PushRows(share.Dataset, features.Span, LightGbm.Float32, labels.Length, model.Features.Count, done));
+            int added = labels.Length / stride;
+            LightGbm.Check(LightGbm.PushRows(share.Dataset, features.Span, LightGbm.Float32, added, model.Features.Count, done));
             if (!isNew) model.AddScores(features.Span, share.Scores.AsSpan(done), count);
-            labels.CopyTo(share.Labels, done);
-            done += labels.Length;
+            for (int at = 0; at < labels.Length; at += stride, done++)
+            {
+                share.Labels[done] = labels[at];
+                share.Weights?[done] = labels[at + 1];
+            }
         }
 
         fixed (float* labels = share.Labels) LightGbm.Check(LightGbm.SetField(share.Dataset, "label", labels, count, LightGbm.Float32));
+    }
+
+    private double Imbalance()
+    {
+        Span<double> rows = [training.Labels.AsSpan().Count(0f), training.Labels.AsSpan().Count(1f)];
+        network.Sum(rows);
+        return rows[0] / rows[1];
+    }
+
+    // LightGBM applies class weights to its objective, but not to its metric, which would then rise from the first round on.
+    private void SetWeights(Share share, double? ofPositive)
+    {
+        share.Weight = share.Labels.Length;
+        if (!Target.IsWeighted && ofPositive is null) return;
+        float factor = (float)(ofPositive ?? 1);
+        float[] weights = [.. share.Labels.Select((label, row) => (share.Weights?[row] ?? 1) * (label == 1 ? factor : 1))];
+        Span<double> total = [share.Weight = weights.Sum(static weight => (double)weight)];
+        network.Sum(total);
+        share.Total = total[0];
+        if (share.Dataset == 0 || !plan.Settings.UsesOwnObjective) return;
+        fixed (float* first = weights) LightGbm.Check(LightGbm.SetField(share.Dataset, "weight", first, weights.Length, LightGbm.Float32));
+    }
+
+    private double MeasureMetric()
+    {
+        Array.Clear((sample ??= new(Target, plan.Stopping!.Count)).Values);
+        if (loss is null && stopping.Dataset != 0) LightGbm.Check(LightGbm.GetScores(handle, 1, out _, stopping.Scores));
+        (var outputs, int positive, int scores) = (new float[Target.Width], Target.PositiveClass, plan.Model.Scores);
+        bool isBinary = outputs.Length == 2, hasProbabilities = loss is null && Target.IsClassification;
+        foreach ((int row, long position) in plan.Stopping!.ShareOf(network.Rank, network.Size).Index())
+        {
+            for (int k = 0; k < scores; k++)
+            {
+                double score = stopping.Scores[(k * stopping.Labels.Length) + row];
+                // LightGBM converts the scores of its own objectives.
+                if (hasProbabilities) score = Math.Log(Math.Clamp(isBinary ? score / (1 - score) : score, 1e-30, 1e30));
+                outputs[isBinary ? positive : k] = (float)score;
+            }
+
+            float label = stopping.Labels[row];
+            sample.Set(position, outputs, isBinary && positive == 0 ? 1 - label : label, stopping.Weights?[row] ?? 1);
+        }
+
+        network.Sum(sample.Values);
+        return sample.Error();
     }
 
     // LightGBM would fail on some of the ranks only, and name neither the column nor a remedy.
@@ -126,7 +191,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     {
         // LightGBM's own objectives choose their first scores by the mean over the ranks, which does not suit unequal sites.
         if (plan.Settings.UsesOwnObjective && plan.Sites is null) return;
-        var usual = new TreeLoss(training.Labels, plan.Model.Target.Labels.Count, network, plan.Threads);
+        var usual = new TreeLoss(training.Labels, plan.Model.Target.Labels.Count, network, plan.Threads, training.Weights);
         bool isExponential = TreeSettings.IsExponential(plan.Settings.ObjectiveOf(plan.Model.Target));
         firstScores = isExponential ? [Math.Log(usual.FirstScores[0])] : usual.FirstScores;
         loss = plan.Settings.UsesOwnObjective ? null : usual;
@@ -151,11 +216,11 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         if (loss is null)
         {
             LightGbm.Check(LightGbm.GetMetric(handle, dataset, out _, out double mean));
-            return mean * share.Labels.Length;
+            return share.Weight > 0 ? mean * share.Weight : 0;
         }
 
         LightGbm.Check(LightGbm.GetScores(handle, dataset, out _, share.Scores));
-        return share == training ? loss.Measure(share.Labels, share.Scores, gradients, hessians) : loss.Measure(share.Labels, share.Scores);
+        return loss.Measure(share.Labels, share.Scores, share == training ? gradients : null, hessians, share.Weights);
     }
 
     /// <summary>This rank's rows of one split.</summary>
@@ -164,5 +229,10 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         public nint Dataset;
         public float[] Labels = [];
         public double[] Scores = [];
+        public float[]? Weights;
+
+        // The weight in the loss of these rows, and that of all ranks' rows unless it is their number.
+        public double Weight;
+        public double? Total;
     }
 }

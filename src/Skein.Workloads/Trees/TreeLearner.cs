@@ -119,12 +119,12 @@ internal sealed class TreeLearner : ILearner
         if (round.Text is not { } text) return round.Loss;
         trees.AddRange(text.Trees);
         header = header with { FeatureInfos = text.FeatureInfos };
-        if (round.StoppingLoss >= progress.BestLoss - settings.LeastImprovement - (Tolerance * Math.Abs(progress.BestLoss ?? 0)))
+        if (round.StoppingError >= progress.BestLoss - settings.LeastImprovement - (Tolerance * Math.Abs(progress.BestLoss ?? 0)))
         {
             return round.Loss;
         }
 
-        progress = progress with { Best = Rounds, BestLoss = round.StoppingLoss };
+        progress = progress with { Best = Rounds, BestLoss = round.StoppingError };
         Publish();
         return round.Loss;
     }
@@ -221,7 +221,7 @@ internal sealed class TreeLearner : ILearner
 
     /// <param name="Inherited">The number of rounds that the model had before this run.</param>
     /// <param name="Best">The number of rounds to keep.</param>
-    /// <param name="BestLoss">The loss of the stopping rows after them.</param>
+    /// <param name="BestLoss">The <see cref="BoostingRound.StoppingError"/> after them.</param>
     /// <param name="IsExhausted">Whether the last round found no split.</param>
     internal sealed record Progress(int Inherited, int Best, double? BestLoss, bool IsExhausted);
 

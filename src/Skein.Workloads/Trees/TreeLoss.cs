@@ -13,34 +13,38 @@ internal sealed class TreeLoss
     private const int ChunkRows = 1 << 15, BlockRows = 256;
 
     private readonly int classes, threads;
-    private readonly double grid;
+    private readonly double grid, weightGrid;
 
     /// <summary>Derives the first scores and the grid. All ranks call it.</summary>
     /// <param name="labels">This rank's training labels: numbers, class indices, or 1 for the positive one of two classes.</param>
     /// <param name="classes">The number of classes; 0 for regression.</param>
     /// <param name="network">The ranks.</param>
     /// <param name="threads">The number of threads to use.</param>
-    public TreeLoss(float[] labels, int classes, TreeNetwork network, int threads)
+    /// <param name="weights">The rows' weights; null if they are equal.</param>
+    public TreeLoss(float[] labels, int classes, TreeNetwork network, int threads, float[]? weights = null)
     {
         (this.classes, this.threads) = (classes, threads);
-        double rows = Sum(static _ => 1);
+        double rows = Sum(static (_, weight) => weight);
+        weightGrid = GridFor(rows);
+        if (weights is not null) rows = Math.Max(weightGrid, Sum((_, weight) => OnGrid(weight, weightGrid)));
         if (classes == 0)
         {
-            double step = GridFor(Sum(static label => Math.Abs(label))), mean = Sum(label => Math.Round(label / step) * step) / rows;
-            (FirstScores, grid) = ([mean], GridFor(Sum(label => Math.Abs(label - mean))));
+            double step = GridFor(Sum(static (label, weight) => weight * Math.Abs(label)));
+            double mean = Sum((label, weight) => OnGrid(weight * label, step)) / rows;
+            (FirstScores, grid) = ([mean], GridFor(Sum((label, weight) => weight * Math.Abs(label - mean))));
             return;
         }
 
         var counts = new double[classes];
-        foreach (float label in labels) counts[(int)label]++;
+        for (int row = 0; row < labels.Length; row++) counts[(int)labels[row]] += weights is null ? 1 : OnGrid(weights[row], weightGrid);
         network.Sum(counts);
         double[] shares = Array.ConvertAll(counts, count => Math.Clamp(count / rows, 1e-15, 1 - 1e-15));
-        (FirstScores, grid) = (classes == 2 ? [Math.Log(shares[1] / (1 - shares[1]))] : Array.ConvertAll(shares, Math.Log), GridFor(rows));
+        (FirstScores, grid) = (classes == 2 ? [Math.Log(shares[1] / (1 - shares[1]))] : Array.ConvertAll(shares, Math.Log), weightGrid);
 
-        double Sum(Func<double, double> term)
+        double Sum(Func<double, double, double> term)
         {
             Span<double> sum = [0];
-            foreach (float label in labels) sum[0] += term(label);
+            for (int row = 0; row < labels.Length; row++) sum[0] += term(labels[row], weights?[row] ?? 1);
             network.Sum(sum);
             return sum[0];
         }
@@ -57,7 +61,8 @@ internal sealed class TreeLoss
     /// <param name="scores">The scores, [scores, n].</param>
     /// <param name="gradients">Receives the gradients, [scores, n]; or null.</param>
     /// <param name="hessians">Receives the hessians, [scores, n]; or null.</param>
-    public double Measure(float[] labels, double[] scores, float[]? gradients = null, float[]? hessians = null)
+    /// <param name="weights">The factors of the losses, [n]; or null.</param>
+    public double Measure(float[] labels, double[] scores, float[]? gradients = null, float[]? hessians = null, float[]? weights = null)
     {
         var sums = new double[(labels.Length + ChunkRows - 1) / ChunkRows];
         if (threads > 1 && sums.Length > 1) Parallel.For(0, sums.Length, new() { MaxDegreeOfParallelism = threads }, MeasureChunk);
@@ -67,14 +72,30 @@ internal sealed class TreeLoss
         void MeasureChunk(int chunk)
         {
             int first = chunk * ChunkRows;
-            var rows = new Rows(labels, scores, gradients, hessians, first, Math.Min(ChunkRows, labels.Length - first));
+            var rows = new Rows(labels, scores, gradients, hessians, weights, first, Math.Min(ChunkRows, labels.Length - first));
             sums[chunk] = classes switch { 0 => Squared(rows), 2 => Logistic(rows), _ => Softmax(rows) };
+            if (weights is not null && gradients is not null) Weigh(rows);
         }
     }
 
     // A sum of magnitudes up to a few times the bound has at most 53 bits on this grid. The odd factor keeps round bounds, whose own sum
     // is not exact, away from a power of two.
     public static double GridFor(double bound) => Math.ScaleB(1, Math.ILogB(Math.Max(bound, 1e-30) * 1.2345) - 50);
+
+    private static double OnGrid(double value, double step) => Math.Round(value / step) * step;
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private void Weigh(Rows rows)
+    {
+        for (int start = 0; start < rows.Scores.Length; start += rows.Labels.Length)
+        {
+            for (int row = rows.First; row < rows.First + rows.Count; row++)
+            {
+                rows.Gradients![start + row] = Round(rows.Gradients[start + row] * rows.Weights![row]);
+                rows.Hessians![start + row] = (float)OnGrid(rows.Hessians[start + row] * rows.Weights[row], weightGrid);
+            }
+        }
+    }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private double Squared(Rows rows)
@@ -83,7 +104,7 @@ internal sealed class TreeLoss
         for (int row = rows.First; row < rows.First + rows.Count; row++)
         {
             double error = rows.Scores[row] - rows.Labels[row];
-            sum += error * error;
+            sum += error * error * (rows.Weights?[row] ?? 1);
             if (rows.Gradients is not null) (rows.Gradients[row], rows.Hessians![row]) = (Round(error), 1);
         }
 
@@ -93,7 +114,7 @@ internal sealed class TreeLoss
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private double Logistic(Rows rows)
     {
-        var loss = new LogSum();
+        var loss = new LogSum(rows.Weights);
         Span<double> margins = stackalloc double[BlockRows], odds = stackalloc double[BlockRows];
         Span<float> signs = stackalloc float[BlockRows], gradients = stackalloc float[BlockRows], hessians = stackalloc float[BlockRows];
         (float step, float steps) = ((float)grid, (float)(1 / grid));
@@ -104,7 +125,7 @@ internal sealed class TreeLoss
             for (int at = 0; at < count; at++)
             {
                 double margin = margins[at] = (signs[at] = (2 * rows.Labels[first + at]) - 1) * rows.Scores[first + at];
-                loss.Add((Math.Abs(margin) - margin) / 2, 1 + odds[at]);
+                loss.Add(first + at, (Math.Abs(margin) - margin) / 2, 1 + odds[at]);
             }
 
             if (rows.Gradients is null) continue;
@@ -143,7 +164,7 @@ internal sealed class TreeLoss
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private double Softmax(Rows rows)
     {
-        var loss = new LogSum();
+        var loss = new LogSum(rows.Weights);
         var weights = new double[classes];
         (int stride, double factor) = (rows.Labels.Length, classes / (classes - 1.0));
         for (int row = rows.First; row < rows.First + rows.Count; row++)
@@ -151,7 +172,7 @@ internal sealed class TreeLoss
             (int label, double largest, double sum) = ((int)rows.Labels[row], double.NegativeInfinity, 0);
             for (int k = 0; k < classes; k++) largest = Math.Max(largest, rows.Scores[(k * stride) + row]);
             for (int k = 0; k < classes; k++) sum += weights[k] = Math.Exp(rows.Scores[(k * stride) + row] - largest);
-            loss.Add(largest - rows.Scores[(label * stride) + row], sum);
+            loss.Add(row, largest - rows.Scores[(label * stride) + row], sum);
             for (int k = 0; rows.Gradients is not null && k < classes; k++)
             {
                 double probability = weights[k] / sum;
@@ -166,19 +187,21 @@ internal sealed class TreeLoss
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private float Round(double value) => (float)(Math.Round((float)value / grid) * grid);
 
-    private readonly record struct Rows(float[] Labels, double[] Scores, float[]? Gradients, float[]? Hessians, int First, int Count);
+    private readonly record struct Rows(
+        float[] Labels, double[] Scores, float[]? Gradients, float[]? Hessians, float[]? Weights, int First, int Count);
 
-    /// <summary>Adds terms of the form <c>a + log(b)</c>, with one logarithm for hundreds of them.</summary>
-    private struct LogSum()
+    /// <summary>Adds terms of the form <c>a + log(b)</c>, with one logarithm for hundreds of unweighted ones.</summary>
+    private struct LogSum(float[]? weights)
     {
         private double sum, product = 1;
 
         public readonly double Total => sum + Math.Log(product);
 
         [MethodImpl(MethodImplOptions.AggressiveInlining)]
-        public void Add(double plain, double inLogarithm)
+        public void Add(int row, double plain, double inLogarithm)
         {
-            (sum, product) = (sum + plain, product * inLogarithm);
+            if (weights is not null) sum += weights[row] * (plain + Math.Log(inLogarithm));
+            else (sum, product) = (sum + plain, product * inLogarithm);
             if (product > 1e200) (sum, product) = (Total, 1);
         }
     }

@@ -15,6 +15,9 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
     private const int BatchValues = 1 << 18;
     private const double LargestShare = 1.1;
 
+    /// <summary>False for the stopping rows of a run under earlier rules, whose loss ignores class weights.</summary>
+    public bool TakesClassWeights { get; init; } = true;
+
     public int Count => Indices?.Length ?? Data.Count;
 
     /// <summary>In a federation, the number of such rows at all sites; otherwise <see cref="Count"/>.</summary>
@@ -28,8 +31,9 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
         .All(rank => division.RangeOf(rank).Count is > 0 and var own && own <= LargestShare * Count / division.Ranks);
 
     /// <summary>Limits a regression's labels to its target's range, so that a few extreme ones do not decide a model.</summary>
-    public static Tensor Clamp(Tensor labels, Target target) =>
-        target is { Low: { } low, High: { } high } ? labels.clamp(target.Standardize(low), target.Standardize(high)) : labels;
+    public static Tensor Clamp(Tensor labels, Target target) => target is { Low: { } low, High: { } high }
+        ? RowLabels.Map(labels, target, plain => plain.clamp(target.Standardize(low), target.Standardize(high)))
+        : labels;
 
     /// <summary>Returns the positions of one row from each of <paramref name="count"/> equal stretches of the rows.</summary>
     public IEnumerable<long> Spread(int count) => Enumerable.Range(0, count).Select(index =>
@@ -81,7 +85,7 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
     public (Tensor Features, Tensor Labels) Gather(long[] positions) => Data.Gather(InData(positions), CPU);
 
     /// <summary>Reads rows in batches. The memory of a batch is reused for the next.</summary>
-    /// <returns>The trees' features [n, count], and the labels [n] as <see cref="TreeLoss"/> takes them.</returns>
+    /// <returns>The trees' features [n, count], and the labels as <see cref="TreeLoss"/> takes them, each before any weight.</returns>
     public IEnumerable<(ReadOnlyMemory<float> Features, float[] Labels)> Read(IEnumerable<long> positions, TreeModel model)
     {
         TreeFeatures features = model.Features;
@@ -98,7 +102,7 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
             (Tensor encoded, Tensor labels) = Gather(rows);
             features.Extract(TreeModel.ValuesOf(encoded.contiguous()), values);
             Target target = model.Target;
-            if (target.Labels.Count == 2) labels = labels.eq(target.PositiveClass);
+            if (target.Labels.Count == 2) labels = RowLabels.Map(labels, target, plain => plain.eq(target.PositiveClass).to(float32));
             return TreeModel.ValuesOf(Clamp(labels, target).to(float32).contiguous()).ToArray();
         }
     }
@@ -111,12 +115,12 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
         for (int left = peers.Concat(Owned.Count).Max(); left > 0; left -= BatchRows(model.Features))
         {
             (ReadOnlyMemory<float> features, float[] labels) = batches.MoveNext() ? batches.Current : (default, []);
-            foreach ((float[] values, float[] own) in Send(features.Span, width).Zip(Send(labels, 1)))
+            foreach ((float[] values, float[] own) in Send(features.Span, width).Zip(Send(labels, model.Target.IsWeighted ? 2 : 1)))
             {
                 if (own.Length > 0) yield return (values, own);
             }
 
-            position += labels.Length;
+            position += features.Length / width;
         }
 
         float[][] Send(ReadOnlySpan<float> values, int each)

@@ -108,6 +108,15 @@ internal sealed class TreeSettings
 
     public static string DefaultObjective(Target target) => ObjectivesOf(target)[0];
 
+    /// <summary>Returns the weight that training gives a positive row, relative to a negative one; null without class weights.</summary>
+    /// <param name="imbalance">Returns the number of negative training rows for each positive one.</param>
+    public double? PositiveWeight(Func<double> imbalance)
+    {
+        double weight = (Text("is_unbalance") == "true" ? imbalance() : Number("scale_pos_weight") ?? 1)
+            * (Number("pos_bagging_fraction") ?? 1) / (Number("neg_bagging_fraction") ?? 1);
+        return weight is > 0 and < double.PositiveInfinity and not 1 ? weight : null;
+    }
+
     /// <summary>Returns the most rounds to add.</summary>
     public int MostRounds(bool stopsEarly) => rounds ?? (stopsEarly ? DefaultRounds : RoundsWithoutStopping);
 

@@ -22,8 +22,11 @@ internal sealed class TreeTask : TableLearnerTask
 
     private const string Summary = "--model trees takes no gradient steps, and is configured by --trees and --tree-option";
 
-    public override TaskTraits Traits { get; } =
-        TraitsOf(Model, Summary, "--trees", "--tree-option").WithLearner(Model, "boosting rounds") with { Files = [TreeModel.FileName] };
+    public override TaskTraits Traits { get; } = TraitsOf(Model, Summary, ["--trees", "--tree-option", .. TaskOptions.OfGoals])
+        .WithLearner(Model, "boosting rounds") with
+    {
+        Files = [TreeModel.FileName],
+    };
 
     /// <summary>Returns the fewest rows whose loss stops a training.</summary>
     public static int FewestToStopBy(TreeSettings settings) => settings.AsksToStop ? 1 : FewestStoppingRows;
@@ -101,6 +104,14 @@ internal sealed class TreeTask : TableLearnerTask
         TreeSettings settings = SettingsOf(context.Options);
         TrainingData data = context.Splits;
         (TreeRows training, TreeRows? stopping) = Divide(data, settings, context.Options.Seed, SharedReading.Of(context.Group));
+        if (stopping is not null && context.Options.HasEarlierRules) stopping = stopping with { TakesClassWeights = false };
+        if (stopping is null && data is { Validation: not null, Target.Metric: { } metric } && context.Group.Rank == 0)
+        {
+            NoticeLog.Raise(NoticeCode.OptionEffect,
+                $"--metric {metric} does not choose the number of trees, because early stopping is off or has too few rows; "
+                + "--tree-option early_stopping_round=30 turns it on");
+        }
+
         // After --folds, early stopping in the folds has chosen the number of steps.
         if (data.Validation is null && settings.Patience > 0) settings = settings.WithRounds(settings.MostRounds(stopsEarly: true));
         var model = (TreeModel)context.Model;

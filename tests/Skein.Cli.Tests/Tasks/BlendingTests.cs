@@ -19,7 +19,7 @@ public sealed class BlendingTests
         var random = new Random(1);
         float[] labels = [.. Enumerable.Range(0, 20_000).Select(_ => random.NextSingle() * 10)];
 
-        double[] weights = BlendWeights.Choose([Noisy(1), Noisy(2), new float[labels.Length]], labels, Number, ReadingGroup.Alone);
+        double[] weights = BlendWeights.Choose([Noisy(1), Noisy(2), new float[labels.Length]], new(Number, labels), ReadingGroup.Alone);
 
         Assert.Equal([0.8, 0.2, 0], weights);
 
@@ -32,7 +32,7 @@ public sealed class BlendingTests
     public void A_small_advantage_counts_only_if_many_rows_show_it(int rows, double expected)
     {
         float[][] outputs = [[.. Enumerable.Repeat(1f, rows)], [.. Enumerable.Repeat(1.02f, rows)]];
-        Assert.Equal(expected, BlendWeights.Choose(outputs, new float[rows], Number, ReadingGroup.Alone)[0]);
+        Assert.Equal(expected, BlendWeights.Choose(outputs, new(Number, new float[rows]), ReadingGroup.Alone)[0]);
     }
 
     [Theory]
@@ -81,7 +81,7 @@ public sealed class BlendingTests
 
         using var splits = new BlendSplits(data, width: 1, seed: 0, keepsValidation: false, ReadingGroup.Alone);
 
-        Assert.Equal((isByTime ? 1 : 5, isByTime ? 10 : 100), (splits.All.Count, splits.Labels.Length));
+        Assert.Equal((isByTime ? 1 : 5, isByTime ? 10 : 100), (splits.All.Count, splits.Rows.Labels.Length));
         foreach ((TreeRows training, TreeRows validation) in splits.All)
         {
             if (isByTime) Assert.True(training.Indices!.Max(row => times[row]) < validation.Indices!.Min(row => times[row]));

@@ -34,6 +34,21 @@ public sealed class DividedLearnerTests : IDisposable
         Assert.Equal(one.Trees, Fit(job, 2, Fit(job, 4, steps: 2).Saved).Trees);
     }
 
+    [Theory]
+    [InlineData("f1", 3)]
+    [InlineData("mae", 11)]
+    public void Weights_and_a_metric_give_the_same_trees_also_after_resuming(string metric, int ranks)
+    {
+        var random = new Random(1);
+        IEnumerable<string> rows = from day in Enumerable.Range(0, 500)
+                                   let y = (day % 17) + (20 * random.NextDouble())
+                                   select $"{day},{day % 17}.5,{(metric == "mae" ? y : y > 24 ? 1 : 0)},{day / 50 * random.NextDouble()}";
+        TaskOptions job = TreesOn(Write("days.csv", ["day,x,y,w", .. rows]));
+        job = job with { TimeColumn = "day", WeightColumn = "w", Metric = metric };
+
+        AssertSame(Fit(job, 1), Fit(job, 2, Fit(job, ranks, steps: 2).Saved));
+    }
+
     [Fact]
     public void A_rank_whose_rows_all_decide_the_stopping_gets_rows_from_the_others()
     {

@@ -135,10 +135,11 @@ internal sealed class PooledScoring
     {
         var scorer = new BatchScorer(model, ReadingGroup.Alone, task.Loss) { BatchSize = BatchScorer.NetworkBatch };
         int width = sums.Target.Width;
-        scorer.Predict(rows, sums.Target, (indices, predictions, truth) =>
+        foreach ((long[] indices, float[] predictions, double[] truth, _) in scorer.Predict(rows, sums.Target))
         {
             for (int row = 0; row < indices.Length; row++) add(indices[row], predictions.AsSpan(row * width, width), truth[row]);
-        });
+        }
+
         return scorer.Loss!.Value;
     }
 }

@@ -24,7 +24,10 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
             ("the patience", settings.Patience), ("the minimum change", settings.MinimumChange),
             ("whether larger is better", settings.LargerIsBetter), ("whether the best model is kept", settings.KeepBest));
         CommonModel = new CommonModel(state.Strategy, state.Model);
-        Evaluations = new(settings.LargerIsBetter, settings.Patience, settings.MinimumChange) { TotalSteps = state.Position.TotalSteps };
+        Evaluations = new(settings.LargerIsBetter, settings.Patience, settings.MinimumChange, settings.Judge)
+        {
+            TotalSteps = state.Position.TotalSteps,
+        };
         if (state.Resumed is not { } resumed) return;
         Evaluations.Restore(resumed);
         if (settings.KeepBest) CommonModel.Keep(resumed);
@@ -67,11 +70,12 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
 
     private FitEnd? Evaluate(FitState fit, int epoch)
     {
-        if (evaluator.Measure(settings.Data, fit.CancellationToken) is not { } report) return FitEnd.Cancellation;
+        if (evaluator.Measure(settings.Data, fit.CancellationToken, settings.Judge) is not { } report) return FitEnd.Cancellation;
         // All ranks decide by the first rank's value, whatever the function depends on.
-        double value = state.Strategy.Gather([settings.Value(report)])[0][0];
+        double value = state.Strategy.Gather([settings.Judge?.Conclude(state.Strategy) ?? settings.Value(report)])[0][0];
         EvaluationInfo info = Evaluations.Add(fit.Steps, epoch, report, value);
         Evaluations.TotalSteps = state.Position.TotalSteps;
+        if (info.IsBest) settings.Judge?.MarkBest();
         if (info.IsBest && settings.KeepBest) CommonModel.Keep();
         state.Schedules.Measured(value);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEvaluation(fit, info);

@@ -28,7 +28,7 @@ internal sealed class EncodedTable
     {
         if (source.Bytes <= budget) return;
         streamed = file;
-        string bytes = Quantity.FormatBytes(source.Splits.Sum(static rows => (long)rows.Count) * RowFile.RowBytes(Preprocessor.Width));
+        string bytes = Quantity.FormatBytes(source.Splits.Sum(static rows => (long)rows.Count) * source.Format.Bytes);
         Report = Report.With([new(NoticeCode.Streaming, $"streaming {bytes} of encoded rows from {cache.Folder}")]);
     }
 
@@ -81,10 +81,8 @@ internal sealed class EncodedTable
     public TrainingData Load(CancellationToken cancellationToken)
     {
         using var scope = NewDisposeScope();
-        (int width, bool hasClasses) = (Preprocessor.Width, Preprocessor.Target.IsClassification);
-        (Tensor Features, Tensor Labels)[] memory = streamed is not null
-            ? []
-            : [.. source.Splits.Select(rows => (empty([rows.Held, width], float32), empty([rows.Held], hasClasses ? int64 : float32)))];
+        RowFormat format = source.Format;
+        (Tensor Features, Tensor Labels)[] memory = streamed is null ? [.. source.Splits.Select(rows => format.Allocate(rows.Held))] : [];
         uint checksum = streamed?.Checksum ?? source.CopyTo(Store, cancellationToken);
         Dataset<(Tensor Features, Tensor Labels)>?[] splits = [.. source.Splits.Select(DatasetOf)];
         int patience = TableWorkload.Patience(Defaults);
@@ -99,18 +97,18 @@ internal sealed class EncodedTable
         // Through views, because a span cannot cover a tensor of more than 2 GiB.
         void Store(int split, int first, ReadOnlySpan<float> rows)
         {
-            int stride = width + 1, count = rows.Length / stride;
+            int stride = format.Stride, count = rows.Length / stride;
             using Tensor features = memory[split].Features.narrow(0, first, count), labels = memory[split].Labels.narrow(0, first, count);
             Span<float> values = MemoryMarshal.Cast<byte, float>(features.bytes);
             Span<byte> targets = labels.bytes;
-            for (int row = 0; row < count; row++) RowFile.Unpack(rows.Slice(row * stride, stride), row, values, targets, hasClasses);
+            for (int row = 0; row < count; row++) format.Unpack(rows.Slice(row * stride, stride), row, values, targets);
         }
 
         Dataset<(Tensor Features, Tensor Labels)>? DatasetOf(RowPlacement rows, int split)
         {
             if (rows.Count == 0) return null;
             StreamedRows? file = streamed?.Split(split);
-            Func<long, int, EpochOrder?> order = OrderOf(rows, RowFile.RowBytes(width), source.IsLarge, file);
+            Func<long, int, EpochOrder?> order = OrderOf(rows, RowFile.RowBytes(Preprocessor.Width), source.IsLarge, file);
             file?.Order = order;
             Dataset<(Tensor Features, Tensor Labels)> own = file is not null
                 ? file

@@ -6,7 +6,7 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Workloads.Tables;
 
-/// <summary>Receives consecutive encoded rows. Each is its class or standardized number, followed by its features.</summary>
+/// <summary>Receives consecutive encoded rows in their <see cref="RowFormat"/>.</summary>
 /// <param name="split">0 for training, 1 for validation and 2 for test rows.</param>
 /// <param name="first">The position of the first among the rows that this rank holds.</param>
 /// <param name="rows">The rows.</param>
@@ -34,7 +34,7 @@ internal sealed class RowEncoding
 
     private RowEncoding(PreparedTable table, RowPlacement[] splits, RowSink? sink)
     {
-        (this.table, this.splits, this.sink, stride) = (table, splits, sink, table.Preprocessor.Width + 1);
+        (this.table, this.splits, this.sink, stride) = (table, splits, sink, new RowFormat(table.Preprocessor).Stride);
         receives = Group.Concat(sink is not null);
         starts = [.. splits.Select((_, split) => Group.Starts(table.OwnRows((RowRole)split)))];
         next = Array.ConvertAll(starts, static ofRanks => ofRanks.ToArray());
@@ -85,7 +85,7 @@ internal sealed class RowEncoding
     private ReadOnlySpan<float> Take(EncodedRows rows, bool[]? isHeldOut, bool takesHeldOut)
     {
         (Target target, float[] features, double[] targets) = (table.Preprocessor.Target, rows.Features, rows.Targets);
-        (bool hasClasses, int width, int used) = (target.IsClassification, stride - 1, 0);
+        (bool hasClasses, int width, int used) = (target.IsClassification, table.Preprocessor.Width, 0);
         if (block.Length < targets.Length * stride) block = new float[targets.Length * stride];
         for (int row = 0; row < targets.Length; row++)
         {
@@ -93,6 +93,7 @@ internal sealed class RowEncoding
             block[used] = hasClasses ? (float)targets[row] : target.Standardize(targets[row]);
             features.AsSpan(row * width, width).CopyTo(block.AsSpan(used + 1));
             used += stride;
+            if (target.IsWeighted) block[used - 1] = rows.Weights?[row] ?? 1;
         }
 
         return block.AsSpan(0, used);

@@ -7,9 +7,9 @@ using Skein.Data.Preprocessing;
 namespace Skein.Workloads.Tables;
 
 /// <summary>
-/// A rank's encoded rows in the <see cref="DataCache"/>: the training, validation and test rows as a float32 label followed by the
-/// features, then their <see cref="RowKeys"/>, a JSON footer and its length. Fixed-size rows give every format random access. It needs no
-/// version, because the cache key names the build that wrote it.
+/// A rank's encoded rows in the <see cref="DataCache"/>: the training, validation and test rows in their
+/// <see cref="RowFormat"/>, then their <see cref="RowKeys"/>, a JSON footer and its length. Fixed-size rows give every format random
+/// access. It needs no version, because the cache key names the build that wrote it.
 /// </summary>
 internal sealed class RowFile
 {
@@ -30,15 +30,8 @@ internal sealed class RowFile
 
     public uint Checksum => footer.Checksum;
 
+    /// <summary>Returns the size by which rows are shuffled in blocks. It leaves out weights, so they do not change the order.</summary>
     public static int RowBytes(int width) => (width + 1) * sizeof(float);
-
-    /// <summary>Copies a row to its place in the memory of a batch, whose labels are int64 classes or float32 numbers.</summary>
-    public static void Unpack(ReadOnlySpan<float> row, int place, Span<float> features, Span<byte> labels, bool hasClasses)
-    {
-        row[1..].CopyTo(features[(place * (row.Length - 1))..]);
-        if (hasClasses) MemoryMarshal.Cast<byte, long>(labels)[place] = (long)row[0];
-        else MemoryMarshal.Cast<byte, float>(labels)[place] = row[0];
-    }
 
     /// <summary>Opens the entry of a key; returns null if it is absent or damaged.</summary>
     public static RowFile? Find(DataCache cache, string key)
@@ -80,10 +73,7 @@ internal sealed class RowFile
 
     /// <summary>Returns this rank's rows of one split.</summary>
     public StreamedRows Split(int split) =>
-        new(file, Source.OffsetOf(split), Source.Splits[split].Held, Source.Preprocessor.Width, Source.Preprocessor.Target.IsClassification)
-        {
-            Checksum = Checksum,
-        };
+        new(file, Source.OffsetOf(split), Source.Splits[split].Held, Source.Format) { Checksum = Checksum };
 
     public void Close() => file.Dispose();
 
@@ -121,7 +111,7 @@ internal sealed class RowFile
 
         void Store(int split, int first, ReadOnlySpan<float> rows)
         {
-            file.Position = source.OffsetOf(split) + ((long)first * RowBytes(source.Preprocessor.Width));
+            file.Position = source.OffsetOf(split) + ((long)first * source.Format.Bytes);
             file.Write(MemoryMarshal.AsBytes(rows));
             if ((dirty += rows.Length * sizeof(float)) < FlushBytes) return;
             file.Flush(flushToDisk: true);

@@ -17,6 +17,8 @@ internal sealed record RowSource(
     private const string Undivided =
         "every worker holds all rows, because only --strategy ddp and sharded divide them, and neither with compression or backup workers";
 
+    public RowFormat Format { get; } = new(Preprocessor);
+
     public long Bytes => OffsetOf(Splits.Length);
 
     /// <summary>Places the rows of a table, and moves their keys. Collective.</summary>
@@ -42,5 +44,5 @@ internal sealed record RowSource(
     }
 
     /// <summary>Returns the number of bytes of the splits before one.</summary>
-    public long OffsetOf(int split) => Splits.Take(split).Sum(static rows => (long)rows.Held) * RowFile.RowBytes(Preprocessor.Width);
+    public long OffsetOf(int split) => Splits.Take(split).Sum(static rows => (long)rows.Held) * Format.Bytes;
 }

@@ -11,13 +11,13 @@ namespace Skein.Workloads.Tables;
 /// One split of a <see cref="RowFile"/>. Rows are read through the operating system's page cache, which the ranks of a host share and which
 /// yields to memory limits; this class keeps none. Thread-safe.
 /// </summary>
-internal sealed class StreamedRows(FileStream file, long offset, int count, int width, bool hasClasses)
+internal sealed class StreamedRows(FileStream file, long offset, int count, RowFormat format)
     : Dataset<(Tensor Features, Tensor Labels)>
 {
     private const int RunBytes = 256 << 10, GapBytes = 2048;
 
     private readonly SafeFileHandle handle = file.SafeFileHandle;
-    private readonly int rowBytes = RowFile.RowBytes(width);
+    private readonly int rowBytes = format.Bytes;
 
     public override int Count => count;
 
@@ -27,7 +27,7 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {
         using var scope = NewDisposeScope();
-        Tensor features = empty([samples.Length, width], float32), labels = empty([samples.Length], hasClasses ? int64 : float32);
+        (Tensor features, Tensor labels) = format.Allocate(samples.Length);
         Span<float> values = MemoryMarshal.Cast<byte, float>(features.bytes);
         Span<byte> labelBytes = labels.bytes;
         int longest = Math.Max(1, RunBytes / rowBytes);
@@ -41,7 +41,7 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
             for (; done < end; done++)
             {
                 int start = (int)(samples[done] - first) * rowBytes;
-                RowFile.Unpack(MemoryMarshal.Cast<byte, float>(buffer.AsSpan(start, rowBytes)), done, values, labelBytes, hasClasses);
+                format.Unpack(MemoryMarshal.Cast<byte, float>(buffer.AsSpan(start, rowBytes)), done, values, labelBytes);
             }
         }
 
@@ -55,11 +55,11 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
     public void CopyTo(RowSink sink, int split, CancellationToken cancellationToken)
     {
         int longest = Math.Max(1, 4 * RunBytes / rowBytes);
-        var buffer = new float[longest * (width + 1)];
+        var buffer = new float[longest * format.Stride];
         for (long first = 0; first < count; first += longest)
         {
             cancellationToken.ThrowIfCancellationRequested();
-            Span<float> rows = buffer.AsSpan(0, (int)Math.Min(longest, count - first) * (width + 1));
+            Span<float> rows = buffer.AsSpan(0, (int)Math.Min(longest, count - first) * format.Stride);
             Read(first, MemoryMarshal.AsBytes(rows));
             sink(split, (int)first, rows);
         }
