@@ -25,6 +25,7 @@
     - href: how-to/train-a-language-model.md
     - href: how-to/fine-tune.md
     - href: how-to/choose-a-model.md
+    - href: how-to/weight-rows.md
     - href: how-to/tune-hyperparameters.md
     - href: how-to/explain-a-model.md
     - href: how-to/retrain.md

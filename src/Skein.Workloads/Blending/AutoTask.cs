@@ -13,9 +13,9 @@ internal sealed class AutoTask : TableLearnerTask
 {
     private const string Model = "auto", TimeLimit = "--time-limit";
 
-    public override TaskTraits Traits { get; } =
-        TraitsOf(Model, $"--model auto chooses the settings of its models itself, within any {TimeLimit}", [TimeLimit, .. TaskOptions.OfGoals])
-            .WithLearner(Model, "candidates");
+    public override TaskTraits Traits { get; } = TraitsOf(
+        Model, $"--model auto chooses the settings of its models itself, within any {TimeLimit}", [TimeLimit, .. TaskOptions.OfGoals])
+        .WithLearner(Model, "candidates");
 
     public override Workload? Check(TaskOptions options)
     {

@@ -37,11 +37,10 @@ internal static class HeldOutImportance
 
         using var scope = NewDisposeScope();
         (Tensor gathered, Tensor labels) = heldOut.Collect(Sample(heldOut.Count, most), context.Peers);
-        labels = RowLabels.Split(labels, target).Labels;
-        float[] features = gathered.contiguous().data<float>().ToArray(), truth = labels.to(float32).contiguous().data<float>().ToArray();
-        if (!target.IsClassification) target.Decode(truth);
-        return PermutationImportance.Of(
-            preprocessor, truth.Length, Array.ConvertAll(truth, static value => (double)value), most, Shuffled, new(), context.Peers);
+        float[] features = gathered.contiguous().data<float>().ToArray();
+        (double[] truth, double[]? weights) = RowLabels.Read(labels, target);
+        if (weights?.Sum() == 0) return null;
+        return PermutationImportance.Of(preprocessor, truth.Length, truth, most, Shuffled, new(), context.Peers, weights);
 
         float[] Shuffled(int start, int column, int[] donors)
         {

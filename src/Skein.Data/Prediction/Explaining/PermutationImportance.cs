@@ -23,9 +23,10 @@ internal static class PermutationImportance
     /// <param name="predict">Runs the model.</param>
     /// <param name="options">The threads, and the cancellation token.</param>
     /// <param name="peers">The processes that divide the columns; null for this one alone.</param>
+    /// <param name="weights">The rows' weights, not all 0; null if they are equal.</param>
     public static ImportanceReport Of(
         TablePreprocessor preprocessor, int rows, double[]? truth, int predictionsPerColumn, Shuffled predict, PredictionOptions options,
-        ReadingGroup? peers = null)
+        ReadingGroup? peers = null, double[]? weights = null)
     {
         Target target = preprocessor.Target;
         int rotations = Math.Clamp(predictionsPerColumn / rows, 1, rows - 1), chunkRows = LabeledRows.ChunkRows(preprocessor.Width);
@@ -65,9 +66,10 @@ internal static class PermutationImportance
             }
 
             return target.IsClassification
-                ? truth.Index().Select(row => predictions[(row.Index * target.Width) + (int)row.Item])
-                    .Average(static probability => -Math.Log(Math.Max(probability, LeastProbability)))
-                : Math.Sqrt(truth.Index().Average(row => Math.Pow(predictions[row.Index] - row.Item, 2)));
+                ? Mean(row => -Math.Log(Math.Max(predictions[(row * target.Width) + (int)truth[row]], LeastProbability)))
+                : Math.Sqrt(Mean(row => Math.Pow(predictions[row] - truth[row], 2)));
         }
+
+        double Mean(Func<int, double> of) => Enumerable.Range(0, rows).Sum(at => of(at) * (weights?[at] ?? 1)) / (weights?.Sum() ?? rows);
     }
 }

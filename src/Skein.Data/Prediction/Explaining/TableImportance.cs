@@ -18,6 +18,7 @@ internal static class TableImportance
         PredictionOptions options)
     {
         int most = (int)Math.Clamp(Budget / Math.Max(preprocessor.Columns.Count, 32) / preprocessor.Width, FewestRows, MostRows);
+        int inputs = preprocessor.Columns.Count;
         long unknown = 0;
         bool hasTarget = false;
         LabeledRows? sample = Sample(chunks.Select(Usable), most);
@@ -35,20 +36,22 @@ internal static class TableImportance
                 $"shuffling cannot measure {NameLookup.List(constant)}, which these rows all share: add others, or use predict --explain");
         }
 
-        return PermutationImportance.Of(preprocessor, rows, hasTarget ? sample.Targets : null, most, Shuffled, options);
+        double[]? weights = sample.Columns.Count > inputs ? sample.Columns[^1].Numbers.ToArray() : null;
+        return PermutationImportance.Of(preprocessor, rows, hasTarget ? sample.Targets : null, most, Shuffled, options, weights: weights);
 
         LabeledRows Usable(PredictedRows chunk)
         {
             if (chunk.Truth.Length == 0) return new(chunk.Inputs, new double[chunk.Inputs[0].Length]);
             hasTarget = true;
-            LabeledRows known = new LabeledRows(chunk.Inputs, chunk.Truth)
-                .Where(row => !preprocessor.Target.IsClassification || chunk.Truth[row] >= 0);
-            unknown += chunk.Truth.Length - known.Targets.Length;
-            return known;
+            bool hasClasses = preprocessor.Target.IsClassification;
+            if (hasClasses) unknown += chunk.Truth.AsSpan().Count(-1);
+            Column[] weight = chunk.Weights is null ? [] : [Column.FromNumbers(preprocessor.Target.WeightColumn!, chunk.Weights)];
+            return new LabeledRows([.. chunk.Inputs, .. weight], chunk.Truth)
+                .Where(row => (!hasClasses || chunk.Truth[row] >= 0) && chunk.Weights?[row] != 0);
         }
 
-        float[] Shuffled(int start, int shuffled, int[] donors) =>
-            predict([.. sample.Columns.Select((column, at) => at == shuffled ? column.Take(donors) : column.Slice(start, donors.Length))]);
+        float[] Shuffled(int start, int moved, int[] donors) => predict(
+            [.. sample.Columns.Take(inputs).Select((cells, at) => at == moved ? cells.Take(donors) : cells.Slice(start, donors.Length))]);
     }
 
     private static bool IsConstant(Column column) => Enumerable.Range(0, column.Length).All(row => column.Format(row) == column.Format(0));
