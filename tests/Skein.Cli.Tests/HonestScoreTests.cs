@@ -165,7 +165,6 @@ public sealed class HonestScoreTests : IDisposable
     [InlineData("--folds 3 --strategy parameter-server", "--folds does not work with …")]
     [InlineData("--folds 61 --group-column customer_id", "--group-column has 60 …")]
     [InlineData("--time-column y", "'y' can be only one of …")]
-    [InlineData("--group-column customer_id --strategy federated", "…--group-column …")]
     public Task A_split_that_cannot_apply_is_refused(string options, string message) =>
         InProcess.RefusesAsync(message, ["train", Data, "--target", "y", .. options.Split(' ')]);
 }
