@@ -16,14 +16,15 @@ internal static class Advice
     public static string For(ParseResult parsed, string message)
     {
         if (!Readers.Contains(parsed.TopCommand())) return message;
-        foreach (string option in Options.Except(parsed.CommandResult.Command.Options.Select(static option => option.Name)))
-        {
-            // A clause ends at a comma or semicolon outside quotes. If it was the first remedy, the next one takes its place.
-            message = Regex.Replace(
-                message, $"""(?<start>[,;]) [^,;]*{option}(?![\w-])(?:"[^"]*"|,\)|[^,;])*(?<next>, (or )?)?""",
-                static clause => clause.Groups["next"].Success && clause.Groups["start"].Value == ";" ? "; " : clause.Groups["next"].Value);
-        }
-
-        return message;
+        return Options.Except(parsed.CommandResult.Command.Options.Select(static option => option.Name))
+            .Aggregate(message, static (text, option) => Without(option, text));
     }
+
+    /// <summary>
+    /// Removes the clauses that advise an option. A clause ends at a comma or semicolon outside quotes. If it was the first remedy, the
+    /// next one takes its place.
+    /// </summary>
+    public static string Without(string option, string message) => Regex.Replace(
+        message, $"""(?<start>[,;]) [^,;]*{option}(?![\w-])(?:"[^"]*"|,\)|[^,;])*(?<next>, (or )?)?""",
+        static clause => clause.Groups["next"].Success && clause.Groups["start"].Value == ";" ? "; " : clause.Groups["next"].Value);
 }

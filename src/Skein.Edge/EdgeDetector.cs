@@ -15,17 +15,21 @@ public sealed class EdgeDetector : IDisposable
     {
         this.model = model;
         if (model.Inputs is not [{ Name: Image, Shape: [_, > 0 and var height, > 0 and var width, Rgb] }]
-            || Math.Max(height, width) > LargestSide || !model.Outputs.Any(static output => output.Name == Boxes))
+            || Math.Max(height, width) > LargestSide
+            || model.Outputs.FirstOrDefault(static output => output.Name == Boxes) is not { Shape: [_, var most, _] })
         {
             throw NoDetector(model.Name);
         }
 
-        (inputHeight, inputWidth) = ((int)height, (int)width);
+        (inputHeight, inputWidth, MaxBoxes) = ((int)height, (int)width, (int)most);
         Labels = model.ReadLabels() is [_, ..] labels ? labels : throw NoDetector(model.Name);
     }
 
     /// <summary>The classes, spelled as in the training data.</summary>
     public IReadOnlyList<string> Labels { get; }
+
+    /// <summary>The limit of <c>skein export --max-boxes</c>. An image in which so many objects are found may have more.</summary>
+    public int MaxBoxes { get; }
 
     /// <inheritdoc cref="OnnxModel.Open"/>
     public static EdgeDetector Open(string path, int threads = 0) =>

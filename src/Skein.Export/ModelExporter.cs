@@ -46,6 +46,11 @@ public static class ModelExporter
         JitTracer.EnsureAvailable();
         options ??= new();
         ChannelPruner.Check(options.Prune, options.FineTuningSteps);
+        if (options.MaxBoxes is not null && model.Description.Task != ModelTasks.Detection)
+        {
+            throw new ArgumentException("--max-boxes needs a model of --task detection: remove the option");
+        }
+
         LakeTables.BeginJob();
         if (TaskFormat.Of(model.Description) is { } own) return own.Export(model, path, options);
         if (options.Threshold is { } threshold) model = model.DecidingAt(threshold);

@@ -65,7 +65,7 @@ public sealed class NewDataTests : IDisposable
     }
 
     [Theory]
-    [InlineData("predict m d --output o", "'x, y' is bad; correct the cell")]
+    [InlineData("export m", "'x, y' is bad; correct the cell")]
     [InlineData("evaluate m d", "'x, y' is bad; correct the cell, or skip such rows (--skip-bad-rows)")]
     [InlineData("data inspect d",
         "'x, y' is bad; correct the cell, change the type (--column \"a, b:text\"), or skip such rows (--skip-bad-rows)")]

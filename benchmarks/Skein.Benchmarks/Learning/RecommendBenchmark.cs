@@ -31,7 +31,8 @@ internal static class RecommendBenchmark
                         long start = Stopwatch.GetTimestamp();
                         JsonElement run = JsonElement.Parse(await RunAsync(
                             parsed.GetValue(TrainRun.Skein)!, "train", data, "--task", "recommend", "--user-column", "user",
-                            "--item-column", "item", "--workers", $"{workers}", "--json", "--run-dir", Path.Combine(folder, "run")));
+                            "--item-column", "item", "--factors", "64", "--confidence", "4", "--regularization", "0.5",
+                            "--workers", $"{workers}", "--json", "--run-dir", Path.Combine(folder, "run")));
                         double whole = Stopwatch.GetElapsedTime(start).TotalSeconds;
                         double step = Number(run, "wall_seconds") / Number(run, "steps");
                         double memory = Number(run, "peak_rss_bytes") / (1 << 20);

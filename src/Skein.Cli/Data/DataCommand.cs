@@ -85,7 +85,9 @@ internal static class DataCommand
         string output = parsed.GetRequiredValue(Output);
         TableWriter.CheckPath(output);
         (Table table, TableProfile profile, long? version) = Open(parsed);
-        long rows = TableWriter.Convert(table, profile, output);
+        var escaped = new EscapedCells();
+        long rows = TableWriter.Convert(table, profile, output, escaped);
+        escaped.Report(ReadingGroup.Alone, NoticeLog.Raise);
         return parsed.Print(
             Printing.WithDataVersion(new { rows, profile.SkippedRows, output }, version), [$"wrote {rows:N0} rows to {output}"]);
     }

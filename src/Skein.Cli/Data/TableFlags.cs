@@ -6,10 +6,7 @@ namespace Skein.Cli.Data;
 /// <summary>The options of <c>skein train</c> for what detection cannot decide, for the other commands that read a table.</summary>
 internal static class TableFlags
 {
-    /// <summary>All but <c>--skip-bad-rows</c>, for a command that must keep every row.</summary>
-    public static IReadOnlyList<Option> Layout { get; } = JobFlags.Named(TableOptions.Flags);
-
-    public static IReadOnlyList<Option> All { get; } = [JobFlags.Get("--skip-bad-rows"), .. Layout];
+    public static IReadOnlyList<Option> All { get; } = [JobFlags.Get("--skip-bad-rows"), .. JobFlags.Named(TableOptions.Flags)];
 
     /// <exception cref="UsageException">An option has an invalid value.</exception>
     public static TableOptions Read(ParseResult parsed) => DataChoice.ReadingOptions(JobFlags.Read(parsed));

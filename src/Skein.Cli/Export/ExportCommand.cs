@@ -45,7 +45,7 @@ internal static class ExportCommand
         "export", "Write a trained model as one ONNX file, a Hugging Face folder or a peft adapter",
         [
             Model, Output, Format, FolderExport.Dtype, Quantize, Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold,
-            CheckpointPlace.Endpoint,
+            PredictCommands.MaxBoxes, CheckpointPlace.Endpoint,
         ],
         RunAsync);
 
@@ -60,7 +60,7 @@ internal static class ExportCommand
 
         if (kind != Onnx)
         {
-            Option[] ofOnnx = [Quantize, Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold];
+            Option[] ofOnnx = [Quantize, Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold, PredictCommands.MaxBoxes];
             return Array.Find(ofOnnx, parsed.IsWritten) is { } other
                 ? throw new UsageException($"{other.Name} applies to ONNX files only, not to --format {kind}")
                 : await FolderExport.RunAsync(parsed, model, output, kind);
@@ -81,6 +81,7 @@ internal static class ExportCommand
         {
             CalibrationData = parsed.GetValue(CalibrationData),
             Threshold = parsed.GetValue(PredictCommands.Threshold),
+            MaxBoxes = parsed.GetValue(PredictCommands.MaxBoxes),
             Quantization = format,
             Prune = prune,
             FineTuningSteps = steps,

@@ -50,11 +50,15 @@ internal static class PredictCommands
     public static Option<float?> Threshold { get; } = NewOption.Number<float?>(
         "--threshold", "P", "Predict the positive class of two from this probability upwards [default: the model's threshold]");
 
+    /// <summary>A detector's limit, which <c>skein export</c> takes too.</summary>
+    public static Option<int?> MaxBoxes { get; } =
+        NewOption.Number<int?>("--max-boxes", "N", "Most boxes that a detector keeps in an image [default: 300]");
+
     public static Command CreatePredict() => NewCommand.Of(
         "predict", "Write a trained model's predictions for new data",
         [
-            Model, Data, Output, Workers, LocalData, Copy, Explain, Interval, Top, Threshold, DeviceOption.Option, .. TableFlags.Layout,
-            CheckpointPlace.Endpoint,
+            Model, Data, Output, Workers, LocalData, Copy, Explain, Interval, Top, Threshold, MaxBoxes, DeviceOption.Option,
+            .. TableFlags.All, CheckpointPlace.Endpoint,
         ],
         static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
         {
@@ -72,7 +76,7 @@ internal static class PredictCommands
     public static Command CreateEvaluate() => NewCommand.Of(
         "evaluate", "Measure a trained model on labeled data",
         [
-            Model, Data, Labels, History, Workers, LocalData, Threshold, DeviceOption.Option, .. TableFlags.All,
+            Model, Data, Labels, History, Workers, LocalData, Threshold, MaxBoxes, DeviceOption.Option, .. TableFlags.All,
             .. ExampleInspection.Flags, CheckpointPlace.Endpoint,
         ],
         static (parsed, _) => IsPretrainedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
@@ -191,6 +195,7 @@ internal static class PredictCommands
             LocalData = parsed.GetValue(LocalData),
             Threshold = parsed.GetValue(Threshold),
             Interval = parsed.GetValue(Interval),
+            MaxBoxes = parsed.GetValue(MaxBoxes),
             TargetColumn = parsed.GetValue(Labels),
             History = parsed.GetValue(History),
             Table = table,
@@ -215,6 +220,11 @@ internal static class PredictCommands
         catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
         {
             group?.ExplainLeaving(error);
+            if (error is InvalidDataException && model is Predictor { SkipsBadRows: false } && parsed.TopCommand() == "predict")
+            {
+                throw new InvalidDataException(Advice.Without("--skip-bad-rows", error.Message), error);
+            }
+
             throw;
         }
     }

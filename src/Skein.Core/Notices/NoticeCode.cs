@@ -15,12 +15,13 @@ internal enum NoticeCode
     ScoreCaveat, UnusedTensorCores,
 
     // Notes on predictions and other output.
-    UnseenValues, OutOfRange, ChangedNotation, ShortHistory, FewResults, DeviceThreshold, Export, WorkloadNote,
+    UnseenValues, OutOfRange, ChangedNotation, ShortHistory, FewResults, DeviceThreshold, Export, WorkloadNote, EscapedCells,
 
     // Warnings about the model or its metrics.
     TargetLeakage, GroupLeakage, TimeLeakage, DuplicateLeakage, AlreadyTrained, FewHeldOut, RareClass, SuspectLabels, UnknownLabels,
     MissingLabels, TargetRange, ImageRange, SmallObjects, Truncated, UnusedContent, Tokenization, TimeLimit, WorseThanBaseline,
     WorseThanInitial, WorkloadWarning, AssumedThreshold, LowMemory, MissingLibrary, WorseRound, AbsentSite,
+    SuspectIdentifiers, AssumedOrientation, MirroredClasses, ForgottenClasses, BoxLimit,
 
     // Warnings about the running job.
     SharedGpu, Storage, Checkpoint, NothingToResume, ChangedSettings, ResumedStudy, WorkerLost, NoProgress, SkippedRound, RuntimeEvent,

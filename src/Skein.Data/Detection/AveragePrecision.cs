@@ -3,15 +3,18 @@ using Skein.Data.Prediction;
 namespace Skein.Data.Detection;
 
 /// <summary>
-/// COCO's average precision (Lin et al. 2014), as pycocotools computes it: at 101 levels of recall, from the 100 best boxes of each class
+/// COCO's average precision (Lin et al. 2014), as pycocotools computes it: at 101 levels of recall, from the best boxes of each class
 /// in each image, and averaged over the classes that have objects. Not thread-safe.
 /// </summary>
-internal sealed class AveragePrecision
+/// <param name="mostPerClass">The number of those boxes: pycocotools' <c>maxDets</c>.</param>
+internal sealed class AveragePrecision(int mostPerClass = AveragePrecision.UsualPerClass)
 {
+    public const int UsualPerClass = 100;
+
     /// <summary>The mean at an intersection over union of 0.5, and the mean over 0.5, 0.55, … 0.95.</summary>
     public const string Map50 = "map_50", Map50To95 = "map_50_95";
 
-    private const int Overlaps = 10, Recalls = 101, MostPerClass = 100, Blocks = 20;
+    private const int Overlaps = 10, Recalls = 101, Blocks = 20;
 
     private readonly SortedDictionary<string, Matches> classes = new(StringComparer.Ordinal);
     private int images;
@@ -30,7 +33,7 @@ internal sealed class AveragePrecision
         foreach (string label in objects.Concat(guesses).Select(static group => group.Key).Distinct())
         {
             if (!classes.TryGetValue(label, out Matches? matches)) classes[label] = matches = new();
-            matches.Add(objects[label], guesses[label].OrderByDescending(static box => box.Score).Take(MostPerClass), block);
+            matches.Add(objects[label], guesses[label].OrderByDescending(static box => box.Score).Take(mostPerClass), block);
         }
     }
 

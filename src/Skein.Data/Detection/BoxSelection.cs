@@ -20,18 +20,28 @@ internal static class BoxSelection
         ? MathF.Log(score / (1 - score))
         : throw new ArgumentException($"--threshold is {threshold}: it must be greater than 0 and below 1");
 
+    /// <summary>Returns the most boxes to keep in an image.</summary>
+    /// <exception cref="ArgumentException">The requested number is below 1.</exception>
+    public static int LimitOf(int? requested) =>
+        requested < 1 ? throw new ArgumentException($"--max-boxes is {requested}: it must be at least 1") : requested ?? MostBoxes;
+
+    public static string DescribeLimit(long capped, long images, int most) =>
+        $"{capped:N0} of {images:N0} image(s) reached the limit of {most} boxes, and may have more: raise --max-boxes or --threshold";
+
     /// <summary>Returns each image's boxes, best first.</summary>
     /// <param name="candidates">[images, cells, <see cref="Edges"/> + classes].</param>
     /// <param name="images">The number of images.</param>
     /// <param name="labels">The classes.</param>
     /// <param name="threshold">Null for the default.</param>
-    public static Box[][] Select(float[] candidates, int images, IReadOnlyList<string> labels, float? threshold)
+    /// <param name="maxBoxes">Null for the default.</param>
+    public static Box[][] Select(float[] candidates, int images, IReadOnlyList<string> labels, float? threshold, int? maxBoxes = null)
     {
+        int most = LimitOf(maxBoxes);
         (int length, int width, float least) = (candidates.Length / images, Edges + labels.Count, LogitOf(threshold));
         return
         [
-            .. Enumerable.Range(0, images).Select(image => labels.SelectMany((_, label) => Suppress(Read(image, label), MostBoxes))
-                .OrderByDescending(static box => box.Score).Take(MostBoxes)
+            .. Enumerable.Range(0, images).Select(image => labels.SelectMany((_, label) => Suppress(Read(image, label), most))
+                .OrderByDescending(static box => box.Score).Take(most)
                 .Select(static box => box with { Score = 1 / (1 + MathF.Exp(-box.Score)) }).ToArray()),
         ];
 

@@ -6,11 +6,11 @@ namespace Skein.Data.Detection;
 /// <summary>Applies a detector to images: writes its boxes, or compares them with annotations.</summary>
 /// <param name="spec">The detector's input and classes.</param>
 /// <param name="detect">
-/// Maps pixels [n, height, width, 3] and a threshold, or null for its own, to each image's boxes. Called from several threads at once.
+/// Maps pixels [n, height, width, 3], a threshold or null for its own, and a limit to each image's boxes. Must be thread-safe.
 /// </param>
 /// <param name="model">Disposed with this predictor, or null.</param>
-internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?, Box[][]> detect, IDisposable? model = null)
-    : TaskPredictor("detection", model, "--threshold")
+internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?, int, Box[][]> detect, IDisposable? model = null)
+    : TaskPredictor("detection", model, "--threshold", "--max-boxes")
 {
     private const int ChunkBytes = 1 << 20, MostChunkImages = 16, FewObjects = 10, MostNames = 3;
 
@@ -20,7 +20,12 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         .. new[] { "score", "x", "y", "width", "height" }.Select(static name => new ColumnSpec(name, ColumnKind.Number)),
     ];
 
+    /// <summary>The default of <see cref="PredictionOptions.MaxBoxes"/>.</summary>
+    public int MostBoxes { get; init; } = BoxSelection.MostBoxes;
+
     internal override bool DividesRows => true;
+
+    internal override bool SkipsBadRows => true;
 
     private ImageShape Shape => spec.Input.Shape;
 
@@ -31,16 +36,17 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
 
     /// <summary>Measures the model and the baseline.</summary>
     /// <param name="images">At least one has an object.</param>
-    /// <param name="options">The threshold and the number of threads.</param>
+    /// <param name="options">The threshold, the limit and the number of threads.</param>
     /// <param name="withCharts">Whether to add the report's charts.</param>
     /// <param name="peers">The processes that divide the images; null for this one alone.</param>
     public TaskScore Score(AnnotatedImage[] images, PredictionOptions options, bool withCharts = false, ReadingGroup? peers = null)
     {
+        (int most, int perClass) = (LimitOf(options), options.MaxBoxes ?? AveragePrecision.UsualPerClass);
         // Whole chunks, so that an image is in the same batch on any number of processes.
         var share = (peers ??= ReadingGroup.Alone).ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
-        IEnumerable<Box[][]> chunks = Run(share, options, chunk => detect(Pixels(chunk), options.Threshold));
+        IEnumerable<Box[][]> chunks = Run(share, options, chunk => detect(Pixels(chunk), options.Threshold, most));
         Box[][] found = Merge(peers.Together(() => chunks.SelectMany(static boxes => boxes).ToArray()), peers);
-        AveragePrecision own = new(), baseline = new();
+        AveragePrecision own = new(perClass), baseline = new(perClass);
         foreach ((AnnotatedImage image, Box[] boxes) in images.Zip(found))
         {
             own.Add(image.Boxes, boxes);
@@ -49,8 +55,14 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
 
         string[] unknown = [.. own.ByClass.Select(static one => one.Label).Except(spec.Labels)];
         string[] scarce = [.. spec.Labels.Except(from one in own.ByClass where one.Objects >= FewObjects select one.Label)];
+        int dense = images.Count(
+            image => image.Boxes.Length > most || image.Boxes.CountBy(static box => box.Label).Any(one => one.Value > perClass));
         Notice?[] warnings =
         [
+            dense == 0 ? null : new(
+                NoticeCode.BoxLimit,
+                $"{dense:N0} image(s) have more objects than the metrics count (at most {Math.Min(most, perClass)} of a class), and the "
+                + $"rest count as missed: pass --max-boxes {2 * images.Max(static image => image.Boxes.Length)} to evaluate and predict"),
             unknown.Length == 0 ? null : new(
                 NoticeCode.UnknownLabels, $"the model was not trained on {Some(unknown)}, whose boxes all count as missed"),
             scarce.Length == 0 ? null : new(
@@ -73,13 +85,14 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
     {
         BoxSelection.LogitOf(options.Threshold);
-        (ReadingGroup group, int empty) = (options.Group, 0);
-        IReadOnlyList<ImageEntry> listed = group.Together(() => ImageSet.Open(data));
+        (ReadingGroup group, int most, int empty, int capped) = (options.Group, LimitOf(options), 0, 0);
+        IReadOnlyList<ImageEntry> listed = group.Together(() => List(data, options));
         ImageEntry[] images = ImageShares.ShareOf(listed, ChunkImages, data, group);
+        if (options.Table.SkipBadRows) images = ImageShares.SkipBad(images, needsLabels: false, group, options.Notify);
         if (group.Rank == 0 && DeepRange.Compare(listed, Shape, data, ReadingGroup.Alone) is { } unlike) options.Notify(unlike);
         return new([.. listed.Select(static image => image.File).Distinct()], Columns, Batches())
         {
-            Conclude = group.Size > 1 ? NoteEmpty : null,
+            Conclude = group.Size > 1 ? Conclude : null,
         };
 
         IEnumerable<IReadOnlyList<Column>> Batches()
@@ -87,15 +100,17 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
             foreach (AnnotatedImage[] chunk in Run(images, options, Find))
             {
                 empty += chunk.Count(static image => image.Boxes.Length == 0);
+                capped += chunk.Count(image => image.Boxes.Length == most);
                 yield return ColumnsOf(chunk);
             }
 
-            if (group.Size == 1) NoteEmpty();
+            if (group.Size == 1) Conclude();
         }
 
-        void NoteEmpty()
+        void Conclude()
         {
-            (int none, int all) = (group.Concat(empty).Sum(), group.Concat(images.Length).Sum());
+            (long none, long full, long all) = (group.Total(empty), group.Total(capped), group.Total(images.Length));
+            if (full > 0) options.Notify(NoticeCode.BoxLimit, BoxSelection.DescribeLimit(full, all, most));
             if (none == 0) return;
             options.Notify(NoticeCode.FewResults, $"nothing was found in {none:N0} of {all:N0} image(s), which have no rows");
         }
@@ -103,7 +118,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         AnnotatedImage[] Find(ImageEntry[] entries)
         {
             AnnotatedImage[] chunk = Array.ConvertAll(entries, static entry => new AnnotatedImage(entry, entry.Measure(), []));
-            return [.. chunk.Zip(detect(Pixels(chunk), options.Threshold), static (image, boxes) => image with { Boxes = boxes })];
+            return [.. chunk.Zip(detect(Pixels(chunk), options.Threshold, most), static (image, boxes) => image with { Boxes = boxes })];
         }
     }
 
@@ -124,6 +139,12 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
                 $"{data} has no box of a class that the model knows, such as '{spec.Labels[0]}': name the classes as in the training data");
     }
 
+    // Training takes a dataset's COCO or YAML file too.
+    private static IReadOnlyList<ImageEntry> List(string data, PredictionOptions options) => AnnotatedFolder.IsDatasetFile(data)
+        ? [.. AnnotatedImages.Open(data, options.Table.SkipBadRows, options.Notify).Select(static image => image.Entry)
+            .DistinctBy(static image => image.Path)]
+        : ImageSet.Open(data);
+
     private static Column[] ColumnsOf(AnnotatedImage[] images)
     {
         (AnnotatedImage Image, Box Box)[] rows = [.. from image in images from box in image.Boxes select (image, box)];
@@ -141,6 +162,8 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         Column Numbers(int column, Func<AnnotatedImage, Box, float> valueOf) =>
             Column.FromNumbers(Columns[column].Name, Array.ConvertAll(rows, row => Widen(valueOf(row.Image, row.Box))));
     }
+
+    private int LimitOf(PredictionOptions options) => BoxSelection.LimitOf(options.MaxBoxes ?? MostBoxes);
 
     private Box[][] Merge(Box[][] own, ReadingGroup peers)
     {

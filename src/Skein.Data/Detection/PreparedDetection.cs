@@ -1,3 +1,4 @@
+using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 using static Skein.Data.Detection.AnnotatedImage;
@@ -43,6 +44,13 @@ internal sealed class PreparedDetection
         {
             notices.Add(NoticeCode.ChangedVocabulary,
                 $"the initial model gains {labels.Length - initial.Labels.Count} class(es), such as '{labels[^1]}'");
+        }
+
+        if (labels.Except(boxes.Select(static box => box.Label)).ToArray() is [_, ..] absent)
+        {
+            notices.Add(NoticeCode.ForgottenClasses,
+                $"the training images lack the initial model's class(es) {NameLookup.List(absent)}, so the model will forget them: "
+                + "add images of them from the earlier data");
         }
 
         Spec = new(input, labels, DetectorSpec.FitBaseline(boxes));

@@ -23,6 +23,8 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
 
     internal override bool DividesRows => true;
 
+    internal override bool SkipsBadRows => true;
+
     /// <inheritdoc cref="ImagePreprocessing.Reading"/>
     internal TableReading? Reading { get; init; }
 
@@ -46,33 +48,14 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
             ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, Reading, options.Notify).Images
             : ImageSet.Open(data));
         if (withTarget) listed = ImageSet.Of(listed, RowRole.Test, options.Notify);
-        ImageEntry[] share = ImageShares.ShareOf(listed, chunkImages, data, group), images = group.Together(() => Usable(share));
-        int skipped = group.Concat(share.Length - images.Length).Sum();
-        if (skipped > 0) options.Notify(NoticeCode.BadRows, $"skipped {skipped} bad image(s) of {data}");
+        ImageEntry[] share = ImageShares.ShareOf(listed, chunkImages, data, group), images = options.Table.SkipBadRows
+            ? ImageShares.SkipBad(share, withTarget, group, options.Notify)
+            : group.Together(() => Array.Find(share, one => withTarget && one.Label is null) is { } bare ? throw bare.Unlabeled() : share);
         if (group.Rank == 0 && DeepRange.Compare(listed, shape, data, ReadingGroup.Alone) is { } unlike) options.Notify(unlike);
         TargetReader? labels = withTarget ? new(target) : null;
         return new(
             [.. listed.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],
             images.Chunk(chunkImages).Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels))));
-
-        ImageEntry[] Usable(ImageEntry[] all) => options.Table.SkipBadRows
-            ? [.. all.AsParallel().AsOrdered().Where(image => !LacksLabel(image) && Decodes(image))]
-            : Array.Find(all, LacksLabel) is { } unlabeled ? throw unlabeled.Unlabeled() : all;
-
-        bool LacksLabel(ImageEntry image) => withTarget && image.Label is null;
-    }
-
-    private static bool Decodes(ImageEntry image)
-    {
-        try
-        {
-            image.Decode(new(1, 1, 1), stackalloc byte[1]);
-            return true;
-        }
-        catch (InvalidDataException)
-        {
-            return false;
-        }
     }
 
     private PredictedRows Run(ImageEntry[] images, TargetReader? labels)

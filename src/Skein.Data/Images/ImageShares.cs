@@ -32,6 +32,34 @@ internal static class ImageShares
         return [.. listed.Take((int)(chunks * rank / count * chunk)..(int)(chunks * (rank + 1) / count * chunk))];
     }
 
+    /// <summary>Returns the images of a rank's share that can be decoded, and counts the others of all ranks in a notice.</summary>
+    public static ImageEntry[] SkipBad(ImageEntry[] share, bool needsLabels, ReadingGroup group, Action<Notice> notify)
+    {
+        var isGood = new bool[share.Length];
+        group.Together(() => InParallel(share.Length, at => isGood[at] = !(needsLabels && share[at].Label is null) && Decodes(share[at])));
+        ImageEntry[] good = [.. share.Where((_, at) => isGood[at])];
+        if (group.Total(share.Length - good.Length) is > 0 and var skipped)
+        {
+            string first = group.AllGather(share.Except(good).FirstOrDefault()?.Path ?? "").First(static path => path != "");
+            notify.Invoke(NoticeCode.BadRows, $"skipped {skipped} bad image(s), such as {first}");
+        }
+
+        return good;
+
+        static bool Decodes(ImageEntry image)
+        {
+            try
+            {
+                image.Decode(new(1, 1, 1), stackalloc byte[1]);
+                return true;
+            }
+            catch (InvalidDataException)
+            {
+                return false;
+            }
+        }
+    }
+
     /// <summary>Returns a value for each image, which only its owner computes, from its index.</summary>
     public static T[] Map<T>(IReadOnlyList<ImageEntry> images, ReadingGroup group, Func<int, T> compute)
         where T : unmanaged
@@ -43,20 +71,21 @@ internal static class ImageShares
         return [.. images.Select(image => byOwner[image.Owner][taken[image.Owner]++])];
     }
 
-    /// <summary>Reads two numbers from each image; null for a bad one, which decoding refuses or counts later.</summary>
-    public static (int, int)?[] Read(IReadOnlyList<ImageEntry> images, ReadingGroup group, Func<ImageEntry, (int, int)?> read)
+    /// <summary>Reads a value from each image; null for a bad one, which decoding refuses or counts later.</summary>
+    public static T?[] Read<T>(IReadOnlyList<ImageEntry> images, ReadingGroup group, Func<ImageEntry, T?> read)
+        where T : unmanaged
     {
-        return Array.ConvertAll(Map(images, group, TryRead), static pair => pair is (-1, _) ? ((int, int)?)null : pair);
+        return Array.ConvertAll(Map(images, group, TryRead), static one => one.IsRead ? one.Value : (T?)null);
 
-        (int, int) TryRead(int at)
+        (bool IsRead, T Value) TryRead(int at)
         {
             try
             {
-                return read(images[at]) ?? (-1, -1);
+                return read(images[at]) is { } value ? (true, value) : default;
             }
             catch (InvalidDataException)
             {
-                return (-1, -1);
+                return default;
             }
         }
     }

@@ -1,6 +1,7 @@
 using System.Buffers;
 using System.Runtime.CompilerServices;
 using System.Security.Cryptography;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
@@ -17,6 +18,10 @@ public sealed class LabeledImages
     public IReadOnlyList<int> Classes { get; }
 
     internal IReadOnlyList<ScannedImage> Scanned => images;
+
+    /// <summary>Returns a checksum of the pixels and the labels. It ignores their order, which may depend on the ranks.</summary>
+    internal uint Checksum() => images.Aggregate(
+        0u, static (sum, image) => sum + (uint)ValidationSplit.Mix((ulong)image.Hash + Identifier.Of(image.Entry.Label).Hash));
 
     /// <summary>Writes one image's pixels [height, width, channels], from memory or by decoding its file.</summary>
     /// <exception cref="InvalidDataException">The file has been damaged or removed since it was checked.</exception>

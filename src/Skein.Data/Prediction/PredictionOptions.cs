@@ -31,6 +31,11 @@ public sealed record PredictionOptions
     public int? Top { get; init; }
 
     /// <summary>
+    /// The most boxes that a detector keeps in an image, 1 or more. Other models refuse it. Default null: 300, or an export's own limit.
+    /// </summary>
+    public int? MaxBoxes { get; init; }
+
+    /// <summary>
     /// The interactions from which a recommender must find those that it is evaluated on. Other models refuse it. Default null: a part of
     /// the evaluated data is hidden as in training, and the rest is the history.
     /// </summary>
@@ -42,7 +47,7 @@ public sealed record PredictionOptions
     /// <summary>Whether each host has its own files, when ranks divide the data. Their union is then used. Default false.</summary>
     public bool LocalData { get; init; }
 
-    /// <summary>Settings for reading tables. Only an evaluation can skip bad rows.</summary>
+    /// <summary>Settings for reading tables. Bad rows can be skipped in evaluations, and in predictions for users or images.</summary>
     public TableOptions Table { get; init; } = new();
 
     /// <summary>Called on the caller's thread with the number of rows done so far.</summary>
@@ -66,6 +71,7 @@ public sealed record PredictionOptions
         Top is null ? null : "--top", Explain ? "--explain" : null, CopyColumns.Count == 0 ? null : "--copy",
         Threshold is null ? null : "--threshold", TargetColumn is null ? null : "--target", History is null ? null : "--history",
         Interval is null ? null : "--interval",
+        MaxBoxes is null ? null : "--max-boxes",
     }.OfType<string>();
 
     /// <summary>Opens this rank's share of a table, for one pass. Collective.</summary>

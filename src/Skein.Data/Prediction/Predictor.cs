@@ -30,6 +30,9 @@ public abstract class Predictor : IDisposable
     /// <summary>Whether it takes only its share of the data from <see cref="PredictionOptions.Group"/>.</summary>
     internal virtual bool DividesRows => false;
 
+    /// <summary>Whether its output names its subjects, such as users or images, so that leaving one out shifts nothing.</summary>
+    internal virtual bool SkipsBadRows => false;
+
     /// <summary>
     /// Writes one row for each input row, in input order: <c>prediction</c> and, for classes, <c>probability_LABEL</c>. Other tasks,
     /// such as recommendations, write the rows that their guides describe. The file appears only when it is complete.
@@ -44,8 +47,7 @@ public abstract class Predictor : IDisposable
     {
         options ??= new();
         TableWriter.CheckPath(output);
-        PredictionTable table = PredictTable(data, options).CheckedFor(output);
-        return TableWriter.Write(output, table.Columns, table.Batches);
+        return PredictShare(data, output, options, write => write(output));
     }
 
     /// <summary>Measures a model of any task, and its baseline.</summary>
@@ -107,14 +109,16 @@ public abstract class Predictor : IDisposable
     {
         PredictionTable table = PredictTable(data, ForRanks(options)).CheckedFor(output);
         IEnumerable<IReadOnlyList<Column>> own = DividesRows || options.Group.Rank == 0 ? table.Batches : [];
-        long rows = store(file => TableWriter.Write(file, table.Columns, own));
+        var escaped = new EscapedCells();
+        long rows = store(file => TableWriter.Write(file, table.Columns, own, escaped));
         table.Conclude?.Invoke();
+        escaped.Report(options.Group, options.Notify);
         return rows;
     }
 
     /// <summary>Returns the rows that <see cref="Predict"/> would write.</summary>
-    internal PredictionTable PredictTable(string data, PredictionOptions options) => options.Table.SkipBadRows
-        ? throw new ArgumentException("predictions have one row for each input row, so none can be skipped")
+    internal PredictionTable PredictTable(string data, PredictionOptions options) => options.Table.SkipBadRows && !SkipsBadRows
+        ? throw new ArgumentException("predictions have one row for each input row, so none can be skipped: remove --skip-bad-rows")
         : CreateTable(data, options);
 
     /// <summary>Frees the model, if <paramref name="disposing"/>.</summary>
@@ -240,6 +244,7 @@ public abstract class Predictor : IDisposable
     {
         { Top: not null } or { History: not null } => throw new ArgumentException(
             $"{(options.Top is null ? "--history" : "--top")} needs a model of --task recommend: remove the option"),
+        { MaxBoxes: not null } => throw new ArgumentException("--max-boxes needs a model of --task detection: remove the option"),
         { TargetColumn: { } name } when Csv.NameLookup.Simplify(name) != Csv.NameLookup.Simplify(Target.Name) =>
             throw new ArgumentException($"--target is '{name}', but the model predicts '{Target.Name}': remove the option"),
         _ => Target.DecidingAt(options.Threshold),

@@ -2,6 +2,7 @@ using System.Text.Json;
 using Onnx;
 using Skein.Data.Detection;
 using Skein.Data.Images;
+using Skein.Data.Prediction;
 using Skein.Edge;
 using Skein.Export.Capture;
 using Skein.Export.Graphs;
@@ -9,7 +10,6 @@ using Skein.Export.Verification;
 using Skein.Workloads;
 using Skein.Workloads.Detection;
 using Skein.Workloads.Tasks;
-using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export.Models;
 
@@ -17,6 +17,7 @@ namespace Skein.Export.Models;
 internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
 {
     private const string Boxes = "boxes", Scores = "scores", Classes = "classes", Candidates = "candidates";
+    private const string ThresholdKey = "skein.box_threshold";
     private const int MostImages = 500;
 
     // Below every logit, and its sigmoid is 0.
@@ -40,7 +41,7 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         Value candidates = graph.Inline(network, image.Preprocess(graph))[0];
 
         graph.Scope = "decoding";
-        long width = BoxSelection.Edges + spec.Labels.Count, most = Math.Min(BoxSelection.MostBoxes, Cells * spec.Labels.Count);
+        long width = BoxSelection.Edges + spec.Labels.Count, most = Math.Min(BoxSelection.LimitOf(MaxBoxes), Cells * spec.Labels.Count);
         Value boxes = candidates.Slice(2, 0, BoxSelection.Edges).Op("Clip", candidates.Like(0), candidates.Like(1));
         Value logits = candidates.Slice(2, BoxSelection.Edges, width).Transpose(0, 2, 1);   // [batch, classes, cells]
         Value overlap = graph.Floats(BoxSelection.MostOverlap);
@@ -56,6 +57,7 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         graph.Output(Classes, isFound.Where(label, label.Like(-1)), ModelGraph.BatchAxis, most);
         graph.Output(Candidates, candidates, ModelGraph.BatchAxis, Cells, width);
         metadata["labels"] = JsonSerializer.Serialize(spec.Labels);
+        metadata[ThresholdKey] = JsonSerializer.Serialize(Threshold ?? BoxSelection.Threshold);
         metadata[ModelGraph.ImageResizeKey] = ModelGraph.ImageResize;
         return graph.Build(metadata);
     }
@@ -68,26 +70,28 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         AnnotatedImage[] images = [.. TensorFormat.Spread(all.Length, MostImages).Select(index => all[index])];
         byte[] synthetic = new ImageFormat(description).Synthesize(2).Inputs.Values.Single().As<byte>();
         using DetectionPredictor original = DetectionTask.PredictorOf(model.Module, spec), exported = PredictorOf(export, owned: null);
-        double difference = 0;
+        (double difference, int most, int capped) = (0, BoxSelection.LimitOf(MaxBoxes), 0);
         foreach (byte[] pixels in original.Decode(images).Append(synthetic))
         {
             options.CancellationToken.ThrowIfCancellationRequested();
             (float[] candidates, Box[][] boxes) = Run(export, pixels);
-            Box[][] expected = BoxSelection.Select(candidates, boxes.Length, spec.Labels, Threshold);
+            Box[][] expected = BoxSelection.Select(candidates, boxes.Length, spec.Labels, Threshold, MaxBoxes);
+            if (pixels != synthetic) capped += boxes.Count(found => found.Length == most);
             difference = Math.Max(difference, Math.Max(
                 Difference.Between<float>(DetectionTask.Run(model.Module, spec, pixels), candidates),
                 Difference.Between<float>(Flatten(expected), Flatten(boxes))));
         }
 
+        var scoring = new PredictionOptions { MaxBoxes = MaxBoxes };
         OriginalAndExport<IReadOnlyDictionary<string, double>> metrics = AnnotatedImage.HasObjects(images)
-            ? new(original.Score(images, new() { Threshold = Threshold }).Metrics, exported.Score(images, new()).Metrics)
+            ? new(original.Score(images, scoring with { Threshold = Threshold }).Metrics, exported.Score(images, scoring).Metrics)
             : new(new Dictionary<string, double>(), new Dictionary<string, double>());
         return new(
             difference, images.Length, metrics, TimedRows: 2,
-            () => BoxSelection.Select(DetectionTask.Run(model.Module, spec, synthetic), 2, spec.Labels, Threshold),
+            () => BoxSelection.Select(DetectionTask.Run(model.Module, spec, synthetic), 2, spec.Labels, Threshold, MaxBoxes),
             () => Run(export, synthetic))
         {
-            Notices = notice is null ? [] : [notice],
+            Notices = notice is not null ? [notice] : capped > 0 ? [BoxSelection.DescribeLimit(capped, images.Length, most)] : [],
         };
 
         float[] Flatten(Box[][] boxes)
@@ -101,14 +105,27 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
 
     public override Predictor CreatePredictor(OnnxModel export) => PredictorOf(export, export);
 
-    private DetectionPredictor PredictorOf(OnnxModel export, IDisposable? owned) => new(
-        spec,
-        (pixels, threshold) =>
+    private DetectionPredictor PredictorOf(OnnxModel export, IDisposable? owned)
+    {
+        int places = new EdgeDetector(export).MaxBoxes;
+        // A small grid has fewer candidates than the limit.
+        bool isLimited = places < Cells * spec.Labels.Count;
+        return new(spec, Detect, owned) { MostBoxes = isLimited ? places : int.MaxValue };
+
+        Box[][] Detect(byte[] pixels, float? threshold, int most)
         {
             (float[] candidates, Box[][] boxes) = Run(export, pixels);
-            return threshold is null ? boxes : BoxSelection.Select(candidates, boxes.Length, spec.Labels, threshold);
-        },
-        owned);
+            if (isLimited && most > places && boxes.Any(found => found.Length == places))
+            {
+                threshold ??= export.ReadMetadata(ThresholdKey, static value => (float?)value) ?? throw new ArgumentException(
+                    $"{export.Name} does not record its threshold: for more than {places} boxes, pass --threshold or export it again");
+            }
+
+            return threshold is null
+                ? Array.ConvertAll(boxes, found => found[..Math.Min(most, found.Length)])
+                : BoxSelection.Select(candidates, boxes.Length, spec.Labels, threshold, most);
+        }
+    }
 
     private (AnnotatedImage[] Images, string? Notice) FindImages(TrainedModel model, string? given)
     {

@@ -20,6 +20,9 @@ internal abstract class TaskFormat
     /// <summary>The requested threshold, or null.</summary>
     protected float? Threshold { get; private set; }
 
+    /// <summary>The requested limit of a detector, or null.</summary>
+    protected int? MaxBoxes { get; private set; }
+
     /// <summary>Returns the format of a model; null if an <see cref="InputFormat"/> describes it.</summary>
     public static TaskFormat? Of(ModelDescription description) => description.Task switch
     {
@@ -56,7 +59,7 @@ internal abstract class TaskFormat
 
         using var scope = NewDisposeScope();
         using var noGradients = no_grad();
-        Threshold = options.Threshold;
+        (Threshold, MaxBoxes) = (options.Threshold, options.MaxBoxes);
         byte[] content = OnnxFormat.Serialize(
             Build(model, new() { [OnnxModel.DescriptionKey] = Encoding.UTF8.GetString(model.Description.ToJson()) }));
         content = FileChecksum.Append(content);

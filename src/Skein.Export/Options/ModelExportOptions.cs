@@ -17,6 +17,9 @@ public sealed record ModelExportOptions
     /// </summary>
     public float? Threshold { get; init; }
 
+    /// <summary>The most boxes that a detector returns for an image, 1 or more. Other models refuse it. Default null: 300.</summary>
+    public int? MaxBoxes { get; init; }
+
     /// <summary>The file's number format. A language model gets dynamic int8 for int8, unless it was trained quantization-aware.</summary>
     public Quantization Quantization { get; init; }
 

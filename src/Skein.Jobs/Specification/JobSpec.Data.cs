@@ -125,7 +125,7 @@ public sealed partial record JobSpec
     /// <summary>Random changes to training images: shift, flip or none.</summary>
     [JobOption(
         HelpGroup.Data, "--augment", "KIND",
-        "Random changes to training images: shift, flip (shift and mirror) or none [default: shift; flip for detection]",
+        "Random changes to training images: shift, flip (shift and mirror) or none [default: shift]",
         Choices = ["shift", "flip", "none"], Noun = "augmentation")]
     public string? Augment { get; init; }
 

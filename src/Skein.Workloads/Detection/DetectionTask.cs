@@ -1,4 +1,5 @@
 using System.Numerics;
+using Skein.Data;
 using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
@@ -58,8 +59,8 @@ internal sealed class DetectionTask : LearningTask
     /// <summary>Returns a predictor for a detector, which owns <paramref name="owned"/>.</summary>
     public static DetectionPredictor PredictorOf(nn.Module<Tensor, Tensor> module, DetectorSpec spec, IDisposable? owned = null) => new(
         spec,
-        (pixels, threshold) =>
-            BoxSelection.Select(Run(module, spec, pixels), pixels.Length / spec.Input.Shape.Length, spec.Labels, threshold),
+        (pixels, threshold, most) =>
+            BoxSelection.Select(Run(module, spec, pixels), pixels.Length / spec.Input.Shape.Length, spec.Labels, threshold, most),
         owned);
 
     public override Workload Check(TaskOptions options)
@@ -91,13 +92,13 @@ internal sealed class DetectionTask : LearningTask
             SampleShape = [3, spec.Input.Shape.Height, spec.Input.Shape.Width],
             DescribeModel = _ => Describe(spec, model),
         };
-        return new NetworkData(this, options, network.WithData(Report(images), _ =>
+        var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? (options.HasEarlierRules ? "flip" : "shift"), ignoreCase: true);
+        return new NetworkData(this, options, network.WithData(Report(images).With(Mirroring.Check(augmentation, spec.Labels)), _ =>
         {
-            var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? "flip", ignoreCase: true);
             var validation = new DetectionDataset(images.Validation, spec.Input, loss);
             var training = new DetectionDataset(images.Training, spec.Input, loss, augmentation)
             {
-                Checksum = ChecksumOf(images.Training),
+                Checksum = ChecksumOf(images.Training, withLabels: !options.HasEarlierRules),
                 PreprocessingDigest = Describe(spec with { Baseline = [] }, model).DigestPreprocessing(),
             };
             return new(training, images.Test.Length == 0 ? validation : new(images.Test, spec.Input, loss))
@@ -137,9 +138,10 @@ internal sealed class DetectionTask : LearningTask
         return context.Purpose == ScorePurpose.Initial ? new(score.Rows, score.Metrics) : score;
     }
 
-    private static uint ChecksumOf(AnnotatedImage[] images) => images
+    private static uint ChecksumOf(AnnotatedImage[] images, bool withLabels) => images
         .SelectMany(static image => image.Boxes.Select(static box => (long)BitConverter.SingleToInt32Bits(box.Left + box.Top + box.Area))
             .Append(image.Scanned!.Hash))
+        .Concat(from image in images where withLabels from box in image.Boxes select (long)Identifier.Of(box.Label).Hash)
         .Aggregate(0u, static (sum, value) => BitOperations.Crc32C(sum, (ulong)value));
 
     private static DataReport Report(PreparedDetection images)

@@ -101,11 +101,11 @@ public static class ImageWorkload
             SampleShape = [shape.Channels, shape.Height, shape.Width],
             DescribeModel = model => Describe(preprocessing, target, start?.Architecture ?? model),
         };
-        return workload.WithData(DataReport.Of(images), _ =>
+        return workload.WithData(DataReport.Of(images).With(Mirroring.Check(augmentation, target.Labels)), _ =>
         {
             var validation = new ImageDataset(images, images.Validation, ImageAugmentation.None);
             ImageDataset test = images.Test is null ? validation : new(images, images.Test, ImageAugmentation.None);
-            return new(new ImageDataset(images, images.Training, augmentation), test)
+            return new(new ImageDataset(images, images.Training, augmentation) { Checksum = images.Training.Checksum() }, test)
             {
                 Validation = new(validation) { Patience = 3 + (epochs / 3), KeepBest = true },
                 HasValidationFiles = images.HasValidationFiles,

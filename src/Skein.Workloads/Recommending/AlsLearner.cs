@@ -1,53 +1,59 @@
 using System.Runtime.InteropServices;
-using Skein.Data;
 using Skein.Data.Prediction;
-using Skein.Training;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Recommending;
 
 /// <summary>
-/// Implicit alternating least squares. Each rank holds the interactions and the vectors of its own users, and the vectors of all items. A
-/// step solves the rank's users, and then the items with an <see cref="ItemSolver"/>. Every sum has a fixed order, so the model has the
-/// same bits on any number of ranks. The items' vectors are the whole state.
+/// Implicit alternating least squares. Each rank holds the interactions and the vectors of its own users, and the vectors of all items.
+/// The items' vectors and the <see cref="AlsSetting"/> are the whole state.
 /// </summary>
 internal sealed class AlsLearner : ILearner
 {
-    public const int DefaultFactors = 64, DefaultIterations = 10;
-    public const double DefaultRegularization = 0.5;
-
-    private const double ConfidenceTimesDensity = 0.1, LeastConfidence = 1, MostConfidence = 40;
-    private const int RowsPerChunk = 64, FinalSteps = 3;
+    private const int DefaultIterations = 10, FinalSteps = 3;
+    private const double UsualRegularization = 0.5;
 
     private readonly LearnerContext context;
     private readonly RecommendData data;
     private readonly InteractionLog log;
-    private readonly RecommenderOptions options;
-    private readonly FoldInRanker? initial;
-    private readonly float[] users;
-    private readonly ReadingGroup ranks;
+    private readonly AlsSetting setting;
+    private readonly AlsConstants constants;
+    private readonly InitialItems? initial;
     private readonly InteractionShard shard;
-    private readonly ParallelOptions threads = new() { MaxDegreeOfParallelism = TorchSharp.torch.get_num_threads() };
-    private readonly int width;
-    private ItemSolver solver;
+    private readonly PredictionOptions running;
+    private Alternation alternation;
     private float[] items, spare;
     private int steps;
 
     /// <exception cref="InvalidDataException">The data has nothing to learn from or to score.</exception>
-    public AlsLearner(LearnerContext context, RecommenderOptions outline)
+    public AlsLearner(LearnerContext context)
     {
         (this.context, data) = (context, (RecommendData)context.Data);
-        (log, width, ranks) = (data.Log, outline.Constants.Factors, SharedReading.Of(context.Group));
-        shard = log.Shard.ShareOf(ranks);
-        solver = SolverOf(shard.Training);
-        foreach (bool isTest in Splits) new RankingScore(log, shard, isTest).Choose(ranks);
-        options = Complete(outline);
-        initial = context.Options.Initial is { } model ? RecommenderModel.RankerOf(model) : null;
-        users = new float[shard.Users.Length * width];
-        (items, steps) = context.Saved is { } saved
-            ? (MemoryMarshal.Cast<byte, float>(saved.AsSpan(sizeof(int))).ToArray(), BitConverter.ToInt32(saved))
-            : (FirstVectors(), 0);
-        spare = new float[items.Length];
+        log = data.Log;
+        running = new() { Workers = Math.Min(TorchSharp.torch.get_num_threads(), 256), Group = SharedReading.Of(context.Group) };
+        shard = log.Shard.ShareOf(running.Group);
+        alternation = new(context.Group, shard.Users, shard.Training, log.Catalog, data.Factors);
+        foreach (bool isTest in Splits) new RankingScore(log, shard, isTest).Choose(running.Group);
+        if (alternation.Pairs == 0)
+        {
+            throw new InvalidDataException($"{log.Data.Table.Name} has no training row of positive weight: check --target");
+        }
+
+        initial = context.Options.Initial is { } model ? new(model, log.Catalog) : null;
+        (items, spare) = (new float[log.Catalog.Length * data.Factors], new float[log.Catalog.Length * data.Factors]);
+        Span<byte> vectors = MemoryMarshal.AsBytes(items.AsSpan());
+        setting = Choose(context.Saved is null ? [] : context.Saved.AsSpan(sizeof(int) + vectors.Length));
+        constants = alternation.ConstantsOf(setting, log.TypicalWeight);
+        if (context.Saved is { } saved)
+        {
+            steps = BitConverter.ToInt32(saved);
+            saved.AsSpan(sizeof(int), vectors.Length).CopyTo(vectors);
+        }
+        else
+        {
+            initial?.Restore(items, static _ => 1);
+            alternation.Randomize(items, constants, context.Options.Seed);
+        }
     }
 
     public bool IsFinished => steps >= PlannedSteps;
@@ -56,118 +62,84 @@ internal sealed class AlsLearner : ILearner
 
     private bool[] Splits => log.Test is null ? [false] : context.Options.ValidationMetrics ? [true, false] : [true];
 
+    // Under earlier rules, only the items without any user keep their vectors.
+    private InitialItems? Kept => context.Options.HasEarlierRules ? null : initial;
+
+    private long Users => Math.Max(alternation.ActiveUsers, Kept?.Users ?? 0);
+
     /// <summary>Returns the objective as a share of that of vectors of zeros.</summary>
     public double Step()
     {
-        double loss = Alternate(shard.Training);
+        double loss = Alternate();
         steps++;
         return loss;
     }
 
     public void Finish()
     {
-        Dictionary<ScorePurpose, TaskScore> scores =
-            Score(log.LearnsHeldOut ? "after it was scored, the model was trained on the held-out interactions too" : null);
+        Dictionary<ScorePurpose, TaskScore> scores = Score();
         if (shard.Unsplit is { } all)
         {
-            // Frees the old solver's cells before the new ones are allocated.
-            solver = null!;
-            solver = SolverOf(all);
-            Randomize(items);
-            for (int left = Math.Min(steps, FinalSteps); left > 0; left--) Alternate(all);
+            // Frees the old cells and user vectors before the new ones are allocated.
+            alternation = null!;
+            GC.Collect();
+            alternation = new(context.Group, shard.Users, all, log.Catalog, data.Factors);
+            alternation.Randomize(items, constants, context.Options.Seed);
+            for (int left = Math.Min(steps, FinalSteps); left > 0; left--) Alternate();
         }
 
         ((RecommenderModel)context.Model).Set(items, PopularShares());
-        (data.Chosen, data.Scores) = (options, scores);
+        (data.Chosen, data.Scores) = (new(constants, setting.Regularization) { Users = Users }, scores);
     }
 
-    public byte[] Save() => [.. BitConverter.GetBytes(steps), .. MemoryMarshal.AsBytes(items.AsSpan())];
+    public byte[] Save() =>
+        [.. BitConverter.GetBytes(steps), .. MemoryMarshal.AsBytes(items.AsSpan()), .. MemoryMarshal.AsBytes<AlsSetting>([setting])];
 
     public void Dispose() { }
 
-    private ItemSolver SolverOf(SparseRows byUser) => new(context.Group, shard.Users, byUser, (log.Catalog.Length, width), threads);
-
-    private double Alternate(SparseRows byUser)
+    // A checkpoint of release e6fa931b has no setting.
+    private AlsSetting Choose(ReadOnlySpan<byte> saved)
     {
-        double unfitted = ranks.Concat(SolveUsers(byUser)).Sum();
-        // An item of the initial model that nobody has touched since keeps its vector, instead of being forgotten.
+        TaskOptions given = context.Options;
+        AlsSetting start = !saved.IsEmpty ? MemoryMarshal.Read<AlsSetting>(saved)
+            : given.Initial is { } model && RecommenderOptions.Of(model.Description) is var before
+                ? new(before.Constants.Confidence, before.Regularization)
+                : new(alternation.UsualConfidence, UsualRegularization);
+        start = new(given.Confidence ?? start.Confidence, given.Regularization ?? start.Regularization);
+        return context.Saved is null ? new AlsSearch(context, log, shard, running).Improve(start, data.Factors) : start;
+    }
+
+    private double Alternate()
+    {
+        // If a collective fails, the state must still be that before the step.
         items.CopyTo(spare, 0);
-        double loss = 1 - (solver.Solve(users, options.Constants, spare) / unfitted);
+        double loss = alternation.Step(spare, constants);
         if (!double.IsFinite(loss)) throw new InvalidOperationException("training diverged: raise --regularization, or lower --confidence");
+        if (Kept is { } kept) kept.Restore(spare, item => kept.MissingShare(item, alternation.Popularity[item]));
         (items, spare) = (spare, items);
         return loss;
     }
 
-    private float[] PopularShares() => Array.ConvertAll(solver.Popularity, count => (float)count / solver.ActiveUsers);
+    private float[] PopularShares() =>
+        [.. alternation.Popularity.Select((count, item) => (float)Math.Max(count, Kept?.Popularity[item] ?? 0) / Users)];
 
-    private Dictionary<ScorePurpose, TaskScore> Score(string? note)
+    private Dictionary<ScorePurpose, TaskScore> Score()
     {
-        var ranker = new FoldInRanker(log.Catalog, new(items, options.Constants), PopularShares());
-        var running = new PredictionOptions { Workers = Math.Min(threads.MaxDegreeOfParallelism, 256), Group = ranks };
+        var ranker = new FoldInRanker(log.Catalog, new(items, constants), PopularShares());
+        string?[] notes =
+        [
+            log.LearnsHeldOut ? "after it was scored, the model was trained on the held-out interactions too" : null,
+            Kept?.Describe(alternation.Popularity),
+        ];
         Dictionary<ScorePurpose, TaskScore> scores = [];
         foreach (bool isTest in Splits)
         {
-            var split = new RankingScore(log, shard, isTest) { Note = note };
+            var split = new RankingScore(log, shard, isTest) { Notes = notes };
             bool isMain = isTest == Splits[0];
             scores[isMain ? ScorePurpose.Test : ScorePurpose.Validation] = split.Of(ranker, running);
-            if (isMain && initial is not null) scores[ScorePurpose.Initial] = split.Of(initial, running);
+            if (isMain && initial is not null) scores[ScorePurpose.Initial] = split.Of(initial.Ranker, running);
         }
 
         return scores;
-    }
-
-    private RecommenderOptions Complete(RecommenderOptions outline)
-    {
-        double pairs = solver.Popularity.Sum(), usedItems = solver.Popularity.Count(static count => count > 0);
-        if (pairs == 0) throw new InvalidDataException($"{log.Data.Table.Name} has no training row of positive weight: check --target");
-        // The sparser the data, the more an interaction must count against all the pairs without one.
-        double confidence = outline.Constants.Confidence > 0
-            ? outline.Constants.Confidence
-            : Math.Clamp(ConfidenceTimesDensity * solver.ActiveUsers * usedItems / pairs, LeastConfidence, MostConfidence);
-        // The penalty removes the singular values below it. This is the largest one of random interactions of the same density.
-        double noise = (1 + confidence) * (Math.Sqrt(pairs / solver.ActiveUsers) + Math.Sqrt(pairs / usedItems));
-        return outline with { Constants = outline.Constants with { Confidence = confidence, Penalty = outline.Regularization * noise } };
-    }
-
-    private float[] FirstVectors()
-    {
-        var vectors = new float[log.Catalog.Length * width];
-        int[] known = initial?.Locate(log.Catalog) ?? [];
-        for (int item = 0; item < known.Length; item++)
-        {
-            if (known[item] >= 0) initial!.Factors[known[item]].CopyTo(vectors.AsSpan(item * width));
-        }
-
-        Randomize(vectors);
-        return vectors;
-    }
-
-    /// <summary>Initializes the vectors that are still zero, of the items that have interactions.</summary>
-    private void Randomize(float[] vectors)
-    {
-        // Uniform values of this range make YᵀY about as large as the penalty.
-        double range = Math.Sqrt(12 * options.Constants.Penalty / solver.Popularity.Count(static count => count > 0));
-        for (int item = 0; item < log.Catalog.Length; item++)
-        {
-            Span<float> vector = vectors.AsSpan(item * width, width);
-            if (solver.Popularity[item] == 0 || vector.ContainsAnyExcept(0f)) continue;
-            var random = new SplitMix64(context.Options.Seed, (long)Identifier.Of(log.Catalog[item]).Hash);
-            foreach (ref float value in vector) value = (float)((random.NextDouble() - 0.5) * range);
-        }
-    }
-
-    /// <summary>Solves this rank's users, and returns their loss with vectors of zeros.</summary>
-    private double SolveUsers(SparseRows rows)
-    {
-        var factors = new FixedFactors(items, options.Constants);
-        var losses = new double[(rows.Count + RowsPerChunk - 1) / RowsPerChunk];
-        Parallel.For(0, losses.Length, threads, chunk =>
-        {
-            for (int row = chunk * RowsPerChunk; row < Math.Min(rows.Count, (chunk + 1) * RowsPerChunk); row++)
-            {
-                losses[chunk] += factors.Solve(rows[row], users.AsSpan(row * width, width));
-            }
-        });
-        return losses.Sum();
     }
 }

@@ -17,6 +17,7 @@ internal sealed class InteractionExchange(ReadingGroup group, bool namesUsers)
     private readonly IdentifierIndex users = new(), items = new();
     private readonly Queue<(Row[] Rows, double[]? Times, bool IsTest)> rounds = [];
     private readonly List<NamedUser> named = [];
+    private readonly NumberSpellings spellings = new();
     private long held;
 
     /// <summary>Returns a table's statistics, and its items, of which those of an earlier table may be missing. Collective.</summary>
@@ -62,13 +63,18 @@ internal sealed class InteractionExchange(ReadingGroup group, bool namesUsers)
                 // An item that first arrived from another rank has been named elsewhere.
                 int known = items.Count;
                 if (items.Add(row.Item) == known) itemNames.Add(itemCells.TextOf(row.Position).ToString());
-                if (namesUsers) userNames.Add(userCells.TextOf(row.Position).ToString());
+                ReadOnlySpan<char> user = userCells.TextOf(row.Position);
+                spellings.Add(row.User, user);
+                if (namesUsers) userNames.Add(user.ToString());
             }
         }
     }
 
     /// <summary>Returns whether any rank has a user or an item of this name. Collective.</summary>
     public bool Has(string name) => group.Concat(Math.Max(users.Find(Identifier.Of(name)), items.Find(Identifier.Of(name)))).Max() >= 0;
+
+    /// <summary>Returns two users whose names spell the same number, or null. Collective.</summary>
+    public (string, string)? FindRespelledUser() => spellings.FindAmong(users, group);
 
     /// <summary>Moves the rows into a shard, with the log's split and numbering of the items.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]

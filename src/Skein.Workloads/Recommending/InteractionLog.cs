@@ -14,6 +14,7 @@ internal sealed class InteractionLog
 
     private readonly Notice[] findings;
     private readonly string? missingWord;
+    private readonly (string, string)? respelledUser;
     private readonly HoldOut? holdOut;
     private readonly double cutoff = double.PositiveInfinity;
 
@@ -38,6 +39,7 @@ internal sealed class InteractionLog
         (Rows, TestRows, Skipped, Checksum) = (own.Rows, separate.Rows, own.Skipped + separate.Skipped, own.Checksum);
         findings = [.. data.Table.GatherFindings(), .. test?.Table.GatherFindings() ?? []];
         missingWord = Array.Find(MissingWords, exchange.Has);
+        respelledUser = exchange.FindRespelledUser();
         Latest = data.Columns.Time is null ? null : own.Latest;
         if (holdOut is not null)
         {
@@ -105,7 +107,8 @@ internal sealed class InteractionLog
     public bool IsHeldOut(ulong pair, double time) => holdOut is not null && KeyOf(pair, time) >= cutoff;
 
     /// <summary>Returns the notes that tell the user what reading has decided or left out.</summary>
-    public IEnumerable<Notice> Notices()
+    /// <param name="known">The items of the model that will be applied to the data.</param>
+    public IEnumerable<Notice> Notices(IEnumerable<string> known)
     {
         foreach (Notice notice in findings) yield return notice;
         if (IsShareReduced)
@@ -125,6 +128,9 @@ internal sealed class InteractionLog
             yield return new(
                 NoticeCode.AmbiguousValues, $"'{word}' is read as an identifier; if it stands for a missing value, pass --missing {word}");
         }
+
+        if (respelledUser is { } users) yield return NumberSpellings.Warn(Data.Columns.User, users);
+        if (NumberSpellings.Find(Items, known) is { } items) yield return NumberSpellings.Warn(Data.Columns.Item, items);
     }
 
     // The rows with the largest keys are held out.

@@ -23,8 +23,8 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
     /// <summary>A faster ranker of the same catalog for the baseline; null for the one that is measured.</summary>
     public Ranker? Popular { get; init; }
 
-    /// <summary>A note to add to the score, or null.</summary>
-    public string? Note { get; init; }
+    /// <summary>Notes to add to the score, of which any may be null.</summary>
+    public string?[] Notes { get; init; } = [];
 
     /// <summary>Warnings to add to the score.</summary>
     public Notice[] Warnings { get; init; } = [];
@@ -33,7 +33,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
 
     /// <summary>Returns this rank's users that are scored, and the number of users with hidden pairs. All ranks call it.</summary>
     /// <exception cref="InvalidDataException">No user has any.</exception>
-    public (int[] Users, long Candidates) Choose(ReadingGroup group)
+    public (int[] Users, long Candidates) Choose(ReadingGroup group, int most = MostUsers)
     {
         int[] own = [.. Enumerable.Range(0, Hidden.Count).Where(user => !Hidden[user].IsEmpty)];
         long all = group.Total(own.Length);
@@ -44,7 +44,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
                 : $"no held-out interaction of {log.Data.Table.Name} is new to its user and has a positive weight: add interactions");
         }
 
-        double share = (double)MostUsers / all;
+        double share = (double)Math.Min(most, MostUsers) / all;
         return ([.. own.Where(user => (shard.Users[user].Hash >> 32) < share * (1L << 32))], all);
     }
 
@@ -59,9 +59,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         (int[] users, long candidates) = Choose(options.Group);
         int[] located = ranker.Locate(log.Items);
         var sums = new double[Blocks * Sums.Length];
-        IEnumerable<Func<(int, (int Block, Sums Values)[])>> chunks = users.Chunk(UsersPerChunk).Select(
-            chunk => (Func<(int, (int, Sums)[])>)(() => (chunk.Length, Array.ConvertAll(chunk, user => Measure(ranker, user, located)))));
-        foreach ((int block, Sums values) in Predictor.InOrder(chunks, options).SelectMany(static chunk => chunk))
+        foreach ((int block, Sums values) in Map(users, options, user => Measure(ranker, user, located)))
         {
             values.AddTo(sums.AsSpan(block * Sums.Length));
         }
@@ -74,7 +72,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         [
             total.Users < candidates ? $"{total.Users:N0} of {candidates:N0} users were scored, chosen at random" : null,
             total.Strangers > 0 ? $"{total.Strangers:N0} of {total.Users:N0} users have no known history, and get the popular items" : null,
-            Note,
+            .. Notes,
         ];
         return new((long)total.Pairs, total.Metrics())
         {
@@ -90,25 +88,35 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         };
     }
 
+    /// <summary>Sums the NDCG of chosen users in fixed point, so that its order cannot decide a comparison. Collective.</summary>
+    public long TotalGain(Ranker ranker, int[] users, PredictionOptions options)
+    {
+        int[] located = ranker.Locate(log.Items);
+        return options.Group.Total(
+            Map(users, options, user => (long)(int.MaxValue * Judge(ranker, HistoryOf(user, located), user, located).Gain)).Sum());
+    }
+
+    private static IEnumerable<T> Map<T>(int[] users, PredictionOptions options, Converter<int, T> measure) => Predictor.InOrder(
+        users.Chunk(UsersPerChunk).Select(some => (Func<(int, T[])>)(() => (some.Length, Array.ConvertAll(some, measure)))), options)
+        .SelectMany(static chunk => chunk);
+
     private (int Block, Sums Values) Measure(Ranker ranker, int user, int[] located)
     {
         Cell[] history = HistoryOf(user, located);
-        HashSet<int> wanted = [.. Ranker.Translate(Hidden[user], located).Select(static cell => cell.Index)];
-        int pairs = Hidden[user].Length;
-        (double gain, double found) = Judge(ranker, history);
+        (double gain, double found) = Judge(ranker, history, user, located);
         // Without weights, a history only excludes its items.
         (double popularGain, double popularFound) =
-            Judge(Popular ?? ranker, Array.ConvertAll(history, static cell => cell with { Weight = 0 }));
+            Judge(Popular ?? ranker, Array.ConvertAll(history, static cell => cell with { Weight = 0 }), user, located);
         int block = (int)(shard.Users[user].Hash % Blocks);
-        return (block, new(1, pairs, Ranker.SaysNothing(history) ? 1 : 0, gain, found, popularGain, popularFound));
+        return (block, new(1, Hidden[user].Length, Ranker.SaysNothing(history) ? 1 : 0, gain, found, popularGain, popularFound));
+    }
 
-        (double Gain, double Found) Judge(Ranker judged, Cell[] given)
-        {
-            double[] hits = [.. judged.Rank(given, Top).Zip(Discounts).Where(one => wanted.Contains(one.First.Index)).Select(Second)];
-            return (hits.Sum() / Discounts.Take(pairs).Sum(), (double)hits.Length / pairs);
-        }
-
-        static double Second((RankedItem, double Discount) place) => place.Discount;
+    private (double Gain, double Found) Judge(Ranker ranker, Cell[] history, int user, int[] located)
+    {
+        HashSet<int> wanted = [.. Ranker.Translate(Hidden[user], located).Select(static cell => cell.Index)];
+        double[] hits = [.. from one in ranker.Rank(history, Top).Zip(Discounts) where wanted.Contains(one.First.Index) select one.Second];
+        int pairs = Hidden[user].Length;
+        return (hits.Sum() / Discounts.Take(pairs).Sum(), (double)hits.Length / pairs);
     }
 
     /// <summary>Totals over users. A gain is an NDCG, and what is found is a recall.</summary>

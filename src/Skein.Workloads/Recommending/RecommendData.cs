@@ -12,6 +12,8 @@ internal sealed class RecommendData(
 {
     public InteractionLog Log => log;
 
+    public int Factors => factors;
+
     /// <summary>The constants that the learner has chosen.</summary>
     public RecommenderOptions? Chosen { get; set; }
 

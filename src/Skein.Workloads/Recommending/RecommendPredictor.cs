@@ -19,6 +19,8 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
 
     internal override bool DividesRows => true;
 
+    internal override bool SkipsBadRows => true;
+
     /// <summary>Reads the interactions to find, and the histories: another table, or the rest of the same one.</summary>
     public InteractionLog OpenSplit(string data, PredictionOptions options)
     {
@@ -65,9 +67,9 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         return new RankingScore(log, log.Shard, isTest: log.Test is not null) { Warnings = warnings }.Of(ranker, options);
     }
 
-    private static InteractionLog Noted(InteractionLog log, PredictionOptions options)
+    private InteractionLog Noted(InteractionLog log, PredictionOptions options)
     {
-        foreach (Notice notice in log.Notices()) options.Notify(notice);
+        foreach (Notice notice in log.Notices(ranker.Catalog)) options.Notify(notice);
         return log;
     }
 

@@ -64,7 +64,7 @@ internal sealed class RecommendTask : LearningTask
     public override TaskData Prepare(TaskOptions options)
     {
         (InteractionLog log, IReadOnlyList<Notice> notices) = Open(options);
-        int width = OutlineOf(options, log).Constants.Factors;
+        int width = options.Factors ?? AlsSearch.FactorsOf(options, log);
         if (log.Rows == 0) throw new InvalidDataException($"{log.Data.Table.Name} has no interactions");
         string[] copied = [log.Data.Columns.User, log.Data.Columns.Item];
         if (copied.Intersect([RecommendPredictor.RankColumn, RecommendPredictor.ScoreColumn]).FirstOrDefault() is { } taken)
@@ -87,7 +87,7 @@ internal sealed class RecommendTask : LearningTask
             LearnedUntil = learnedBefore > log.Latest ? learnedBefore : log.Latest,
         };
         var description = new ModelDescription { Architecture = new(Name, Model), Task = Name, Preprocessing = ToJson(input) };
-        var report = new DataReport(Describe(log), [.. notices, .. log.Notices(), .. CheckSplit(options, log)]);
+        var report = new DataReport(Describe(log), [.. notices, .. log.Notices(known: []), .. CheckSplit(options, log)]);
         string digest = $"{log.Checksum:x16} {log.Catalog.Length} {width} {input.HoldOut} {log.Data.Columns.Time} {log.Test is null}";
         return new RecommendData(this, options, log, description, width, digest) { Report = report };
     }
@@ -106,8 +106,7 @@ internal sealed class RecommendTask : LearningTask
         return options;
     }
 
-    public override ILearner Fit(LearnerContext context) =>
-        new AlsLearner(context, OutlineOf(context.Options, ((RecommendData)context.Data).Log));
+    public override ILearner Fit(LearnerContext context) => new AlsLearner(context);
 
     public override ModelDescription Calibrate(ScoreContext context) =>
         context.Description with { Architecture = new(Name, Model, ToJson(((RecommendData)context.Data).Chosen)) };
@@ -130,16 +129,6 @@ internal sealed class RecommendTask : LearningTask
     }
 
     private static HoldOut HoldOutOf(TaskOptions options) => new(options.ValidationSplit ?? HoldOut.DefaultShare, options.Seed);
-
-    // The learner fills in the zeros, which depend on the number of distinct pairs.
-    private static RecommenderOptions OutlineOf(TaskOptions options, InteractionLog log)
-    {
-        RecommenderOptions? kept = options.Initial is { } initial ? RecommenderOptions.Of(initial.Description) : null;
-        var constants = new AlsConstants(
-            options.Factors ?? AlsLearner.DefaultFactors,
-            options.Confidence ?? kept?.Constants.Confidence ?? 0, Penalty: 0, log.TypicalWeight);
-        return new(constants, options.Regularization ?? kept?.Regularization ?? AlsLearner.DefaultRegularization);
-    }
 
     private static JsonObject ToJson<T>(T value) => JsonSerializer.SerializeToNode(value, ModelDescription.Json)!.AsObject();
 

@@ -47,6 +47,9 @@ internal sealed record RecommenderInput(InteractionColumns Columns, HoldOut Hold
 /// <param name="Regularization">The <c>--regularization</c> that gave the penalty.</param>
 internal sealed record RecommenderOptions(AlsConstants Constants, double Regularization)
 {
+    /// <summary>The number of users of whom the popularity is a share; null in a model of release e6fa931b.</summary>
+    public long? Users { get; init; }
+
     /// <exception cref="InvalidDataException">The description is damaged.</exception>
     public static RecommenderOptions Of(ModelDescription description) => RecommenderModel.Parse<RecommenderOptions>(
         description.Architecture.Options,
@@ -54,6 +57,7 @@ internal sealed record RecommenderOptions(AlsConstants Constants, double Regular
         {
             Constants: { Factors: > 0 and <= AlsConstants.MostFactors, Confidence: > 0, Penalty: > 0, TypicalWeight: > 0 },
             Regularization: > 0,
+            Users: null or > 0,
         });
 }
 

@@ -58,6 +58,31 @@ public sealed class DetectionTests : IDisposable
 
         JsonElement evaluated = await NewTaskTests.JsonAsync("evaluate", onnx, Path.Combine(folder, "squares"));
         Assert.InRange(evaluated.GetProperty("metrics").GetProperty("map_50").GetDouble(), 0.9, 1);
+
+        // A higher limit than the file's own keeps the file's threshold.
+        await NewTaskTests.JsonAsync("export", run, "--output", $"{run}-2.onnx", "--threshold", "0.00001", "--max-boxes", "2");
+        Assert.Equal((2, 1, 4), (await CountAsync(), await CountAsync("--max-boxes", "1"), await CountAsync("--max-boxes", "4")));
+
+        async Task<int> CountAsync(params string[] limit) =>
+            (await NewTaskTests.JsonAsync(["predict", $"{run}-2.onnx", photo, "--output", $"{photo}.csv", .. limit]))
+            .GetProperty("rows").GetInt32();
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Mirroring_is_on_request_and_warns_of_classes_with_a_direction()
+    {
+        string data = WriteSquares(folder, 24);
+        File.WriteAllLines(Path.Combine(data, "classes.txt"), ["turnLeft", "bright"]);
+        string[] train = ["train", data, "--task", "detection", "--max-steps", "1", "--run-dir", Path.Combine(folder, "run")];
+
+        JsonElement usual = await NewTaskTests.JsonAsync(train), shifted = await NewTaskTests.JsonAsync([.. train, "--augment", "shift"]);
+        JsonElement flipped = await NewTaskTests.JsonAsync([.. train, "--augment", "flip"]);
+
+        Assert.Equal($"{shifted.GetProperty("parameter_checksum")}", $"{usual.GetProperty("parameter_checksum")}");
+        JsonElement warning = Assert.Single(
+            flipped.GetProperty("notices").EnumerateArray(), static one => one.GetProperty("code").ValueEquals("mirrored-classes"));
+        Assert.Contains("'turnLeft' seem", warning.GetProperty("text").GetString(), StringComparison.Ordinal);
     }
 
     [Fact]

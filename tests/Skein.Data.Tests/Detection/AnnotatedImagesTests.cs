@@ -139,7 +139,6 @@ public sealed class AnnotatedImagesTests : IDisposable
         Assert.Contains(notices, notice => notice.StartsWith($"skipped {counted}", StringComparison.Ordinal));
     }
 
-    // The cat is the only white part of the stored image, so the decoder says where it is in the upright one.
     [Theory]
     [InlineData(5)]
     [InlineData(6)]
@@ -147,20 +146,62 @@ public sealed class AnnotatedImagesTests : IDisposable
     [InlineData(8)]
     public void Boxes_that_were_drawn_on_the_stored_pixels_follow_the_orientation(byte orientation)
     {
-        byte[] stored = TestImages.Encode(
-            20, 40, static (y, x) => TestImages.Gray(x is >= 2 and < 30 && y is >= 5 and < 10 ? 255 : 0), jpeg: true);
-        TestImages.Save(Path.Combine(root, "a.jpg"),
-        [
-            .. stored[..2], 0xFF, 0xE1, 0, 34, .. "Exif\0\0MM\0*\0\0\0\b"u8, 0, 1, 0x01, 0x12, 0, 3, 0, 0, 0, 1, 0, orientation, 0, 0,
-            0, 0, 0, 0, .. stored[2..],
-        ]);
-        var pixels = new byte[800];
-        ImageDecoder.Decode(File.ReadAllBytes(Path.Combine(root, "a.jpg")), new(40, 20, 1), pixels);
-        int first = Array.FindIndex(pixels, static gray => gray > 128), last = Array.FindLastIndex(pixels, static gray => gray > 128);
-        (int left, int top, int right, int bottom) = (first % 20, first / 20, (last % 20) + 1, (last / 20) + 1);
+        (int left, int top, int right, int bottom) = WritePhoto("a.jpg", orientation);
 
         Assert.Equal($"cat {left} {top} {right} {bottom}", Describe(Open(Write($"a.xml={Voc(40, 20, 2, 5, 30, 10)}"))[0]));
         Assert.Equal($"cat {left} {top} {right} {bottom}", Describe(Open(Write($"a.xml={Voc(20, 40, left, top, right, bottom)}"))[0]));
+    }
+
+    [Theory]
+    [InlineData(2)]
+    [InlineData(3)]
+    [InlineData(4)]
+    public void An_orientation_that_keeps_the_size_follows_the_other_images(byte orientation)
+    {
+        (int left, int top, int right, int bottom) = WritePhoto("a.jpg", orientation);
+        Assert.Equal("cat 2 5 30 10", Describe(Open(Write($"a.xml={Voc(40, 20, 2, 5, 30, 10)}"))[0]));
+
+        WritePhoto("b.jpg", 6);
+        Assert.Equal($"cat {left} {top} {right} {bottom}", Describe(Open(Write("b.xml"))[0]));
+    }
+
+    [Theory]
+    [InlineData("Label Studio", 10, "cat 2 5 8 10", false)]
+    [InlineData("", 35, "cat 2 5 8 10", false)]
+    [InlineData("", 10, "cat 10 2 15 8", true)]
+    public void The_tool_or_another_box_overrules_the_stored_size(string tool, int otherBottom, string expected, bool warns)
+    {
+        WritePhoto("a.jpg", 6);
+        WritePhoto("b.jpg", 8);
+        File.WriteAllText(Path.Combine(root, "result.json"), $$"""
+            {"info": {"contributor": "{{tool}}"}, "categories": [{"id": 0, "name": "cat"}],
+             "images": [{"id": 0, "file_name": "a.jpg", "width": 40, "height": 20},
+                        {"id": 1, "file_name": "b.jpg", "width": 40, "height": 20}],
+             "annotations": [{"image_id": 0, "category_id": 0, "bbox": [2, 5, 6, 5]},
+                             {"image_id": 1, "category_id": 0, "bbox": [0, 0, 5, {{otherBottom}}]}]}
+            """);
+        List<Notice> raised = [];
+
+        Assert.Equal(expected, Describe(AnnotatedImages.Open(root, skipBad: false, raised.Add)[0]));
+        Assert.Equal(warns, Assert.Single(raised).Level == NoticeLevel.Warning);
+    }
+
+    [Theory]
+    [InlineData("1, 0.5, 0.375, 0.5, 0.25")]
+    [InlineData("1,0.5,0.375,0.5,0.25,")]
+    [InlineData("1;0.5; 0.375;0.5;0.25")]
+    [InlineData("1 0,5 0,375 0,5 0,25")]
+    public void YOLO_lines_may_have_commas_and_semicolons(string line) =>
+        Assert.Equal(Cat, Describe(Open(Write("a.png", $"a.txt={line}", "classes.txt=dog\ncat"))[0]));
+
+    [Fact]
+    public void Retraining_names_the_classes_that_it_forgets()
+    {
+        Write([.. "abcde".SelectMany(static stem => (string[])[$"{stem}.png", $"{stem}.xml"])]);
+
+        var data = new PreparedDetection(root, new(), new(ImagePreprocessing.ForImageNet(new(32, 32, 3)), ["dog", "cat"], []));
+
+        Assert.Contains("'dog', so", Assert.Single(data.Notices.Texts(NoticeLevel.Warning)), StringComparison.Ordinal);
     }
 
     [Fact]
@@ -210,6 +251,23 @@ public sealed class AnnotatedImagesTests : IDisposable
             {"categories": [{"id": 0, "name": "pets"}, {"id": 7, "name": "cat"}],
              "images": [{{string.Join(',', listed)}}], "annotations": [{{string.Join(',', boxes)}}]}
             """;
+    }
+
+    // The cat is the only white part of the stored image, so the decoder says where it is in the upright one.
+    private (int Left, int Top, int Right, int Bottom) WritePhoto(string name, byte orientation)
+    {
+        byte[] stored = TestImages.Encode(
+            20, 40, static (y, x) => TestImages.Gray(x is >= 2 and < 30 && y is >= 5 and < 10 ? 255 : 0), jpeg: true);
+        TestImages.Save(Path.Combine(root, name),
+        [
+            .. stored[..2], 0xFF, 0xE1, 0, 34, .. "Exif\0\0MM\0*\0\0\0\b"u8, 0, 1, 0x01, 0x12, 0, 3, 0, 0, 0, 1, 0, orientation, 0, 0,
+            0, 0, 0, 0, .. stored[2..],
+        ]);
+        var pixels = new byte[800];
+        int width = orientation < 5 ? 40 : 20;
+        ImageDecoder.Decode(File.ReadAllBytes(Path.Combine(root, name)), new(800 / width, width, 1), pixels);
+        int first = Array.FindIndex(pixels, static gray => gray > 128), last = Array.FindLastIndex(pixels, static gray => gray > 128);
+        return (first % width, first / width, (last % width) + 1, (last / width) + 1);
     }
 
     private AnnotatedImage[] Open(string path, bool skipBad = false) =>

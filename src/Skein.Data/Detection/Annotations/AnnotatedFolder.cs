@@ -29,7 +29,7 @@ internal sealed partial class AnnotatedFolder
         string? file = remote is null && File.Exists(path) ? path : null;
         if (file is not null)
         {
-            if (Path.GetExtension(file).ToLowerInvariant() is not (".json" or ".yaml" or ".yml")) throw NoAnnotations(path);
+            if (!IsDatasetFile(file)) throw NoAnnotations(path);
             path = ParentOf(file);
             if (Path.GetFileName(Path.GetFullPath(path)).Equals("annotations", StringComparison.OrdinalIgnoreCase)) path = ParentOf(path);
         }
@@ -59,6 +59,10 @@ internal sealed partial class AnnotatedFolder
 
     public static InvalidDataException NoAnnotations(string path) => new(
         $"{path} has no annotations: pass a folder of images with COCO .json, Pascal VOC .xml or YOLO .txt files");
+
+    /// <summary>Returns whether a path is a local COCO or YAML file.</summary>
+    public static bool IsDatasetFile(string path) =>
+        Path.GetExtension(path).ToLowerInvariant() is ".json" or ".yaml" or ".yml" && File.Exists(path);
 
     public static string FolderOf(string name) => name[..Math.Max(0, name.LastIndexOf('/'))];
 

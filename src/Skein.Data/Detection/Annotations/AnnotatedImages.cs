@@ -81,6 +81,9 @@ internal static class AnnotatedImages
         return chosen;
     }
 
+    /// <summary>Returns the share of a side by which a box may exceed its image.</summary>
+    public static double SlackOf(double pixels) => Math.Max(Slack, 1.01 / pixels);
+
     /// <summary>Parses a number of an annotation file; NaN if it is none.</summary>
     public static double Number(string? text) =>
         double.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out double value) ? value : double.NaN;
@@ -110,19 +113,26 @@ internal static class AnnotatedImages
     private static IEnumerable<AnnotatedImage> Check(AnnotatedFolder folder, Annotation[] annotations, string name, ReadingGroup group)
     {
         ImageEntry[] entries = ImageShares.Assign(Array.ConvertAll(annotations, one => folder.EntryOf(one.Image)), name, group);
-        (int, int)?[] sizes = ImageShares.Read(entries, group, static entry => entry.Measure());
-        foreach ((Annotation one, ImageEntry entry, (int, int)? measured) in annotations.Zip(entries, sizes))
+        var headers = ImageShares.Read<((int, int), int)>(entries, group, static entry => entry.ReadHeader());
+        List<MeasuredAnnotation> measured = [];
+        for (int at = 0; at < entries.Length; at++)
         {
             // Every rank reads a bad image again, for its error.
-            if ((measured ?? Measure(entry)) is not { } size || ReadBoxes(folder, one, entry, size) is not { } boxes) continue;
-            yield return new(entry, size, boxes) { Split = one.Split };
+            if ((headers[at] ?? Measure(entries[at])) is var (size, exif)) measured.Add(new(annotations[at], entries[at], size, exif));
         }
 
-        (int, int)? Measure(ImageEntry entry)
+        var orientation = new BoxOrientation(measured, folder.Findings);
+        foreach (MeasuredAnnotation one in measured)
+        {
+            if (ReadBoxes(folder, one, orientation) is not { } boxes) continue;
+            yield return new(one.Entry, one.Size, boxes) { Split = one.Annotation.Split };
+        }
+
+        ((int, int), int)? Measure(ImageEntry entry)
         {
             try
             {
-                return entry.Measure();
+                return entry.ReadHeader();
             }
             catch (InvalidDataException error)
             {
@@ -133,32 +143,31 @@ internal static class AnnotatedImages
     }
 
     /// <summary>Returns the boxes in the upright image; null if the annotation is for an image of another shape.</summary>
-    private static Box[]? ReadBoxes(AnnotatedFolder folder, Annotation annotation, ImageEntry entry, (int Height, int Width) size)
+    private static Box[]? ReadBoxes(AnnotatedFolder folder, MeasuredAnnotation measured, BoxOrientation orientation)
     {
+        (Annotation annotation, ImageEntry entry, (int Height, int Width) size, int exif) = measured;
         if (annotation.Boxes!.Count == 0) return [];
         string path = folder.PathOf(annotation.File);
         (double height, double width) = annotation.Size ?? size;
-        // Tools that ignore EXIF state the stored size, and draw on the stored pixels.
-        int orientation = (height, width) != size && (width, height) == size ? entry.ReadOrientation() : 1;
-        if (orientation >= 5)
-        {
-            folder.Findings.Note(NoticeCode.AdjustedAnnotations, "rotated the boxes of # image(s) by the EXIF orientation", entry.Path);
-        }
-        else if (Math.Abs((width * size.Height / (height * size.Width)) - 1) is not <= AspectTolerance)
+        if (measured.StatesStoredSize) (height, width) = (width, height);
+        if (Math.Abs((width * size.Height / (height * size.Width)) - 1) is not <= AspectTolerance)
         {
             folder.Findings.BadFile(path, $"it gives {entry.Path} {width}×{height} pixels, but the image has {size.Width}×{size.Height}");
             return null;
         }
-        else if ((height, width) != size)
+
+        if ((height, width) != size)
         {
             folder.Findings.Note(
                 NoticeCode.AdjustedAnnotations, "scaled the boxes of # image(s) that were resized after their annotation", entry.Path);
         }
 
+        bool isStored = orientation.IsStored(measured);
+        if (isStored && measured.IsSideways) (height, width) = (width, height);
         return
         [
             .. annotation.Boxes.Select(box => CheckBox(folder, annotation, box, height, width)).OfType<Box>()
-                .Select(box => Rotate(box, orientation)),
+                .Select(box => isStored ? BoxOrientation.Rotate(box, exif) : box),
         ];
     }
 
@@ -166,7 +175,7 @@ internal static class AnnotatedImages
     private static Box? CheckBox(AnnotatedFolder folder, Annotation annotation, WrittenBox written, double height, double width)
     {
         (double across, double down) = annotation.IsRelative ? (1, 1) : (width, height);
-        (double slackX, double slackY) = (Math.Max(Slack, 1.01 / width), Math.Max(Slack, 1.01 / height));
+        (double slackX, double slackY) = (SlackOf(width), SlackOf(height));
         var box = new Box(
             written.Label, (float)(written.Left / across), (float)(written.Top / down), (float)(written.Right / across),
             (float)(written.Bottom / down));
@@ -185,13 +194,4 @@ internal static class AnnotatedImages
         else folder.Findings.BadBox(place, $"the box from {corners}{unit} {problem}");
         return null;
     }
-
-    private static Box Rotate(Box box, int orientation) => orientation switch
-    {
-        5 => box.Between(box.Top, box.Left, box.Bottom, box.Right),
-        6 => box.Between(1 - box.Top, box.Left, 1 - box.Bottom, box.Right),
-        7 => box.Between(1 - box.Top, 1 - box.Left, 1 - box.Bottom, 1 - box.Right),
-        8 => box.Between(box.Top, 1 - box.Left, box.Bottom, 1 - box.Right),
-        _ => box,
-    };
 }

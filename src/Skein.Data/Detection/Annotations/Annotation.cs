@@ -14,6 +14,12 @@ internal sealed record Annotation(string File, string Image, IReadOnlyList<Writt
     /// <summary>Whether the boxes are in fractions of the image instead of pixels.</summary>
     public bool IsRelative { get; init; }
 
+    /// <summary>The labeling tool, if the file names one.</summary>
+    public string? Tool { get; init; }
+
+    /// <summary>Whether the tool shows images upright, although it may state their stored size.</summary>
+    public bool IsDrawnUpright => Tool == "Label Studio";
+
     /// <summary>The split that the file's name stands for, or null.</summary>
     public RowRole? Split { get; init; }
 }

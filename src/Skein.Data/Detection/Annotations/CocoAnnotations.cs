@@ -43,6 +43,7 @@ internal static class CocoAnnotations
             Dictionary<string, string> labels = [];
             Dictionary<string, List<WrittenBox>> boxes = [];
             List<Annotation> annotations = [];
+            string? tool = Field(document.RootElement, "info") is { } info ? $"{Field(info, "contributor")}" : null;
             foreach (JsonElement category in List(document.RootElement, "categories"))
             {
                 string id = Text(category, "id"), name = Text(category, "name");
@@ -56,7 +57,7 @@ internal static class CocoAnnotations
                 if (!boxes.TryAdd(id, [])) throw new JsonException($"two images have the id {id}");
                 if (folder.FindImage(file, Text(image, "file_name"), split) is not { } name) continue;
                 (double, double) size = (Number(Field(image, "height")), Number(Field(image, "width")));
-                annotations.Add(new(file, name, boxes[id]) { Split = split, Size = size is ( > 0, > 0) ? size : null });
+                annotations.Add(new(file, name, boxes[id]) { Split = split, Size = size is ( > 0, > 0) ? size : null, Tool = tool });
             }
 
             foreach ((int index, JsonElement item) in List(document.RootElement, "annotations", isOptional: true).Index())

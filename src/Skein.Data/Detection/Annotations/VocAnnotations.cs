@@ -38,7 +38,8 @@ internal static class VocAnnotations
             XElement? sizes = root?.Element("size");
             (double, double) size = (Number(sizes, "height"), Number(sizes, "width"));
             WrittenBox[]? boxes = root?.Elements("object").SelectMany(ReadBox).ToArray();
-            annotations.Add(new(file, name, boxes) { Size = size is ( > 0, > 0) ? size : null });
+            string? tool = Text(root?.Element("owner"), "name");
+            annotations.Add(new(file, name, boxes) { Size = size is ( > 0, > 0) ? size : null, Tool = tool });
 
             IEnumerable<WrittenBox> ReadBox(XElement item, int index)
             {

@@ -20,8 +20,7 @@ internal static class YoloAnnotations
         List<Annotation>? annotations = null;
         foreach (string file in folder.With(".txt").Where(static file => !MayNameClasses(file)))
         {
-            string[][] lines =
-                Array.ConvertAll(folder.ReadLines(file), static line => line.Split((char[]?)null, StringSplitOptions.RemoveEmptyEntries));
+            string[][] lines = Array.ConvertAll(folder.ReadLines(file), Split);
             // Otherwise it is a README, or a list of images.
             bool hasBox = Array.Find(lines, static line => line.Length > 0) is { Length: >= 5 } first
                 && first.All(static word => double.IsFinite(AnnotatedImages.Number(word)));
@@ -41,6 +40,19 @@ internal static class YoloAnnotations
         }
 
         return annotations;
+    }
+
+    // Scripts separate the numbers by commas or semicolons too, or write decimal commas between other separators.
+    private static string[] Split(string line)
+    {
+        string[] words =
+        [
+            .. line.Replace(';', ' ').Split((char[]?)null).Select(static word => word.Trim(',')).Where(static word => word != ""),
+        ];
+        // Without a point, 0,0,5,0,5,0,2,0,2 could be a box with decimal commas, and must not pass for a polygon.
+        bool hasPoint = line.Contains('.');
+        return words is [var joined] ? (hasPoint ? joined.Split(',') : words)
+            : hasPoint ? words : Array.ConvertAll(words, static word => word.Replace(',', '.'));
     }
 
     private static Classes ReadList(AnnotatedFolder folder, string file) => new(

@@ -7,7 +7,8 @@ internal static class CsvOutput
 {
     private static readonly System.Buffers.SearchValues<char> Special = System.Buffers.SearchValues.Create(",;|\t\"\r\n");
 
-    public static void Write(Stream stream, char separator, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
+    public static void Write(
+        Stream stream, char separator, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches, EscapedCells? escaped)
     {
         using var writer = new StreamWriter(stream, bufferSize: 64 << 10, leaveOpen: true);
         WriteHeader(writer, separator, [.. columns.Select(static column => column.Name)]);
@@ -21,7 +22,7 @@ internal static class CsvOutput
                     if (at > 0) writer.Write(separator);
                     if (columns[at].Format(batch[at], row) is not { } text) continue;
                     if (text == "-Infinity" && batch[at].Kind == ColumnKind.Number) writer.Write(text);
-                    else WriteCell(writer, text);
+                    else if (WriteCell(writer, text)) escaped?.Add(columns[at].Name, text);
                     isEmpty = false;
                 }
 
@@ -39,12 +40,15 @@ internal static class CsvOutput
         }
     }
 
-    public static void WriteCell(TextWriter writer, ReadOnlySpan<char> text)
+    /// <summary>Writes a cell, and returns whether it got an apostrophe.</summary>
+    public static bool WriteCell(TextWriter writer, ReadOnlySpan<char> text)
     {
-        if (CellText.LooksLikeFormula(text)) text = $"'{text}";
+        bool isEscaped = CellText.LooksLikeFormula(text);
+        if (isEscaped) text = $"'{text}";
         bool needsQuotes =
             text.ContainsAny(Special) || text is [' ' or '\u00A0', ..] or [.., ' ' or '\u00A0'] || CellText.IsMissing(text);
         writer.Write(needsQuotes ? $"\"{text.ToString().Replace("\"", "\"\"")}\"" : text);
+        return isEscaped;
     }
 
     // Readers skip a row without any text.

@@ -23,12 +23,16 @@ public static class TableWriter
     /// The path is refused by <see cref="CheckPath"/>, or a batch does not match the columns.
     /// </exception>
     /// <exception cref="IOException">The file cannot be written.</exception>
-    public static long Write(string path, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
+    public static long Write(string path, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches) =>
+        Write(path, columns, batches, escaped: null);
+
+    internal static long Write(
+        string path, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches, EscapedCells? escaped)
     {
         ArgumentNullException.ThrowIfNull(columns);
         ArgumentNullException.ThrowIfNull(batches);
         if (columns.Count == 0) throw new ArgumentException("a table needs at least one column", nameof(columns));
-        Writer write = WriterFor(path);
+        Writer write = WriterFor(path, escaped: escaped);
         long rows = 0;
         DurableFile.Write(path, file =>
         {
@@ -56,12 +60,14 @@ public static class TableWriter
     /// <exception cref="ArgumentException">The path is refused by <see cref="CheckPath"/>.</exception>
     /// <exception cref="InvalidDataException">The table has a bad row.</exception>
     /// <exception cref="IOException">The file cannot be written.</exception>
-    public static long Convert(Table table, TableProfile profile, string path)
+    public static long Convert(Table table, TableProfile profile, string path) => Convert(table, profile, path, escaped: null);
+
+    internal static long Convert(Table table, TableProfile profile, string path, EscapedCells? escaped)
     {
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(profile);
         ColumnSpec[] columns = [.. profile.Columns.Select((column, at) => SpecOf(column, profile.IsOverridden[at]))];
-        return Write(path, columns, table.Read(columns).Select(static batch => batch.Columns));
+        return Write(path, columns, table.Read(columns).Select(static batch => batch.Columns), escaped);
 
         ColumnSpec SpecOf(ColumnProfile column, bool isOverridden)
         {
@@ -79,7 +85,7 @@ public static class TableWriter
 
     internal static bool IsCompressed(string path) => path.EndsWith(".gz", StringComparison.OrdinalIgnoreCase);
 
-    private static Writer WriterFor(string path, bool mayBeFolder = false)
+    private static Writer WriterFor(string path, bool mayBeFolder = false, EscapedCells? escaped = null)
     {
         if (Directory.Exists(LocalPath.Checked(path, "the output")) && !mayBeFolder)
         {
@@ -88,8 +94,8 @@ public static class TableWriter
 
         return FileFormats.ExtensionOf(path) switch
         {
-            ".csv" => static (stream, columns, batches) => CsvOutput.Write(stream, ',', columns, batches),
-            ".tsv" => static (stream, columns, batches) => CsvOutput.Write(stream, '\t', columns, batches),
+            ".csv" => (stream, columns, batches) => CsvOutput.Write(stream, ',', columns, batches, escaped),
+            ".tsv" => (stream, columns, batches) => CsvOutput.Write(stream, '\t', columns, batches, escaped),
             ".jsonl" or ".ndjson" => JsonLinesOutput.Write,
             ".parquet" when !IsCompressed(path) => ParquetOutput.Write,
             _ => throw new ArgumentException($"cannot choose a format for {path}; use a name that ends in {Extensions}"),

@@ -1,0 +1,67 @@
+using Skein.Data.Images;
+
+namespace Skein.Data.Detection;
+
+/// <summary>An annotation with its image's upright size and EXIF orientation.</summary>
+internal sealed record MeasuredAnnotation(Annotation Annotation, ImageEntry Entry, (int Height, int Width) Size, int Orientation)
+{
+    /// <summary>Whether the image is stored with its width and height exchanged, and they differ.</summary>
+    public bool IsSideways => Orientation >= 5 && Size.Height != Size.Width;
+
+    /// <summary>Whether the annotation states the shape of the stored pixels, and the upright ones have another.</summary>
+    public bool StatesStoredSize => IsSideways && Annotation.Size is var (height, width) && (height > width) != (Size.Height > Size.Width);
+}
+
+/// <summary>
+/// Decides whether boxes were drawn on an image's stored pixels or on the upright ones. No format records that. An image without evidence
+/// of its own, such as one that is stored upside down, follows the others of its dataset.
+/// </summary>
+internal sealed class BoxOrientation(IReadOnlyList<MeasuredAnnotation> all, AnnotationFindings findings)
+{
+    private readonly bool[] proofs =
+        [.. all.Where(static one => one.IsSideways && !StatesUprightSize(one)).Select(ProvesStored).OfType<bool>().Distinct()];
+
+    private readonly bool hasStoredSizes = all.Any(static one => one.StatesStoredSize), hasUprightSizes = all.Any(StatesUprightSize);
+
+    /// <summary>Maps a box from the stored pixels to the upright ones.</summary>
+    public static Box Rotate(Box box, int orientation) => orientation switch
+    {
+        2 => box.Between(1 - box.Left, box.Top, 1 - box.Right, box.Bottom),
+        3 => box.Between(1 - box.Left, 1 - box.Top, 1 - box.Right, 1 - box.Bottom),
+        4 => box.Between(box.Left, 1 - box.Top, box.Right, 1 - box.Bottom),
+        5 => box.Between(box.Top, box.Left, box.Bottom, box.Right),
+        6 => box.Between(1 - box.Top, box.Left, 1 - box.Bottom, box.Right),
+        7 => box.Between(1 - box.Top, 1 - box.Left, 1 - box.Bottom, 1 - box.Right),
+        8 => box.Between(box.Top, 1 - box.Left, box.Bottom, 1 - box.Right),
+        _ => box,
+    };
+
+    /// <summary>Returns whether an image's boxes refer to its stored pixels, and tells the user.</summary>
+    public bool IsStored(MeasuredAnnotation one)
+    {
+        if (one.Orientation <= 1 || StatesUprightSize(one)) return false;
+        bool? known = ProvesStored(one) ?? (proofs is [var agreed] && (one.StatesStoredSize || !hasUprightSizes) ? agreed : null);
+        bool isStored = known ?? (one.StatesStoredSize || (hasStoredSizes && !hasUprightSizes));
+        string decision = isStored
+            ? "rotated the boxes of # image(s) by the EXIF orientation"
+            : "applied the EXIF orientation to # image(s), and took their boxes as drawn on the upright image";
+        bool isDoubtful = known is null && hasStoredSizes;
+        if (isDoubtful) decision += " (they fit either way: check them in 'skein report', or save the images as the tool showed them)";
+        findings.Note(isDoubtful ? NoticeCode.AssumedOrientation : NoticeCode.AdjustedAnnotations, decision, one.Entry.Path);
+        return isStored;
+    }
+
+    private static bool StatesUprightSize(MeasuredAnnotation one) =>
+        one is { IsSideways: true, StatesStoredSize: false, Annotation.Size: not null };
+
+    /// <summary>Returns whether the boxes fit only the stored pixels, or only the upright ones; null if nothing decides it.</summary>
+    private static bool? ProvesStored(MeasuredAnnotation one)
+    {
+        (double height, double width) = one.StatesStoredSize ? one.Annotation.Size!.Value : (one.Size.Width, one.Size.Height);
+        if (one.IsSideways && !one.Annotation.IsRelative && Fit(height, width) != Fit(width, height)) return Fit(height, width);
+        return one.Annotation.IsDrawnUpright ? false : null;
+
+        bool Fit(double down, double across) => one.Annotation.Boxes!.All(
+            box => box.Right / across <= 1 + AnnotatedImages.SlackOf(across) && box.Bottom / down <= 1 + AnnotatedImages.SlackOf(down));
+    }
+}
