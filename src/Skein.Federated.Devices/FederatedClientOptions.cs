@@ -72,4 +72,7 @@ public sealed record FederatedClientOptions
 
     /// <summary>Receives a message for each round, and warnings about the connection. Default: none.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
+
+    /// <summary>The bytes of a reply that may arrive in one round trip. Null: 64 KB, so a coordinator sees a download's pace.</summary>
+    internal int? ReceiveWindow { get; init; }
 }

@@ -16,7 +16,9 @@ internal sealed class SiteClient(
     CoordinatorConnection coordinator, DeviceState state, PolicyGuard policy, FederatedClientOptions options,
     CancellationToken cancellationToken)
 {
-    // A part fits into one window of HTTP/2's flow control.
+    /// <summary>The <see cref="FederatedClientOptions.ReceiveWindow"/> with which a part of a sum takes one round trip.</summary>
+    public const int Window = 2 * PartValues * sizeof(long);
+
     private const int PartValues = 1 << 16;
 
     private readonly List<byte[]> records = [];

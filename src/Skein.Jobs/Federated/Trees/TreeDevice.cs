@@ -19,7 +19,7 @@ internal sealed class TreeDevice(FederatedClientOptions options, SchemaTask task
     /// <exception cref="FederatedException">The training has ended before its first tree.</exception>
     public async Task<(int Client, int Rounds, ModelDescription Description)> RunAsync(CancellationToken cancellationToken)
     {
-        using var device = new DeviceClient(options);
+        using var device = new DeviceClient(options with { ReceiveWindow = SiteClient.Window });
         string settings = task.Description + SchemaTask.TextOf(data.Description).ReplaceLineEndings("\n");
         TreeRecord[] records = [.. (await device.RunAsSiteAsync(settings, Work, cancellationToken)).Select(TreeFederation.Parse)];
         if (records.Length == 0) throw new FederatedException("too few sites remained to grow a tree; the coordinator's log names them");
