@@ -39,12 +39,11 @@ internal sealed class CoordinatorChannel : IDisposable
             KeepAlivePingDelay = Silence,
             KeepAlivePingTimeout = Silence,
             EnableMultipleHttp2Connections = true,
-            // With the default of 64 KB, a larger sum of histograms would take a second round trip.
-            InitialHttp2StreamWindowSize = 1 << 20,
             SslOptions = CoordinatorTrust.Of(options),
             Proxy = proxy,
             UseProxy = proxy is not null,
         };
+        if (options.ReceiveWindow is { } window) handler.InitialHttp2StreamWindowSize = window;
         if (options.MaxBytesPerDay is { } limit)
         {
             Budget = new TrafficBudget(options, limit);

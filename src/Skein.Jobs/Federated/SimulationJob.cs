@@ -145,6 +145,11 @@ public sealed record SimulationJob : FederatedJob
 
     private FederatedStrategy StrategyFor(int clients)
     {
+        if (GrowsTrees && Privacy.SecureAggregation && clients < 3)
+        {
+            throw new UsageException($"--secure-aggregation needs 3 or more clients, and there are {clients}");
+        }
+
         if (Compare && clients > MostCompared)
         {
             throw new UsageException($"--compare trains a model for each client, and there are {clients}: use at most {MostCompared}");

@@ -49,10 +49,15 @@ public sealed class FederatedTreeTests : IDisposable
     [InlineData("--rounds 3", "--rounds cannot be used with --model trees: …--trees")]
     [InlineData("--noise-multiplier 1", "--noise-multiplier cannot be used with --model trees: …no differential privacy…")]
     [InlineData("--strategy median", "--strategy median cannot be used with --model trees…")]
+    [InlineData("--secure-aggregation --clients 2", "--secure-aggregation needs 3 or more clients, and there are 2")]
     [InlineData("--fraction 0.5", "--fraction cannot be used with --model trees…")]
     [InlineData("--tree-option objective=mae", "--tree-option objective=regression_l1 cannot be federated…")]
     public Task Options_that_mean_nothing_for_trees_are_refused(string options, string message) => InProcess.RefusesAsync(
-        message, ["federated", "simulate", table.Write(0, 60), "--target", "y", "--model", "trees", .. options.Split(' ')]);
+        message,
+        [
+            "federated", "simulate", table.Write(0, 60, "amount,level"), "--target", "y", "--model", "trees", "--run-dir", table.Run,
+            .. options.Split(' '),
+        ]);
 
     [Fact]
     public async Task Masked_sums_and_restarts_of_a_site_and_the_coordinator_change_nothing()

@@ -5,6 +5,7 @@ using Skein.Federated.Devices;
 using Skein.Federated.Statistics;
 using Skein.Training.Data;
 using Skein.Workloads;
+using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -76,6 +77,11 @@ internal sealed record DeviceData(
     public static async Task<DeviceData> LoadAsync(DeviceJob job, SchemaTask task, OwnFiles files, CancellationToken cancellationToken)
     {
         var split = SiteSplit.Read(job, task, files);
+        if (task.Model == TreeTask.Model && split.Train.Rows.Length < TreeFederation.FewestRows)
+        {
+            throw new UsageException($"{files.Train} leaves only one training row, and a site needs two to grow trees: add rows");
+        }
+
         if (job.Compare && (split.Test ?? split.Validation) is null)
         {
             throw new UsageException($"--compare needs held-out rows, and {files.Train} has too few: pass --test-data");

@@ -33,7 +33,12 @@ internal sealed class TreeDevice(FederatedClientOptions options, SchemaTask task
 
     private void Work(SiteClient site)
     {
-        if (data.Train.Count < TreeFederation.FewestRows) throw new UsageException("trees need two or more training rows at each site");
+        // Stopping by a metric would exchange the predictions and labels of single rows, and histograms have no noise.
+        if (model.Target.Metric is not null || task.Privacy is not null)
+        {
+            throw new FederatedException("the coordinator asks for trees with a metric or with noise: use the same version of Skein");
+        }
+
         var sums = new SiteSums(values => site.SumAsync(values).Block());
         SharedRound[] earlier = [.. site.Records.Select(static record => TreeFederation.Parse(record).Round).OfType<SharedRound>()];
         TreeRows stopping = data.Validation is { } heldOut ? new(heldOut) : new(data.Train, []);
