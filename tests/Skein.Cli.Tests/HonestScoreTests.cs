@@ -130,6 +130,10 @@ public sealed class HonestScoreTests : IDisposable
         Assert.Equal(reused.ParameterChecksum, whole.ParameterChecksum);
         Assert.InRange(whole.TestMetrics!["auc"], 0, reused.TestMetrics!["auc"] - 0.02);
         Assert.Equal(whole.TestMetrics, resumed.TestMetrics);
+        string config = Path.Combine(job.RunDirectory!, "job.json");
+        (_, _, string[] errors) =
+            await InProcess.RunAsync("train", "--config", config, "--run-dir", job.RunDirectory!, "--resume", "--metric", "f1");
+        Assert.Contains("resume with the same", errors[^1], StringComparison.Ordinal);
 
         IEnumerable<double> Noise() => Enumerable.Range(0, 8).Select(_ => random.NextDouble());
     }

@@ -136,6 +136,9 @@ public sealed class Evaluation
         ? curves[Target.PositiveClass].BestThreshold(Target.Metric == "accuracy").Value
         : Metrics().GetValueOrDefault(Target.Metric!);
 
+    /// <summary>Returns whether a threshold is still to be chosen: for a rare class, or for a metric that depends on it.</summary>
+    internal static bool NeedsThreshold(Target target) => target.Threshold is null && (target.OptimizesDecisions || HasRareClass(target));
+
     /// <summary>Returns whether a target gets a threshold even without a metric that asks for one.</summary>
     internal static bool HasRareClass(Target target) => target.Shares.Count == 2 && target.Shares[target.PositiveClass] < RareClassShare;
 

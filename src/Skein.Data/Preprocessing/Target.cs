@@ -66,9 +66,6 @@ public sealed record Target(string Name)
 
     internal bool IsWeighted => WeightColumn is not null;
 
-    /// <summary>Whether the threshold is still to be chosen: for a rare class, or for a metric that depends on it.</summary>
-    internal bool NeedsThreshold => Threshold is null && (OptimizesDecisions || Evaluation.HasRareClass(this));
-
     /// <summary>Whether the <see cref="Metric"/> depends on the threshold.</summary>
     internal bool OptimizesDecisions => Labels.Count == 2 && Metric is "f1" or "accuracy";
 

@@ -72,32 +72,16 @@ public static class TableModels
     }
 
     /// <summary>
-    /// Returns the mean of the <see cref="RowLosses"/>. Weighted ones are also divided by their number, because dividing each batch by its
-    /// own weight would weaken rare heavy rows.
+    /// Returns the mean of the <see cref="RowLabels.Losses"/>. Weighted ones are also divided by their number, because dividing each batch
+    /// by its own weight would weaken rare heavy rows.
     /// </summary>
     internal static Func<Tensor, Tensor, Tensor> LossFor(Target target) => (output, labels) =>
     {
         (labels, Tensor? weights) = RowLabels.Split(labels, target);
-        return weights is not null ? (RowLosses(output, labels, target) * weights).mean()
-            : target.IsSkewed ? RowLosses(output, labels, target).mean()
-            : Loss(output, Clamp(labels, target));
+        return weights is not null ? (RowLabels.Losses(output, labels, target) * weights).mean()
+            : target.IsSkewed ? RowLabels.Losses(output, labels, target).mean()
+            : Loss(output, RowLabels.Clamp(labels, target));
     };
-
-    /// <summary>
-    /// Returns the loss of each row. Extreme values are clamped. A skewed amount gets the Tweedie deviance with power 1.5, which
-    /// weighs relative errors more than the squared error does, allows zeros, and is still minimized by the mean.
-    /// </summary>
-    internal static Tensor RowLosses(Tensor output, Tensor labels, Target target)
-    {
-        if (target.IsClassification) return nn.functional.cross_entropy(output, labels, reduction: nn.Reduction.None);
-        if (!target.IsSkewed) return (output.squeeze(1) - Clamp(labels, target)).square();
-        Tensor root = output.squeeze(1).to(float32).clamp_min(Exponential.Least).sqrt();
-        return 4 * (Clamp(labels, target).sqrt() - root).square() / root;
-    }
-
-    private static Tensor Clamp(Tensor labels, Target target) => target is { IsSkewed: false, Low: null } ? labels : labels.clamp(
-        Math.Max(target.Low is { } least ? target.Standardize(least) : 0, target.IsSkewed ? 0 : float.MinValue),
-        target.High is { } most ? target.Standardize(most) : float.MaxValue);
 
     internal static ArgumentException Unknown(string model) =>
         new($"unknown table model '{model}'; choose one of: {string.Join(", ", Names)}");

@@ -22,7 +22,7 @@ public static class ModelScoring
         Target target = data.Target ?? throw new ArgumentException("the data names no target", nameof(data));
         using var modes = TrainingModes.Evaluate(model);
         var scorer = new BatchScorer(model, ReadingGroup.Alone);
-        if (target.NeedsThreshold && data.Validation is { } heldOut)
+        if (Evaluation.NeedsThreshold(target) && data.Validation is { } heldOut)
         {
             target = scorer.Evaluate(heldOut.Data, target).TuneThreshold();
         }

@@ -1,6 +1,5 @@
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
-using Skein.Workloads.Tables;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
@@ -59,7 +58,7 @@ internal sealed class OutputSample
         if (target.Metric is not null) return new HeldOutLabels(target, labels, weights).Error(outputs);
         using var scope = NewDisposeScope();
         Tensor truth = tensor(labels).to(target.IsClassification ? int64 : float32);
-        Tensor losses = TableModels.RowLosses(tensor(outputs, [Count, width]), truth, target);
+        Tensor losses = RowLabels.Losses(tensor(outputs, [Count, width]), truth, target);
         return (losses * tensor(weights)).sum().item<double>() / weights.Sum();
 
         float[] Narrow(Range part) => Array.ConvertAll(Values[part], static value => (float)value);

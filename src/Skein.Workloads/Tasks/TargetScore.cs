@@ -1,7 +1,6 @@
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
-using Skein.Workloads.Tables;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
@@ -17,8 +16,8 @@ internal static class TargetScore
     public static ModelDescription Calibrate(ScoreContext context, Evaluation? own = null)
     {
         if (context.Splits.Target is not { } target) return context.Description;
-        if (target.NeedsThreshold && context.Folds is { } folds) target = folds.Measure(target).TuneThreshold();
-        if (target.NeedsThreshold && !context.Samples.IsCrossValidated)
+        if (Evaluation.NeedsThreshold(target) && context.Folds is { } folds) target = folds.Measure(target).TuneThreshold();
+        if (Evaluation.NeedsThreshold(target) && !context.Samples.IsCrossValidated)
         {
             own ??= context.Splits.Validation is { } heldOut ? ScorerOf(context).Evaluate(heldOut.Data, target) : null;
             target = target with { Threshold = own?.TuneThreshold().Threshold };
@@ -74,7 +73,7 @@ internal static class TargetScore
     // A trainer divides a weighted loss by the number of rows, not by their weight.
     public static BatchScorer ScorerOf(ScoreContext context) => new(
         context.Model, context.Peers,
-        context.Samples.Loss ?? (context.Splits.Target is { IsWeighted: true } target ? TableModels.LossFor(target) : null));
+        context.Samples.Loss ?? (context.Splits.Target is { IsWeighted: true } ? context.Data.Network!.Loss : null));
 
     // With its own classes and threshold, as skein evaluate would measure it.
     private static TaskScore OfInitial(ScoreContext context)

@@ -46,8 +46,12 @@ internal sealed class RowEncoding
     /// <summary>Passes the rows that this rank holds to a sink, if it has one. Collective.</summary>
     /// <returns>A checksum of all training rows, which does not depend on the number of ranks.</returns>
     /// <exception cref="InvalidDataException">The number of rows has changed since the table was prepared.</exception>
-    public static uint Run(PreparedTable table, RowPlacement[] splits, RowSink? sink, CancellationToken cancellationToken) =>
-        new RowEncoding(table, splits, sink).Encode(cancellationToken);
+    public static uint Run(PreparedTable table, RowPlacement[] splits, RowSink? sink, CancellationToken cancellationToken)
+    {
+        uint ofRows = new RowEncoding(table, splits, sink).Encode(cancellationToken);
+        // Equal checksums let a run resume, but the best value in its checkpoint is one of this metric.
+        return table.Preprocessor.Target.Metric is { } metric ? Crc32C.Of(MemoryMarshal.AsBytes(metric.AsSpan()), ofRows) : ofRows;
+    }
 
     public static InvalidDataException Changed() => new("the data changed while it was being read: wait until it is complete");
 
