@@ -56,6 +56,7 @@
     - href: how-to/deploy-federation.md
     - href: how-to/federate-your-data.md
     - href: how-to/federate-trees.md
+    - href: how-to/judge-a-federation.md
     - href: how-to/configure-privacy.md
 - name: Reference
   items:

@@ -29,10 +29,12 @@ public sealed class FederatedAnomalyTests : IDisposable
         await AssertDetectsAsync(run);
     }
 
-    [Fact]
-    public async Task The_coordinator_pools_the_scores_of_its_devices_and_each_device_uses_its_own()
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task The_coordinator_pools_the_scores_of_its_devices_and_each_device_uses_its_own(bool isSecure)
     {
-        (FederatedResult server, DeviceResult[] devices) = await FederateAsync(new(), rounds: 4);
+        (FederatedResult server, DeviceResult[] devices) = await FederateAsync(new() { SecureAggregation = isSecure }, rounds: 4);
 
         float[] own = Array.ConvertAll(devices, static device => ThresholdOf(device.RunDirectory));
         Assert.Equal(3, own.Distinct().Count());
@@ -41,13 +43,10 @@ public sealed class FederatedAnomalyTests : IDisposable
         await AssertDetectsAsync(devices[0].RunDirectory);
     }
 
-    [Theory]
-    [InlineData(null)]
-    [InlineData(PrivacyScope.Clients)]
-    public async Task In_a_private_run_no_score_reaches_the_coordinators_threshold(PrivacyScope? scope)
+    [Fact]
+    public async Task In_a_private_run_no_score_reaches_the_coordinators_threshold()
     {
-        (FederatedResult server, _) = await FederateAsync(
-            scope is null ? new() { SecureAggregation = true } : new() { Scope = scope, TargetEpsilon = 8 }, rounds: 1);
+        (FederatedResult server, _) = await FederateAsync(new() { Scope = PrivacyScope.Clients, TargetEpsilon = 8 }, rounds: 1);
 
         double surprise = Math.Log(1 / Rate) / 7;
         Assert.Equal(1 + (2 * Math.Sqrt(surprise)) + (2 * surprise), ThresholdOf(server.Summary.RunDirectory), 1e-5);
