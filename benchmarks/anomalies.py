@@ -1,9 +1,13 @@
-"""Measures --task anomaly against scikit-learn's isolation forest. Needs pandas and scikit-learn, and skein on the path or in SKEIN.
+"""Measures --task anomaly against an isolation forest and nearest neighbours.
+
+Needs pandas and scikit-learn, and skein on the path or in SKEIN.
 
 usage: anomalies.py tables FOLDER          FOLDER is a clone of github.com/jbrownlee/Datasets
+       anomalies.py nab FOLDER             FOLDER is a clone of github.com/numenta/NAB
        anomalies.py skab FOLDER [PICTURE]  FOLDER is a clone of github.com/waico/SKAB; PICTURE gets one experiment as SVG
 """
 
+import json
 import os
 import shlex
 import subprocess
@@ -16,6 +20,8 @@ import numpy as np
 import pandas as pd
 from sklearn.ensemble import IsolationForest
 from sklearn.metrics import f1_score, roc_auc_score
+from sklearn.neighbors import NearestNeighbors
+from sklearn.preprocessing import StandardScaler
 
 TRAINING_ROWS = 400
 PICTURED = "valve1/12"
@@ -28,7 +34,15 @@ TABLES = {
     "ionosphere": "g",
     "oil-spill": "0",
     "breast-cancer": "no-recurrence-events",
+    "banknote_authentication": "0",
+    "haberman": "1",
+    "wheat-seeds": "1",
+    "wine": "2",
+    "ecoli": "cp",
 }
+
+# Four of NAB's series whose anomalies have a known cause.
+SERIES = ["nyc_taxi", "ambient_temperature_system_failure", "cpu_utilization_asg_misconfiguration", "rogue_agent_key_hold"]
 
 
 def detect(train: pd.DataFrame, test: pd.DataFrame, *options: str) -> pd.DataFrame:
@@ -42,15 +56,27 @@ def detect(train: pd.DataFrame, test: pd.DataFrame, *options: str) -> pd.DataFra
         return pd.read_csv(f"{folder}/scores.csv")
 
 
-def forest_scores(rows: pd.DataFrame, training_rows: int) -> Any:
+def standardize(rows: pd.DataFrame, training_rows: int) -> Any:
     numbers = pd.get_dummies(rows).astype(float)
     numbers = numbers.fillna(numbers[:training_rows].median())
+    return StandardScaler().fit(numbers[:training_rows]).transform(numbers)
+
+
+def forest_scores(rows: pd.DataFrame, training_rows: int) -> Any:
+    numbers = standardize(rows, training_rows)
     return -IsolationForest(random_state=0).fit(numbers[:training_rows]).score_samples(numbers[training_rows:])
+
+
+def compare(truth: Any, scores: Any, rows: pd.DataFrame, training_rows: int) -> str:
+    """Returns the AUCs of the scores, of a forest, and of the mean distance to five neighbours, as cells of a table."""
+    numbers = standardize(rows, training_rows)
+    distances = NearestNeighbors(n_neighbors=5).fit(numbers[:training_rows]).kneighbors(numbers[training_rows:])[0].mean(axis=1)
+    return " | ".join(f"{roc_auc_score(truth, one):.3f}" for one in (scores, forest_scores(rows, training_rows), distances))
 
 
 def tables(folder: Path) -> None:
     """Trains on 70 % of the normal rows, and tests on the others and on all anomalies."""
-    print("| Table | AUC | Isolation forest | False alarms |\n| --- | --- | --- | --- |")
+    print("| Table | AUC | Isolation forest | Neighbours | False alarms |\n| --- | --- | --- | --- | --- |")
     for name, normal_label in TABLES.items():
         table = pd.read_csv(folder / f"{name}.csv", header=None, quotechar="'", na_values="?").add_prefix("x")
         is_normal = table.pop(table.columns[-1]).astype(str) == normal_label
@@ -60,8 +86,21 @@ def tables(folder: Path) -> None:
         rows, cut = pd.concat([normal, table[~is_normal]]), int(0.7 * len(normal))
         truth = np.arange(cut, len(rows)) >= len(normal)
         found = detect(rows[:cut], rows[cut:])
-        ours, theirs = roc_auc_score(truth, found.score), roc_auc_score(truth, forest_scores(rows, cut))
-        print(f"| {name} | {ours:.3f} | {theirs:.3f} | {found.prediction[~truth].sum()} of {(~truth).sum():,} |", flush=True)
+        areas = compare(truth, found.score, rows, cut)
+        print(f"| {name} | {areas} | {found.prediction[~truth].sum()} of {(~truth).sum():,} |", flush=True)
+
+
+def nab(folder: Path) -> None:
+    """Trains on the first half of each series, or up to its first labelled period. Every row of such a period is an anomaly."""
+    periods = json.loads((folder / "labels/combined_windows.json").read_text())
+    print("| Series | AUC | Isolation forest | Neighbours | False alarms |\n| --- | --- | --- | --- | --- |")
+    for name in SERIES:
+        file = f"realKnownCause/{name}.csv"
+        table = pd.read_csv(folder / "data" / file, parse_dates=["timestamp"])
+        labels = np.any([table.timestamp.between(*period) for period in periods[file]], axis=0)
+        cut = min(len(table) // 2, int(labels.argmax()))
+        found, truth = detect(table[:cut], table[cut:], "--time-column", "timestamp"), labels[cut:]
+        print(f"| {name} | {compare(truth, found.score, table[['value']], cut)} | {found.prediction[~truth].mean():.1%} |", flush=True)
 
 
 def skab(folder: Path, picture: Path | None) -> None:
@@ -103,6 +142,8 @@ if __name__ == "__main__":
     match sys.argv[1:]:
         case ["tables", source]:
             tables(Path(source))
+        case ["nab", source]:
+            nab(Path(source))
         case ["skab", source, *image] if len(image) < 2:
             skab(Path(source), Path(image[0]) if image else None)
         case _:

@@ -36,6 +36,12 @@ internal sealed partial record TableReading
     /// <summary>The columns that <c>--window</c> computes from the others, or null.</summary>
     public Series.SeriesWindow? Window { get; init; }
 
+    /// <summary>The inputs of an anomaly detector that name the machine, whose usual level it expects; or null.</summary>
+    public IReadOnlyList<string>? Machine { get; init; }
+
+    /// <summary>The input of an anomaly detector that gives the time of week, or null.</summary>
+    public string? Clock { get; init; }
+
     /// <summary>The model's inputs and its target.</summary>
     public IReadOnlyList<ColumnReading> Columns
     {

@@ -38,6 +38,13 @@ internal sealed record SeriesWindow(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public IReadOnlyList<string>? GroupColumns { get; init; }
 
+    /// <summary>
+    /// Whether the statistics are missing until a series has filled its window, and while over a third of the values are. Those of fewer
+    /// values vary more, which a detector would take for an anomaly.
+    /// </summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool MustBeFull { get; init; }
+
     /// <summary>Returns the columns that name a row's series.</summary>
     public IReadOnlyList<string> Groups() => GroupColumns ?? (GroupColumn is null ? [] : [GroupColumn]);
 
@@ -72,6 +79,7 @@ internal sealed record SeriesWindow(
             (places, placeSquares) = (places + place, placeSquares + (place * place));
         }
 
+        if (MustBeFull && (window.Length < Rows || 3 * count < 2 * Rows)) count = 0;
         double slope = count == 1 ? 0 : (products - (sum * places / count)) / (placeSquares - (places * places / count));
         for (int at = 0; at < results.Length; at++)
         {

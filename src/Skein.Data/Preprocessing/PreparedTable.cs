@@ -38,6 +38,7 @@ public sealed class PreparedTable
         (Table whole, ReadingGroup group, isFold) = (table.Whole, task.Group, task.Fold is not null);
         CheckSplitFiles(table, task);
         Table = table = table.ShareOf(group);
+        if (table.Window is null) task = DetectorContext.Choose(table, task);
         task = RowWeights.Select(table, task.WithSplitColumns(table), notices);
         if (!task.HasTarget) task = task with { ValidationSplit = task.ValidationSplit ?? SplitWithoutTarget };
         TablePreprocessor? initial = task.Initial;
@@ -81,6 +82,8 @@ public sealed class PreparedTable
 
         Preprocessor = Fit(inputs, target, classRows.Length, task).With(task.Numbers);
         if (initial is null) NoteUnusedColumns(unscored);
+        if (Preprocessor.Columns.All(column => task.IsContext(column.Name))) throw NoInputs();
+        Preprocessor = DetectorContext.Record(Preprocessor, task, Profile, notices);
         WarnOfClasses(classRows);
         if (!isFold && test is not null) ownRows[(int)RowRole.Test] = CountTestRows(test);
         TestRows = group.Total(OwnRows(RowRole.Test));

@@ -151,6 +151,9 @@ public sealed class TablePreprocessor
         ? this
         : new(Columns, numbers == NumberFeatures.Raw ? Target.Unscaled() : Target, numbers) { Reading = Reading, Quantiles = Quantiles };
 
+    /// <summary>Returns whether a column is a detector's machine or clock, which is not scored itself.</summary>
+    internal bool IsContext(ColumnEncoder column) => column.Name == Reading?.Clock || Reading?.Machine?.Contains(column.Name) == true;
+
     /// <summary>Returns the indices of a column's encoder's features; none if its raw features replace them.</summary>
     internal IEnumerable<int> ScaledFeaturesOf(ColumnEncoder column) =>
         offsets.TryGetValue(column, out int offset) ? Enumerable.Range(offset, column.Width) : [];

@@ -45,6 +45,18 @@ public sealed record TableTask(string Target)
     /// <summary>False for an anomaly detector, which also keeps constant columns, and reads no dates or texts.</summary>
     internal bool HasTarget => Target != Table.NoTarget;
 
+    /// <summary>Whether a detector may take its <see cref="Machine"/> and <see cref="Clock"/> from the group and time columns.</summary>
+    internal bool LearnsContext { get; init; }
+
+    /// <inheritdoc cref="Csv.TableReading.Machine"/>
+    internal IReadOnlyList<string>? Machine { get; init; }
+
+    /// <inheritdoc cref="Csv.TableReading.Clock"/>
+    internal string? Clock { get; init; }
+
+    /// <summary>Whether a detector gets the counters and windows of data rules 1 and 2, so that its checkpoints resume.</summary>
+    internal bool HasEarlierRules { get; init; }
+
     /// <summary>The number of folds, or null. Without a <see cref="Fold"/>, all rows are then training rows.</summary>
     internal int? Folds { get; init; }
 
@@ -120,6 +132,8 @@ public sealed record TableTask(string Target)
             MostSmallRows = SmallTableRows,
         };
     }
+
+    internal bool IsContext(string column) => column == Clock || Machine?.Contains(column) == true;
 
     /// <summary>Checks the columns of the split, and returns the task with its group column among the ignored ones.</summary>
     /// <exception cref="InvalidDataException">A column is absent.</exception>

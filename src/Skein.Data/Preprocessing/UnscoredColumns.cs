@@ -13,9 +13,11 @@ internal static class UnscoredColumns
     /// <summary>Returns their names, and notes them.</summary>
     public static string[] Find(Table table, TableTask task, IReadOnlyList<ColumnProfile> columns, List<Notice> notices)
     {
+        columns = [.. columns.Where(column => !task.IsContext(column.Name))];
+
         // The window's time orders the rows even where it does not split them.
         string? name = task.TimeColumn ?? table.Window?.TimeColumn?.Name;
-        string? time = task.Initial is null && name is not null ? table.GetColumn(name) : null;
+        string? time = task is { Initial: null, Clock: null } && name is not null ? table.GetColumn(name) : null;
         string[] others = [.. columns.Where(column => column.Name != time && Includes(column.Type)).Select(static column => column.Name)];
         if (time is not null) notices.Add(NoticeCode.UnusedColumn, $"'{time}' only orders the rows, and is not an input of the model");
         if (others.Length > 0)
@@ -24,24 +26,36 @@ internal static class UnscoredColumns
         }
 
         if (time is not null) others = [time, .. others];
-        string[] counters = FindCounters(table, task, [.. columns.ExceptBy(others, static column => column.Name)]);
+        columns = [.. columns.ExceptBy([.. others, .. table.Window?.AddedColumns() ?? []], static column => column.Name)];
+        string[] counters = task.Initial is not null ? []
+            : task.HasEarlierRules ? FindRising(table, task, columns)
+            : Counters.Find(table, task, columns);
+        if (counters.Length > 0 && (counters.Length == columns.Count || counters.Intersect(table.Window?.Columns ?? []).Any()))
+        {
+            notices.Add(NoticeCode.OnlyCounters,
+                $"{table.Name} has only counters to score ({NameLookup.List(counters)}), so later rows may all be anomalies: train on "
+                + "their differences from row to row");
+            return others;
+        }
+
         if (counters.Length > 0)
         {
+            string moves = task.HasEarlierRules ? "rises from row to row" : "keeps rising or falling";
             notices.Add(NoticeCode.UnusedColumn,
-                $"left out {NameLookup.List(counters)}: a number that rises from row to row, such as a counter or a timestamp, "
+                $"left out {NameLookup.List(counters)}: a number that {moves}, such as a counter or a timestamp, "
                 + "would make later rows anomalies; --column NAME:number keeps it");
         }
 
         return [.. others, .. counters];
     }
 
-    /// <summary>Returns the names of the counters and Unix times: numbers that rarely repeat and never fall.</summary>
+    /// <summary>Returns the counters and Unix times of data rules 1 and 2: numbers that rarely repeat and never fall.</summary>
     /// <param name="table">The rows, which are read only until every such column has fallen.</param>
-    /// <param name="task">Columns that it gives a type, or that its initial model or its window reads, are kept.</param>
+    /// <param name="task">Columns that it gives a type, or that its window reads, are kept.</param>
     /// <param name="columns">The columns that would be scored, of which some must remain.</param>
-    private static string[] FindCounters(Table table, TableTask task, IReadOnlyList<ColumnProfile> columns)
+    private static string[] FindRising(Table table, TableTask task, IReadOnlyList<ColumnProfile> columns)
     {
-        if (task.Initial is not null || table.Window is not null) return [];
+        if (table.Window is not null) return [];
         ColumnSpec[] rising =
         [
             .. from column in columns.ExceptBy(task.ColumnTypes.Keys.Select(table.GetColumn), static column => column.Name)

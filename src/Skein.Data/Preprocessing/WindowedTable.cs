@@ -26,7 +26,12 @@ internal static class WindowedTable
                     NoticeCode.UnusedColumn, $"'{time}' counts from the start of each '{group}', so it only orders the rows of a series")],
             };
         }
-        else if (task is { HasTarget: false, GroupColumn: { } series, TimeColumn: not null })
+        else
+        {
+            task = DetectorContext.Choose(share, task);
+        }
+
+        if (task is { HasTarget: false, GroupColumn: { } series, TimeColumn: not null })
         {
             // A detector watches the machines that it was trained on, so it must learn the normal state of each.
             task = task with
@@ -45,19 +50,23 @@ internal static class WindowedTable
     {
         string[] others =
             [.. task.Ignore, .. new[] { task.HasTarget ? task.Target : null, task.TimeColumn, task.WeightColumn }.OfType<string>()];
+        IReadOnlyList<ColumnProfile> profiles = TableProfile.Infer(table, task.ColumnTypes, others).Columns;
         string[] columns =
         [
-            .. from column in TableProfile.Infer(table, task.ColumnTypes, others).Columns
+            .. from column in profiles
                where column.Type == ColumnType.Number && column.Min < column.Max
                select column.Name,
         ];
         if (columns.Length == 0) throw new InvalidDataException($"{table.Name} has no input of numbers for --window: remove the option");
+        bool isForDetector = task is { HasTarget: false, HasEarlierRules: false };
+        if (isForDetector && columns.Except(Counters.Find(table, task, profiles)).ToArray() is [_, ..] sensors) columns = sensors;
         string[] groups = table.GetColumns(task.GroupColumn);
         return new(
             rows, columns, statistics, groups is [] ? null : string.Join(',', groups),
             task.TimeColumn is null ? null : SeriesRows.InferTime(table, task.TimeColumn, task.ColumnTypes))
         {
             GroupColumns = groups.Length > 1 ? groups : null,
+            MustBeFull = isForDetector,
         };
     }
 

@@ -78,8 +78,11 @@ internal sealed class AnomalyFormat : TaskFormat
         }
     }
 
-    public override Predictor CreatePredictor(OnnxModel export) =>
-        new AnomalyPredictor(description, preprocessor, columns => Scores(export, table.Feed(columns)), export);
+    public override Predictor CreatePredictor(OnnxModel export) => new AnomalyPredictor(
+        description, preprocessor,
+        columns => [.. Enumerable.Range(0, columns[0].Length).Chunk(Calibration.BatchRows)
+            .SelectMany(rows => Scores(export, table.Feed([.. columns.Select(column => column.Take(rows))])))],
+        export);
 
     private static float[] Scores(OnnxModel export, IReadOnlyDictionary<string, OnnxTensor> inputs) =>
         export.RunRows(inputs, AnomalyPredictor.ScoreName);

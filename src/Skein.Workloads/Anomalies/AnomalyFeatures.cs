@@ -35,7 +35,8 @@ internal static class AnomalyFeatures
     /// <exception cref="InvalidDataException">There are too many, or a column has a type that a detector cannot read.</exception>
     public static AnomalyFeature[] Of(TablePreprocessor preprocessor)
     {
-        AnomalyFeature[] all = [.. preprocessor.Columns.SelectMany(column => Of(column, preprocessor.OffsetOf(column)))];
+        AnomalyFeature[] all = [.. preprocessor.Columns.Where(column => !preprocessor.IsContext(column))
+            .SelectMany(column => Of(column, preprocessor.OffsetOf(column)))];
         return all.Length <= MostFeatures
             ? all
             : throw new InvalidDataException(

@@ -1,4 +1,5 @@
 using Skein.Data.Preprocessing;
+using Skein.Training;
 using Skein.Workloads.Tables;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -9,9 +10,10 @@ namespace Skein.Workloads.Anomalies;
 /// Maps raw rows [n, width] to their anomaly score and their loss: [n, 2]. It holds two densities of the normal rows. A Gaussian with a
 /// full covariance finds broken relations between columns, and a mixture of diagonal Gaussians finds rows between clusters. The score is
 /// the sum of both surprises for each column, which is about 1 for a typical row, plus a term for numbers that lie far outside their
-/// range, or in a gap within it. That term is not averaged, so that many ordinary columns cannot hide one such number.
+/// range, or in a gap within it. That term is not averaged, so that many ordinary columns cannot hide one such number. Any
+/// <see cref="UsualLevels"/> are subtracted first, and any <see cref="Neighbors"/> count as much as the two densities together.
 /// </summary>
-internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
+internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>, IFullPrecisionInput
 {
     private const int Clusters = 8, Levels = 4, ImputationSteps = 3;
     private const float ClusterNoise = 0.01f, LinearWithin = 3, FarWeight = 3, Largest = 1e30f, Farthest = 1e15f, Tiny = 1e-12f;
@@ -19,21 +21,32 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
     // The surprise, in nats, of a number four standard deviations from its level.
     private const float OrdinarySurprise = 8;
 
+    // Neighbours are far closer than a standard deviation, so they need a larger allowance for drift than the densities.
+    private const float NeighborDrift = 100;
+
     private readonly AnomalyFeature[] features;
     private readonly int width;
     private readonly Constant sources, centers, spreads, logScales, ids, blanks, lows, highs, reaches, shrinks, noises, clusterNoises;
     private readonly Constant leveled;
+    private readonly UsualLevels? usual;
+    private readonly Neighbors? neighbors;
 
     // The Gaussian is the Cholesky factor of its precision: each feature is regressed on the earlier ones.
     private readonly Parameter mean, slopes, precision, clusterMeans, clusterPrecisions, clusterWeights;
     private readonly Parameter levelMeans, levelPrecisions, levelWeights;
 
+    // A trainer reads only the loss, and would search for the neighbours of the held-out rows in every epoch.
+    private bool isForTrainer;
+
     /// <param name="preprocessor">Has raw numbers.</param>
-    /// <param name="drift">The result of <see cref="Drift.Of"/>.</param>
-    public AnomalyModel(TablePreprocessor preprocessor, IReadOnlyDictionary<string, float> drift)
+    /// <param name="settings">The drift, and the sizes of the buffers.</param>
+    public AnomalyModel(TablePreprocessor preprocessor, AnomalySettings settings)
         : base(nameof(AnomalyModel))
     {
-        (features, width) = (AnomalyFeatures.Of(preprocessor), preprocessor.Width);
+        (features, IReadOnlyDictionary<string, float> drift) = (AnomalyFeatures.Of(preprocessor), settings.Drift);
+        width = features.DistinctBy(static one => one.Source).Count();
+        if (settings.Levels is { } counts) usual = new(preprocessor, counts);
+        if (settings.StoredRows > 0) neighbors = new(settings.StoredRows, features.Length);
         sources = new(tensor(Array.ConvertAll(features, static one => (long)one.Source)));
         (centers, spreads) = (Each(static one => one.Center), Each(static one => one.Spread));
         logScales = Each(static one => one.LogScale ?? -1);
@@ -78,19 +91,32 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
     /// <summary>Returns the mean negative log-likelihood for each column, up to a constant that makes it positive.</summary>
     public static Tensor Loss(Tensor output, Tensor labels) => output.select(1, 1).mean();
 
-    public override Tensor forward(Tensor input)
+    public override Tensor forward(Tensor input) => Run(input, findsNeighbors: !isForTrainer);
+
+    /// <summary>Returns the scores and the losses. The scores are incomplete unless it <paramref name="findsNeighbors"/>.</summary>
+    public Tensor Run(Tensor input, bool findsNeighbors)
     {
         using var scope = NewDisposeScope();
-        Tensor raw = input.to(float32).index_select(1, sources.On(input));                                        // [n, d]
-        Tensor isMissing = raw.isnan();
-        raw = where(isMissing, zeros_like(raw), raw).clamp(-Largest, Largest);
-        Tensor present = isMissing.logical_or(raw.eq(blanks.On(raw))).logical_not().to(float32), x = Standardize(raw);
+        (Tensor raw, Tensor x, Tensor present) = Standardize(input.to(float32));                                  // [n, d]
         Tensor beyond = (maximum(lows.On(raw) - raw, raw - highs.On(raw)).relu() / reaches.On(raw)).clamp(0, Farthest);
         (Tensor distance, Tensor gaussianLoss) = Gaussian(x, present);
         (Tensor surprise, Tensor mixtureLoss) = Mixture(x, present);
         (Tensor excess, Tensor levelLoss) = ColumnMixtures(x, present * leveled.On(x));
-        Tensor score = ((distance + surprise) / width) + (FarWeight * ((beyond + excess).log1p() * present).sum(1));
+        Tensor score = (distance + surprise) / width;
+        if (findsNeighbors && neighbors is not null) score = (score + neighbors.Score(x, present)) / 2;
+        score += FarWeight * ((beyond + excess).log1p() * present).sum(1);
         return stack([score, (gaussianLoss + mixtureLoss + levelLoss) / width], 1).MoveToOuterDisposeScope();
+    }
+
+    /// <summary>Fills the buffers, which training does not change, from the levels and the raw rows to store.</summary>
+    public void PrepareTraining(LevelFit? levels, float[][] stored)
+    {
+        using var scope = NewDisposeScope();
+        isForTrainer = true;
+        usual?.Load(levels!);
+        if (neighbors is null) return;
+        (_, Tensor x, Tensor present) = Standardize(tensor(stored.SelectMany(static row => row).ToArray()).reshape(stored.Length, -1));
+        neighbors.Fit(x, present, noises.On(x) + (NeighborDrift * (1 - shrinks.On(x).square())));
     }
 
     /// <summary>Copies the parameters of a model that has the same columns, with fewer values in some categories.</summary>
@@ -128,7 +154,7 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
         Tensor change = zeros_like(residuals), direction = change, before = ones_like(residuals.narrow(1, 0, 1));
         for (int step = 0; step < ImputationSteps; step++)
         {
-            Tensor gradient = whitened.matmul(factor) * missing, scaled = gradient / diagonal, size = Dot(gradient, scaled);
+            Tensor gradient = whitened.mm(factor) * missing, scaled = gradient / diagonal, size = Dot(gradient, scaled);
             direction = scaled + (direction * (size / (before + Tiny)));
             Tensor moved = nn.functional.linear(direction, factor), length = Dot(whitened, moved) / (Dot(moved, moved) + Tiny);
             (change, whitened, before) = (change - (length * direction), whitened - (length * moved), size);
@@ -140,11 +166,19 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
     }
 
     // The tails are logarithmic, so that a few extreme training values do not widen the densities.
-    private Tensor Standardize(Tensor raw)
+    private (Tensor Raw, Tensor Standardized, Tensor Present) Standardize(Tensor rows)
     {
+        Tensor raw = rows.index_select(1, sources.On(rows)), isMissing = raw.isnan();
+        raw = where(isMissing, zeros_like(raw), raw).clamp(-Largest, Largest);
         Tensor logScale = logScales.On(raw), id = ids.On(raw);
         Tensor z = ((where(logScale > 0, (raw / logScale).asinh(), raw) - centers.On(raw)) / spreads.On(raw)).clamp(-Farthest, Farthest);
-        return where(id >= 0, raw.eq(id).to(float32), (z / LinearWithin).asinh() * LinearWithin) * shrinks.On(raw);
+        if (usual?.Subtract(rows, z) is var (deviations, isUnknown))
+        {
+            (z, isMissing) = (deviations.clamp(-Farthest, Farthest), isMissing.logical_or(isUnknown));
+        }
+
+        Tensor x = where(id >= 0, raw.eq(id).to(float32), (z / LinearWithin).asinh() * LinearWithin) * shrinks.On(raw);
+        return (raw, x, isMissing.logical_or(raw.eq(blanks.On(raw))).logical_not().to(float32));
     }
 
     /// <summary>Returns half of each row's squared Mahalanobis distance, and its loss.</summary>

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Skein.Data.Preprocessing;
 
 namespace Skein.Workloads.Anomalies;
@@ -15,10 +16,20 @@ internal sealed record AnomalySettings(double FalseAlarmRate)
     /// <summary>The result of <see cref="Anomalies.Drift.Of"/>.</summary>
     public IReadOnlyDictionary<string, float> Drift { get; init; } = new Dictionary<string, float>();
 
+    /// <summary>The number of rows that <see cref="Neighbors"/> stores; 0 for a detector without them.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public int StoredRows { get; init; }
+
+    /// <summary>Null for a detector without a machine or a clock.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public LevelCounts? Levels { get; init; }
+
     /// <exception cref="InvalidDataException">The options are damaged.</exception>
     public static AnomalySettings Of(ModelDescription description) => ModelDescription.ReadPart<AnomalySettings>(
         description.Architecture.Options, $"the detector's options in {ModelFolder.DescriptionFile} are damaged",
         static settings => settings is { FalseAlarmRate: > 0 and < 1, Threshold: null or > 0 }
+            && settings.StoredRows is 0 or (> Neighbors.Surrounding and <= Neighbors.MostRows)
+            && (settings.Levels is not var (machines, cycles) || (machines > 0 && (cycles is 0 or 1 || cycles == machines)))
             && settings.Drift.Values.All(static allowance => allowance is >= 0 and <= 1000),
         "a value is missing or out of range");
 
@@ -27,9 +38,9 @@ internal sealed record AnomalySettings(double FalseAlarmRate)
         ?? throw new InvalidDataException($"the detector's {ModelFolder.DescriptionFile} has no threshold: train it again");
 
     /// <summary>Returns the description of a detector with these options.</summary>
-    public ModelDescription Describe(TablePreprocessor preprocessor) => ApplyTo(new()
+    public ModelDescription Describe(TablePreprocessor preprocessor, string model) => ApplyTo(new()
     {
-        Architecture = new(ModelTasks.Anomaly, AnomalyTask.Model),
+        Architecture = new(ModelTasks.Anomaly, model),
         Task = ModelTasks.Anomaly,
         Preprocessing = preprocessor.ToJson(),
         Input = new("float32", [preprocessor.Width]),

@@ -14,6 +14,9 @@ internal sealed class AnomalyTask : RowTask
 {
     public const string Model = "density";
 
+    // The model without stored training rows, which is also all that a federation trains.
+    private const string Gaussians = "gaussians";
+
     private const double LearningRate = 0.04, FederatedRate = 0.02;
     private const int ManyRows = 1_000_000, LargestBatch = 12_288, MostValuesInBatch = 1 << 19;
 
@@ -53,33 +56,63 @@ internal sealed class AnomalyTask : RowTask
         int features = AnomalyFeatures.Of(preprocessor).Length;
         Hyperparameters defaults = TableWorkload.DefaultsFor(preprocessor, table.TrainingRows);
         if (!options.HasEarlierRules) defaults = defaults with { BatchSize = GrowBatch(defaults.BatchSize, table.TrainingRows, features) };
+        LevelFit? levels = null;
+        float[][] stored = [];
         Workload network = Outline(defaults) with
         {
-            Models = [new(Model, _ => Start(preprocessor, settings, options.Initial))],
-            DescribeModel = _ => settings.Describe(preprocessor),
+            Models = [new(Model, _ => Start()), new(Gaussians, _ => Start())],
+            DescribeModel = model => settings.Describe(preprocessor, model),
         };
         return new NetworkData(this, options, network.WithData(table.Report, cancellationToken =>
         {
             TrainingData data = table.Load(cancellationToken);
             double[]? times = data.Split!.Of(RowRole.Training).Times;
-            settings = settings with { Drift = initial?.Drift ?? Drift.Of(preprocessor, data.Train, times, options.Group) };
+            if (preprocessor.Columns.Any(preprocessor.IsContext))
+            {
+                levels = new(preprocessor, RowSample.Of(data.Train, LevelFit.SampleSize(preprocessor), options.Group));
+            }
+
+            // Overlapping windows are each other's nearest neighbours, so new ones would all seem far.
+            bool storesRows = options is { HasEarlierRules: false, Model: not Gaussians, Window: null };
+            int count = storesRows ? Neighbors.CountFor(data.Train.Count, features) : 0;
+            stored = [.. RowSample.Of(data.Train, count, options.Group).Chunk(preprocessor.Width)];
+            settings = settings with
+            {
+                Drift = initial?.Drift ?? Drift.Of(preprocessor, data.Train, times, levels, options.Group),
+                Levels = levels?.Counts,
+                StoredRows = count,
+            };
             // The held-out rows set the threshold, so they must not also choose the model by early stopping.
             return data with { Target = null, Validation = new(data.Validation!.Data) };
         }));
+
+        AnomalyModel Start()
+        {
+            var model = new AnomalyModel(preprocessor, settings);
+            model.PrepareTraining(levels, stored);
+            if (options.Initial is not { } earlier) return model;
+            using var trained = (AnomalyModel)earlier.LoadInto(CreateModel(earlier.Description));
+            model.StartFrom(trained);
+            return model;
+        }
     }
 
     public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial) =>
-        new Dictionary<string, object?> { ["--task"] = ModelTasks.Anomaly, ["--model"] = Model };
+        new Dictionary<string, object?> { ["--task"] = ModelTasks.Anomaly, ["--model"] = initial.Description.Architecture.Model };
 
     public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options)
     {
         if (schema.HasTarget) return null;
-        if (options.Model is not (null or Model)) throw new ArgumentException($"--task anomaly has only the model {Model}: omit --model");
+        if (options.Model is not (null or Model or Gaussians))
+        {
+            throw new ArgumentException($"--task anomaly has only the model {Model} in a federation: omit --model");
+        }
+
         var settings = new AnomalySettings(options.FalseAlarmRate ?? AnomalySettings.DefaultRate);
         return RecipeOf(schema, Model) with
         {
             Loss = AnomalyModel.Loss,
-            Describe = pooled => settings.Describe(pooled!.With(NumberFeatures.Raw)),
+            Describe = pooled => settings.Describe(pooled!.With(NumberFeatures.Raw), Model),
             DefaultsAlone = (agreed, rows, _) =>
                 Outline(TableWorkload.DefaultsFor(TablePreprocessor.FromJson(agreed.Preprocessing!), rows)).Defaults,
             Calibration = new(
@@ -91,7 +124,7 @@ internal sealed class AnomalyTask : RowTask
     }
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
-        new AnomalyModel(TablePreprocessor.FromJson(description.Preprocessing!), AnomalySettings.Of(description).Drift);
+        new AnomalyModel(TablePreprocessor.FromJson(description.Preprocessing!), AnomalySettings.Of(description));
 
     public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module)
     {
@@ -116,18 +149,9 @@ internal sealed class AnomalyTask : RowTask
     {
         Name = Name,
         Description = "finds the rows of a table that are unlike the normal ones",
-        Models = [new(Model, DeferredWorkload.Unfitted)],
+        Models = [new(Model, DeferredWorkload.Unfitted), new(Gaussians, DeferredWorkload.Unfitted)],
         Defaults = new(ofTable.Epochs, ofTable.BatchSize, "adam", LearningRate, WarmupSteps: 10),
         Loss = AnomalyModel.Loss,
         LearningRateSchedule = TableWorkload.CosineDecay,
     };
-
-    private AnomalyModel Start(TablePreprocessor preprocessor, AnomalySettings settings, InitialModel? initial)
-    {
-        var model = new AnomalyModel(preprocessor, settings.Drift);
-        if (initial is null) return model;
-        using var trained = (AnomalyModel)initial.LoadInto(CreateModel(initial.Description));
-        model.StartFrom(trained);
-        return model;
-    }
 }

@@ -13,12 +13,16 @@ internal static class Calibration
 {
     private const int FewestAlarms = 3;
 
+    /// <summary>The rows that are scored at once, each of which has a distance to every stored row.</summary>
+    public const int BatchRows = 1024;
+
     /// <summary>Returns the scores and the losses of a batch of raw features, from a model in evaluation mode. Thread-safe.</summary>
     public static (float[] Scores, float[] Losses) Run(nn.Module<Tensor, Tensor> model, Tensor features)
     {
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
-        Tensor outputs = model.call(features.to(ModelScoring.DeviceOf(model))).cpu();
+        Tensor[] batches = features.to(ModelScoring.DeviceOf(model)).split(BatchRows);
+        Tensor outputs = cat(Array.ConvertAll(batches, rows => ((AnomalyModel)model).Run(rows, findsNeighbors: true))).cpu();
         return (outputs.select(1, 0).contiguous().data<float>().ToArray(), outputs.select(1, 1).contiguous().data<float>().ToArray());
     }
 
@@ -113,7 +117,8 @@ internal static class Calibration
         + (setsThreshold ? "these rows also set that threshold, so check it on new rows" : "every test row counts as normal")
         + (settings.Drift.Where(static one => one.Value >= 1).Select(static one => one.Key).ToArray() is [_, ..] drifting
             ? $"; {NameLookup.List(drifting)} drifted during training, so only a large change there raises an alarm"
-            : "");
+            : "")
+        + (settings.StoredRows > 0 ? $"; the model stores {settings.StoredRows:N0} training rows, which --model gaussians avoids" : "");
 
     private static void ForEachBatch(Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Action<Tensor> use)
     {

@@ -22,17 +22,28 @@ internal static class Drift
     /// <param name="preprocessor">Has raw numbers.</param>
     /// <param name="rows">The training rows.</param>
     /// <param name="times">The times of those that this rank owns; null if they have none.</param>
+    /// <param name="levels">The levels from which drift is measured, or null.</param>
     /// <param name="peers">The ranks.</param>
     public static OrderedDictionary<string, float> Of(
-        TablePreprocessor preprocessor, Dataset<(Tensor Features, Tensor Labels)> rows, double[]? times, ReadingGroup peers)
+        TablePreprocessor preprocessor, Dataset<(Tensor Features, Tensor Labels)> rows, double[]? times, LevelFit? levels,
+        ReadingGroup peers)
     {
         if (times is null || rows.Count < FewestRows) return [];
         using var scope = NewDisposeScope();
         int count = Math.Min(rows.Count, MostRows);
         long[] sample = SampleByTime(times, rows.Owned.First, count, rows.OwnersAmong(peers));
-        float[] values = rows.Collect(sample, peers).Features.data<float>().ToArray();
-        var numbers = AnomalyFeatures.Of(preprocessor).Where(static one => one.Column is NumberEncoder)
-            .ToDictionary(static one => one.Column.Name, Measure);
+        AnomalyFeature[] features = AnomalyFeatures.Of(preprocessor);
+        Tensor raw = rows.Collect(sample, peers).Features;
+        float[] values = [.. raw.data<float>().ToArray().Chunk(preprocessor.Width)
+            .SelectMany(row => Array.ConvertAll(features, one => one.Standardize(row[one.Source])))];
+        if (levels is not null)
+        {
+            using var usual = new UsualLevels(preprocessor, levels);
+            values = usual.Subtract(raw, tensor(values).reshape(count, -1)).Deviations.data<float>().ToArray();
+        }
+
+        var numbers = features.Index().Where(static one => one.Item.Column is NumberEncoder)
+            .ToDictionary(static one => one.Item.Column.Name, one => Measure(one.Index));
 
         // The statistics of a window vary slowly even in a stable series, so they take the share of their column.
         SeriesWindow? window = preprocessor.Reading?.Window;
@@ -44,12 +55,12 @@ internal static class Drift
             where share >= LeastShare
             select KeyValuePair.Create(number.Key, (float)(Allowance * share * number.Value.Deviation)));
 
-        (double Share, double Deviation) Measure(AnomalyFeature feature)
+        (double Share, double Deviation) Measure(int feature)
         {
             double[] series =
             [
                 .. from row in Enumerable.Range(0, count)
-                   let z = feature.Standardize(values[(row * preprocessor.Width) + feature.Source])
+                   let z = values[(row * features.Length) + feature]
                    where !float.IsNaN(z)
                    select (double)NumberEncoder.Squash(z, 0, 1),
             ];

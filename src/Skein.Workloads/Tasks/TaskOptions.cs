@@ -181,6 +181,8 @@ internal sealed record TaskOptions
             Folds = Folds,
             Fold = Fold,
             HasFirstRules = HasFirstRules,
+            HasEarlierRules = HasEarlierRules,
+            LearnsContext = Goal == ModelTasks.Anomaly && (!HasEarlierRules || Initial is not null),
             MostSmallRows = HasEarlierRules ? int.MaxValue : MostSmallRows,
             Seed = Seed,
             PositiveLabel = Positive,

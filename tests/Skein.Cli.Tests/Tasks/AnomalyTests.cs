@@ -271,10 +271,10 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
         return [.. lines.Skip(1).Select(cells => lines[0].Zip(cells).ToDictionary())];
     }
 
-    private static double Normal(Random random) =>
+    internal static double Normal(Random random) =>
         Math.Sqrt(-2 * Math.Log(1 - random.NextDouble())) * Math.Cos(Math.Tau * random.NextDouble());
 
-    private static double Number(string cell) => double.Parse(cell, CultureInfo.InvariantCulture);
+    internal static double Number(string cell) => double.Parse(cell, CultureInfo.InvariantCulture);
 
     /// <summary>A detector of <see cref="NormalRows"/>, which is trained once.</summary>
     public sealed class Detector : IDisposable

@@ -51,6 +51,7 @@ internal static class SplitCases
             Folds = Has("fold") ? 3 : null,
             Fold = Has("fold") ? 1 : null,
             HasFirstRules = Has("first"),
+            HasEarlierRules = Has("unlabeled"),
             Seed = 5,
         });
 

@@ -55,6 +55,8 @@ internal static class ReferenceRows
             (TokenEncoder tokens, _) => Draw(share => isSingle || tokens.Vocabulary is [] ? null : TextOf(tokens, share)),
             (CategoryEncoder category, [_, ..] ids) => Draw(share => ValueOf(category, (int)(ids[(int)(share * ids.Length)] ?? 0) - 1)),
             (CategoryEncoder category, _) => Draw(share => ValueOf(category, isSingle ? 0 : Zipf(category.Values.Count, share))),
+            // The median of all rows may be strange for a machine or an hour. A detector takes a missing number to be as usual.
+            (NumberEncoder, _) when preprocessor.Reading is { Machine: not null } or { Clock: not null } => Draw(static _ => double.NaN),
             (_, [_, ..] values) => Draw(share => values[(int)(share * values.Length)] ?? double.NaN),
             (NumberEncoder number, _) => Draw(_ => number.Offset + number.Center),
             (DateTimeEncoder time, _) when time.FlagsMissing || !isSingle => Draw(share => double.Lerp(time.Start, time.End, share)),

@@ -18,6 +18,7 @@ internal sealed class RowExplainer
     private readonly Column[] reference;
     private readonly float[][] referencePredictions;
     private readonly int batchRows;
+    private readonly bool[] isContext;
 
     /// <param name="preprocessor">Describes the columns.</param>
     /// <param name="target">The target, with the threshold that decides.</param>
@@ -27,6 +28,7 @@ internal sealed class RowExplainer
         TablePreprocessor preprocessor, Target target, Func<IReadOnlyList<Column>, float[]> predict, CancellationToken cancellationToken)
     {
         (this.target, this.predict, this.cancellationToken) = (target, predict, cancellationToken);
+        isContext = [.. preprocessor.Columns.Select(preprocessor.IsContext)];
         reference = ReferenceRows.Of(preprocessor);
         referencePredictions = [.. predict(reference).Chunk(target.Width)];
         batchRows = Math.Max(16, (1 << 18) / preprocessor.Width);
@@ -71,7 +73,8 @@ internal sealed class RowExplainer
         cancellationToken.ThrowIfCancellationRequested();
         int label = target.Width == 2 ? target.PositiveClass : target.Decide(prediction);
         // A detector infers a missing number from the others. The median in its place would blame them for not matching it.
-        bool[] isKept = Array.ConvertAll(cells, column => target.IsAbsent && column.Kind != ColumnKind.Text && column.IsMissing(row));
+        bool[] isKept =
+            [.. cells.Select((cell, at) => isContext[at] || (target.IsAbsent && cell.Kind != ColumnKind.Text && cell.IsMissing(row)))];
         int[] players = [.. Enumerable.Range(0, cells.Length).Where(at => !isKept[at] && Differs(cells[at]))];
         double[] shares = ShapleyValues.Of(players.Length, References, Play);
         var explained = new double[cells.Length + 1];
