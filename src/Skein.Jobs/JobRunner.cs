@@ -141,7 +141,7 @@ public sealed record JobRunner
         }
 
         StrategyTable.ReportUnused(spec, options.StrategyKind);
-        PretrainedChoice.NoteUnusedFolder(options.Spec);
+        if (LaunchSettings.SpeaksForJob) PretrainedChoice.NoteUnusedFolder(options.Spec);
         if (!WorkerData.IsReadTogether(options)) options = WorkerData.Prepare(options);
         if (options is { Strategy: ServerTraining, Defaults.MaxGradientNorm: { } norm } && LaunchSettings.SpeaksForJob)
         {

@@ -40,6 +40,19 @@ public sealed class FirstMinuteTests : IDisposable
     }
 
     [Fact]
+    public async Task A_folder_of_weights_does_not_replace_the_built_in_model_of_its_name()
+    {
+        string weights = Path.Combine(Directory.CreateDirectory(Path.Combine(directory, "linear")).FullName, "model.safetensors");
+        await File.WriteAllTextAsync(weights, "");
+        await File.WriteAllLinesAsync(Path.Combine(directory, "a.csv"), ["x,y", .. Enumerable.Range(0, 60).Select(i => $"{i}.5,{i % 2}")]);
+        await using var training = SkeinProcess.StartProgram(
+            "sh", [], "-c", "cd \"$1\" && exec dotnet \"$2\" train a.csv --target y --model linear --max-steps 1", "sh", directory,
+            SkeinProcess.Program);
+        Assert.True(await training.ExitAsync() == 0, string.Join('\n', training.Errors));
+        Assert.Single(training.Errors, static line => line.EndsWith("pass ./linear", StringComparison.Ordinal));
+    }
+
+    [Fact]
     public async Task Help_says_what_is_trained_by_default()
     {
         var (code, output, _) = await SkeinProcess.RunAsync("train", "--help");

@@ -42,16 +42,17 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
         // The targets were standardized in float32, so a zero may have become slightly negative.
         double zero = -Rounding * Math.Abs(predictions[^1]);
         var fitted = new IntervalCalibration(
-            rows.Length, [.. knots], [.. scales], new float[Math.Min(rows.Length, MostQuantiles)],
-            Array.TrueForAll(rows, row => row.Predicted + row.Residual >= zero));
+            rows.Length, [.. knots], [.. scales], [], Array.TrueForAll(rows, row => row.Predicted + row.Residual >= zero));
         for (int row = 0; row < errors.Length; row++) errors[row] /= fitted.ScaleAt(predictions[row]);
         Array.Sort(errors);
-        for (int at = 0, count = fitted.Quantiles.Length; at < count; at++)
-        {
-            fitted.Quantiles[at] = (float)errors[(((at + 1L) * rows.Length) - 1) / count];
-        }
+        return fitted with { Quantiles = QuantilesOf(rows.Length, place => errors[place]) };
+    }
 
-        return fitted;
+    /// <summary>Returns the <see cref="Quantiles"/> of some rows, given the error at each place in their ascending order.</summary>
+    public static float[] QuantilesOf(int rows, Func<long, double> errorAt)
+    {
+        int count = Math.Min(rows, MostQuantiles);
+        return [.. Enumerable.Range(1, count).Select(step => (float)errorAt((((long)step * rows) - 1) / count))];
     }
 
     /// <summary>Returns the function from a prediction to the bounds that hold the true value with a probability.</summary>

@@ -145,8 +145,8 @@ public abstract class Predictor : IDisposable
             $"--interval needs a regression model of a table, not a {(Target.IsClassification ? "classifier" : "text model")}: "
             + "remove the option"),
         { } probability => Calibration?.For(probability) ?? throw new ArgumentException(
-            "--interval needs the model's errors on held-out rows, which older versions of Skein and federations do not store: train it "
-            + "again with skein train, from scratch or with --init-from"),
+            "--interval needs the model's errors on held-out rows, but it is from an earlier version of Skein or from a federation without "
+            + "validation rows: train it again, from scratch or with --init-from"),
     };
 
     /// <summary>Opens the data, and returns the content of the predictions' file.</summary>

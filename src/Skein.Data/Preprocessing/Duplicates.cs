@@ -8,6 +8,8 @@ namespace Skein.Data.Preprocessing;
 /// <param name="FirstRows">The first copy of each of this rank's rows; null if no rank has copies.</param>
 internal sealed record Duplicates(long Rows, long Different, long Unique, long Repeated = 0, int[]? FirstRows = null)
 {
+    private const int MostJoined = 5;
+
     /// <summary>A row that makes up a tenth of the table, such as one of zeros, is a common case rather than a copy.</summary>
     public static long MostCopies(long rows) => Math.Max(20, rows / 10);
 
@@ -31,7 +33,8 @@ internal sealed record Duplicates(long Rows, long Different, long Unique, long R
     /// <param name="names">The hash of each row's group.</param>
     /// <param name="units">Each row's unit. Merged groups take that of their first row.</param>
     /// <param name="copies">The <see cref="FirstRows"/>.</param>
-    public static int[]? JoinGroups(ReadingGroup group, ulong[] names, int[] units, int[] copies)
+    /// <param name="mayBeChance">Whether the columns have few values. Copies join a few groups each, and chance joins many.</param>
+    public static int[]? JoinGroups(ReadingGroup group, ulong[] names, int[] units, int[] copies, bool mayBeChance = false)
     {
         long[] starts = group.Starts(names.Length);
         ulong[] groups = [.. names.Select((name, row) => name == RowScan.Missing ? (ulong)units[row] : name)];
@@ -42,11 +45,18 @@ internal sealed record Duplicates(long Rows, long Different, long Unique, long R
         ByKey.Min(group, groups, first);
         ulong[] joined = ByKey.KeysOf(first);
         if (Largest(joined) is var largest && largest > starts[^1] / 3 && largest > Largest(groups)) return null;
+        if (mayBeChance && Count(groups) > MostJoined * Count(joined)) return null;
         int[] merged = [.. units.Select((unit, row) => first[row] == starts[group.Rank] + row ? unit : 0)];
         ByKey.Sum(group, joined, merged);
         return merged;
 
         int Largest(ulong[] keys) => group.Concat(ByKey.Count(group, keys, out _).DefaultIfEmpty().Max()).Max();
+
+        long Count(ulong[] keys)
+        {
+            ByKey.Count(group, keys, out long different);
+            return different;
+        }
     }
 
     // Returns the least node of each node's connected component, where nodes with the same link are neighbors. Every component joins its

@@ -158,7 +158,9 @@ internal sealed class TableSplit
         if (scanned.Groups is not { } groups) return plain;
         NoteGroups(groups, tested?.Groups);
         int[] units = UnitsOf(groups, firstRow);
-        int[]? joined = copies is null ? units : Duplicates.JoinGroups(ranks, groups, units, copies);
+        // Only the current rules limit the rows.
+        bool mayBeChance = task.MostSmallRows < int.MaxValue && varied.All(IsCoarse);
+        int[]? joined = copies is null ? units : Duplicates.JoinGroups(ranks, groups, units, copies, mayBeChance);
         if (joined is null)
         {
             notices.Add(NoticeCode.DuplicateLeakage,

@@ -1,10 +1,6 @@
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Workloads;
-using Skein.Workloads.Anomalies;
-using Skein.Workloads.Images;
-using Skein.Workloads.Language;
-using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -21,7 +17,7 @@ internal static class PretrainedChoice
     public static string? PathOf(string? model, string? task = null)
     {
         if (model is null) return null;
-        if (!model.AsSpan().ContainsAny("./\\") && (!HoldsModel(model) || IsBuiltIn(model, task))) return null;
+        if (!model.AsSpan().ContainsAny("./\\") && (!HoldsModel(model) || TaskRegistry.HasModel(model, task))) return null;
         string path = Usage.Of(() => Absolute(LocalPath.Checked(model, "--model"))), ofRun = Path.Combine(path, ModelFolder.Name);
         return File.Exists(Path.Combine(ofRun, ModelFolder.DescriptionFile)) ? ofRun : path;
     }
@@ -29,7 +25,7 @@ internal static class PretrainedChoice
     /// <summary>Notes a folder of pretrained weights that has the name of the job's built-in model.</summary>
     public static void NoteUnusedFolder(JobSpec spec)
     {
-        if (spec.Model is not { } model || !IsBuiltIn(model, spec.Task) || !HoldsModel(model)) return;
+        if (spec.Model is not { } model || !TaskRegistry.HasModel(model, spec.Task) || !HoldsModel(model)) return;
         if (File.Exists(Path.Combine(model, ModelFolder.DescriptionFile))) return;
         NoticeLog.Raise(NoticeCode.ModelChoice, $"--model {model} is the built-in model; for the weights in that folder, pass ./{model}");
     }
@@ -45,11 +41,6 @@ internal static class PretrainedChoice
     public static T Opening<T>(Func<T> open) => Usage.Refusing(
         static error => error is InvalidDataException or IOException or UnauthorizedAccessException or NotSupportedException,
         () => Usage.Of(open));
-
-    // Without that task, gpt2 can only mean a downloaded folder.
-    private static bool IsBuiltIn(string model, string? task) => model is ImageModels.Cnn or ImageModels.ResNet or AnomalyTask.Model
-        || TableModels.Names.Contains(model) || TaskRegistry.All.Any(known => known.Traits.Learner?.Model == model)
-        || (task == ModelTasks.LanguageModel && LanguageModel.Workload.Models.Any(known => known.Name == model));
 
     private static bool HoldsModel(string folder) => File.Exists(Path.Combine(folder, RunFiles.Job))
         ? File.Exists(Path.Combine(folder, ModelFolder.Name, "config.json"))

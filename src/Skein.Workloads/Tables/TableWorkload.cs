@@ -53,6 +53,10 @@ public static class TableWorkload
     {
         Hyperparameters defaults = table?.Defaults ?? Unfitted;
         defaults = initial?.Adjust(defaults, table!.Preprocessor.Target.Width) ?? defaults;
+        // Correlated amounts converge slowly.
+        Hyperparameters linear = table is not null && IsLeastSquares(table.Preprocessor)
+            ? defaults with { LearningRate = 0.1, WeightDecay = 0.003 }
+            : DefaultsOf("linear", defaults);
         return new Workload
         {
             Name = TableModels.WorkloadName,
@@ -60,7 +64,7 @@ public static class TableWorkload
             Models =
             [
                 new("mlp", _ => create("mlp"), TensorPlan: static _ => TableMlp.TensorPlan),
-                new("linear", _ => create("linear"), DefaultsOf("linear", defaults)),
+                new("linear", _ => create("linear"), linear),
             ],
             Defaults = defaults,
             Loss = table is null ? TableModels.Loss : TableModels.LossFor(table.Preprocessor.Target),
@@ -86,6 +90,10 @@ public static class TableWorkload
 
     internal static Hyperparameters DefaultsOf(string model, Hyperparameters ofTable) =>
         model == "linear" ? ofTable with { LearningRate = 3e-2, WeightDecay = 0.01 } : ofTable;
+
+    /// <summary>Returns whether the model is a linear regression without words to overfit, which is trained to convergence.</summary>
+    internal static bool IsLeastSquares(TablePreprocessor preprocessor) => !preprocessor.Columns.OfType<TokenEncoder>().Any()
+        && preprocessor.Columns.Any(static column => column is NumberEncoder { IsLinear: true });
 
     internal static int Patience(Hyperparameters defaults) => 3 + (defaults.Epochs / 3);
 }

@@ -40,6 +40,11 @@ internal static class TaskRegistry
         other != task && other.Traits.PreprocessingKind == task.Traits.PreprocessingKind && other.Traits.Learner?.Model == other.Name
         && other.Traits.Goals.SequenceEqual(task.Traits.Goals));
 
+    /// <summary>Returns whether a name is that of a built-in model. Without its <c>--task</c>, gpt2 can only mean a folder.</summary>
+    public static bool HasModel(string model, string? goal) => model is ImageModels.Cnn or ImageModels.ResNet or AnomalyTask.Model
+        || TableModels.Names.Contains(model) || All.Any(task => task.Traits.Learner?.Model == model)
+        || (goal == ModelTasks.LanguageModel && LanguageModel.Workload.Models.Any(known => known.Name == model));
+
     /// <summary>The options that some task accepts.</summary>
     public static IEnumerable<string> Options => All.Reverse().SelectMany(static task => task.Traits.Options).Distinct();
 

@@ -52,6 +52,18 @@ public sealed class RegressionTests : IDisposable
         await InProcess.RefusesAsync("--interval…train it again…", Predict("run"));
     }
 
+    [Fact]
+    public async Task A_federation_calibrates_its_intervals_from_sums()
+    {
+        await NewTaskTests.JsonAsync(
+            "federated", "simulate", At("trips.csv"), "--target", "fare", "--model", "trees", "--trees", "50", "--clients", "2",
+            "--run-dir", At("run"));
+
+        Fare fare = (await PredictAsync("run"))[0];
+
+        Assert.Equal(3.2, fare.Upper - fare.Lower, 0.6);
+    }
+
     private string At(string name) => Path.Combine(folder, name);
 
     private Task<JsonElement> TrainAsync(string model) =>

@@ -218,6 +218,18 @@ public sealed class SplitTests : TableTest
     }
 
     [Fact]
+    public void Rows_that_are_equal_by_chance_do_not_merge_the_groups_of_a_department()
+    {
+        var random = new Random(1);
+        var table = Table.Open(Lines("teacher,dept,student,y", Enumerable.Range(0, 2000)
+            .Select(row => $"t{row % 100},d{row % 10},s{row % 10}-{random.Next(80)},{row}")));
+
+        var prepared = new PreparedTable(table, Plain with { GroupColumn = "teacher", MostSmallRows = TableTask.SmallTableRows });
+
+        Assert.Equal(20, prepared.Keys.Of(RowRole.Validation).Units!.Distinct().Count());
+    }
+
+    [Fact]
     public void A_group_has_the_same_unit_in_every_table()
     {
         int[] units = UnitsOf("abacdcbb"), others = UnitsOf("eddcba");

@@ -7,7 +7,8 @@ namespace Skein.Jobs;
 
 /// <summary>
 /// A block holds the sums of a regression's errors and of its baseline's. After the blocks comes a histogram of predictions against
-/// residuals. The calibration is one block, and the settings are the scales of that histogram.
+/// residuals. The calibration is one block and a histogram of absolute errors. The settings are the scales of the first histogram, then
+/// the rows and the quantiles of an <see cref="IntervalCalibration"/>.
 /// </summary>
 internal sealed record NumberSums(Target Target) : TargetSums(Target)
 {
@@ -15,25 +16,51 @@ internal sealed record NumberSums(Target Target) : TargetSums(Target)
     private const int PredictionBins = 128, ResidualBins = 256, ChartRows = 10_000;
     private const double Reach = 30;
 
-    public override int CalibrationLength => BlockLength;
+    // Each is 3 % wider than the last, from 2^-32 to 2^48.
+    private const int BinsPerOctave = 24, LeastOctave = -32, ErrorBins = 80 * BinsPerOctave;
+
+    public override int CalibrationLength => BlockLength + ErrorBins;
 
     public override int BlockLength => (BaselineAbsolutes + 1) * RealSum.Length;
 
     public override int ScoreLength => base.ScoreLength + (PredictionBins * ResidualBins);
 
+    /// <summary>Intervals of equal width for all predictions; null without validation rows.</summary>
+    public IntervalCalibration? Intervals { get; private init; }
+
     private (SignedBins Prediction, SignedBins Residual)? Axes { get; init; }
 
     public override void AddCalibration(long[] sums, SiteRows rows, Action<InMemoryDataset, RowAction> predict)
     {
-        if (rows.Validation is { } heldOut) predict(heldOut, (_, prediction, truth) => AddErrors(sums, prediction, truth));
+        if (rows.Validation is not { } heldOut) return;
+        predict(heldOut, (_, prediction, truth) =>
+        {
+            AddErrors(sums, prediction, truth);
+            double bin = Math.Ceiling((Math.Log2(Math.Abs(truth - prediction[0])) - LeastOctave) * BinsPerOctave);
+            sums[BlockLength + (int)Math.Clamp(bin, 0, ErrorBins - 1)]++;
+        });
     }
 
-    public override double[] Calibrate(long[] total) => RealSum.Read(total, Rows) is > 0 and var rows
-        ? [RealSum.Read(total, BaselineAbsolutes) / rows, RealSum.Read(total, Absolutes) / rows]
-        : [];
+    public override double[] Calibrate(long[] total)
+    {
+        if (RealSum.Read(total, Rows) is not (> 0 and var rows)) return [];
+        float[] quantiles = IntervalCalibration.QuantilesOf((int)rows, ErrorAt);
+        return [RealSum.Read(total, BaselineAbsolutes) / rows, RealSum.Read(total, Absolutes) / rows, rows, .. quantiles];
 
-    public override TargetSums With(double[] settings) => settings is [> 0 and var spread, > 0 and var error]
-        ? this with { Axes = (new(PredictionBins, spread, Reach), new(ResidualBins, error, Reach)) }
+        double ErrorAt(long place)
+        {
+            int bin = 0;
+            while (bin < ErrorBins - 1 && (place -= total[BlockLength + bin]) >= 0) bin++;
+            return Math.Pow(2, LeastOctave + ((double)bin / BinsPerOctave));
+        }
+    }
+
+    public override TargetSums With(double[] settings) => settings is [> 0 and var spread, > 0 and var error, var rows, .. var quantiles]
+        ? this with
+        {
+            Axes = (new(PredictionBins, spread, Reach), new(ResidualBins, error, Reach)),
+            Intervals = new((int)rows, [0], [1], Array.ConvertAll(quantiles, static value => (float)value), Target.IsSkewed),
+        }
         : this;
 
     public override void AddTest(Span<long> sums, int block, ReadOnlySpan<float> prediction, double truth)

@@ -69,8 +69,12 @@ internal sealed class PooledScoring
     public double[] Calibrate(long[] total) => task.Calibration is null ? sums.Calibrate(total) : [];
 
     /// <summary>Returns the description that every party saves.</summary>
-    public ModelDescription Describe(double[] settings) =>
-        sums.With(settings).Target is var target && target != sums.Target ? agreed.WithTarget(target) : agreed;
+    public ModelDescription Describe(double[] settings) => sums.With(settings) switch
+    {
+        NumberSums { Intervals: { } intervals } when columns.Length > 0 => agreed with { IntervalCalibration = intervals },
+        { Target: var target } when target != sums.Target => agreed.WithTarget(target),
+        _ => agreed,
+    };
 
     /// <summary>Returns the description that follows from the first sum, also for a task with a calibration of its own.</summary>
     public ModelDescription DescribeFrom(long[] total) => task.Calibration is { } own

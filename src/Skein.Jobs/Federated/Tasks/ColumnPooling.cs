@@ -3,6 +3,7 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Federated.Statistics;
+using Skein.Workloads.Tables;
 
 namespace Skein.Jobs;
 
@@ -51,7 +52,7 @@ internal static class ColumnPooling
         return columns;
     }
 
-    public static TablePreprocessor Fit(DataSchema schema, PooledStatistics statistics)
+    public static TablePreprocessor Fit(DataSchema schema, PooledStatistics statistics, string? model = null)
     {
         if (statistics.HasEarlierDevices)
         {
@@ -60,7 +61,17 @@ internal static class ColumnPooling
                 + "extreme value distorts: update all devices before the next federation");
         }
 
-        return new([.. schema.Inputs.Select(column => Summarize(column, statistics, schema).ToEncoder())], FitTarget(schema, statistics));
+        // A device of an earlier release would ignore NumberEncoder.IsLinear, so a linear regression only does without logarithms.
+        bool mayBeSkewed = model != TableModels.Linear || schema.Target.Type != ColumnType.Number;
+        Dictionary<string, double?[]> quantiles = [];
+        foreach (SchemaColumn column in schema.Inputs.Where(column => schema.HasTarget && column.Type == ColumnType.Number))
+        {
+            if (SketchOf(statistics.Numbers[column.Name], schema) is not { Count: > 0 } sketch) continue;
+            quantiles[column.Name] = ReferenceRows.QuantilesOf(share => sketch.Quantiles(share)[0]);
+        }
+
+        ColumnEncoder[] encoders = [.. schema.Inputs.Select(column => Summarize(column, statistics, schema, mayBeSkewed).ToEncoder())];
+        return new(encoders, FitTarget(schema, statistics, mayBeSkewed)) { Quantiles = quantiles.Count > 0 ? quantiles : null };
     }
 
     /// <summary>Names the columns whose agreed scale a site's extreme values have distorted, as they can without histograms.</summary>
@@ -80,7 +91,7 @@ internal static class ColumnPooling
         }
     }
 
-    private static Target FitTarget(DataSchema schema, PooledStatistics statistics)
+    private static Target FitTarget(DataSchema schema, PooledStatistics statistics, bool mayBeSkewed)
     {
         Target target = schema.ToTarget();
         if (!NumbersOf(schema.Target).Any()) return target;
@@ -89,16 +100,16 @@ internal static class ColumnPooling
         if (SketchOf(values, schema) is { } all) target = TargetStatistics.Check(target, all, warnings: []);
         NumberSketch? clamped = SketchOf(values, schema, target.Low, target.High);
         (double mean, double deviation) = target.Low is null ? (values.Mean, values.Deviation) : clamped!.Moments();
-        return TargetStatistics.Scale(target, clamped, (float)mean, (float)deviation);
+        return TargetStatistics.Scale(target, mayBeSkewed ? clamped : null, (float)mean, (float)deviation);
     }
 
-    private static ColumnSummary Summarize(SchemaColumn column, PooledStatistics statistics, DataSchema schema)
+    private static ColumnSummary Summarize(SchemaColumn column, PooledStatistics statistics, DataSchema schema, bool mayBeSkewed)
     {
         NumberStatistics[] numbers = [.. NumbersOf(column).Select(name => statistics.Numbers[name])];
         NumberSketch?[] sketches = Array.ConvertAll(numbers, one => SketchOf(one, schema));
         (float, float)[] scales = [.. numbers.Zip(sketches, ScaleOf)];
         ColumnSummary summary = column.Type == ColumnType.Number && sketches is [{ } sketch]
-            ? NumberFit.Describe(column.Name, sketch, scales[0], offset: 0, mayBeSkewed: true)
+            ? NumberFit.Describe(column.Name, sketch, scales[0], offset: 0, mayBeSkewed)
             : new(column.Name, column.Type) { Scales = scales };
         return summary with
         {

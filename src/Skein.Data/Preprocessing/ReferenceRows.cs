@@ -1,10 +1,9 @@
-using Skein.Data.Preprocessing;
 using Skein.Training;
 
-namespace Skein.Data.Prediction;
+namespace Skein.Data.Preprocessing;
 
 /// <summary>
-/// The rows with which a <see cref="RowExplainer"/> compares. Against a single row, a column would explain nothing wherever the model
+/// The rows with which an explanation compares a row. Against a single row, a column would explain nothing wherever the model
 /// treats both values alike. The columns vary independently, so a model stores their quantiles and no training row.
 /// </summary>
 internal static class ReferenceRows
@@ -30,11 +29,15 @@ internal static class ReferenceRows
         }
 
         Array.Sort(sorted);
-        double[] quantiles = [.. Enumerable.Range(0, Most).Select(at => At((at + 0.5) / Most))];
-        if (quantiles[0] == quantiles[^1]) (quantiles[0], quantiles[^1]) = (At(RarestShare), At(1 - RarestShare));
-        return Array.ConvertAll(quantiles, static value => double.IsFinite(value) ? value : (double?)null);
+        return QuantilesOf(share => sorted[(int)(share * sorted.Length)]);
+    }
 
-        double At(double share) => sorted[(int)(share * sorted.Length)];
+    /// <summary>Returns such an entry for a quantile function. A value that nearly all rows share leaves room for the others.</summary>
+    public static double?[] QuantilesOf(Func<double, double> valueAt)
+    {
+        double[] quantiles = [.. Enumerable.Range(0, Most).Select(at => valueAt((at + 0.5) / Most))];
+        if (quantiles[0] == quantiles[^1]) (quantiles[0], quantiles[^1]) = (valueAt(RarestShare), valueAt(1 - RarestShare));
+        return Array.ConvertAll(quantiles, static value => double.IsFinite(value) ? value : (double?)null);
     }
 
     /// <summary>Returns the rows as the model's input columns.</summary>
