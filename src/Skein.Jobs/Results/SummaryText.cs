@@ -25,7 +25,7 @@ internal static class SummaryText
             : $"{run.Invocations} invocations ({run.Retries} retries): {run.FunctionSeconds:0.0} function-seconds{Cost(run.FunctionCost)}; "
                 + $"on processes about {run.ProcessSeconds:0.0} process-seconds{Cost(run.ProcessCost)}",
         .. run is { TestMetrics: null } or { BaselineMetrics: null, TestUnit: null } ? [] : Quality(run),
-        ClientComparisons.ForPeople(run),
+        ComparedClients(run),
         run.TestMetrics is null && run.InitialMetrics?.TryGetValue("loss", out double loss) == true
             ? $"initial model: test loss {loss:0.0000}, perplexity {Math.Exp(loss):0.00}"
             : null,
@@ -59,6 +59,19 @@ internal static class SummaryText
         run.Validation?.ForPeople(),
         run.DecisionThreshold is { } least ? $"the positive class is predicted from a probability of {least:G3}" : null,
     ];
+
+    /// <summary>Returns a table of the main metric with a line for each client; null if none was compared.</summary>
+    private static string? ComparedClients(TrainSummary run)
+    {
+        if (run is not { OwnMetrics: { } own, SharedMetrics: { } shared, PooledMetrics: { } pooled, TestMetrics: { } all }) return null;
+        string metric = run.TestCharts?.PositiveLabel is not null && all.ContainsKey("auc") ? "auc" : all.Keys.First();
+        return string.Join('\n', own
+            .Select((one, client) => Notice.Printable(
+                $"{client,6}  {Cell(one)}  {Cell(shared[client])}  {Cell(pooled[client])}  {run.ClientNames?[client]}".TrimEnd()))
+            .Prepend($"client       alone   federated      pooled  ({metric})"));
+
+        string Cell(IReadOnlyDictionary<string, double> metrics) => $"{MetricTable.Text(metrics.GetValueOrDefault(metric, double.NaN)),10}";
+    }
 
     private static string Cost(double? cost) => cost is null ? "" : $", cost {cost:0.######}";
 }

@@ -14,7 +14,7 @@ public sealed partial record JobSpec
     public double? Fraction { get; init; }
 
     /// <summary>The number of rounds, 1 or more. <see cref="Epochs"/> means the same.</summary>
-    [JobOption(HelpGroup.Federated, "--rounds", "R", "Number of rounds [default: 20]", AtLeast = 1)]
+    [JobOption(HelpGroup.Federated, "--rounds", "R", "Maximum number of rounds [default: 20]", AtLeast = 1)]
     public int? Rounds { get; init; }
 
     /// <summary>The epochs that a client trains in a round, 1 or more.</summary>
@@ -71,7 +71,7 @@ public sealed partial record JobSpec
 
     /// <summary>Also train each of at most 100 clients alone, and one model on the pooled data, and compare accuracies.</summary>
     [JobOption(
-        HelpGroup.Federated, "--compare", "Also train local-only and centralized baselines, and compare the accuracy for each client",
+        HelpGroup.Federated, "--compare", "Also train local-only and centralized baselines, and compare the metrics for each client",
         For = Strategies.Simulation)]
     public bool Compare { get; init; }
 

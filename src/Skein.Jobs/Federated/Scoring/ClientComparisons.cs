@@ -1,4 +1,3 @@
-using Skein.Data.Prediction;
 using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -40,18 +39,5 @@ internal static class ClientComparisons
 
         static InMemoryDataset? Subset(InMemoryDataset? all, IReadOnlyList<int>? rows) =>
             rows is { Count: > 0 } ? all?.Subset([.. rows.Select(static row => (long)row)]) : null;
-    }
-
-    /// <summary>Returns a table of the main metric with a line for each client; null if none was compared.</summary>
-    public static string? ForPeople(TrainSummary run)
-    {
-        if (run is not { OwnMetrics: { } own, SharedMetrics: { } shared, PooledMetrics: { } pooled, TestMetrics: { } all }) return null;
-        string metric = run.TestCharts?.PositiveLabel is not null && all.ContainsKey("auc") ? "auc" : all.Keys.First();
-        return string.Join('\n', own
-            .Select((one, client) => Notice.Printable(
-                $"{client,6}  {Cell(one)}  {Cell(shared[client])}  {Cell(pooled[client])}  {run.ClientNames?[client]}".TrimEnd()))
-            .Prepend($"client       alone   federated      pooled  ({metric})"));
-
-        string Cell(IReadOnlyDictionary<string, double> metrics) => $"{MetricTable.Text(metrics.GetValueOrDefault(metric, double.NaN)),10}";
     }
 }
