@@ -45,7 +45,7 @@ public sealed class NoticeTests : IDisposable
     public async Task A_federation_lists_its_duplicates()
     {
         await File.AppendAllLinesAsync(Data, (await File.ReadAllLinesAsync(Data))[1..41]);
-        await CheckAsync([.. Train, "--strategy", "federated", "--clients", "2", "--rounds", "1"], "duplicate-leakage");
+        await CheckAsync([.. Train, "--strategy", "federated", "--clients", "2", "--rounds", "1"], "duplicates", "target-leakage");
     }
 
     [Fact]
