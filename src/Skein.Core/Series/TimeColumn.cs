@@ -17,6 +17,19 @@ internal enum TimeNotation
     [JsonStringEnumMemberName("week")] Week,
     [JsonStringEnumMemberName("month")] Month,
     [JsonStringEnumMemberName("quarter")] Quarter,
+
+    /// <summary>A year and its day, as in 2024366.</summary>
+    [JsonStringEnumMemberName("ordinal_date")] OrdinalDate,
+
+    /// <summary>A year and one of its <see cref="YearPeriods"/>.</summary>
+    [JsonStringEnumMemberName("counted")] Counted,
+}
+
+/// <summary>Periods that have no dates, such as the 13 of a fiscal year: their numbers in each year, and the digits of one.</summary>
+internal sealed record YearPeriods(int First, int Last, int Digits)
+{
+    [JsonIgnore]
+    public int Count => Last - First + 1;
 }
 
 /// <summary>The time of a row.</summary>
@@ -43,8 +56,18 @@ internal readonly record struct SeriesTime(double Clock, int? Offset = null)
 internal sealed partial record TimeColumn(
     string Name, TimeNotation Notation = TimeNotation.Number, bool? DayFirst = null, string? Separator = null)
 {
+    private const string CompactDay = "yyyyMMdd";
+
+    /// <summary>The format of a compact date that has a time of day, such as <c>yyyyMMddHH</c>.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? Pattern { get; init; }
+
+    /// <summary>The periods of <see cref="TimeNotation.Counted"/>. The clock counts them from the year 0.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public YearPeriods? Periods { get; init; }
+
     [JsonIgnore]
-    public bool AreDates => Notation != TimeNotation.Number;
+    public bool AreDates => Notation is not (TimeNotation.Number or TimeNotation.Counted);
 
     private static CultureInfo Invariant => CultureInfo.InvariantCulture;
 
@@ -65,14 +88,19 @@ internal sealed partial record TimeColumn(
         {
             case TimeNotation.Number:
                 return double.TryParse(text, Invariant, out double number) && double.IsFinite(number) ? new(number) : null;
-            case TimeNotation.CompactDate when DateTime.TryParseExact(text, "yyyyMMdd", Invariant, default, out DateTime day):
+            case TimeNotation.CompactDate when DateTime.TryParseExact(text, Pattern ?? CompactDay, Invariant, default, out DateTime day):
                 return SeriesTime.Of(day);
-            case TimeNotation.Date or TimeNotation.CompactDate:
+            case TimeNotation.OrdinalDate when int.TryParse(text, Invariant, out int code) && code is > 1000_000 and < 9000_000:
+                DateTime date = new DateTime(code / 1000, 1, 1).AddDays((code % 1000) - 1);
+                return date.Year == code / 1000 ? SeriesTime.Of(date) : null;
+            case TimeNotation.Date or TimeNotation.CompactDate or TimeNotation.OrdinalDate:
                 CellConverter.ReadDate(text, DayFirst, static order => order, out double instant);
                 return double.IsNaN(instant) ? null : SeriesTime.At(instant, DateText.OffsetOf(text));
         }
 
-        if (SplitPeriod(text) is not ( >= 1000 and < 9000 and var year, var mark, var count) || NotationOf(mark) != Notation) return null;
+        if (SplitPeriod(text) is not ( >= 1000 and < 9000 and var year, var mark, var count)) return null;
+        if (mark != Separator && NotationOf(mark) != Notation) return null;
+        if (Periods is var (first, last, _)) return count < first || count > last ? null : new((year * Periods.Count) + count - first);
         int month = Notation == TimeNotation.Quarter ? (3 * count) - 2 : count;
         if (count < 1 || (Notation == TimeNotation.Week ? count > ISOWeek.GetWeeksInYear(year) : month > 12)) return null;
         return SeriesTime.Of(Notation == TimeNotation.Week ? ISOWeek.ToDateTime(year, count, DayOfWeek.Monday) : new(year, month, 1));
@@ -82,7 +110,10 @@ internal sealed partial record TimeColumn(
     public string Format(SeriesTime time) => Notation switch
     {
         TimeNotation.Number => time.Clock.ToString(Invariant),
-        TimeNotation.CompactDate => time.Date.ToString("yyyyMMdd", Invariant),
+        TimeNotation.CompactDate => time.Date.ToString(Pattern ?? CompactDay, Invariant),
+        TimeNotation.OrdinalDate => $"{time.Date.Year}{time.Date.DayOfYear:000}",
+        TimeNotation.Counted when Periods is var (first, _, digits) =>
+            $"{Math.Floor(time.Clock / Periods.Count)}{Separator}" + $"{(time.Clock % Periods.Count) + first}".PadLeft(digits, '0'),
         TimeNotation.Week => $"{ISOWeek.GetYear(time.Date)}{Separator}{ISOWeek.GetWeekOfYear(time.Date):00}",
         TimeNotation.Month => $"{time.Date.Year}{Separator}{time.Date.Month:00}",
         TimeNotation.Quarter => $"{time.Date.Year}{Separator}{(time.Date.Month + 2) / 3}",
@@ -123,7 +154,8 @@ internal sealed partial record TimeColumn(
     public InvalidDataException Duplicate(SeriesTime time, string series, string place, string earlierPlace) => new(
         $"{place}: '{Name}' has the duplicate time {Format(time)}"
         + $"{(series is "" ? "" : $" in the series {CellText.Quote(series)}")}, as in {earlierPlace}; keep one row for "
-        + $"each time{(series is "" ? ", or pass --group-column if the rows belong to several series" : "")}");
+        + $"each time{(series is "" ? ", or pass --group-column if the rows belong to several series" : "")}"
+        + (AreDates ? " (a forecast sums transactions if it is trained with --frequency)" : ""));
 
     // Local clocks repeat an hour when daylight saving time ends: in Europe, in North America, and in Australia and New Zealand.
     private bool MayRepeat(SeriesTime time) => Notation == TimeNotation.Date && time.Offset is null

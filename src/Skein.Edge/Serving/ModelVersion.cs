@@ -58,7 +58,8 @@ internal sealed class ModelVersion
                 var forecaster = new EdgeForecaster(model);
                 RequireNumbers(model, EdgeForecaster.Running(model)(new float[forecaster.Forecaster.Width], 1));
                 ForecastPlan plan = forecaster.Forecaster.Plan;
-                string series = plan.Group is null ? "one series" : "several series";
+                string series = (plan.Groups().Count switch { 0 => "one series", 1 => "several series", var n => $"series of {n} columns" })
+                    + (plan.SummedBy is null ? "" : $" summed by {plan.SummedBy}");
                 return new(model, forecaster, new(task, plan.Target, [], plan.ReadColumns(), series, plan.Horizon), previous);
             case "detection":
                 var detector = new EdgeDetector(model);

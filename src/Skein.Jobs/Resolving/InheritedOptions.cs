@@ -40,7 +40,8 @@ internal static class InheritedOptions
             string value = Convert.ToString(kept, CultureInfo.InvariantCulture) ?? "";
             if (JobOption.Get(name).TextIn(spec) is { } given && !Agrees(name, given, value, initial))
             {
-                throw new UsageException($"{name} {given} contradicts --init-from {spec.InitFrom}, which has {value}: remove {name}");
+                throw new UsageException(
+                    $"{name} {given} contradicts --init-from {spec.InitFrom}, which has {(kept is null ? "none" : value)}: remove {name}");
             }
 
             filled = filled.With(name, kept);

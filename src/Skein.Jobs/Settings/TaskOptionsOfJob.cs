@@ -43,6 +43,7 @@ internal static class TaskOptionsOfJob
         Missing = spec.Missing,
         Window = spec.Window,
         Horizon = spec.Horizon,
+        Frequency = spec.Frequency,
         KnownColumns = spec.KnownColumns ?? [],
         Trees = spec.Trees,
         TreeOption = spec.TreeOptions ?? [],

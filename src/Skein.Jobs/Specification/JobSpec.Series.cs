@@ -19,6 +19,15 @@ public sealed partial record JobSpec
     public int? Horizon { get; init; }
 
     /// <summary>
+    /// Period over which a forecast sums its target: <c>hour</c>, <c>day</c>, <c>week</c> (from Monday) or <c>month</c>. A period without
+    /// rows counts as zero. The model does the same to every history. Default: each row is one step.
+    /// </summary>
+    [JobOption(
+        HelpGroup.Data, "--frequency", "PERIOD", "Sum a forecast's target by hour, day, week or month; a period without rows is zero",
+        Choices = ["hour", "day", "week", "month"], For = Strategies.Workers)]
+    public string? Frequency { get; init; }
+
+    /// <summary>
     /// Columns whose values a forecast knows in advance, such as a planned price. An entry may list several, separated by commas. Default:
     /// those that the data has for a whole horizon after its last target.
     /// </summary>

@@ -17,13 +17,14 @@ namespace Skein.Workloads.Forecasting;
 /// </summary>
 internal sealed class ForecastData
 {
-    private const int FewestTimes = 8, FewestWarmUp = 8, MostCategories = 255;
+    private const int FewestTimes = 8, FewestWarmUp = 8, MostCategories = 255, MostMarks = 10, Months = 12;
     private const double StoppingShare = 0.15;
 
     private readonly List<Notice> notices = [];
     private readonly TaskOptions options;
     private readonly Table table;
     private readonly TableReading? reading;
+    private readonly PeriodSums? sums;
 
     /// <exception cref="InvalidDataException">The data is bad, irregular or too short.</exception>
     /// <exception cref="ArgumentException">A column has two purposes.</exception>
@@ -38,11 +39,12 @@ internal sealed class ForecastData
         if (options.Initial is { } initial)
         {
             Plan = ForecastPlan.Of(initial.Description.Preprocessing);
-            rows = SeriesFiles.ReadRows(Plan, tables, notices.Add);
+            (rows, sums) = (SeriesFiles.ReadRows(Plan, tables, notices.Add), Plan.Sums);
             PlanBacktest(rows, Plan.Horizon);
         }
         else
         {
+            sums = options.Frequency is { } period ? new(period) : null;
             (Plan, rows, reading) = Outline(tables);
         }
 
@@ -50,18 +52,23 @@ internal sealed class ForecastData
         Series = [.. SeriesFiles.Divide(Plan, rows, notices.Add).OrderBy(static series => series.Name, StringComparer.Ordinal)];
         Checksum = Group.Concat(OwnChecksum()).Aggregate(0u, static (sum, own) => Crc32C.Join(sum, own.Sum, own.Bytes));
         if (options.Initial is not null) return;
-        double[][] fitted = [.. Series.Select(series => series.Values[..Backtest.StepsBefore(series, TestFrom)])];
+        FittedSeries[] fitted =
+        [
+            .. Series.Select(series => new FittedSeries(series.Values[..Backtest.StepsBefore(series, TestFrom)], series.Columns))
+                .Where(static series => series.Targets.Length > 0),
+        ];
         var lengths =
             new SortedValues(Group, [.. Series.Select(one => Backtest.StepsBefore(one, StoppingFrom)).Where(static steps => steps > 0)]);
         int usual = (int)lengths[lengths.Count / 2];
-        Smoothing smoothing = SmoothingSearch.Run(fitted, Plan.Frequency, Plan.Horizon, Group);
+        Plan = WithSmoothing(Plan, Array.ConvertAll(fitted, static series => series.Targets));
+        if (!options.HasEarlierRules) Plan = WithAdjustments(Plan, fitted);
+        Smoothing smoothing = Plan.Smoothing;
         Plan = Plan with
         {
-            Smoothing = smoothing,
             Cycles = [.. Plan.Frequency.Cycles().Where(steps => 2 * steps <= usual).Append(smoothing.Season).Except([1]).Order()],
             Calendar = [.. Plan.Frequency.Calendar(usual)],
             WarmUp = Math.Clamp(usual / 2, 1, Math.Max(2 * smoothing.Season, FewestWarmUp)),
-            IsNeverNegative = !Any(fitted, static values => values.Any(static value => value < 0)),
+            IsNeverNegative = !Any(fitted, static series => series.Targets.Any(static value => value < 0)),
         };
     }
 
@@ -104,12 +111,77 @@ internal sealed class ForecastData
         [
             $"{table.Name}: {Group.Total(Series.Length):N0} series of up to {longest:N0} steps",
             $"  {"target",-11} {Plan.Target} (forecast of {Plan.Horizon:N0} step(s))",
-            $"  {"time",-11} {Plan.Time.Name} (steps of {Plan.Frequency}; {season})",
+            $"  {"time",-11} {Plan.Time.Name} ({(sums is null ? "steps" : "sums")} of {Plan.Frequency}; {season})",
             .. columns,
         ], notices.Concat(notes));
     }
 
     private bool Any<T>(IEnumerable<T> own, Func<T, bool> holds) => Group.Run(() => own.Any(holds)).Contains(true);
+
+    private ForecastPlan WithSmoothing(ForecastPlan plan, double[][] values)
+    {
+        Smoothing smoothing = SmoothingSearch.Run(values, plan.Frequency, plan.Horizon, Group);
+        // A series may have a season that most others lack. Plain numbers are tried as months, which covers quarters too.
+        int[] cycles = plan.Time.AreDates ? [.. plan.Frequency.Cycles(), 1] : [plan.Time.Periods?.Count ?? Months, smoothing.Season];
+        int season = smoothing.Season > 1 && cycles.Contains(smoothing.Season) ? smoothing.Season : cycles[0];
+        return plan with { Smoothing = smoothing, ClassicalSeason = options.HasEarlierRules ? null : season };
+    }
+
+    // Events and outliers distort the first choice of the smoothing, so it is chosen again without them.
+    private ForecastPlan WithAdjustments(ForecastPlan plan, FittedSeries[] fitted)
+    {
+        plan = SharedEffects.Fit(plan with { Effects = SharedEffects.Choose(plan, fitted, Group) }, fitted, Group);
+        (double[] Values, long Outliers)[] adjusted =
+        [
+            .. fitted.Select(one => new AdjustedSeries(plan, one.Targets, one.Columns))
+                .Select(static one => (one.Restore(), (long)one.OutlierSteps.Count)),
+        ];
+        long outliers = Group.Total(adjusted.Sum(static one => one.Outliers));
+        if (outliers > 0)
+        {
+            notices.Add(NoticeCode.OutOfRange,
+                $"{outliers:N0} training value(s) of '{plan.Target}' are brief dropouts or spikes, which later forecasts do not follow");
+        }
+        else if (plan.Effects is null)
+        {
+            return plan;
+        }
+
+        plan = WithSmoothing(plan, Array.ConvertAll(adjusted, static one => one.Values));
+        return SharedEffects.Fit(plan, fitted, Group);
+    }
+
+    private TimeColumn InferTime(TableTask task)
+    {
+        TimeColumn time = SeriesRows.InferTime(table, task.TimeColumn!, task.ColumnTypes);
+        bool isNumber = task.ColumnTypes.Any(given => given.Value == ColumnType.Number && table.FindColumn(given.Key) == time.Name);
+        if (!options.HasEarlierRules && !isNumber) time = PeriodInference.Run(table, time);
+        if (time.Periods is var (first, last, _))
+        {
+            notices.Add(NoticeCode.ColumnType,
+                $"'{time.Name}' is read as the periods {first} to {last} of every year; for another calendar, write dates or ISO weeks");
+        }
+
+        return sums?.Fits(time) != false ? time : throw new InvalidDataException(
+            $"--frequency {options.Frequency} cannot tell the {options.Frequency} of the times in '{time.Name}' of {table.Name}: write "
+            + "them like 2024-03-01 or 2024-03-01T14:30");
+    }
+
+    private Frequency InferFrequency(TimeColumn time, SeriesTime[][] series)
+    {
+        Frequency frequency = FrequencyInference.Run(series, time.AreDates, Group)
+            ?? throw new InvalidDataException($"no series of {table.Name} has two rows: check --group-column");
+        if (time.Notation == TimeNotation.Number && Any(series, times => PeriodInference.RollsOver(times, frequency.Step)))
+        {
+            notices.Add(NoticeCode.ColumnType,
+                $"'{time.Name}' jumps like a calendar, but continues as a plain number: write weeks as 2024-W05, months as 2024-03 and "
+                + "days as 2024-03-01");
+        }
+
+        return frequency;
+    }
+
+    private SeriesTime StepOf(SeriesTime time) => sums?.StartOf(time) ?? time;
 
     private (uint Sum, long Bytes) OwnChecksum()
     {
@@ -133,7 +205,7 @@ internal sealed class ForecastData
             Ignore = [.. TaskOptions.ColumnsIn(options.Ignore, table)],
             ColumnTypes = ColumnTypes.ParseOverrides(options.Column),
         }.WithSplitColumns(table);
-        TimeColumn time = SeriesRows.InferTime(table, task.TimeColumn!, task.ColumnTypes);
+        TimeColumn time = InferTime(task);
         string[] groups = table.GetColumns(task.GroupColumn);
         (string target, string? group) = (table.GetColumn(task.Target), groups is [] ? null : string.Join(',', groups));
         if (ForecastPredictor.Outputs.FirstOrDefault(output => groups.Contains(output) || output == time.Name) is { } taken)
@@ -148,16 +220,18 @@ internal sealed class ForecastData
             .. from column in profile.Columns
                where column.Name != target && column.Type is ColumnType.Number or ColumnType.Boolean or ColumnType.Category
                orderby column.Name.ToUpperInvariant()
-               select new ForecastColumn(column.Name, ColumnUse.Past, column.Type == ColumnType.Number ? null : []),
+               // A column that is empty except on its events: only a category has a value for the empty cell.
+               let marksEvents = !options.HasEarlierRules && column.Min > 0 && column.Distinct <= MostMarks
+                   && 2 * column.Missing > profile.Rows
+               select new ForecastColumn(column.Name, ColumnUse.Past, column.Type == ColumnType.Number && !marksEvents ? null : []),
         ];
         var rows = new OwnedSeries(tables, group, time, SeriesFiles.SpecsOf(target, read));
         if (rows.Skipped > profile.SkippedRows) notices.Add(NoticeCode.BadRows, $"skipped {rows.Skipped:N0} bad row(s) in all");
-        int[][] series = Group.Together(() => time.Order(rows.Names, rows.Times, rows.Locate));
+        int[][] series = sums is null ? Group.Together(() => time.Order(rows.Names, rows.Times, rows.Locate)) : [];
         int horizon = options.Horizon!.Value;
         PlanBacktest(rows, horizon);
         Frequency frequency =
-            FrequencyInference.Run([.. series.Select(own => Array.ConvertAll(own, row => rows.Times[row]))], time.AreDates, Group)
-            ?? throw new InvalidDataException($"no series of {table.Name} has two rows: check --group-column");
+            sums?.Frequency ?? InferFrequency(time, [.. series.Select(own => Array.ConvertAll(own, row => rows.Times[row]))]);
         ForecastColumn[] columns = ChooseColumns(read, rows, series, frequency, horizon);
         string[] used = [target, .. columns.Select(static column => column.Name)];
         if (profile.Columns.Select(static column => column.Name).Except(used).ToArray() is [_, ..] unused)
@@ -169,6 +243,7 @@ internal sealed class ForecastData
         var plan = new ForecastPlan(target, group, time, frequency, horizon, columns)
         {
             GroupColumns = groups.Length > 1 ? groups : null,
+            SummedBy = options.Frequency,
             Smoothing = new(1, 1, 0, 0, 0, 0),
             Cycles = [],
             Calendar = [],
@@ -186,19 +261,22 @@ internal sealed class ForecastData
 
         // A few rows without a target may be an outage. Rows that reach a whole horizon beyond all targets are a plan.
         int[] known = [.. Enumerable.Range(0, rows.Times.Length).Where(row => !rows.Columns[0].IsMissing(row))];
-        SeriesTime end = Latest(Group.Concat(Latest(known.Select(row => rows.Times[row]))))[0];
-        bool hasPlan = Any(series, own => frequency.Steps(end, rows.Times[own[^1]]) >= horizon);
+        SeriesTime end = Latest(Group.Concat(Latest(known.Select(row => StepOf(rows.Times[row])))))[0];
+        IEnumerable<int> tails = sums is null ? series.SelectMany(own => own.TakeLast(horizon)) : Enumerable.Range(0, rows.Times.Length);
+        int[] later = [.. tails.Where(row => StepOf(rows.Times[row]).Instant > end.Instant)];
+        bool hasPlan = Any(later, row => frequency.Steps(end, StepOf(rows.Times[row])) >= horizon);
         List<ForecastColumn> columns = [];
         foreach ((ForecastColumn column, Column cells) in read.Zip(rows.Columns.Skip(1)))
         {
+            bool isKnown = declared.Contains(column.Name) || (hasPlan && Any(later, row => !cells.IsMissing(row)));
+            // The first event of a known column may fall into the test span.
+            double until = isKnown && !options.HasEarlierRules ? double.PositiveInfinity : TestFrom;
             int[] earlier =
-                [.. known.Where(row => rows.Times[row].Instant < TestFrom && (column.Categories is not null || !cells.IsMissing(row)))];
+                [.. known.Where(row => rows.Times[row].Instant < until && (column.Categories is not null || !cells.IsMissing(row)))];
             if (Group.Concat(Differing(earlier)).Distinct().Count() < 2) continue;
             bool isStatic = !Any(earlier.GroupBy(row => rows.Names[row]), own => Differing(own).Length > 1);
-            bool isPlanned = hasPlan && Any(
-                series.SelectMany(own => own.TakeLast(horizon)), row => rows.Times[row].Instant > end.Instant && !cells.IsMissing(row));
             columns.Add(new(
-                column.Name, isStatic ? ColumnUse.Past : isPlanned || declared.Contains(column.Name) ? ColumnUse.Known : ColumnUse.Optional,
+                column.Name, isStatic ? ColumnUse.Past : isKnown ? ColumnUse.Known : ColumnUse.Optional,
                 column.Categories is null ? null : Frequent(earlier.Select(row => cells.Texts[row] ?? ""))));
 
             ulong[] Differing(IEnumerable<int> some) => [.. some.Select(row => RowScan.HashOf(cells, row)).Distinct().Take(2)];
@@ -234,7 +312,7 @@ internal sealed class ForecastData
     private void PlanBacktest(OwnedSeries rows, int horizon)
     {
         int[] known = [.. Enumerable.Range(0, rows.Times.Length).Where(row => !rows.Columns[0].IsMissing(row))];
-        double[] own = Array.ConvertAll(known, row => rows.Times[row].Instant);
+        double[] own = SeriesFiles.KnownInstants(rows, sums);
         var all = new SortedValues(Group, own);
         if (options.TestData is null)
         {
@@ -244,11 +322,14 @@ internal sealed class ForecastData
         {
             var later = new SortedValues(Group, [.. known.Where(rows.IsOfLastTable).Select(row => rows.Times[row].Instant)]);
             TestFrom = later.Count == 0 ? double.NegativeInfinity : later[0];
-            if (Group.Total(own.Count(time => time >= TestFrom)) != later.Count)
+            if (Group.Total(known.Count(row => rows.Times[row].Instant >= TestFrom)) != later.Count)
             {
                 throw new InvalidDataException($"the test data {options.TestData} must continue the series: it needs targets, all of them "
                     + $"later than those of {table.Name}");
             }
+
+            IEnumerable<double> steps = known.Where(rows.IsOfLastTable).Select(row => StepOf(rows.Times[row]).Instant);
+            TestFrom = Group.Concat(steps.Append(double.MaxValue).Min()).Min();
         }
 
         double[] times = all.Ends(FewestTimes);

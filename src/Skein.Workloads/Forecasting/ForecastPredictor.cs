@@ -59,7 +59,7 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
         rows.DivideByFirstRow();
         Dictionary<string, long> firstRows = rows.FirstRows();
         TimeSeries[] all = [.. SeriesFiles.Divide(Plan, rows, options.Notify).OrderBy(series => firstRows[series.Name])];
-        foreach (Notice notice in Forecaster.Notices(all, options.Group.Total)) options.Notify(notice);
+        foreach (Notice notice in Forecaster.Notices(all, options.Group.Total, options.Group.AllGather)) options.Notify(notice);
         // One time of each kind, from all ranks, decides how the column is written.
         SeriesTime[] times = options.Group.Concat(all.SelectMany(static series => series.Times.Skip(series.Values.Length - 1))
             .DistinctBy(static one => (one.Offset, one.Clock % SeriesTime.Day != 0)).ToArray());

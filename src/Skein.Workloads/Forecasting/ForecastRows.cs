@@ -38,10 +38,6 @@ internal sealed class ForecastRows : Dataset<(Tensor Features, Tensor Labels)>
 
     internal override Division? Division => Backtest.Division;
 
-    /// <summary>Returns the error of the smoothed forecast, in units of the usual one.</summary>
-    public static double ErrorOf(SmoothedSeries series, ForecastCase forecast) =>
-        (series.Values[forecast.Origin + forecast.Step] - series.Forecast(forecast.Origin, forecast.Step)) / series.Scales[forecast.Origin];
-
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {
         (float[] features, float[] labels) = (new float[samples.Length * width], new float[samples.Length]);
@@ -51,9 +47,9 @@ internal sealed class ForecastRows : Dataset<(Tensor Features, Tensor Labels)>
             int sample = (int)samples[row], series = Array.BinarySearch(ends, sample + 1) is var found && found < 0 ? ~found : found;
             while (Backtest.Forecasts[series].Length == 0) series--;
             if (own?.Series != Data.Series[series]) latest = own = new(Data.Plan, Data.Series[series]);
-            ForecastCase forecast = Backtest.Forecasts[series][^(ends[series] - sample)];
-            own.Write(forecast with { Ahead = AheadOf(sample) }, features.AsSpan(row * width, width));
-            labels[row] = (float)Math.Clamp(ErrorOf(own.Smoothed, forecast), -LargestError, LargestError);
+            ForecastCase forecast = Backtest.Forecasts[series][^(ends[series] - sample)] with { Ahead = AheadOf(sample) };
+            own.Write(forecast, features.AsSpan(row * width, width));
+            labels[row] = (float)Math.Clamp(own.Adjusted.ErrorOf(forecast), -LargestError, LargestError);
         }
 
         return (tensor(features, [samples.Length, width], device: device), tensor(labels, device: device));

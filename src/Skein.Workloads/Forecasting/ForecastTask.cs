@@ -10,6 +10,7 @@ namespace Skein.Workloads.Forecasting;
 /// <summary>
 /// Forecasts many series with one model: exponential smoothing follows each series' level, trend and season, which trees cannot
 /// extrapolate, and the trees of <see cref="TreeTask"/> correct it. The step is a feature, so no forecast is fed back into another.
+/// Backtests blend the result with each series' own <see cref="ClassicalForecast"/>.
 /// </summary>
 internal sealed class ForecastTask : LearningTask
 {
@@ -20,10 +21,11 @@ internal sealed class ForecastTask : LearningTask
 
     public override TaskTraits Traits { get; } = new TaskTraits(
         ModelTasks.Forecast,
-        "--task forecast takes no gradient steps, and is configured by --horizon, --known-columns, --trees and --tree-option")
+        "--task forecast takes no gradient steps, and is configured by --horizon, --frequency, --known-columns, --trees and "
+        + "--tree-option")
     {
         Goals = [ModelTasks.Forecast],
-        Options = [.. Trees.Traits.Options.Except(["--positive", "--folds", "--window"]), "--horizon", "--known-columns"],
+        Options = [.. Trees.Traits.Options.Except(["--positive", "--folds", "--window"]), "--horizon", "--frequency", "--known-columns"],
         Metrics = [new("mae", false), new("rmse", false), new("mase", false)],
         Partition = "series",
         PreprocessingKind = ForecastPlan.Kind,
@@ -47,6 +49,7 @@ internal sealed class ForecastTask : LearningTask
             ["--time-column"] = plan.Time.Name,
             ["--group-column"] = plan.Group,
             ["--horizon"] = plan.Horizon,
+            ["--frequency"] = plan.SummedBy,
         };
     }
 

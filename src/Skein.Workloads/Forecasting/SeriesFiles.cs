@@ -39,9 +39,26 @@ internal static class SeriesFiles
             from column in plan.Columns
             let cells = rows.Columns.First(one => one.Name == column.Name)
             select column.Categories is null ? cells.Numbers.ToArray() : column.IdsOf(cells.Texts.ToArray());
-        (TimeSeries[] series, SeriesCounts counts) = rows.Group.Together(() =>
-            TimeSeries.Divide(plan, new(rows.Names, rows.Times, rows.Columns[0].Numbers.ToArray(), [.. columns], rows.Locate)));
+        History history = rows.Group.Together(() => HistoryOf(rows, [.. columns]));
+        double? end = plan.Sums is { } sums ? rows.Group.Concat(sums.EndOf(history)).Max() : null;
+        (TimeSeries[] series, SeriesCounts counts) = rows.Group.Together(() => TimeSeries.Divide(plan, history, end));
         SeriesCounts.Report(plan, rows.Group.AllGather(counts), notice);
         return series;
     }
+
+    /// <summary>Returns the instants of this rank's known targets, after any sums.</summary>
+    public static double[] KnownInstants(OwnedSeries rows, PeriodSums? sums)
+    {
+        History history = HistoryOf(rows, []);
+        if (sums is not null)
+        {
+            double end = rows.Group.Concat(sums.EndOf(history)).Max();
+            history = rows.Group.Together(() => sums.Sum(history, [], end, new()));
+        }
+
+        return [.. history.Times.Where((_, row) => !double.IsNaN(history.Targets[row])).Select(static time => time.Instant)];
+    }
+
+    private static History HistoryOf(OwnedSeries rows, double[][] columns) =>
+        new(rows.Names, rows.Times, rows.Columns[0].Numbers.ToArray(), columns, rows.Locate);
 }

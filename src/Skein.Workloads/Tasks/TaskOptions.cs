@@ -62,6 +62,7 @@ internal sealed record TaskOptions
     public string? Missing { get; init; }
     public int? Window { get; init; }
     public int? Horizon { get; init; }
+    public string? Frequency { get; init; }
     public IReadOnlyList<string> KnownColumns { get; init; } = [];
     public int? Trees { get; init; }
     public IReadOnlyList<string> TreeOption { get; init; } = [];

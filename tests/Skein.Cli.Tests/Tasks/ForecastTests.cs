@@ -145,6 +145,72 @@ public sealed class ForecastTests : IDisposable
     }
 
     [Theory]
+    [InlineData("0", "1", 40)]
+    [InlineData("", "fair", 40)]
+    [InlineData("", "0.25", 40)]
+    [InlineData("9.5", "7.5", 170)]
+    public async Task Two_events_are_enough_to_move_a_forecast(string usual, string marked, int first)
+    {
+        var random = new Random(5);
+        string data = TaskSamples.Lines(folder, "events.csv", [
+            "shop,day,event,sales",
+            .. from day in Enumerable.Range(0, Days + Horizon)
+               let isEvent = day == first || day == first + 17 || day == Days + 2
+               let sales = day < Days ? $"{190 + random.Next(21) + (isEvent ? 120 : 0)}" : ""
+               select $"a,{First.AddDays(day):O},{(isEvent ? marked : usual)},{sales}"]);
+        await TrainAsync(data, "--known-columns", "event", "--trees", "3");
+
+        string[][] forecasts = await PredictAsync(At("run"), data);
+
+        Assert.All(forecasts[1..], static (row, step) => Assert.Equal(step == 2 ? 320 : 200, Number(row[2]), 20.0));
+    }
+
+    [Fact]
+    public async Task Transactions_of_shops_and_items_give_the_forecasts_of_their_daily_sums()
+    {
+        var random = new Random(6);
+        (string Key, int Count)[] days =
+        [
+            .. from series in (string[])["a,b;c", "a;b,c", "a;c"] from day in Enumerable.Range(0, 60)
+               select ($"{series};{First.AddDays(day):O}", day == 0 || series == "a;c" ? 1 + (day % 7) : day > 56 ? 0 : random.Next(4)),
+        ];
+        const string Header = "shop;item;day;sales";
+        string[] rows = [.. days.SelectMany(static day => Enumerable.Range(0, day.Count).Select(at => $"{day.Key}T1{at / 2}:30:00;2"))];
+        string sold = TaskSamples.Lines(folder, "sold.csv", [Header, .. rows]);
+        string sums = TaskSamples.Lines(folder, "sums.csv", [Header, .. days.Select(static day => $"{day.Key};{2 * day.Count}")]);
+
+        JsonElement plain = await TrainAsync(sums, "--group-column", "item", "--trees", "3", "--run-dir", At("sums"));
+        await TrainAsync(sold, "--group-column", "item", "--trees", "3", "--frequency", "day");
+        await NewTaskTests.JsonAsync("export", At("run"), "--output", At("model.onnx"));
+
+        string[][] expected = await PredictAsync(At("sums"), sums);
+        Assert.Equal(["shop", "item", "day", "prediction", "lower", "upper"], expected[0]);
+        Assert.Equal(expected, await PredictAsync(At("run"), sold));
+        Assert.Equal(Metric(plain, "mae"), Metric(await NewTaskTests.JsonAsync("evaluate", At("run"), sold), "mae", "metrics"), 1e-9);
+        using var edge = EdgeForecaster.Open(At("model.onnx"));
+        IReadOnlyList<Forecast> onDevice = edge.Predict(rows.Select(static row =>
+            Header.Split(';').Zip(row.Split(';')).ToDictionary(static cell => cell.First, static cell => (object?)cell.Second)));
+        Assert.Equal(["a,b;c", "a;b,c", "a;c"], onDevice.Select(static one => string.Join(';', one.Groups)).Distinct());
+        Assert.All(onDevice, (one, at) => Assert.Equal(Number(expected[at + 1][^3]), one.Prediction, 1e-4));
+    }
+
+    [Fact]
+    public async Task A_table_is_split_by_the_combinations_of_a_list_of_group_columns()
+    {
+        string data = TaskSamples.Lines(folder, "table.csv", [
+            "shop,item,x,y", .. Enumerable.Range(0, 170).Select(static row => $"{row % 2},{row % 5},{row}.5,{row * row % 31}.5")]);
+        string config = TaskSamples.Lines(folder, "job.yaml", ["group_column: [shop, item]", "target: y", "model: trees", "trees: 2"]);
+
+        JsonElement run =
+            await NewTaskTests.JsonAsync("train", data, "--config", config, "--validation-split", "0.3", "--run-dir", At("run"));
+
+        // Three of ten groups, which neither column alone could give.
+        Assert.Equal(51, run.GetProperty("test_rows").GetInt32());
+        Assert.Equal("shop,item", run.GetProperty("validation").GetProperty("group_column").GetString());
+    }
+
+    [Theory]
+    [InlineData("…line 22: …days without rows follow…", "0,1023-08-12,0,1", "--horizon 2 --frequency day")]
     [InlineData("…line 22: 'day' has the duplicate time 2023-08-12 …'0', as in …line 4…", "0,2023-08-12,0,1", "--horizon 2")]
     [InlineData("…line 22, column 'day': the row has no place in a series…", "0,,0,1", "--horizon 2")]
     [InlineData("--task forecast needs --horizon…", "", "")]

@@ -108,6 +108,14 @@ public sealed class DividedLearnerTests : IDisposable
     }
 
     [Fact]
+    public void Sums_reach_the_last_period_of_any_rank()
+    {
+        TaskOptions job = ForecastOf(Write("sold.csv", [.. Sales(3, 140), "0,2024-01-20,0,5,sun"])) with { Frequency = "week" };
+
+        AssertSame(Fit(job, 1), Fit(job, 3));
+    }
+
+    [Fact]
     public void Test_data_continues_the_series_of_any_rank()
     {
         string[] rows = Sales(3, 70);
@@ -126,7 +134,8 @@ public sealed class DividedLearnerTests : IDisposable
         string[] rows = isForecast ? Sales(4, 70) : File.ReadAllLines(table.Write(0));
         string all = Write("all.csv", rows);
         string[] hosts = [Write("0.csv", rows[..50]), Write("1.csv", [rows[0], .. rows[50..]])];
-        await TrainAsync(all, isForecast);
+        // Under rules 2 the trees learn the promotions, so early stopping keeps them.
+        await TrainAsync(all, isForecast, isForecast ? ["--data-rules", "2"] : []);
         var initial = InitialModel.Open(Path.Combine(table.Run, "model"));
         TaskOptions job = (isForecast ? ForecastOf(all) : TreesOn(all)) with { Initial = initial };
 
@@ -217,12 +226,12 @@ public sealed class DividedLearnerTests : IDisposable
 
     private string Write(string name, string[] lines) => TaskSamples.Lines(table.PathOf(""), name, lines);
 
-    private Task<JsonElement> TrainAsync(string data, bool isForecast)
+    private Task<JsonElement> TrainAsync(string data, bool isForecast, params string[] more)
     {
         string options = isForecast
             ? "--task forecast --target sales --group-column shop --time-column day --horizon 3 --known-columns promo"
             : "--model trees --target y";
-        return NewTaskTests.JsonAsync(["train", data, .. options.Split(' '), "--trees", "3", "--run-dir", table.Run]);
+        return NewTaskTests.JsonAsync(["train", data, .. options.Split(' '), .. more, "--trees", "3", "--run-dir", table.Run]);
     }
 
     private sealed record Fitted(

@@ -5,18 +5,32 @@ namespace Skein.Data.Series;
 
 /// <summary>What backtests have set after training, stored as <c>architecture.options</c> in <c>model.json</c>. Immutable.</summary>
 /// <param name="HeldOutFrom">The first instant that had no part in fitting the model.</param>
-/// <param name="Widths">Half of the width of the smoothing's 80 % interval at each step, in units of a series' spread.</param>
-/// <param name="Plain">The effect of the trees on a forecast without any column in advance.</param>
-/// <param name="Informed">Their effect on one with all such columns.</param>
-internal sealed record ForecastCalibration(double HeldOutFrom, IReadOnlyList<double> Widths, TreeEffect Plain, TreeEffect Informed)
+/// <param name="Widths">Half of the width of the 80 % interval at each step without the trees, in units of a series' spread.</param>
+/// <param name="Plain">The blend of a forecast without any column in advance.</param>
+/// <param name="Informed">That of one with all such columns.</param>
+internal sealed record ForecastCalibration(double HeldOutFrom, IReadOnlyList<double> Widths, ForecastBlend Plain, ForecastBlend Informed)
 {
+    /// <summary>The <see cref="Widths"/> of an informed forecast; null if they are the same.</summary>
+    public IReadOnlyList<double>? InformedWidths { get; init; }
+
     /// <exception cref="InvalidDataException">The options are absent or damaged.</exception>
     public static ForecastCalibration Of(JsonNode? options, int horizon) => ForecastJson.Read(
         options, ForecastJson.Default.ForecastCalibration, "options",
-        read => read.Widths.Count == horizon && read.Widths.Append(read.Plain.Width).Append(read.Informed.Width).All(static x => x >= 0));
+        read => read is { Plain.Width: >= 0, Informed.Width: >= 0 }
+            && new[] { read.Widths, read.InformedWidths ?? read.Widths }.All(all => all.Count == horizon && all.All(static x => x >= 0)));
 
     public JsonObject ToJson() => JsonSerializer.SerializeToNode(this, ForecastJson.Default.ForecastCalibration)!.AsObject();
 }
 
-/// <summary>The share of the trees' correction that is applied, and the factor by which it changes the width of an interval.</summary>
-internal sealed record TreeEffect(double Weight, double Width);
+/// <summary>How the corrected smoothing and the <see cref="ClassicalForecast"/> form a forecast.</summary>
+/// <param name="Weight">The share of the trees' correction that is applied to the smoothing.</param>
+/// <param name="Width">The factor by which the trees change the width of an interval.</param>
+/// <param name="Theta">The share of Theta.</param>
+/// <param name="Trend">The share of the series' own smoothing.</param>
+internal sealed record ForecastBlend(double Weight, double Width, double Theta = 0, double Trend = 0)
+{
+    /// <summary>Returns the blend's distance from the smoothed forecast, given those of its parts.</summary>
+    public double Shift(double correction, ClassicalShift classical) => double.Lerp(
+        ((1 - Theta - Trend) * Weight * correction) + (Theta * classical.Theta) + (Trend * classical.Trend),
+        (classical.Theta + classical.Trend) / 2, classical.NewSeason);
+}

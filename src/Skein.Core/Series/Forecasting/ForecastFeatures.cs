@@ -6,7 +6,10 @@ namespace Skein.Data.Series;
 /// <param name="Origin">The last step that it knows.</param>
 /// <param name="Step">How many steps later it is for, from 1.</param>
 /// <param name="Ahead">Bit i is set if it may read column i at its own time.</param>
-internal readonly record struct ForecastCase(int Origin, int Step, ulong Ahead);
+internal readonly record struct ForecastCase(int Origin, int Step, ulong Ahead)
+{
+    public bool Reads(int column) => ((Ahead >> column) & 1) != 0;
+}
 
 /// <summary>
 /// Computes the trees' features for one series. Training, prediction and edge devices all use this one definition. A feature depends on no
@@ -29,7 +32,7 @@ internal sealed class ForecastFeatures
 
     public ForecastFeatures(ForecastPlan plan, TimeSeries series)
     {
-        (this.plan, Series, Smoothed, windows) = (plan, series, new(series.Values, plan.Smoothing), WindowsOf(plan));
+        (this.plan, Series, Adjusted, windows) = (plan, series, new(plan, series.Values, series.Columns), WindowsOf(plan));
         int length = series.Values.Length;
         (sums, counts) = (new double[length + 1], new double[length + 1]);
         foreach ((int at, double value) in Smoothed.Values.Index())
@@ -49,7 +52,9 @@ internal sealed class ForecastFeatures
 
     public TimeSeries Series { get; }
 
-    public SmoothedSeries Smoothed { get; }
+    public AdjustedSeries Adjusted { get; }
+
+    public SmoothedSeries Smoothed => Adjusted.Smoothed;
 
     /// <summary>Returns the features in their order, each with its column if it is a category. Categories come first.</summary>
     public static IEnumerable<(string Name, ForecastColumn? Category)> Describe(ForecastPlan plan)
@@ -141,7 +146,7 @@ internal sealed class ForecastFeatures
     private double ValueAt(int step) => step < 0 ? double.NaN : Smoothed.Values[step];
 
     private double Ahead(int column, ForecastCase forecast) =>
-        ((forecast.Ahead >> column) & 1) == 0 ? double.NaN : Series.Columns[column][forecast.Origin + forecast.Step];
+        forecast.Reads(column) ? Series.Columns[column][forecast.Origin + forecast.Step] : double.NaN;
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private void AddRecent(ref Row row, int origin)

@@ -67,6 +67,21 @@ internal sealed record ForecastPlan(
     /// <summary>Whether no training target was negative, and so no forecast is, unless its own history has been.</summary>
     public bool IsNeverNegative { get; init; }
 
+    /// <summary>The season of the <see cref="ClassicalForecast"/>. Null under data rules 1 and 2, which also keep outliers.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public int? ClassicalSeason { get; init; }
+
+    /// <summary>The terms of the <see cref="ColumnEffects"/>; null for none.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public IReadOnlyList<EffectTerm>? Effects { get; init; }
+
+    /// <summary>The period of <c>--frequency</c>; null if each row is a step.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? SummedBy { get; init; }
+
+    [JsonIgnore]
+    public PeriodSums? Sums => SummedBy is null ? null : new(SummedBy);
+
     /// <summary>The columns in <see cref="Group"/>, if it lists several.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public IReadOnlyList<string>? GroupColumns { get; init; }
@@ -79,7 +94,11 @@ internal sealed record ForecastPlan(
     public static ForecastPlan Of(JsonNode? preprocessing) => ForecastJson.Read(
         preprocessing?[Field], ForecastJson.Default.ForecastPlan, Field,
         static plan => plan is { Horizon: >= 1 and <= LongestHorizon, Frequency.Step: > 0, Columns.Count: <= ForecastFeatures.MostColumns }
-            && plan.Cycles.Append(plan.Smoothing.Season).All(static steps => steps is >= 1 and <= LongestSeason)
+            && plan.Cycles.Concat([plan.Smoothing.Season, plan.ClassicalSeason ?? 1])
+                .All(static steps => steps is >= 1 and <= LongestSeason)
+            && plan is { Effects: null or { Count: <= ColumnEffects.MostTerms }, Time.Periods: null or { Count: > 0, Digits: 1 or 2 } }
+            && plan.Effects?.All(term => term is { Column: >= 0, Reach: >= 0 } && term.Column < plan.Columns.Count) != false
+            && plan.Sums?.Fits(plan.Time) != false
             && plan.Columns.All(static column => column is not null && (column.Categories is null || column.IdsOf([]) is [])));
 
     public JsonNode ToJson() => JsonSerializer.SerializeToNode(this, ForecastJson.Default.ForecastPlan)!;

@@ -51,6 +51,7 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
     public ForecastValue[] Predict(ForecastFeatures series, ReadOnlySpan<ForecastCase> cases)
     {
         float[] corrections = Correct(series, cases);
+        ClassicalShift[] classical = series.Adjusted.Classical(cases);
         var values = new ForecastValue[cases.Length];
         // New data may be negative although the training data was not.
         int firstNegative = Array.FindIndex(series.Series.Values, static value => value < 0);
@@ -59,10 +60,11 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
             (int origin, int step, _) = cases[row];
             double scale = series.Smoothed.Scales[origin];
             (bool any, bool all) = series.IsInformed(cases[row]);
-            double weight = (any ? calibration.Informed : calibration.Plain).Weight;
-            double center = series.Smoothed.Forecast(origin, step) + (scale * weight * corrections[row]);
+            double shift = (any ? calibration.Informed : calibration.Plain).Shift(corrections[row], classical[row]);
+            double center = series.Adjusted.Forecast(cases[row]) + (scale * shift);
             double factor = (all ? calibration.Informed : calibration.Plain).Width;
-            double width = series.Smoothed.Spreads[origin] * calibration.Widths[step - 1] * factor;
+            IReadOnlyList<double> widths = (all ? calibration.InformedWidths : null) ?? calibration.Widths;
+            double width = series.Smoothed.Spreads[origin] * widths[step - 1] * factor * classical[row].Narrowing;
             double least = plan.IsNeverNegative && (firstNegative < 0 || origin < firstNegative) ? 0 : double.NegativeInfinity;
             values[row] = new(Restore(center, least), Restore(center - width, least), Restore(center + width, least));
         }
@@ -83,13 +85,23 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
     /// <summary>Says what the forecasts of some series lack, and which of their later values are not read.</summary>
     /// <param name="all">The series.</param>
     /// <param name="total">Adds up a count over the ranks that divide the series; null if these are all.</param>
-    public IEnumerable<Notice> Notices(TimeSeries[] all, Func<long, long>? total = null)
+    /// <param name="gather">Returns every rank's text; likewise null.</param>
+    public IEnumerable<Notice> Notices(TimeSeries[] all, Func<long, long>? total = null, Func<string, string[]>? gather = null)
     {
         total ??= static count => count;
         if (total(all.Count(series => series.Values.Length < plan.WarmUp)) is > 0 and var few)
         {
             yield return new(NoticeCode.ShortHistory,
                 $"{few:N0} series have fewer than {plan.WarmUp} steps of history, so their forecasts and intervals are rough");
+        }
+
+        string[] outliers = [.. all.Select(LatestOutlier).OfType<string>()];
+        if (total(outliers.Length) is > 0 and var unusual)
+        {
+            string first = (gather?.Invoke(outliers.FirstOrDefault("")) ?? outliers).First(static text => text is not "");
+            yield return new(NoticeCode.OutOfRange,
+                $"{unusual:N0} series end with an outlier, such as {first}; the forecasts leave it out, and follow a change only once it "
+                + $"has lasted for more than {Outliers.LongestRun} steps");
         }
 
         foreach ((int at, ForecastColumn column) in plan.Columns.Index())
@@ -111,4 +123,10 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
             }
         }
     }
+
+    private string? LatestOutlier(TimeSeries series) =>
+        new AdjustedSeries(plan, series.Values, series.Columns).OutlierSteps is [.., var at] && at == series.Values.Length - 1
+            ? FormattableString.Invariant($"{series.Values[at]:G6} at {plan.Time.Format(series.Times[at])}")
+                + (plan.Group is null ? "" : $" in {CellText.Quote(series.Name)}")
+            : null;
 }

@@ -35,12 +35,13 @@ internal sealed class SmoothedSeries
 
     /// <param name="values">The series, with NaN for gaps.</param>
     /// <param name="smoothing">The parameters.</param>
-    public SmoothedSeries(ReadOnlySpan<double> values, Smoothing smoothing)
+    /// <param name="outliers">Finds the values that are replaced by their forecasts, or null.</param>
+    public SmoothedSeries(ReadOnlySpan<double> values, Smoothing smoothing, Outliers? outliers = null)
     {
         Values = Array.ConvertAll(values.ToArray(), smoothing.Transform);
         (level, trend, seasonal) = (new double[values.Length], new double[values.Length], new double[values.Length]);
         (Errors, Scales, Spreads) = (new double[values.Length], new double[values.Length], new double[values.Length]);
-        Run(this.smoothing = smoothing);
+        Run(this.smoothing = smoothing, outliers);
     }
 
     public double[] Values { get; }
@@ -90,7 +91,7 @@ internal sealed class SmoothedSeries
 
     /// <summary>Computes the states again, with parameters of the same <see cref="Smoothing.LogScale"/>.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public void Run(Smoothing parameters)
+    public void Run(Smoothing parameters, Outliers? outliers = null)
     {
         (int season, double alpha, double beta, double gamma, double damping, _, _) = smoothing = parameters;
         (double errors, double scale, double recent, double known) = (0, 0, 0, 0);
@@ -100,6 +101,11 @@ internal sealed class SmoothedSeries
                 : HasState(at - 1) ? level[at - 1] + trend[at - 1] + seasonal[at - season]
                 : double.IsNaN(Values[at]) ? double.NaN : SeasonalNaive(Values, at - 1, 1, season);
             double error = Errors[at] = Values[at] - expected;
+            if (!double.IsNaN(Values[at]) && outliers?.Rejects(at, smoothing.Restore(expected), error / Math.Max(scale, recent)) == true)
+            {
+                (Values[at], Errors[at], error) = (expected, 0, double.NaN);
+            }
+
             if (!double.IsNaN(Values[at])) known++;
             // Each of the first two seasons is forecast by a cruder rule, whose errors must not linger.
             if (at == season || at == 2 * season) errors = Math.Min(errors, at == season ? 1 : ErrorSeasons);

@@ -17,8 +17,12 @@ internal sealed record History(
 /// </summary>
 internal sealed class TimeSeries
 {
+    /// <summary>A gap of up to this many steps is always plausible.</summary>
+    public const int FewSteps = 100_000;
+
     // A series with more steps than this for each row has a wrong time or no regular step.
-    private const int SparsestSteps = 50, FewSteps = 100_000;
+    private const int SparsestSteps = 50;
+    private const string OrSum = ", or train with --frequency to sum them";
 
     private readonly Frequency frequency;
     private readonly SeriesTime last;
@@ -29,7 +33,7 @@ internal sealed class TimeSeries
         (Name, frequency) = (history.Series[rows[0]], plan.Frequency);
         int lastKnown = Array.FindLastIndex(rows, row => double.IsFinite(history.Targets[row]));
         double[] steps = Array.ConvertAll(rows, row => frequency.Steps(history.Times[rows[0]], history.Times[row]) ?? throw Refuse(
-            row, $"is not a whole number of steps of {frequency} after the series' first time; resample the rows to a regular step"));
+            row, $"is not a whole number of steps of {frequency} after the series' first time; resample the rows{OrSum}"));
         double length = steps[..(lastKnown + 1)].Max() + 1;
         if (length > FewSteps + (SparsestSteps * (double)rows.Length))
         {
@@ -48,7 +52,7 @@ internal sealed class TimeSeries
             if (steps[at] < 0 || steps[at] >= Times.Length) counts.Beyond++;
             else if (rowAt[(int)steps[at]] is not { } earlier) Place(row, (int)steps[at]);
             else if (history.Times[earlier] is var other && (other == time || other.Offset != time.Offset)) Repeat(row, (int)steps[at]);
-            else throw Refuse(row, $"is in the same step of {frequency} as {history.Locate(earlier)}; keep one row for each step");
+            else throw Refuse(row, $"is in the same step of {frequency} as {history.Locate(earlier)}; keep one row for each step{OrSum}");
         }
 
         MonthDay day = frequency.Unit == StepUnit.Month ? MonthDay.Of(Array.ConvertAll(rows, row => history.Times[row].Date)) : default;
@@ -96,13 +100,16 @@ internal sealed class TimeSeries
     /// <exception cref="InvalidDataException">A time is repeated or does not fit the frequency, or no target is known.</exception>
     public static TimeSeries[] Of(ForecastPlan plan, History history, Action<Notice>? notice)
     {
-        (TimeSeries[] series, SeriesCounts counts) = Divide(plan, history);
+        (TimeSeries[] series, SeriesCounts counts) = Divide(plan, history, plan.Sums?.EndOf(history));
         SeriesCounts.Report(plan, [counts], notice);
         return series;
     }
 
     /// <summary>Like <see cref="Of"/>, for some of a table's series. The caller reports the counts of all.</summary>
-    public static (TimeSeries[] Series, SeriesCounts Counts) Divide(ForecastPlan plan, History history)
+    /// <param name="plan">The plan.</param>
+    /// <param name="history">The rows of these series.</param>
+    /// <param name="end">The <see cref="PeriodSums.EndOf"/> the whole table; null if the plan sums nothing.</param>
+    public static (TimeSeries[] Series, SeriesCounts Counts) Divide(ForecastPlan plan, History history, double? end)
     {
         if (Array.FindIndex(history.Targets, static value => float.IsInfinity((float)value)) is >= 0 and var huge)
         {
@@ -110,6 +117,7 @@ internal sealed class TimeSeries
         }
 
         var counts = new SeriesCounts();
+        if (end is { } last) history = plan.Sums!.Sum(history, plan.Columns, last, counts);
         int[][] all = plan.Time.Order(history.Series, history.Times, history.Locate);
         int[][] known = Array.ConvertAll(all, rows => rows.SkipWhile(row => !double.IsFinite(history.Targets[row])).ToArray());
         TimeSeries[] series = [.. known.Where(static rows => rows.Length > 0).Select(rows => new TimeSeries(plan, history, rows, counts))];
@@ -145,6 +153,8 @@ internal sealed class SeriesCounts
     /// <summary>More than a notice lists.</summary>
     public const int MostNames = 100;
 
+    private const double MissingShare = 0.12;
+
     public int Series { get; set; }
 
     /// <summary>The first names of the series that have no target.</summary>
@@ -155,6 +165,18 @@ internal sealed class SeriesCounts
     public long Beyond { get; set; }
 
     public long Repeated { get; set; }
+
+    /// <summary>The periods without rows.</summary>
+    public long Zeros { get; set; }
+
+    /// <summary>The rows without a target in periods that have others with one.</summary>
+    public long Unsummed { get; set; }
+
+    /// <summary>The share of the last period that precedes its latest row.</summary>
+    public double LastReach { get; set; }
+
+    /// <summary>The largest such share among the earlier periods.</summary>
+    public double EarlierReach { get; set; }
 
     /// <summary>Raises the notices about all parts of a table.</summary>
     /// <exception cref="InvalidDataException">No target is known.</exception>
@@ -173,6 +195,23 @@ internal sealed class SeriesCounts
         if (parts.Sum(static part => part.Gaps) is > 0 and var gaps)
         {
             notice?.Invoke(NoticeCode.MissingValues, $"{gaps:N0} step(s) of {plan.Frequency} have no '{plan.Target}', and count as gaps");
+        }
+
+        if (parts.Sum(static part => part.Zeros) is > 0 and var zeros)
+        {
+            notice?.Invoke(NoticeCode.OptionEffect, $"{zeros:N0} {plan.SummedBy}(s) of a series have no rows, and count as 0");
+        }
+
+        if (parts.Sum(static part => part.Unsummed) is > 0 and var unsummed)
+        {
+            notice?.Invoke(NoticeCode.MissingValues,
+                $"{unsummed:N0} row(s) have no '{plan.Target}', and add nothing to their {plan.SummedBy}");
+        }
+
+        if (parts.Max(static part => part.LastReach) + MissingShare < parts.Max(static part => part.EarlierReach))
+        {
+            notice?.Invoke(NoticeCode.OptionEffect,
+                $"the rows end partway through the last {plan.SummedBy}: if it is incomplete, remove its rows, since its sum is too low");
         }
 
         if (parts.Sum(static part => part.Beyond) is > 0 and var beyond)

@@ -1,0 +1,111 @@
+namespace Skein.Data.Series;
+
+/// <summary>Implements <c>--frequency</c>: turns transactions into one row for each series and period. Immutable.</summary>
+/// <param name="period">Hour, day, week (from Monday) or month, in lower case.</param>
+internal sealed class PeriodSums(string period)
+{
+    private const int Neighbours = 5;
+
+    public Frequency Frequency { get; } = period switch
+    {
+        "hour" => new(SeriesTime.Hour, StepUnit.Second),
+        "day" => new(SeriesTime.Day, StepUnit.Second),
+        "week" => new(7 * SeriesTime.Day, StepUnit.Second),
+        "month" => new(1, StepUnit.Month),
+        _ => throw new ArgumentException($"'{period}' is not hour, day, week or month"),
+    };
+
+    /// <summary>Returns whether every time in a notation lies in one period.</summary>
+    public bool Fits(TimeColumn time) => time.Notation switch
+    {
+        TimeNotation.CompactDate => period != "hour" || time.Pattern is not null,
+        TimeNotation.OrdinalDate => period != "hour",
+        TimeNotation.Week => period == "week",
+        TimeNotation.Month => period == "month",
+        var notation => notation == TimeNotation.Date,
+    };
+
+    /// <summary>Returns the start of a time's period on its local clock. Only an hour keeps the offset from UTC.</summary>
+    public SeriesTime StartOf(SeriesTime time) => period switch
+    {
+        "hour" => time with { Clock = Math.Floor(time.Clock / SeriesTime.Hour) * SeriesTime.Hour },
+        "day" => SeriesTime.Of(time.Date.Date),
+        "week" => new((Math.Floor(time.Clock / SeriesTime.Day) - Frequency.WeekdayOf(time.Clock)) * SeriesTime.Day),
+        _ => SeriesTime.Of(new(time.Date.Year, time.Date.Month, 1)),
+    };
+
+    /// <summary>Returns the instant at which the last period with a target starts.</summary>
+    public double EndOf(History rows) => rows.Times.Where((_, row) => !double.IsNaN(rows.Targets[row]))
+        .Select(time => StartOf(time).Instant).DefaultIfEmpty(double.MinValue).Max();
+
+    /// <summary>
+    /// Sums the targets of each period, and takes the mean of its numbers and the rarest of its categories. From a series' first target to
+    /// the end, a period without rows is 0. The order of the rows does not matter.
+    /// </summary>
+    /// <param name="rows">The transactions.</param>
+    /// <param name="columns">Describes their columns.</param>
+    /// <param name="end">The <see cref="EndOf"/> the whole table.</param>
+    /// <param name="counts">Receives the numbers of zeros and of empty targets.</param>
+    /// <exception cref="InvalidDataException">A time is implausibly far from the others.</exception>
+    public History Sum(History rows, IReadOnlyList<ForecastColumn> columns, double end, SeriesCounts counts)
+    {
+        List<Period> all = [];
+        foreach (IGrouping<string, int> series in Enumerable.Range(0, rows.Targets.Length).GroupBy(row => rows.Series[row]))
+        {
+            Period[] own = [.. series.GroupBy(row => StartOf(rows.Times[row]).Instant).OrderBy(static one => one.Key).Select(Total)];
+            int first = Array.FindIndex(own, static one => !double.IsNaN(one.Target));
+            for (int at = 0; at < own.Length; at++)
+            {
+                all.Add(own[at]);
+                double last = Math.Min(end, at + 1 < own.Length ? own[at + 1].Start.Instant - 1 : end);
+                if (first < 0 || at < first || Next(own[at].Start).Instant > last) continue;
+                if ((last - own[at].Start.Instant) / Frequency.Length is > TimeSeries.FewSteps and var steps)
+                {
+                    throw new InvalidDataException(
+                        $"{rows.Locate(own[at].Row)}: {steps:N0} {period}s without rows follow this one; check its time and the latest");
+                }
+
+                // Empty cells would tell a backtest which periods are 0, so they get the median of the periods before.
+                Period[] before = own[Math.Max(0, at + 1 - Neighbours)..(at + 1)];
+                double[] cells = [.. columns.Select((_, column) =>
+                    Sorted(before.Select(one => one.Cells[column])) is [_, ..] known ? known[(known.Length - 1) / 2] : double.NaN)];
+                for (SeriesTime time = Next(own[at].Start); time.Instant <= last; time = Next(time), counts.Zeros++)
+                {
+                    all.Add(new(own[at].Row, time, 0, cells));
+                }
+            }
+        }
+
+        return new(
+            all.ConvertAll(one => rows.Series[one.Row]), all.ConvertAll(static one => one.Start), [.. all.Select(static one => one.Target)],
+            [.. columns.Select((_, column) => all.Select(one => one.Cells[column]).ToArray())], at => rows.Locate(all[at].Row));
+
+        Period Total(IGrouping<double, int> some)
+        {
+            double[] targets = Sorted(some.Select(row => rows.Targets[row]));
+            if (targets.Length > 0) counts.Unsummed += some.Count() - targets.Length;
+            IEnumerable<double> cells = columns.Select((column, at) => Sorted(some.Select(row => rows.Columns[at][row])) switch
+            {
+                [] => double.NaN,
+                var known => column.Categories is null && known[0] < known[^1] ? known.Average() : known[^1],
+            });
+            int source = some.MaxBy(row => rows.Times[row].Clock);
+            foreach (int row in some.Where(row => !double.IsNaN(rows.Targets[row])))
+            {
+                if (some.Key == end) counts.LastReach = Math.Max(counts.LastReach, ShareBefore(rows.Times[row]));
+                else counts.EarlierReach = Math.Max(counts.EarlierReach, ShareBefore(rows.Times[row]));
+            }
+
+            return new(source, StartOf(rows.Times[source]), targets is [] ? double.NaN : targets.Sum(), [.. cells]);
+        }
+    }
+
+    private static double[] Sorted(IEnumerable<double> values) => [.. values.Where(static value => !double.IsNaN(value)).Order()];
+
+    private SeriesTime Next(SeriesTime start) =>
+        start.Date.Year == DateTime.MaxValue.Year ? new(double.MaxValue) : Frequency.Add(start, 1, new(1));
+
+    private double ShareBefore(SeriesTime time) => (time.Clock - StartOf(time).Clock) / Frequency.Length;
+
+    private readonly record struct Period(int Row, SeriesTime Start, double Target, double[] Cells);
+}

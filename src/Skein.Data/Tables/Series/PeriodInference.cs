@@ -1,0 +1,59 @@
+using Skein.Data.Series;
+
+namespace Skein.Data;
+
+/// <summary>
+/// Finds the calendar of times that do not name their unit, such as 202452, 20244 and 2024123123. They sort like numbers, but a forecast
+/// must know where they roll over.
+/// </summary>
+internal static class PeriodInference
+{
+    /// <summary>Returns the notation that fits all cells of a column, or else the given one. Collective on a share.</summary>
+    public static TimeColumn Run(Table table, TimeColumn time)
+    {
+        if (time.Notation is not (TimeNotation.Number or TimeNotation.Month or TimeNotation.Week)) return time;
+        IEnumerable<string> cells =
+            table.Read(new ColumnSpec(time.Name, ColumnKind.Text)).SelectMany(static batch => batch[0].Texts.ToArray()).OfType<string>();
+        string first = table.Group.Run(() => cells.FirstOrDefault()).OfType<string>().FirstOrDefault("");
+        if (first is not (['1', '9', ..] or ['2', '0', ..])) return time;
+        string[] own = table.Group.Together(() => cells.Distinct().ToArray());
+        if (TimeColumn.SplitPeriod(first) is not var (_, separator, _))
+        {
+            TimeColumn date = first.Length is 10 or 12 or 14
+                ? new(time.Name, TimeNotation.CompactDate) { Pattern = "yyyyMMddHHmmss"[..first.Length] }
+                : new(time.Name, TimeNotation.OrdinalDate);
+            return Fits(date) ? date : time;
+        }
+
+        (int Year, int Number, int Digits)[] periods = [.. table.Group.Concat(own.Select(PartsOf).Distinct().ToArray()).Distinct()];
+        int[] numbers = [.. periods.Select(static one => one.Number).Distinct().Order()];
+        int digits = periods.Min(static one => one.Digits);
+        // One mistyped month, such as 2024-31, must remain a bad row.
+        if (digits == 0 || (time.Notation == TimeNotation.Month && numbers is [.., <= 12, > 13])) return time;
+        bool rollsOver = periods.Any(one => one.Number == numbers[^1] && periods.Any(next => next.Year == one.Year + 1));
+        TimeColumn weeks = new(time.Name, TimeNotation.Week, Separator: separator);
+        TimeColumn counted = weeks with { Notation = TimeNotation.Counted, Periods = new(Math.Min(1, numbers[0]), numbers[^1], digits) };
+        return numbers switch
+        {
+            [1, 2, 3, 4] when rollsOver && digits == 1 && time.Notation != TimeNotation.Week =>
+                weeks with { Notation = TimeNotation.Quarter },
+            [1, 2] or [1, 2, 3, 4] or [1, .., 13] when rollsOver && EndsEveryYear() => counted,
+            [1, .., 12] when time.Notation == TimeNotation.Number => weeks with { Notation = TimeNotation.Month },
+            [.., > 13] when Fits(weeks) => weeks,
+            [.., 52 or 53] when rollsOver => counted,
+            _ => time,
+        };
+
+        bool EndsEveryYear() => periods.Count(one => one.Number == numbers[^1]) >= periods.DistinctBy(static one => one.Year).Count() - 1;
+
+        bool Fits(TimeColumn notation) => !table.Group.Run(() => own.Any(cell => notation.Parse(cell) is null)).Contains(true);
+
+        static (int, int, int) PartsOf(string cell) =>
+            TimeColumn.SplitPeriod(cell) is var (year, mark, number) ? (year, number, cell.Length - mark.Length - 4) : default;
+    }
+
+    /// <summary>Returns whether plain numbers jump like a calendar, as from 2452 to 2501 or from 2024.12 to 2025.01.</summary>
+    public static bool RollsOver(SeriesTime[] times, double step) => times.Zip(times.Skip(1)).Any(pair =>
+        Math.Round(pair.First.Clock / step) % 100 is 12 or 13 or 23 or 30 or 31 or 52 or 53
+        && Math.Round(pair.Second.Clock / step) % 100 is 0 or 1);
+}
