@@ -1,8 +1,8 @@
-"""Measures --task forecast on public series, and --window on C-MAPSS.
+"""Measures --window on C-MAPSS, and draws a forecast.
 
 usage: forecasts.py FOLDER [--skein COMMAND] [--plot FILE]
-FOLDER has ETTh1.csv of zhouhaoyi/ETDataset, the other SERIES of jbrownlee/Datasets, and NASA's train_FD001.txt, test_FD001.txt and
-RUL_FD001.txt. Files that it lacks are left out. --plot draws the last backtest forecast of the airline passengers as SVG.
+FOLDER has airline-passengers.csv of jbrownlee/Datasets, and NASA's train_FD001.txt, test_FD001.txt and
+RUL_FD001.txt. --plot draws the last backtest forecast of the airline passengers as SVG.
 """
 
 import argparse
@@ -15,17 +15,6 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-# The file, its target, its time column and the horizon. No default was chosen on these.
-SERIES = [
-    ("ETTh1", "OT", "date", 24),
-    ("airline-passengers", "Passengers", "Month", 12),
-    ("monthly-car-sales", "Sales", "Month", 12),
-    ("monthly_champagne_sales", "Sales", "Month", 12),
-    ("monthly-mean-temp", "Temperature", "Month", 12),
-    ("monthly-sunspots", "Sunspots", "Month", 12),
-    ("daily-min-temperatures", "Temp", "Date", 14),
-    ("daily-total-female-births", "Births", "Date", 14),
-]
 LONGEST_LIFE = 125
 
 
@@ -84,16 +73,10 @@ def main() -> None:
     parser.add_argument("--plot", type=Path)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as work:
-        print("| Series | Horizon | MAE | Baseline | Coverage |\n| --- | --- | --- | --- | --- |")
-        for name, target, time, horizon in SERIES:
-            if not (data := options.folder / f"{name}.csv").exists():
-                continue
-            task = ["--task", "forecast", "--target", target, "--time-column", time, "--horizon", horizon]
-            result = run(options.skein, "train", data, *task, "--run-dir", Path(work, name))
-            own, naive = result["test_metrics"], result["baseline_metrics"]
-            print(f"| {name} | {horizon} | {own['mae']:.4g} | {naive['mae']:.4g} | {100 * own['coverage']:.0f} % |", flush=True)
-            if options.plot and name == "airline-passengers":
-                draw(result["task_charts"]["forecast"], options.plot)
+        if options.plot:
+            task = ["--task", "forecast", "--target", "Passengers", "--time-column", "Month", "--horizon", 12]
+            result = run(options.skein, "train", options.folder / "airline-passengers.csv", *task, "--run-dir", Path(work, "airline"))
+            draw(result["task_charts"]["forecast"], options.plot)
         if (options.folder / "train_FD001.txt").exists():
             engines(options.skein, options.folder, Path(work))
 
