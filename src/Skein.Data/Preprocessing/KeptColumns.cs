@@ -62,6 +62,7 @@ internal static class KeptColumns
         JsonObject json = initial.ToJson();
         json["target"] = new TablePreprocessor(initial.Columns, target).ToJson()["target"]!.DeepClone();
         json["reading"] = reading.ToJson();
+        if (!target.IsAbsent) json["quantiles"] ??= new JsonObject();
         var byName = fitted.ToDictionary(static column => column.Name);
         foreach ((int index, ColumnEncoder column) in initial.Columns.Index())
         {

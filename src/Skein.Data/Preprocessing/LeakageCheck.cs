@@ -116,8 +116,8 @@ internal sealed class LeakageCheck(long trainingRows, long firstRow, int columns
             string which = target.IsClassification
                 ? string.Join(" or ", some.Take(FewClasses).Select(label => CellText.Quote(target.Labels[label])))
                 : $"{(some is [0] ? "" : "not ")}{usual}";
-            return $"{state} for {100 * share:F0}% of the rows whose '{target.Name}' is {which}{(some.Length > FewClasses ? ", …" : "")}, "
-                + $"but for {100 * otherShare:F0}% of the others";
+            return $"{state} for {100 * share:F0}% of the rows whose '{target.Name}' is {which}"
+                + $"{(some.Length > FewClasses ? ", …" : "")}, but for {100 * otherShare:F0}% of the others";
         }
     }
 

@@ -43,20 +43,21 @@ internal static class ReferenceRows
     /// <summary>Returns the rows as the model's input columns.</summary>
     public static Column[] Of(TablePreprocessor preprocessor)
     {
-        // To a detector, independent columns are an anomaly, so it gets the one most ordinary row.
-        bool isSingle = preprocessor.Target.IsAbsent
-            || (preprocessor.Quantiles is null && preprocessor.Columns.All(static column => column is NumberEncoder));
+        // To a detector, independent columns are an anomaly, so it gets the one most ordinary row. A model without quantiles keeps the
+        // contributions that its release gave.
+        bool isDetector = preprocessor.Target.IsAbsent, isSingle = isDetector || preprocessor.Quantiles is null;
         int count = isSingle ? 1 : Math.Clamp(MostCells / preprocessor.Columns.Count, Fewest, Most);
         var random = new SplitMix64(0, 1);
         return [.. preprocessor.Columns.Select(column => new Column(column.Name, column.ToSpec().Kind, CellsOf(column)))];
 
-        // A model without quantiles still has its medians, and its categories and tokens in the order of their frequency.
+        // A column without quantiles still has its median, or its categories and tokens in the order of their frequency.
         Array CellsOf(ColumnEncoder column) => (column, preprocessor.Quantiles?.GetValueOrDefault(column.Name)) switch
         {
             (VectorEncoder vector, _) => Draw(_ => vector.Centers
                 .Zip(vector.Spreads, (center, spread) => center + (isSingle ? 0 : spread * ((2 * random.NextDouble()) - 1))).ToArray()),
             (TokenEncoder tokens, _) => Draw(share => isSingle || tokens.Vocabulary is [] ? null : TextOf(tokens, share)),
             (CategoryEncoder category, [_, ..] ids) => Draw(share => ValueOf(category, (int)(ids[(int)(share * ids.Length)] ?? 0) - 1)),
+            (CategoryEncoder, _) when isSingle && !isDetector => Draw(static _ => UnknownCategory),
             (CategoryEncoder category, _) => Draw(share => ValueOf(category, isSingle ? 0 : Zipf(category.Values.Count, share))),
             // The median of all rows may be strange for a machine or an hour. A detector takes a missing number to be as usual.
             (NumberEncoder, _) when preprocessor.Reading is { Machine: not null } or { Clock: not null } => Draw(static _ => double.NaN),

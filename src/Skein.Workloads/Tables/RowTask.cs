@@ -59,8 +59,8 @@ internal abstract class RowTask : LearningTask
     {
         ReadingGroup group = options.Group;
         bool isLinear = options is { Model: TableModels.Linear, HasEarlierRules: false };
-        Func<PreparedTable> prepare = options.PreparingTable(
-            (table, task) => new PreparedTable(table, task with { Group = group, DividesRows = true, Numbers = numbers, IsLinear = isLinear }));
+        Func<PreparedTable> prepare = options.PreparingTable((table, task) =>
+            new PreparedTable(table, task with { Group = group, DividesRows = true, Numbers = numbers, IsLinear = isLinear }));
         return () => EncodedTable.Open(prepare, new()
         {
             Group = group,
@@ -85,6 +85,7 @@ internal abstract class RowTask : LearningTask
         return new(model, TableModels.Loss, Read, pooled => TableModels.Describe(pooled!, model))
         {
             PoolsStatistics = true,
+            IsLinear = model == TableModels.Linear,
             DefaultsAlone = (agreed, rows, _) =>
                 TableWorkload.DefaultsOf(model, TableWorkload.DefaultsFor(TablePreprocessor.FromJson(agreed.Preprocessing!), rows)),
             LossFor = TableModels.LossFor,

@@ -20,6 +20,9 @@ internal sealed record FederatedRecipe(
     /// <summary>Whether the preprocessing of the schema's columns is first fitted on statistics that are pooled over the parties.</summary>
     public bool PoolsStatistics { get; init; }
 
+    /// <summary>Whether the model is linear in its features, so that logarithmic scales would bend a regression.</summary>
+    public bool IsLinear { get; init; }
+
     /// <summary>Returns the loss that replaces <see cref="Loss"/> once the scale of a regression's target is known.</summary>
     public Func<Target, Func<Tensor, Tensor, Tensor>>? LossFor { get; init; }
 

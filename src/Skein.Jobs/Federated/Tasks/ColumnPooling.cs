@@ -3,7 +3,6 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Federated.Statistics;
-using Skein.Workloads.Tables;
 
 namespace Skein.Jobs;
 
@@ -52,7 +51,7 @@ internal static class ColumnPooling
         return columns;
     }
 
-    public static TablePreprocessor Fit(DataSchema schema, PooledStatistics statistics, string? model = null)
+    public static TablePreprocessor Fit(DataSchema schema, PooledStatistics statistics, bool isLinear = false)
     {
         if (statistics.HasEarlierDevices)
         {
@@ -62,7 +61,7 @@ internal static class ColumnPooling
         }
 
         // A device of an earlier release would ignore NumberEncoder.IsLinear, so a linear regression only does without logarithms.
-        bool mayBeSkewed = model != TableModels.Linear || schema.Target.Type != ColumnType.Number;
+        bool mayBeSkewed = !isLinear || schema.Target.Type != ColumnType.Number;
         Dictionary<string, double?[]> quantiles = [];
         foreach (SchemaColumn column in schema.Inputs.Where(column => schema.HasTarget && column.Type == ColumnType.Number))
         {
@@ -71,7 +70,10 @@ internal static class ColumnPooling
         }
 
         ColumnEncoder[] encoders = [.. schema.Inputs.Select(column => Summarize(column, statistics, schema, mayBeSkewed).ToEncoder())];
-        return new(encoders, FitTarget(schema, statistics, mayBeSkewed)) { Quantiles = quantiles.Count > 0 ? quantiles : null };
+        return new(encoders, FitTarget(schema, statistics, mayBeSkewed))
+        {
+            Quantiles = schema.HasTarget && !statistics.HasEarlierDevices ? quantiles : null,
+        };
     }
 
     /// <summary>Names the columns whose agreed scale a site's extreme values have distorted, as they can without histograms.</summary>

@@ -145,7 +145,7 @@ internal sealed class SchemaTask : FederatedTask
 
     public override ModelDescription Agree(PooledStatistics? statistics)
     {
-        ModelDescription agreed = recipe.Describe(statistics is null ? null : ColumnPooling.Fit(Schema, statistics, Model));
+        ModelDescription agreed = recipe.Describe(statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear));
         Adopt(agreed, own: null);
         return Options.Threshold is null ? agreed : agreed.WithTarget(agreed.ReadTarget().DecidingAt(Options.Threshold));
     }
