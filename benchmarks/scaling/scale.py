@@ -33,7 +33,7 @@ TASKS = {
     "recommend": ("clicks", 6_000_000, RECOMMEND),
     "forecast": ("sales", 600_000, "--task forecast --target sales --time-column day --group-column shop --horizon 7 "
                  "--known-columns promo"),
-    "anomaly": ("numeric", 1_500_000, "--task anomaly --epochs 4"),
+    "anomaly": ("numeric", 1_500_000, "--task anomaly --model gaussians --epochs 4"),
     "images": ("images", 6_000, "--epochs 2 --batch-size 256"),
     "users": ("visitors", 40_000_000, f"{RECOMMEND} --iterations 1"),
 }

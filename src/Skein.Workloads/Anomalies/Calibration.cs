@@ -99,6 +99,8 @@ internal static class Calibration
         context.Peers.Sum(sums);
         OrderedDictionary<string, double> metrics =
             new() { [AlarmCounts.FalseAlarmRate] = sums[0] / rows.Count, ["loss"] = sums[1] / rows.Count };
+        // A loss is relative to the model's own levels and spreads, so it cannot be compared with the retrained model's.
+        if (initialInput is not null && AnomalySettings.Of(description).Levels is not null) metrics.Remove("loss");
         return new(rows.Count, metrics)
         {
             Baseline = ColumnLimits.Name,

@@ -27,10 +27,12 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
 
     public bool HasTestData => Splits!.HasValidationFiles || !TestsOnValidation;
 
-    // A window decides whether its rows are split by a common clock, by series, or by both.
+    // A window decides whether its rows are split by a common clock, by series, or by both. A detector may train on all groups.
     public override HeldOutRows HeldOut => Options.Window is not null && !HasTestData && Splits!.Split?.TrainingKeys() is { } keys
         ? new(keys.Times is null ? "group" : "time", keys.HasGroups ? Options.GroupColumn : null)
-        : HeldOutRows.Of(Options, HasTestData);
+        : Options is { Goal: ModelTasks.Anomaly, GroupColumn: not null } && Splits!.Split?.TrainingKeys() is { HasGroups: false }
+            ? HeldOutRows.Of(Options with { GroupColumn = null }, HasTestData)
+            : HeldOutRows.Of(Options, HasTestData);
 
     /// <summary>The rows behind the test metrics. Folds by time score only the later rows, which the ranks find together.</summary>
     public Dataset<(Tensor Features, Tensor Labels)> Scored => Options is { Folds: { } folds, TimeColumn: not null } && IsCrossValidated
