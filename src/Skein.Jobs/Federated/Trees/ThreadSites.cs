@@ -10,6 +10,11 @@ internal sealed class ThreadSites(int count, int workers)
 {
     private readonly Memory<long>[] parts = new Memory<long>[count];
 
+    // A monitor blocks at once. Barrier and SemaphoreSlim first yield their time slices, which is slow on a busy machine.
+    private readonly object gate = new();
+    private int arrived, computing;
+    private long completed;
+
     /// <summary>The number of sums so far, and the bytes of one site's parts. A site may reset them between two sums.</summary>
     public (long Sums, long Bytes) Traffic { get; set; }
 
@@ -17,8 +22,10 @@ internal sealed class ThreadSites(int count, int workers)
     public async Task RunAsync(Action<int, SiteSums> work, CancellationToken cancellationToken)
     {
         using var end = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
-        using var barrier = new Barrier(count, _ => AddUp());
-        using var turns = new SemaphoreSlim(workers);
+        using CancellationTokenRegistration waking = end.Token.Register(() =>
+        {
+            lock (gate) Monitor.PulseAll(gate);
+        });
         await Task.WhenAll(Enumerable.Range(0, count).Select(site =>
             Task.Factory.StartNew(() => Run(site), end.Token, TaskCreationOptions.LongRunning, TaskScheduler.Default)));
 
@@ -26,15 +33,9 @@ internal sealed class ThreadSites(int count, int workers)
         {
             try
             {
-                turns.Wait(end.Token);
-                work(site, new(values =>
-                {
-                    parts[site] = values;
-                    turns.Release();
-                    barrier.SignalAndWait(end.Token);
-                    turns.Wait(end.Token);
-                }));
-                turns.Release();
+                lock (gate) TakeTurn(after: 0, end.Token);
+                work(site, new(values => Sum(site, values, end.Token)));
+                lock (gate) EndTurn();
             }
             catch
             {
@@ -44,11 +45,37 @@ internal sealed class ThreadSites(int count, int workers)
         }
     }
 
+    private void Sum(int site, Memory<long> values, CancellationToken end)
+    {
+        lock (gate)
+        {
+            (parts[site], long number) = (values, completed + 1);
+            if (++arrived == count) AddUp();
+            EndTurn();
+            TakeTurn(number, end);
+        }
+    }
+
+    // Waits until so many sums are complete and a worker is free.
+    private void TakeTurn(long after, CancellationToken end)
+    {
+        while (!end.IsCancellationRequested && (completed < after || computing >= workers)) Monitor.Wait(gate);
+        end.ThrowIfCancellationRequested();
+        computing++;
+    }
+
+    private void EndTurn()
+    {
+        computing--;
+        Monitor.PulseAll(gate);
+    }
+
     private void AddUp()
     {
         Span<long> sum = parts[0].Span;
         foreach (Memory<long> part in parts.AsSpan(1)) TensorPrimitives.Add(sum, part.Span, sum);
         foreach (Memory<long> part in parts.AsSpan(1)) sum.CopyTo(part.Span);
+        (arrived, completed) = (0, completed + 1);
         Traffic = (Traffic.Sums + 1, Traffic.Bytes + ((long)sum.Length * sizeof(long)));
     }
 }
