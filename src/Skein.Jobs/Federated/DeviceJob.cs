@@ -4,7 +4,6 @@ using Skein.Federated;
 using Skein.Training;
 using Skein.Training.Recording;
 using Skein.Workloads;
-using Skein.Workloads.Trees;
 
 namespace Skein.Jobs;
 
@@ -84,14 +83,14 @@ public sealed record DeviceJob
 
         if (Compare && task is not SchemaTask) throw new UsageException("--compare needs --data, and a coordinator with a schema");
         await InstallLibTorch();
-        if (task is SchemaTask { Model: TreeTask.Model }) LightGbm.Load();
+        (task as SchemaTask)?.Learner?.Load();
         using var claim = RunClaim.Take(RunDirectory, task.Name);
         using DeviceData data = await task.LoadAsync(this, files, cancellationToken);
-        using var trees = data.Model as TreeModel;
-        if (trees is not null)
+        if (task is SchemaTask { Learner: not null } learned)
         {
+            using IDisposable model = data.Model;
             (int site, int grown, ModelDescription calibrated) =
-                await new TreeDevice(Options, (SchemaTask)task, data).RunAsync(cancellationToken);
+                await new TreeDevice(Options, learned, data).RunAsync(cancellationToken);
             return await SaveAsync(site, grown, calibrated, epsilon: null);
         }
 

@@ -4,7 +4,6 @@ using Skein.Federated;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Workloads;
-using Skein.Workloads.Trees;
 
 namespace Skein.Jobs;
 
@@ -122,7 +121,7 @@ public abstract record FederatedJob
 
     internal JobSpec Spec { get; init; } = new();
 
-    internal bool GrowsTrees => Schema is not null && Model == TreeTask.Model;
+    internal bool GrowsTrees => Schema is not null && Model == TreeFederation.Model;
 
     internal CompressionSpec? UpdateCodec => CodecOf("--compression", Compression);
 

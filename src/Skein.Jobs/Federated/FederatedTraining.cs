@@ -3,7 +3,6 @@ using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Hosting.Observability;
 using Skein.Training.LibTorch;
-using Skein.Workloads.Trees;
 
 namespace Skein.Jobs;
 
@@ -68,7 +67,7 @@ internal static class FederatedTraining
             throw new UsageException($"{flag} applies only to your own data: name a file, such as ./data.csv");
         }
 
-        if (job.Model == TreeTask.Model) TreeFederation.Check(job);
+        if (job.Model == TreeFederation.Model) TreeFederation.Check(job);
         return LacksSchema(job) && job.Privacy.Scope is not null
             ? throw new UsageException(
                 "epsilon would not cover a schema drafted from the private data: pass a public one as --schema (see skein data inspect)")

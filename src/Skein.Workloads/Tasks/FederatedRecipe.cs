@@ -46,6 +46,9 @@ internal sealed record FederatedRecipe(
     /// <summary>The checksum of a pretrained model's tokenizer, which all parties must share.</summary>
     public string? Tokenizer { get; init; }
 
+    /// <summary>Replaces local training and averaging; null for a network.</summary>
+    public IFederatedLearner? Learner { get; init; }
+
     /// <summary>What follows the last round; null for nothing.</summary>
     public FederatedCalibration? Calibration { get; init; }
 }

@@ -62,7 +62,12 @@ internal sealed class TreeTask : TableLearnerTask
         settings.Check(schema.ToTarget(), features: null);
         return settings.Unsummable is { } option
             ? throw new ArgumentException($"--tree-option {option} cannot be federated, because the sites exchange only sums: remove it")
-            : RecipeOf(schema, Model) with { Describe = pooled => Describe(pooled!.With(NumberFeatures.Raw)), LossFor = null };
+            : RecipeOf(schema, Model) with
+            {
+                Describe = pooled => Describe(pooled!.With(NumberFeatures.Raw)),
+                LossFor = null,
+                Learner = new FederatedTrees(options, settings),
+            };
 
         ModelDescription Describe(TablePreprocessor raw)
         {

@@ -81,7 +81,7 @@ public sealed class SiteTreeTests : IDisposable
         await new ThreadSites(2, 1).RunAsync(
             (site, sums) => Assert.Equal(
                 [0.1f, 0.1f, 0.1f, 0.1f, 0.1f, 123_392, -3, float.NaN],
-                new PooledValues([sites[site]], model.Features, 9, sums).Sample(0, 9)),
+                new PooledValues([sites[site]], model.Features, 9, new(sums)).Sample(0, 9)),
             TestContext.Current.CancellationToken);
     }
 
@@ -95,12 +95,12 @@ public sealed class SiteTreeTests : IDisposable
         Assert.Single(results.Select(static result => result.Text).Distinct());
         return results[0];
 
-        void Grow(int site, SiteSums sums)
+        void Grow(int site, Action<Memory<long>> sums)
         {
             using var model = (TreeModel)data.CreateModel("trees");
             TreeRows training = new(data.Splits.Train, rows[sites[site]]);
             TreeRows stopping = new(data.Splits.Test, site == sites.Length - 1 ? null : []);
-            SharedRound[] rounds = [.. SharedRound.Grow(model, training, stopping, settings, sums, earlier)];
+            SharedRound[] rounds = [.. SharedRound.Grow(model, training, stopping, settings, new(sums), earlier)];
             results[site] = (model.ToText(), rounds);
         }
     }

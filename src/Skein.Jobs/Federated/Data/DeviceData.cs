@@ -5,7 +5,6 @@ using Skein.Federated.Devices;
 using Skein.Federated.Statistics;
 using Skein.Training.Data;
 using Skein.Workloads;
-using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -77,7 +76,7 @@ internal sealed record DeviceData(
     public static async Task<DeviceData> LoadAsync(DeviceJob job, SchemaTask task, OwnFiles files, CancellationToken cancellationToken)
     {
         var split = SiteSplit.Read(job, task, files);
-        if (task.Model == TreeTask.Model && split.Train.Rows.Length < TreeFederation.FewestRows)
+        if (split.Train.Rows.Length < task.Learner?.FewestRows)
         {
             throw new UsageException($"{files.Train} leaves only one training row, and a site needs two to grow trees: add rows");
         }

@@ -62,6 +62,9 @@ internal sealed class SchemaTask : FederatedTask
     /// <summary>Whether validation rows choose the round. A detector's set its threshold, so they must not also choose its model.</summary>
     public bool ChoosesRound => Calibration is null;
 
+    /// <inheritdoc cref="FederatedRecipe.Learner"/>
+    public IFederatedLearner? Learner => recipe.Learner;
+
     public override bool SuitsEdgeDevices => !IsPretrained && Schema.HasTarget;
 
     protected override PublishedTask Published =>

@@ -1,5 +1,4 @@
 using System.Numerics.Tensors;
-using Skein.Workloads.Trees;
 
 namespace Skein.Jobs;
 
@@ -19,7 +18,7 @@ internal sealed class ThreadSites(int count, int workers)
     public (long Sums, long Bytes) Traffic { get; set; }
 
     /// <summary>Runs the work of every site. If one fails, the others are cancelled, and its error is thrown.</summary>
-    public async Task RunAsync(Action<int, SiteSums> work, CancellationToken cancellationToken)
+    public async Task RunAsync(Action<int, Action<Memory<long>>> work, CancellationToken cancellationToken)
     {
         using var end = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
         using CancellationTokenRegistration waking = end.Token.Register(() =>
@@ -34,7 +33,7 @@ internal sealed class ThreadSites(int count, int workers)
             try
             {
                 lock (gate) TakeTurn(after: 0, end.Token);
-                work(site, new(values => Sum(site, values, end.Token)));
+                work(site, values => Sum(site, values, end.Token));
                 lock (gate) EndTurn();
             }
             catch

@@ -2,7 +2,7 @@ using Skein.Federated;
 using Skein.Federated.Server;
 using Skein.Federated.Server.Sites;
 using Skein.Workloads;
-using Skein.Workloads.Trees;
+using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
@@ -12,7 +12,7 @@ internal sealed class TreeCoordination(CoordinatorJob job, SchemaTask task, Mode
     /// <exception cref="FederatedException">Too few sites remained to grow the first tree.</exception>
     public async Task<FederatedResult> RunAsync(RunDirectory directory, CancellationToken cancellationToken)
     {
-        using var model = (TreeModel)task.CreateModel(agreed, job.Seed);
+        using nn.Module<Tensor, Tensor> model = task.CreateModel(agreed, job.Seed);
         using var results = new PublishedResults(directory, configuration: null);
         using var rounds = new TreeResults(job, task, model, directory, results);
         (TreeRecord? last, int[] members) = (null, []);

@@ -1,14 +1,13 @@
 using System.Text.Json;
 using Skein.Federated;
-using Skein.Workloads.Trees;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
 /// <summary>The rules of <c>--model trees</c> that simulations, coordinators and devices share.</summary>
 internal static class TreeFederation
 {
-    /// <summary>A site runs two ranks of LightGBM, and each needs a row.</summary>
-    public const int FewestRows = 2;
+    public const string Model = "trees";
 
     private static readonly JsonSerializerOptions Json = new(JsonSerializerDefaults.Web)
     {
@@ -51,10 +50,6 @@ internal static class TreeFederation
         }
     }
 
-    /// <summary>Returns the options of the trees, with this party's defaults for those that the federation does not set.</summary>
-    public static TreeSettings SettingsOf(SchemaTask task, params string[] defaults) =>
-        TreeSettings.Parse(task.Options.Trees, [.. defaults, .. task.Options.TreeOption], task.Options.Seed);
-
     public static byte[] Serialize(TreeRecord record) => JsonSerializer.SerializeToUtf8Bytes(record, Json);
 
     /// <exception cref="FederatedException">It is not a record.</exception>
@@ -63,4 +58,4 @@ internal static class TreeFederation
 }
 
 /// <summary>What the sites have their coordinator store: a round, or in the end the two sums of <see cref="PooledScoring"/>.</summary>
-internal sealed record TreeRecord(SharedRound? Round, long[]? Calibration = null, long[]? Score = null);
+internal sealed record TreeRecord(LearnerRound? Round, long[]? Calibration = null, long[]? Score = null);

@@ -2,7 +2,7 @@ using System.Text.Json.Nodes;
 using Skein.Core.Runs;
 using Skein.Training.Recording;
 using Skein.Workloads;
-using Skein.Workloads.Trees;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -13,11 +13,13 @@ internal sealed class TreeSimulation(SimulationJob job, SchemaTask task, Simulat
     // Every site finds all splits by itself, so further clients share a thread. The sums are the same.
     private const int MostThreads = 16;
 
+    private readonly IFederatedLearner learner = task.Learner!;
+
     public async Task<FederatedResult> RunAsync(RunClaim claim, CancellationToken cancellationToken)
     {
-        if (data.Samples.Train.Count < TreeFederation.FewestRows) throw new UsageException("trees need two or more training rows");
-        LightGbm.Load();
-        using var model = (TreeModel)data.CreateModel(job.Seed);
+        if (data.Samples.Train.Count < learner.FewestRows) throw new UsageException("trees need two or more training rows");
+        learner.Load();
+        using nn.Module<Tensor, Tensor> model = data.CreateModel(job.Seed);
         using RunDirectory directory = claim.Begin();
         JsonObject configuration = RunJson.ConfigurationOf(new
         {
@@ -46,19 +48,22 @@ internal sealed class TreeSimulation(SimulationJob job, SchemaTask task, Simulat
 
     private Task GrowAsync(TreeResults rounds, CancellationToken cancellationToken)
     {
-        int count = Math.Clamp(data.Clients.Count(static rows => rows.Count >= TreeFederation.FewestRows), 1, MostThreads);
+        int count = Math.Clamp(data.Clients.Count(rows => rows.Count >= learner.FewestRows), 1, MostThreads);
         int[] clients = [.. Enumerable.Range(0, data.Clients.Count)];
         IReadOnlyList<int>[] largestFirst = [.. data.Clients.OrderByDescending(static rows => rows.Count)];
-        TreeSettings settings = TreeFederation.SettingsOf(task, $"num_threads={Math.Clamp(job.Workers / count, 1, get_num_threads())}");
         var threads = new ThreadSites(count, job.Workers);
         return threads.RunAsync(Grow, cancellationToken);
 
-        void Grow(int site, SiteSums sums)
+        void Grow(int site, Action<Memory<long>> sum)
         {
-            using var own = (TreeModel)data.CreateModel(job.Seed);
-            TreeRows training = new(data.Samples.Train, [.. ShareOf(largestFirst).SelectMany(static rows => rows)]);
-            TreeRows stopping = new(data.Validation ?? training.Data, [.. ShareOf(Enumerable.Range(0, data.Validation?.Count ?? 0))]);
-            foreach (SharedRound round in SharedRound.Grow(own, training, stopping, settings, sums, earlier: []))
+            using nn.Module model = data.CreateModel(job.Seed);
+            var own = new LearnerSite(data.Samples.Train, data.Validation, sum)
+            {
+                TrainRows = [.. ShareOf(largestFirst).SelectMany(static rows => rows)],
+                ValidationRows = [.. ShareOf(Enumerable.Range(0, data.Validation?.Count ?? 0))],
+                Threads = Math.Clamp(job.Workers / count, 1, get_num_threads()),
+            };
+            foreach (LearnerRound round in learner.Fit(model, own, earlier: []))
             {
                 if (site > 0) continue;
                 ((long trips, long bytes), threads.Traffic) = (threads.Traffic, default);

@@ -1,0 +1,50 @@
+using System.Text.Json;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>An algorithm that all sites of a federation run in lockstep, exchanging only sums. Thread-safe.</summary>
+internal interface IFederatedLearner
+{
+    /// <summary>The fewest training rows of a site.</summary>
+    int FewestRows { get; }
+
+    int MostRounds(bool stopsEarly);
+
+    /// <exception cref="NotSupportedException">This machine cannot run the algorithm.</exception>
+    void Load();
+
+    /// <summary>Returns the number of a fitted model's values, and the notes on its options.</summary>
+    (long Values, IEnumerable<Notice> Notes) Describe(nn.Module model);
+
+    /// <summary>Runs the rounds that follow the earlier ones, and leaves the best in the model. All sites call it.</summary>
+    IEnumerable<LearnerRound> Fit(nn.Module model, LearnerSite site, IEnumerable<LearnerRound> earlier);
+
+    /// <summary>Returns an action that takes all rounds in order, and keeps the best so far in the model.</summary>
+    Action<LearnerRound> Follow(nn.Module model);
+}
+
+/// <summary>One site of an <see cref="IFederatedLearner"/>. It owns nothing.</summary>
+/// <param name="Train">The rows to fit.</param>
+/// <param name="Validation">The rows for early stopping; null for none.</param>
+/// <param name="Sum">Replaces a vector by its sum over all sites.</param>
+internal sealed record LearnerSite(InMemoryDataset Train, InMemoryDataset? Validation, Action<Memory<long>> Sum)
+{
+    /// <summary>The site's part of <see cref="Train"/>; null for all.</summary>
+    public long[]? TrainRows { get; init; }
+
+    /// <summary>The site's part of <see cref="Validation"/>; null for all.</summary>
+    public long[]? ValidationRows { get; init; }
+
+    /// <summary>The number of threads, unless an option sets it; 0 for LibTorch's.</summary>
+    public int Threads { get; init; }
+}
+
+/// <summary>One round of an <see cref="IFederatedLearner"/>, which is the same at all sites.</summary>
+/// <param name="Rows">The number of training rows of all sites.</param>
+/// <param name="Loss">Their mean loss.</param>
+/// <param name="StoppingLoss">The mean loss of the validation rows; null without early stopping.</param>
+/// <param name="Best">The best round so far.</param>
+/// <param name="State">The round's change to the model, which only the learner reads.</param>
+internal sealed record LearnerRound(int Rows, double Loss, double? StoppingLoss, int Best, JsonElement State);
