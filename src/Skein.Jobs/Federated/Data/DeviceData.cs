@@ -31,7 +31,7 @@ internal sealed record DeviceData(
     public byte[]? TestBlocks { get; init; }
 
     /// <summary>The rows that set an anomaly detector's threshold; null for other models.</summary>
-    public InMemoryDataset? Calibration => Description.Task == ModelTasks.Anomaly ? Validation : null;
+    public InMemoryDataset? Calibration { get; init; }
 
     public SiteRows Rows => new(Train, Validation, Test) { TestBlocks = TestBlocks };
 
@@ -98,6 +98,7 @@ internal sealed record DeviceData(
         return new(Usage.OfData(() => task.CreateModel(description, job.Seed)), description, train, test)
         {
             Validation = validation,
+            Calibration = task.Calibration is null ? null : validation,
             TestBlocks = split.TestBlocks,
         };
     }

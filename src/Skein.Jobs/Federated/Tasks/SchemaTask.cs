@@ -158,7 +158,7 @@ internal sealed class SchemaTask : FederatedTask
     /// <param name="own">Limits the extreme values that the statistics have not seen, such as those of a site that joined late.</param>
     public void Adopt(ModelDescription agreed, Target? own)
     {
-        if (agreed.Task != ModelTasks.Regression || recipe.LossFor is null) return;
+        if (!Schema.HasTarget || Schema.Target.Type != ColumnType.Number || recipe.LossFor is null) return;
         Target target = agreed.ReadTarget();
         loss = recipe.LossFor(target.Low is null ? target with { Low = own?.Low, High = own?.High } : target);
     }
