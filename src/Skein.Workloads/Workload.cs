@@ -275,6 +275,18 @@ public sealed record Hyperparameters(
     /// Returns the learning rate at the zero-based <paramref name="step"/> of a linear warm-up to <paramref name="learningRate"/>.
     /// </summary>
     public double LearningRateAt(long step, double learningRate) => learningRate * Math.Min(1, (step + 1.0) / Math.Max(1, WarmupSteps));
+
+    /// <summary>Returns the epochs without improvement after which training on a user's data stops.</summary>
+    internal int Patience() => 3 + (Epochs / 3);
+
+    internal static double CosineDecay(long step, long steps) => CosineDecay((double)step / steps);
+
+    /// <summary>Returns the factor on the learning rate once a share of the training is done.</summary>
+    internal static double CosineDecay(double progress)
+    {
+        const double Final = 0.01;
+        return Final + ((1 - Final) * (1 + Math.Cos(Math.PI * Math.Min(1, progress))) / 2);
+    }
 }
 
 /// <summary>The training and test splits of a dataset. Owns both.</summary>

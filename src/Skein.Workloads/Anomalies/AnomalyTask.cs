@@ -152,6 +152,6 @@ internal sealed class AnomalyTask : RowTask
         Models = [new(Model, DeferredWorkload.Unfitted), new(Gaussians, DeferredWorkload.Unfitted)],
         Defaults = new(ofTable.Epochs, ofTable.BatchSize, "adam", LearningRate, WarmupSteps: 10),
         Loss = AnomalyModel.Loss,
-        LearningRateSchedule = TableWorkload.CosineDecay,
+        LearningRateSchedule = Hyperparameters.CosineDecay,
     };
 }

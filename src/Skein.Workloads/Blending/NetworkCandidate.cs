@@ -44,7 +44,7 @@ internal sealed class NetworkCandidate() : Candidate("mlp", cost: 4)
         using var scope = NewDisposeScope();
         Tensor[] parameters = [.. model.parameters().Select(static parameter => parameter.detach())];
         Tensor[] best = Array.ConvertAll(parameters, static parameter => parameter.clone());
-        for (int epoch = 0, bestEpoch = 0; progress < 1 && epoch - bestEpoch <= TableWorkload.Patience(defaults); epoch++)
+        for (int epoch = 0, bestEpoch = 0; progress < 1 && epoch - bestEpoch <= defaults.Patience(); epoch++)
         {
             sampler.SetEpoch(epoch);
             EpochOrder? blocks = fit.IsLarge
@@ -56,7 +56,7 @@ internal sealed class NetworkCandidate() : Candidate("mlp", cost: 4)
                 long[] rows = blocks is null ? sampler.LocalIndices(batch).ToArray() : new long[count];
                 blocks?.Invoke(start, rows);
                 if (owned < fit.Training.Count) rows = Array.FindAll(rows, row => row >= first && row < first + owned);
-                Step(rows, defaults.LearningRateAt(step, defaults.LearningRate) * TableWorkload.CosineDecay(progress));
+                Step(rows, defaults.LearningRateAt(step, defaults.LearningRate) * Hyperparameters.CosineDecay(progress));
                 progress = Math.Max((double)++step / steps, fit.TimeUsed());
             }
 

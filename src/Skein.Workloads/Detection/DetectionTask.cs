@@ -5,7 +5,6 @@ using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -72,7 +71,7 @@ internal sealed class DetectionTask : LearningTask
             Description = "finds objects in images",
             Models = [new(pretrained?.Path ?? model, DeferredWorkload.Unfitted)],
             Defaults = model == ImageModels.Cnn ? Unfitted : Unfitted with { LearningRate = FineTuningRate },
-            LearningRateSchedule = TableWorkload.CosineDecay,
+            LearningRateSchedule = Hyperparameters.CosineDecay,
         };
     }
 

@@ -1,6 +1,5 @@
 using Skein.Data.Images;
 using Skein.Data.Prediction;
-using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -124,6 +123,6 @@ public static class ImageWorkload
         Defaults = start is null && initial?.Description.Architecture.Model is null or ImageModels.Cnn or ImageModels.ResNet
             ? Unfitted
             : Unfitted with { LearningRate = FineTuningRate },
-        LearningRateSchedule = TableWorkload.CosineDecay,
+        LearningRateSchedule = Hyperparameters.CosineDecay,
     };
 }

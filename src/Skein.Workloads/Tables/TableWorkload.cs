@@ -8,7 +8,7 @@ namespace Skein.Workloads.Tables;
 public static class TableWorkload
 {
     private const int SmallestBatch = 96, UsualSteps = 2000, TokenSteps = 600, FewestEpochs = 10, MostEpochs = 200;
-    private const double FinalRate = 0.01, EpisodeWeightDecay = 3;
+    private const double EpisodeWeightDecay = 3;
 
     internal static readonly Hyperparameters Unfitted = new(FewestEpochs, SmallestBatch, "adamw", 6e-3, WarmupSteps: 50, WeightDecay: 0.3);
 
@@ -68,14 +68,9 @@ public static class TableWorkload
             ],
             Defaults = defaults,
             Loss = table is null ? TableModels.Loss : TableModels.LossFor(table.Preprocessor.Target),
-            LearningRateSchedule = CosineDecay,
+            LearningRateSchedule = Hyperparameters.CosineDecay,
         };
     }
-
-    internal static double CosineDecay(long step, long steps) => CosineDecay((double)step / steps);
-
-    internal static double CosineDecay(double progress) =>
-        FinalRate + ((1 - FinalRate) * (1 + Math.Cos(Math.PI * Math.Min(1, progress))) / 2);
 
     internal static Hyperparameters DefaultsFor(TablePreprocessor preprocessor, long rows, bool growsBatch = false)
     {
@@ -94,6 +89,4 @@ public static class TableWorkload
     /// <summary>Returns whether the model is a linear regression without words to overfit, which is trained to convergence.</summary>
     internal static bool IsLeastSquares(TablePreprocessor preprocessor) => !preprocessor.Columns.OfType<TokenEncoder>().Any()
         && preprocessor.Columns.Any(static column => column is NumberEncoder { IsLinear: true });
-
-    internal static int Patience(Hyperparameters defaults) => 3 + (defaults.Epochs / 3);
 }

@@ -1,7 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Federated.Privacy;
 using Skein.Federated.Statistics;
-using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 

@@ -1,7 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Workloads;
-using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -80,9 +79,9 @@ internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
             BatchSize = defaults.BatchSize,
             MaxGradientNorm = defaults.MaxGradientNorm,
             Seed = data.Options.Seed,
-            LearningRate = step => defaults.LearningRateAt(step, defaults.LearningRate) * TableWorkload.CosineDecay(step, steps),
+            LearningRate = step => defaults.LearningRateAt(step, defaults.LearningRate) * Hyperparameters.CosineDecay(step, steps),
             Validation = task.ChoosesRound && data.Splits!.Validation is { } heldOut
-                ? heldOut with { Patience = TableWorkload.Patience(defaults), KeepBest = true }
+                ? heldOut with { Patience = defaults.Patience(), KeepBest = true }
                 : null,
         };
         using Strategy strategy = trainer.Strategy;

@@ -85,7 +85,7 @@ internal sealed class EncodedTable
         (Tensor Features, Tensor Labels)[] memory = streamed is null ? [.. source.Splits.Select(rows => format.Allocate(rows.Held))] : [];
         uint checksum = streamed?.Checksum ?? source.CopyTo(Store, cancellationToken);
         Dataset<(Tensor Features, Tensor Labels)>?[] splits = [.. source.Splits.Select(DatasetOf)];
-        int patience = TableWorkload.IsLeastSquares(Preprocessor) ? Defaults.Epochs : TableWorkload.Patience(Defaults);
+        int patience = TableWorkload.IsLeastSquares(Preprocessor) ? Defaults.Epochs : Defaults.Patience();
         splits[0]!.PreprocessingDigest = TableModels.Describe(Preprocessor).DigestPreprocessing();
         return new TrainingData(splits[0]!, splits[^1] ?? splits[0]!)
         {
