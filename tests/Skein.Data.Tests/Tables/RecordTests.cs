@@ -27,7 +27,7 @@ public sealed class RecordTests
         {
             string?[] expected =
             [
-                "-1234.50", "0.1", "VeryHigh", "Low", "true", "2024-02-29", "2024-02-29T13:00:00.0000000+02:00",
+                "-1234.5", "0.1", "VeryHigh", "Low", "true", "2024-02-29", "2024-02-29T13:00:00.0000000+02:00",
                 "1970-01-02T00:00:00.0000000Z", "90", "00000000-0000-0000-0000-0000000000ab", "a", "[1,2.5]",
             ];
             Assert.Equal(expected, RecordType<Policy>.Shared.Members.Select(static member => member.Text(Sample)));

@@ -79,8 +79,7 @@ internal sealed record ForecastPlan(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? SummedBy { get; init; }
 
-    [JsonIgnore]
-    public PeriodSums? Sums => SummedBy is null ? null : new(SummedBy);
+    internal PeriodSums? Sums => SummedBy is null ? null : new(SummedBy);
 
     /// <summary>The columns in <see cref="Group"/>, if it lists several.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
