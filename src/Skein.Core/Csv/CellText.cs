@@ -6,6 +6,8 @@ namespace Skein.Data.Csv;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class CellText
 {
+    private static readonly System.Buffers.SearchValues<char> Special = System.Buffers.SearchValues.Create(",;|\t\"\r\n");
+
     /// <summary>Whether a cell is missing in a column of any type. "None" and "-" are not: they are common categories.</summary>
     public static bool IsMissing(ReadOnlySpan<char> cell) => cell.IsEmpty || (cell[0] is 'N' or 'n' or '#' or '<' or '\\'
         && cell is "NA" or "N/A" or "n/a" or "NaN" or "nan" or "NULL" or "null" or "<NA>" or "\\N" or "#N/A" or "#DIV/0!" or "#VALUE!"
@@ -30,10 +32,8 @@ public static class CellText
     }
 
     /// <summary>Whether a spreadsheet would run the text as a formula, once the apostrophes that prevent this are removed.</summary>
-    /// <remarks>A value in single quotes, such as Weka's <c>'-1'</c>, is none.</remarks>
     public static bool LooksLikeFormula(ReadOnlySpan<char> cell) =>
-        cell.TrimStart('\'') is ['=' or '+' or '-' or '@' or '\t' or '\r', _, ..] rest && !NumberParser.TryParsePlain(rest, '.', out _)
-        && !(cell is ['\'', .. var quoted, '\''] && !quoted.Contains('\''));
+        cell.TrimStart('\'') is ['=' or '+' or '-' or '@' or '\t' or '\r', _, ..] rest && !NumberParser.TryParsePlain(rest, '.', out _);
 
     /// <summary>Quotes a cell for a message, shortened and without control characters.</summary>
     public static string Quote(ReadOnlySpan<char> cell) =>
@@ -41,7 +41,15 @@ public static class CellText
         + (cell.Length > 60 ? "...'" : "'");
 
     /// <summary>Removes the apostrophe that keeps a spreadsheet from running a cell as a formula.</summary>
-    internal static ReadOnlySpan<char> Unescape(ReadOnlySpan<char> cell) => cell is ['\'', ..] && LooksLikeFormula(cell) ? cell[1..] : cell;
+    internal static ReadOnlySpan<char> Unescape(ReadOnlySpan<char> cell, bool keepsSingleQuotes = true) =>
+        cell is ['\'', ..] && LooksLikeFormula(cell) && !(keepsSingleQuotes && IsInSingleQuotes(cell)) ? cell[1..] : cell;
+
+    /// <summary>Whether a cell may be a value such as Weka's <c>'-1'</c>, instead of the escaped text <c>-1'</c>.</summary>
+    internal static bool IsInSingleQuotes(ReadOnlySpan<char> cell) => cell is ['\'', .. var quoted, '\''] && !quoted.Contains('\'');
+
+    /// <summary>Whether a text would be misread without double quotes around it.</summary>
+    internal static bool NeedsQuotes(ReadOnlySpan<char> text) =>
+        text.ContainsAny(Special) || text is [' ' or '\u00A0', ..] or [.., ' ' or '\u00A0'] || IsMissing(text);
 
     /// <summary>Restores a stored value such as <c>-1'</c>, whose opening quote earlier releases took for an escape.</summary>
     internal static string Requote(string value) =>

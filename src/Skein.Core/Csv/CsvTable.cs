@@ -8,7 +8,7 @@ public sealed class CsvTable
 {
     private readonly string name;
     private readonly long firstLine;
-    private readonly bool quotesEverything, keepsMissingWords;
+    private readonly bool quotesEverything, quotesAllText, keepsMissingWords, dropsOpeningQuotes;
 
     /// <summary>Detects the layout from the first block with records, which stays the reader's current block.</summary>
     /// <exception cref="InvalidDataException">The file is empty, or its header is unusable.</exception>
@@ -20,7 +20,7 @@ public sealed class CsvTable
     internal CsvTable(CsvReader reader, string name, CsvSettings settings, bool keepsRowNames)
     {
         ArgumentNullException.ThrowIfNull(reader);
-        (this.name, keepsMissingWords) = (name, settings.KeepsMissingWords);
+        (this.name, keepsMissingWords, dropsOpeningQuotes) = (name, settings.KeepsMissingWords, settings.DropsOpeningQuotes);
         while (reader.Count == 0 && reader.ReadBlock()) continue;
         if (reader.Count > 0 && reader.WidthOf(0).Fields == 0) throw new InvalidDataException(FindProblem(reader, 0));
         string[][] sample = [.. Enumerable.Range(0, Math.Min(reader.Count, 200)).Select(reader.FieldsOf)];
@@ -29,6 +29,8 @@ public sealed class CsvTable
         firstLine = Header.Records == 0 ? 0 : reader.LineOf(Header.Records - 1) + 1;
         quotesEverything = sample.Index().All(row =>
             row.Item.Index().All(cell => cell.Item == "" || reader.IsQuoted(row.Index, cell.Index)));
+        quotesAllText = sample is [var first, ..]
+            && first.Index().Any(cell => cell.Item != "" && reader.IsQuoted(0, cell.Index) && !CellText.NeedsQuotes(cell.Item));
         Numbers = DetectNumbers(reader, settings);
         // Semicolons suggest a locale with decimal commas, where 1.234 is a thousand.
         string? unclear = reader.Separator != ';' ? null : sample.Skip(Header.Records)
@@ -75,7 +77,11 @@ public sealed class CsvTable
     public ReadOnlySpan<char> TextOf(CsvReader reader, int record, int field)
     {
         ReadOnlySpan<char> cell = reader[record, field];
-        if (cell is ['\'', ..]) return CellText.Unescape(cell);
+        if (cell is ['\'', ..])
+        {
+            return CellText.Unescape(cell, keepsSingleQuotes: !dropsOpeningQuotes && (quotesAllText || !reader.IsQuoted(record, field)));
+        }
+
         if (cell.IsEmpty || keepsMissingWords) return cell;
         return CellText.IsMissing(cell) && (quotesEverything || !reader.IsQuoted(record, field)) ? default : cell;
     }

@@ -50,6 +50,9 @@ public sealed record TableOptions
     /// <summary>The columns that a program declares as strings, whose digits are therefore not numbers.</summary>
     internal IReadOnlyList<string> Strings { get; init; } = [];
 
+    /// <inheritdoc cref="CsvSettings.DropsOpeningQuotes"/>
+    internal bool DropsOpeningQuotes { get; init; }
+
     /// <summary>How the model that will read the table read its training data. The other options take precedence.</summary>
     internal TableReading? Trained { get; init; }
 

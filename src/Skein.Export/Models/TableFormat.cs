@@ -120,12 +120,16 @@ internal sealed class TableFormat : InputFormat
     {
         TokenEncoder tokens when TableGraph.TakesTokens(tokens) =>
             new(column.Texts.ToArray().SelectMany(tokens.Tokenize).ToArray(), column.Length, tokens.Length),
-        CategoryEncoder or SequenceEncoder => new(Array.ConvertAll(column.Texts.ToArray(), static text => text ?? ""), column.Length),
+        CategoryEncoder or SequenceEncoder => new(Array.ConvertAll(column.Texts.ToArray(), text => AsStored(encoder, text)), column.Length),
         DateTimeEncoder or NumberEncoder { Offset: not 0 } => new(column.Numbers.ToArray(), column.Length),
         VectorEncoder vectors =>
             new(column.Vectors.ToArray().SelectMany(vector => Elements(vectors, vector)).ToArray(), column.Length, encoder.Width),
         _ => new(Array.ConvertAll(column.Numbers.ToArray(), static value => (float)value), column.Length),
     };
+
+    // An earlier release's graph knows '-1' only without its opening quote.
+    private static string AsStored(ColumnEncoder encoder, string? text) =>
+        text is ['\'', ..] && encoder is CategoryEncoder known && known.IdOf(text) is > 0 and var id ? known.Values[id - 1] : text ?? "";
 
     private static IEnumerable<float> Elements(VectorEncoder encoder, double[]? vector) =>
         encoder.Checked(vector)?.Select(static value => (float)value) ?? Enumerable.Repeat(float.NaN, encoder.Width);

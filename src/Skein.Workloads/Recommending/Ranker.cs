@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.Numerics;
+using Skein.Data.Csv;
 
 namespace Skein.Workloads.Recommending;
 
@@ -23,7 +24,10 @@ internal abstract class Ranker(IReadOnlyList<string> catalog)
     public abstract RankedItem[] Rank(ReadOnlySpan<Cell> history, int top);
 
     /// <summary>Returns each item's position in the catalog, or -1.</summary>
-    public int[] Locate(IEnumerable<string> items) => [.. items.Select(item => positions.GetValueOrDefault(item, -1))];
+    public int[] Locate(IEnumerable<string> items) => [.. items.Select(item => positions.TryGetValue(item, out int at) ? at
+        // Earlier releases stored '-1' without its opening quote.
+        : CellText.IsInSingleQuotes(item) && CellText.LooksLikeFormula(item) ? positions.GetValueOrDefault(item[1..], -1)
+        : -1)];
 
     /// <summary>Returns whether a history has no item of positive weight.</summary>
     public static bool SaysNothing(Cell[] history) => Array.TrueForAll(history, static cell => cell.Weight == 0);

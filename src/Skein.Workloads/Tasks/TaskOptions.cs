@@ -138,6 +138,7 @@ internal sealed record TaskOptions
     {
         SkipBadRows = SkipBadRows,
         Strings = HasEarlierRules ? [] : RecordsFile.ReadStrings(Data),
+        DropsOpeningQuotes = HasEarlierRules && !RecordsFile.Is(Data),
     };
 
     /// <summary>The values that decide how files are read, for the key of a cache.</summary>

@@ -19,6 +19,7 @@ internal sealed class CsvFile : FileReader
             Trained = options.Trained,
             KeepsEmptyRows = options.KeepsEmptyRows,
             KeepsMissingWords = options.KeepsMissingWords,
+            DropsOpeningQuotes = options.DropsOpeningQuotes,
             KeepsFooter = options.Content is not null || Records.RecordsFile.Is(file.Name),
         };
         source = new(file.Open, Name, settings, Notify);

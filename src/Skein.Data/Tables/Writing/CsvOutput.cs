@@ -5,8 +5,6 @@ namespace Skein.Data;
 /// <summary>Writes UTF-8 CSV that Skein reads back unchanged, and in which no text runs as a spreadsheet formula.</summary>
 internal static class CsvOutput
 {
-    private static readonly System.Buffers.SearchValues<char> Special = System.Buffers.SearchValues.Create(",;|\t\"\r\n");
-
     public static void Write(
         Stream stream, char separator, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches, EscapedCells? escaped)
     {
@@ -43,10 +41,11 @@ internal static class CsvOutput
     /// <summary>Writes a cell, and returns whether it got an apostrophe.</summary>
     public static bool WriteCell(TextWriter writer, ReadOnlySpan<char> text)
     {
-        bool isEscaped = CellText.LooksLikeFormula(text);
+        bool needsQuotes = CellText.NeedsQuotes(text);
+        bool isEscaped = CellText.LooksLikeFormula(text) && (needsQuotes || !CellText.IsInSingleQuotes(text));
         if (isEscaped) text = $"'{text}";
-        bool needsQuotes =
-            text.ContainsAny(Special) || text is [' ' or '\u00A0', ..] or [.., ' ' or '\u00A0'] || CellText.IsMissing(text);
+        // Double quotes tell the escaped text -1' from the value '-1'.
+        needsQuotes |= isEscaped && CellText.IsInSingleQuotes(text);
         writer.Write(needsQuotes ? $"\"{text.ToString().Replace("\"", "\"\"")}\"" : text);
         return isEscaped;
     }
