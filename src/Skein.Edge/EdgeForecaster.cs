@@ -41,9 +41,9 @@ public sealed class EdgeForecaster : IDisposable
         ArgumentNullException.ThrowIfNull(history);
         (ForecastPlan plan, MissingValues? missing) = (forecaster.Plan, MissingValues.Of(reading?.Missing));
         SeriesRecord[] rows = [.. history.Select((values, row) => new SeriesRecord(values, Locate(row), reading, missing))];
-        double[][] columns = [.. plan.Columns.Select(column => column.Categories is null
-            ? Array.ConvertAll(rows, row => row.Number(column.Name))
-            : column.IdsOf(rows.Select(row => row.Text(column.Name))))];
+        double[][] columns = [.. plan.Columns.Select(column => column.ToTypedCells() is var typed && column.Categories is null
+            ? Array.ConvertAll(rows, row => row.Number(column.Name, typed))
+            : column.IdsOf(rows.Select(row => row.Text(column.Name, typed))))];
         var read = new History(
             Array.ConvertAll(rows, row => row.Series(plan.Groups())), Array.ConvertAll(rows, row => row.Time(plan.Time)),
             Array.ConvertAll(rows, row => row.Number(plan.Target)), columns, Locate);

@@ -24,6 +24,9 @@ public abstract class Predictor : IDisposable
     /// <summary>The preprocessing of a model that predicts once for each row of a table; null for any other.</summary>
     internal virtual Preprocessing.TablePreprocessor? RowPreprocessor => null;
 
+    /// <summary>The columns whose spelling a model without a <see cref="RowPreprocessor"/> has learned.</summary>
+    internal virtual IEnumerable<(string Name, TypedCells Cells)> TypedColumns => [];
+
     /// <summary>The source of a regression's prediction intervals, or null.</summary>
     internal IntervalCalibration? Calibration { get; init; }
 

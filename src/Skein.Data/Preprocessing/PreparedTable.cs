@@ -230,7 +230,7 @@ public sealed class PreparedTable
         var values = new double[target.IsClassification ? 0 : OwnRows(RowRole.Training)];
         int next = 0;
         AddTrainingRows(isFirstPass: true);
-        weights?.Merge(Table);
+        weights?.Merge(Table, notices);
         Array.Resize(ref values, next);
         if (statistics.StartSecondPass()) AddTrainingRows(isFirstPass: false);
         leakage.Merge(group);
@@ -345,7 +345,7 @@ public sealed class PreparedTable
         });
         (long own, rows, unknown) = (rows - unknown, test.Group.Total(rows), test.Group.Total(unknown));
         notices.AddRange(NoteSkipped(test, rows));
-        testWeights?.Merge(test);
+        testWeights?.Merge(test, notices);
         if (unknown == rows) throw new InvalidDataException($"{test.Name} has no row with a label or value that the model could predict");
         if (unknown > 0)
         {

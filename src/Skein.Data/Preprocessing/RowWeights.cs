@@ -8,8 +8,12 @@ internal sealed class RowWeights(Target target)
 {
     private const int Roles = 3;
 
+    // Weights are uneven if their effective sample size (Kish 1965) is below both of these.
+    private const double FewRows = 100, SmallShare = 0.02;
+
     // The weight of each split, and then of each class's training rows; for a regression, their weighted targets.
     private readonly ExactSum[] sums = [.. Enumerable.Range(0, Roles + target.Width).Select(static _ => new ExactSum())];
+    private readonly ExactSum[] squares = [.. Enumerable.Range(0, Roles).Select(static _ => new ExactSum())];
     private readonly long[] rows = new long[Roles], counted = new long[Roles];
 
     /// <summary>Returns the task with its weight column, by default the initial model's, among the ignored ones.</summary>
@@ -61,24 +65,33 @@ internal sealed class RowWeights(Target target)
             rows[(int)role]++;
             if (weight > 0) counted[(int)role]++;
             sums[(int)role].Add(weight);
+            squares[(int)role].Add(weight * weight);
             if (role != RowRole.Training) continue;
             if (target.IsClassification) sums[Roles + (int)truth].Add(weight);
             else sums[Roles].Add(weight * Math.Clamp(truth, target.Low ?? double.MinValue, target.High ?? double.MaxValue));
         }
     }
 
-    /// <summary>Adds the rows of the table's other ranks. Collective.</summary>
+    /// <summary>Adds the rows of the table's other ranks, and warns of uneven weights. Collective.</summary>
     /// <exception cref="InvalidDataException">A split has no weight.</exception>
-    public void Merge(Table table)
+    public void Merge(Table table, List<Notice> notices)
     {
-        long[][] parts = [rows, counted, .. sums.Select(static sum => sum.Limbs)];
+        long[][] parts = [rows, counted, .. sums.Concat(squares).Select(static sum => sum.Limbs)];
         long[] all = [.. parts.SelectMany(static part => part)];
         table.Group.Sum(all);
         for (int part = 0, at = 0; part < parts.Length; at += parts[part++].Length) all.AsSpan(at, parts[part].Length).CopyTo(parts[part]);
         for (int role = 0; role < Roles; role++)
         {
-            if (rows[role] == 0 || counted[role] > 0) continue;
-            throw AllZero(target, $"{rows[role]:N0} {(role == (int)RowRole.Training ? "training" : "held-out")} rows of {table.Name}");
+            if (rows[role] == 0) continue;
+            string split = $"{rows[role]:N0} {(role == (int)RowRole.Training ? "training" : "held-out")} rows";
+            if (counted[role] == 0) throw AllZero(target, $"{split} of {table.Name}");
+            double effective = Math.Pow(sums[role].Value, 2) / squares[role].Value;
+            if (effective < Math.Min(FewRows, SmallShare * counted[role]))
+            {
+                notices.Add(NoticeCode.UnevenWeights,
+                    $"the weights in '{target.WeightColumn}' are so uneven that the {split} count like {effective:F0}: correct or cap the "
+                    + "largest ones");
+            }
         }
     }
 

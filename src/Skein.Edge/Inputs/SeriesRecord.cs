@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Series;
 
@@ -13,15 +14,19 @@ internal sealed class SeriesRecord(IReadOnlyDictionary<string, object?> values, 
 {
     /// <summary>Returns a cell, or null if it is missing.</summary>
     /// <exception cref="InvalidDataException">The row has no such column.</exception>
-    public string? Text(string column) =>
-        Rows.TextOf(column, ValueOf(column)) is { Length: > 0 } text && missing?.Contains(text) != true ? text : null;
+    public string? Text(string column, TypedCells? typed = null)
+    {
+        object? value = ValueOf(column);
+        if (Rows.TextOf(column, value) is not { Length: > 0 } text || missing?.Contains(text) == true) return null;
+        return typed is null || value is null or string ? text : typed.CellOf(text, value.GetType());
+    }
 
     /// <summary>Returns a number, or NaN if it is missing.</summary>
     /// <exception cref="InvalidDataException">The row has no such column, or the cell is not a number.</exception>
-    public double Number(string column)
+    public double Number(string column, TypedCells? typed = null)
     {
         bool isString = ValueOf(column) is string or JsonElement { ValueKind: JsonValueKind.String };
-        string? problem = CellConverter.ReadNumber(Text(column), isString, reading?.Find(column), out double value);
+        string? problem = CellConverter.ReadNumber(Text(column, typed), isString, reading?.Find(column), out double value);
         return problem is null ? value : throw Invalid(column, problem);
     }
 

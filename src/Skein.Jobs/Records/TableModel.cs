@@ -22,6 +22,7 @@ public sealed class TableModel : IDisposable
     private readonly Predictor? predictor;
     private readonly RowsFile? trainingRows;
     private readonly ModelCells? cells;
+    private readonly Func<string, string, Type, string?> cellOf;
     private readonly Lock gate = new();
     private int runningCalls;
     private bool isDisposed;
@@ -30,6 +31,7 @@ public sealed class TableModel : IDisposable
     {
         (this.path, this.predictor, Summary, this.trainingRows) = (path, predictor, summary, trainingRows);
         cells = predictor?.RowPreprocessor is { } preprocessor ? new(preprocessor) : null;
+        cellOf = cells is null ? SpellingOf([.. predictor?.TypedColumns ?? []]) : cells.CellOf;
     }
 
     /// <summary>The run directory or model folder, for <see cref="Load"/>, <c>ModelExporter.ExportAsync</c> and the commands.</summary>
@@ -147,6 +149,13 @@ public sealed class TableModel : IDisposable
             TaskRegistry.Of(ModelFolder.Describe(folder)).Traits.PredictsFiles ? TrainedModel.LoadPredictor(folder) : null),
         summary, rows);
 
+    private static Func<string, string, Type, string?> SpellingOf((string Name, TypedCells Cells)[] columns)
+    {
+        var names = new NameLookup(columns.Select(static column => column.Name));
+        return (column, text, type) =>
+            type != typeof(string) && names.IndexOf(column) is >= 0 and var at ? columns[at].Cells.CellOf(text, type) : text;
+    }
+
     private static Predictor? Open(string path, string? endpoint, Func<string, Predictor?> load)
     {
         if (RunUrl.Of(path) is null) return load(path);
@@ -170,7 +179,8 @@ public sealed class TableModel : IDisposable
         try
         {
             if (rows is string data) return Usage.Refusing(Usage.IsBadDataOrArgument, () => work(model, data, options));
-            string?[] labels = withTarget ? [options.TargetColumn, model.RowPreprocessor?.Target.Name] : [];
+            Target? target = model.RowPreprocessor?.Target;
+            string?[] labels = withTarget ? [options.TargetColumn, target?.Name, target?.WeightColumn] : [];
             return ReadRecords(
                 rows, options, [.. options.CopyColumns, .. labels.OfType<string>()], ofNoRows, reading => work(model, RowsName, reading));
         }
@@ -191,7 +201,7 @@ public sealed class TableModel : IDisposable
         var writer = new CsvRecordWriter<object>(text, ignored: null)
         {
             Reads = column => cells?.Needs(column) != false || alsoNeeded.Select(NameLookup.Simplify).Contains(NameLookup.Simplify(column)),
-            CellOf = cells is null ? null : cells.CellOf,
+            CellOf = cellOf,
         };
         foreach (object row in rows)
         {

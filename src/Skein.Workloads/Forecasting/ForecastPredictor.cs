@@ -21,6 +21,9 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
 
     internal override bool DividesRows => true;
 
+    internal override IEnumerable<(string Name, TypedCells Cells)> TypedColumns =>
+        Plan.Columns.Select(static column => (column.Name, column.ToTypedCells()));
+
     private ForecastPlan Plan => Forecaster.Plan;
 
     /// <summary>Returns the forecasts of a table that the model was not fitted to, or else all, with a warning.</summary>

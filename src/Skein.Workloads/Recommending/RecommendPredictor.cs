@@ -21,6 +21,9 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
 
     internal override bool SkipsBadRows => true;
 
+    internal override IEnumerable<(string Name, TypedCells Cells)> TypedColumns =>
+        [(input.Columns.Item, new(ranker.Catalog, holdsNumbers: false))];
+
     /// <summary>Reads the interactions to find, and the histories: another table, or the rest of the same one.</summary>
     public InteractionLog OpenSplit(string data, PredictionOptions options)
     {

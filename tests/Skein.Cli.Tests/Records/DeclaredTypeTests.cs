@@ -46,6 +46,51 @@ public sealed class DeclaredTypeTests : IDisposable
     }
 
     [Fact]
+    public async Task Enums_and_decimals_match_the_items_of_a_recommender()
+    {
+        var rows = Enumerable.Range(0, 120).Select(static at => new { User = at / 2, Item = (Route)(at % 4) }).ToArray();
+        JobSpec job = new() { Task = "recommend", UserColumn = "User", ItemColumn = "Item", Factors = 2, RunDirectory = Job.RunDirectory };
+        using TableModel model =
+            await new JobRunner().TrainAsync(rows.Select(static row => new { row.User, Item = $"{row.Item:D}.00" }), job, Token);
+
+        Assert.Equal(["3.00", "3.00", "3.00"], [Best("2.00"), Best(2.00m), Best(Route.Sea)]);
+
+        string Best<T>(T item) => model.Predict<Offer>(new { User = 1, Item = item }, new() { Top = 1 }).Item;
+    }
+
+    [Fact]
+    public async Task Enums_and_decimals_match_the_columns_of_a_forecast()
+    {
+        var rows = Enumerable.Range(0, 120).Select(static at => (Day: at, Via: (Route)(at * at % 11 % 4), Rate: Rates[at * at % 13 % 4]))
+            .Select(static row => new { row.Day, row.Via, row.Rate, Sold = 50 + row.Rate + (int)row.Via }).ToArray();
+        string file = TaskSamples.Lines(
+            folder, "rows.csv", ["Day,Via,Rate,Sold", .. rows.Select(static row => $"{row.Day},{row.Via:D},{row.Rate},{row.Sold}")]);
+        JobSpec job = Job with { Task = "forecast", Model = null, Target = "Sold", TimeColumn = "Day", Horizon = 1 };
+        using TableModel model = await new JobRunner().TrainAsync(file, job with { Columns = ["Rate:category"] }, Token);
+        string exported = Path.Combine(folder, "model.onnx");
+        await ModelExporter.ExportAsync(model.Path, exported);
+        using var served = EdgeForecaster.Open(exported);
+
+        double expected = model.PredictMany<double>(file)[0];
+        Assert.Equal(expected, model.PredictMany<double>(rows)[0]);
+        Assert.Equal(expected, served.Predict(rows.Select(static row =>
+            row.GetType().GetProperties().ToDictionary(static one => one.Name, one => one.GetValue(row))))[0].Prediction, 1e-3);
+    }
+
+    [Theory]
+    [InlineData(5, false)]
+    [InlineData(999_999, true)]
+    public async Task Records_are_evaluated_with_their_weights_and_a_huge_one_gets_a_warning(int first, bool warns)
+    {
+        var rows = Enumerable.Range(0, 400).Select(at => new { X = at * 0.37, Late = at % 7 < 3, Share = at == 0 ? first : 1m + (at % 3) });
+        using TableModel model = await new JobRunner().TrainAsync(rows, Job with { WeightColumn = "Share" }, Token);
+
+        decimal right = rows.Zip(model.PredictMany<bool>(rows), static (row, late) => row.Late == late ? row.Share : 0).Sum();
+        Assert.Equal((double)(right / rows.Sum(static row => row.Share)), model.Evaluate(rows).Metrics["accuracy"], 1e-9);
+        Assert.Equal(warns, model.Summary!.Notices.Any(static notice => notice.Code == "uneven-weights"));
+    }
+
+    [Fact]
     public async Task Strings_of_digits_and_equal_decimals_are_categories()
     {
         using var table = new DataTable { Columns = { { "Zip", typeof(string) }, { "Rate", typeof(decimal) }, { "Late", typeof(bool) } } };
@@ -114,6 +159,8 @@ public sealed class DeclaredTypeTests : IDisposable
     // The routes differ in frequency, so that every split lists them in the same order.
     private static IEnumerable<object> Orders(Route late) =>
         from at in Enumerable.Range(0, 1500) let via = (Route)int.Log2(1 + (at % 15)) select new { Via = via, Late = via == late };
+
+    private sealed record Offer(string Item);
 
     private sealed record Parcel(Route? Via, decimal Rate)
     {
