@@ -141,7 +141,8 @@ public sealed class DeviceClient : IDisposable
             TaskReply task = await coordinator.NextTaskAsync(missedRound, cancellationToken, leftQuery).ConfigureAwait(false);
             if (await coordinator.PauseForAsync(BytesOf(task.Training, trainer.Length), cancellationToken).ConfigureAwait(false))
             {
-                await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken).ConfigureAwait(false);
+                await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers)
+                    .ConfigureAwait(false);
                 continue;
             }
 

@@ -107,6 +107,12 @@ public sealed record FederatedServerOptions
     /// <summary>Replaces <see cref="Description"/> if an earlier release began the run, so that its devices keep their rows.</summary>
     internal string? EarlierDescription { get; init; }
 
+    /// <summary>
+    /// Returns what earlier releases may ignore in the agreed preprocessing: a column with a logarithmic scale, if any, and whether the
+    /// target needs another loss than the squared error. Called once the model exists.
+    /// </summary>
+    internal Func<(string? SkewedColumn, bool ChangesLoss)>? DescribeScales { get; init; }
+
     /// <summary>The data on which each new model is evaluated. Null: no evaluation.</summary>
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 

@@ -80,7 +80,7 @@ internal sealed class CoordinatorConnection : IDisposable
         bool scores = false)
     {
         var request = new JoinRequest { Model = model.Digest, HasOwnData = hasOwnData, Optimizers = (Optimizers)optimizers };
-        (request.Scores, request.FewestInSum) = (scores, options.Policy.MinimumSumClients ?? 0);
+        (request.Scores, request.FewestInSum, request.AdoptsLoss) = (scores, options.Policy.MinimumSumClients ?? 0, true);
         request.Regularizes = optimizers != OptimizerSupport.SgdOnly;
         if (options.Name is { } name) request.Name = name;
         try

@@ -66,6 +66,7 @@ internal sealed class DeviceSessions(
             _ => null,
         };
         if (problem is not null) throw await RefusalAsync(client, problem).ConfigureAwait(false);
+        if (!request.AdoptsLoss) await CheckScalesAsync(client, request).ConfigureAwait(false);
         if (request.HasOwnData)
         {
             await grains.GetGrain<IPopulationGrain>(0).NoteOwnDataAsync().ConfigureAwait(false);
@@ -148,6 +149,29 @@ internal sealed class DeviceSessions(
     {
         await WarnAsync(client, problem).ConfigureAwait(false);
         return new RpcException(new Status(StatusCode.FailedPrecondition, $"this device {problem}"));
+    }
+
+    // Releases ignore the fields of the preprocessing that they do not know. Such fields appear only if none answered the statistics.
+    private async Task CheckScalesAsync(int client, JoinRequest request)
+    {
+        if (options.DescribeScales?.Invoke() is not var (skewed, changesLoss)) return;
+        if (await grains.GetGrain<IDeviceGrain>(client).DescribeAsync().ConfigureAwait(false) is not { EncodesRows: true }) return;
+
+        // Logarithmic scales came in the same release as weight decay, which a request with only plain SGD never claims.
+        if (skewed is not null && request is { Regularizes: false, Optimizers: not Optimizers.SgdOnly })
+        {
+            throw await RefusalAsync(
+                client,
+                $"runs an older version of Skein, which cannot apply the agreed logarithmic scale of '{skewed}': upgrade it, or start a "
+                + "new federation whose --clients includes it").ConfigureAwait(false);
+        }
+
+        if (!changesLoss) return;
+        await WarnAsync(
+            client,
+            "runs an older version of Skein, which trains with the plain squared error although the target is skewed or has extreme "
+            + "values. Its largest targets weigh more than the other devices', and its loss is on another scale: upgrade it")
+            .ConfigureAwait(false);
     }
 
     // Releases without sessions neither prove their frozen values nor cap their own weight.

@@ -91,7 +91,8 @@ internal sealed class FederationService(
     public override async Task DownloadPackage(
         PackageRequest request, IServerStreamWriter<PackagePart> responseStream, ServerCallContext context)
     {
-        await sessions.AuthenticateAsync(context, session: null).ConfigureAwait(false);
+        int client = await sessions.AuthenticateAsync(context, session: null).ConfigureAwait(false);
+        await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(encodesRows: false).ConfigureAwait(false);
         await package.SendAsync(request, responseStream, context.CancellationToken).ConfigureAwait(false);
     }
 

@@ -67,7 +67,9 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
             throw;
         }
 
-        return model.Filled.IsCompleted ? new QueryReply { Preprocessing = model.Preprocessing } : new QueryReply { Nothing = new() };
+        if (!model.Filled.IsCompleted) return new QueryReply { Nothing = new() };
+        await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(encodesRows: true).ConfigureAwait(false);
+        return new QueryReply { Preprocessing = model.Preprocessing };
     }
 
     /// <summary>Stores a client's answer, and then lets it count.</summary>

@@ -23,6 +23,9 @@ internal interface IDeviceGrain : IGrainWithIntegerKey
     /// <param name="fewestInSum">See <see cref="DeviceRecord.FewestInSum"/>.</param>
     Task BeginSessionAsync(string session, string? name, bool scores = false, int fewestInSum = 0);
 
+    /// <summary>Sets <see cref="DeviceRecord.EncodesRows"/>.</summary>
+    Task NoteEncodingAsync(bool encodesRows);
+
     /// <summary>Notes that the device's process has ended, with the final model or with an error.</summary>
     Task EndSessionAsync();
 
@@ -113,6 +116,9 @@ internal sealed record DeviceRecord
     /// <summary>The fewest members of a secure sum that its policy accepts.</summary>
     public int FewestInSum { get; init; }
 
+    /// <summary>Whether it last asked for the preprocessing as text, and not for a training package, whose graphs apply it.</summary>
+    public bool EncodesRows { get; init; }
+
     /// <summary>Returns the update that the device delivered or began in that round; null if there is none.</summary>
     public DeviceUpdate? UpdateOf(int round) => Update is { } update && (update.Round == round || update.Begun == round) ? update : null;
 
@@ -170,6 +176,9 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
 
     public Task BeginSessionAsync(string session, string? name, bool scores, int fewestInSum) => stored.ReplaceAsync(
         stored.State with { Session = session, Name = name ?? stored.State.Name, Scores = scores, FewestInSum = fewestInSum });
+
+    public Task NoteEncodingAsync(bool encodesRows) =>
+        stored.State.EncodesRows == encodesRows ? Task.CompletedTask : stored.ReplaceAsync(stored.State with { EncodesRows = encodesRows });
 
     public Task EndSessionAsync() =>
         stored.State.Session is null ? Task.CompletedTask : stored.ReplaceAsync(stored.State with { Session = null });

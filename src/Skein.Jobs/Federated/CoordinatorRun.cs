@@ -22,6 +22,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
         if (job.CreateTrainingPackage is not null && task.SuitsEdgeDevices) options = options with { CreateTrainingPackage = Package };
+        if (task.Plan is not null) options = options with { DescribeScales = () => ColumnPooling.DescribeScales(agreed!) };
         if (task is SchemaTask own && job.Privacy.Scope is null)
         {
             options = options with

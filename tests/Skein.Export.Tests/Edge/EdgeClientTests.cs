@@ -133,7 +133,7 @@ public sealed class EdgeClientTests : IDisposable
     {
         const int Limit = 64 << 10;
         static FederatedServerOptions Longer(FederatedServerOptions options) =>
-            options with { Rounds = 10, Local = options.Local with { BatchSize = 1000 } };
+            options with { Rounds = 10, Local = options.Local with { BatchSize = 1000, WeightDecay = 0.01 } };
         await using FederatedServer reference = await federation.StartAsync(clients: 1, Longer);
         float[] expected = await FinishAsync(reference, federation.RunEdgeAsync(federation.Connection(reference, 100)));
 

@@ -3,6 +3,7 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Federated.Statistics;
+using Skein.Workloads;
 
 namespace Skein.Jobs;
 
@@ -91,6 +92,14 @@ internal static class ColumnPooling
                 $"{outside} extreme value(s) of '{name}' lie outside {low} to {high}, and the federation's scale of {spread} hardly tells "
                 + "the others apart: if they are placeholders, pass --missing in a new federation");
         }
+    }
+
+    /// <summary>Returns a column with a logarithmic scale, if any, and whether the target's loss is Tweedie or clamps.</summary>
+    public static (string? SkewedColumn, bool ChangesLoss) DescribeScales(ModelDescription agreed)
+    {
+        var table = TablePreprocessor.FromJson(agreed.Preprocessing!);
+        string? input = table.Columns.FirstOrDefault(static column => column is NumberEncoder { LogScale: not null })?.Name;
+        return (table.Target.IsSkewed ? table.Target.Name : input, table.Target.IsSkewed || table.Target.Low is not null);
     }
 
     private static Target FitTarget(DataSchema schema, PooledStatistics statistics, bool mayBeSkewed)

@@ -1,0 +1,62 @@
+using Grpc.Core;
+using Skein.Data;
+using Skein.Data.Schemas;
+using Skein.Federated;
+using Skein.Federated.Devices;
+using Skein.Federated.Devices.Protocol;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Devices of earlier releases that join once the preprocessing is agreed.</summary>
+[Trait("Tier", "Full")]
+public sealed class FederatedLateDeviceTests : IDisposable
+{
+    private static readonly DataSchema Schema = new() { Target = new("y", ColumnType.Number), Columns = [new("x", ColumnType.Number)] };
+
+    private readonly JobFederation federation = new();
+
+    public void Dispose() => federation.Dispose();
+
+    [Theory]
+    [InlineData("x")]
+    [InlineData("y")]
+    [InlineData(null)]
+    public async Task Only_a_device_that_would_ignore_a_logarithmic_scale_is_refused(string? skewed)
+    {
+        Task<FederatedResult> server = await federation.StartAsync(
+            new() { Schema = Schema, Rounds = 1, MinimumClients = 1, CreateTrainingPackage = static (_, _, _) => [1] });
+        string file = TaskSamples.Lines(
+            federation.PathOf(""), "rows.csv", ["x,y", .. Enumerable.Range(0, 200).Select(row => $"{Cell("x", row)},{Cell("y", row)}")]);
+        DeviceJob job = federation.Device("site", file);
+        var task = SchemaTask.Of(new SimulationJob { Schema = Schema });
+        using DeviceData data = await DeviceData.LoadAsync(job, task, new(file, null), default);
+        using var model = data.Model;
+        using var channel = new CoordinatorChannel(job.Options);
+        string token = DeviceState.Peek(job.Options.StateDirectory)!.Token;
+        Metadata headers = [new("authorization", $"Bearer {token}"), new("skein-session", "earlier")];
+
+        // Release a0b70537 does not regularize, and e6fa931b does.
+        Exception? refusal = await Record.ExceptionAsync(() => JoinAsync(regularizes: false));
+        if (skewed is null) Assert.Null(refusal);
+        else Assert.Contains($"logarithmic scale of '{skewed}': upgrade", refusal?.Message, StringComparison.Ordinal);
+        await JoinAsync(regularizes: true);
+
+        // An edge device runs the coordinator's graphs.
+        using (var edge = new DeviceClient(job.Options)) await edge.DownloadPackageAsync([], 1, static () => new(1), default);
+        await JoinAsync(regularizes: false);
+        await Task.WhenAll(job.RunAsync(), server).WaitAsync(JobFederation.Timeout);
+
+        long Cell(string column, int row) => column == skewed ? (long)(100 * Math.Exp(row / 20.0)) : row * 37 % 101;
+
+        async Task JoinAsync(bool regularizes)
+        {
+            var request = new JoinRequest
+            {
+                Model = ModuleSignature.Of(model).Digest,
+                Optimizers = JoinRequest.Types.Optimizers.Named,
+                Regularizes = regularizes,
+            };
+            Assert.Null((await new Federation.FederationClient(channel.Grpc).JoinAsync(request, headers)).Expected);
+        }
+    }
+}
