@@ -63,6 +63,15 @@ public sealed class FederatedScoreTests : IDisposable
     }
 
     [Fact]
+    public async Task Sites_whose_updates_miss_the_last_buffer_are_scored_too()
+    {
+        CoordinatorJob job = JobOf("three") with { Model = "linear", Strategy = "fedbuff:1", Rounds = 2 };
+        (TrainSummary summary, _) = await FederateAsync(job, "three", rows: 60);
+
+        Assert.Equal(180, summary.TestRows);
+    }
+
+    [Fact]
     public async Task A_private_run_pools_no_score_but_a_site_can_still_compare()
     {
         CoordinatorJob job = JobOf("three") with

@@ -55,7 +55,7 @@ internal sealed class UpdateReceiver(
             return new UpdateReply { Offset = uploads.LengthOf(client, update) };
         }
 
-        if (aggregation.BufferSize is not null && !view.IsFinished && update.Round > 0 && update.Round <= view.Rounds)
+        if (aggregation.BufferSize is not null && !view.IsTrained && update.Round > 0 && update.Round <= view.Rounds)
         {
             return new UpdateReply { Offset = uploads.LengthOf(client, update) };
         }
@@ -190,7 +190,7 @@ internal sealed class UpdateReceiver(
         {
             if (aggregation.BufferSize is not null)
             {
-                while (view is { Open: null, IsFinished: false }) view = await WaitAsync(view).ConfigureAwait(false);
+                while (view is { Open: null, IsTrained: false }) view = await WaitAsync(view).ConfigureAwait(false);
                 if (view.Open is { } round)
                 {
                     CheckMember(client, round);
@@ -200,7 +200,7 @@ internal sealed class UpdateReceiver(
 
             Arrival arrival = await Training.ArriveAsync(client, update, branch.Name).ConfigureAwait(false);
             if (arrival != Arrival.Late) return arrival;
-            if (aggregation.BufferSize is null || view.IsFinished) break;
+            if (aggregation.BufferSize is null || view.IsTrained) break;
             // That round has just ended, and the next one begins soon.
             view = await WaitAsync(view).ConfigureAwait(false);
         }

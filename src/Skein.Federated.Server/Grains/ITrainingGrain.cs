@@ -62,6 +62,9 @@ internal enum Arrival
 /// <param name="IsFinished">Whether there will be no more.</param>
 internal sealed record TrainingView(long Version, string Model, OpenRound? Open, int Rounds, bool IsFinished)
 {
+    /// <summary>Whether no further round will open. The queries about held-out rows may still follow.</summary>
+    public bool IsTrained { get; init; }
+
     /// <inheritdoc cref="TrainingState.Scoring"/>
     public ScoringState? Scoring { get; init; }
 }

@@ -45,7 +45,7 @@ internal sealed partial class TrainingGrain
         int[] asked = stage switch
         {
             ScoringStage.Comparison => delivered,
-            ScoringStage.Calibration => attendance.Available(delivered),
+            ScoringStage.Calibration => attendance.Available(delivered.Union(state.Working)),
             _ => scoring.Answered,
         };
         DeviceRecord?[] devices = await GrainFactory.DescribeAsync(asked);

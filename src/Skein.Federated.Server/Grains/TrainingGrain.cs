@@ -44,7 +44,7 @@ internal sealed partial class TrainingGrain(
     private TrainingView View => new(
         (2L * (state.Rounds.Length + (state.Scoring?.Queries ?? 0))) + (Open is null && !state.IsSpent ? 0 : 1),
         (IsFinished ? state.Scoring?.Model : null) ?? state.Model, state.Open, state.Rounds.Length, IsFinished)
-    { Scoring = state.Scoring };
+    { IsTrained = IsTrained, Scoring = state.Scoring };
 
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {
