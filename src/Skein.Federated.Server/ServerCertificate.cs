@@ -67,7 +67,8 @@ internal static class ServerCertificate
         catch (Exception error) when (error is CryptographicException or ArgumentException)
         {
             throw new FederatedException(
-                $"{key} has no unencrypted PEM key for the first certificate in {path}: pass that key as --certificate-key", error);
+                $"{key} has no unencrypted RSA or ECDSA key (PEM) for the first certificate in {path}: pass that key as --certificate-key",
+                error);
         }
     }
 

@@ -11,6 +11,8 @@ namespace Skein.Federated.Server.Grains;
 /// <param name="Text">One line for each setting.</param>
 internal sealed record TrainingOrigin(string Text)
 {
+    private const string Schema = "the schema";
+
     /// <summary>The maximum epsilon that this process was given; null for none. See <see cref="PrivacyTerms"/>.</summary>
     public double? Budget { get; init; }
 
@@ -36,7 +38,7 @@ internal sealed record TrainingOrigin(string Text)
 
     /// <summary>Returns the settings of a run whose model does not exist yet, because it depends on these column statistics.</summary>
     public static TrainingOrigin Of(StatisticsPlan plan, FederatedServerOptions options) =>
-        Of($"the schema {HashOf(JsonSerializer.Serialize(plan) + options.Description)}", options);
+        Of($"{Schema} {HashOf(JsonSerializer.Serialize(plan) + options.Description)}", options);
 
     private static string HashOf(string text) => CoordinatorStore.HashOf(Encoding.UTF8.GetBytes(text))[..16];
 
@@ -95,6 +97,10 @@ internal sealed record TrainingOrigin(string Text)
     public static string? Difference(string stored, string asked) => stored.Split('\n').Zip(asked.Split('\n'))
         .Where(static pair => pair.First != pair.Second)
         .Select(static pair => $"the state belongs to a run with {pair.First}, not {pair.Second}: "
-            + "pass the same options again, or use an empty state")
+            + "pass the same options again, or use an empty state"
+            + (pair.First.StartsWith(Schema, StringComparison.Ordinal)
+                ? ". That hash also covers --model, --trees, --tree-option, --privacy, --positive, --threshold, --group-column and "
+                    + "--time-column"
+                : ""))
         .FirstOrDefault();
 }
