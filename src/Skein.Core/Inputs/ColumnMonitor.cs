@@ -18,7 +18,7 @@ internal sealed class ColumnMonitor
     private const double Margin = 0.5, TrendMargin = 0.1, CycleMargin = 10, Week = 7 * 86_400;
 
     // An encoder without a range has a median and an interquartile range, of which this many stand for the range.
-    private const double NumberSpreads = 25, ElementSpreads = 10;
+    private const double NumberSpreads = 25, ElementSpreads = 10, LogSpreads = 3;
     private const int RowsForEmptyColumn = 5, LengthFactor = 3, LengthSlack = 20;
 
     private readonly UnusualValue[] kinds;
@@ -45,7 +45,7 @@ internal sealed class ColumnMonitor
             case "number":
                 ranges = encoder["range"] is JsonArray and [{ } low, { } high]
                     ? [((double)low, (double)high)]
-                    : [Around(Number("center"), NumberSpreads * Number("spread"))];
+                    : [Around(Number("center"), Reach(Number("spread")))];
                 break;
             case "datetime":
                 ranges = [(Number("start"), Number("end"))];
@@ -69,6 +69,11 @@ internal sealed class ColumnMonitor
         double Number(string field) => (double?)encoder[field] ?? double.NaN;
         IEnumerable<JsonNode> List(string field) => (encoder[field]?.AsArray() ?? []).OfType<JsonNode>();
         static (double, double) Around(double center, double distance) => (center - distance, center + distance);
+
+        // A skewed amount has its spread on the asinh scale, whose unit at the center is the hypotenuse.
+        double Reach(double spread) => (double?)encoder["log_scale"] is { } scale
+            ? double.Hypot(Number("center"), scale) * Math.Max(NumberSpreads * spread, Math.Exp(LogSpreads * spread))
+            : NumberSpreads * spread;
     }
 
     public string Name { get; }

@@ -36,6 +36,11 @@ internal sealed class TreeSettings
     /// <summary>The number of rows from which the bins are derived; null for the default.</summary>
     public int? SampleRows => (int?)Number("bin_construct_sample_cnt");
 
+    /// <summary>The least share of any class's rows that bagging or GOSS draws for a tree; 1 without them.</summary>
+    public double DrawnShare => Text("data_sample_strategy") == "goss"
+        ? (Number("top_rate") ?? 0.2) + (Number("other_rate") ?? 0.1)
+        : given.Keys.Where(static option => option.IsBaggingFraction).Min(option => Number(option.Name)) ?? 1;
+
     /// <summary>Whether LightGBM computes the gradients, because the objective is not one of <see cref="TreeLoss"/>.</summary>
     public bool UsesOwnObjective => Changed.Any(static option => option.Effect == OptionEffect.Objective);
 

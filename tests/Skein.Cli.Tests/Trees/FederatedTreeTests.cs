@@ -45,6 +45,22 @@ public sealed class FederatedTreeTests : IDisposable
         Assert.InRange(predictions[300..].Average() - predictions[..300].Average(), 0.1, 1);
     }
 
+    [Fact]
+    public async Task Tiny_sites_can_be_bagged_and_a_skewed_amount_keeps_its_range()
+    {
+        string data = table.PathOf("amounts.csv");
+        IEnumerable<string> rows = Enumerable.Range(0, 300).Select(static row => $"{(long)(100 * Math.Exp(row / 40.0))},{row / 150}");
+        await File.WriteAllLinesAsync(data, ["amount,y", .. rows], end.Token);
+        await NewTaskTests.JsonAsync(
+            "federated", "simulate", data, "--target", "y", "--model", "trees", "--trees", "2", "--clients", "12", "--run-dir", table.Run,
+            "--tree-option", "bagging_fraction=0.08", "--tree-option", "bagging_freq=1");
+        await File.AppendAllLinesAsync(data, ["999999999999,1"], end.Token);
+
+        JsonElement result = await NewTaskTests.JsonAsync("predict", table.Run, data, "--output", table.PathOf("scores.csv"));
+
+        Assert.Contains("has 1 value(s) far outside", result.GetRawText(), StringComparison.Ordinal);
+    }
+
     [Theory]
     [InlineData("--rounds 3", "--rounds cannot be used with --model trees: …--trees")]
     [InlineData("--noise-multiplier 1", "--noise-multiplier cannot be used with --model trees: …no differential privacy…")]

@@ -78,7 +78,9 @@ internal sealed record DeviceData(
         var split = SiteSplit.Read(job, task, files);
         if (split.Train.Rows.Length < task.Learner?.FewestRows)
         {
-            throw new UsageException($"{files.Train} leaves only one training row, and a site needs two to grow trees: add rows");
+            throw new UsageException(
+                $"{files.Train} leaves {split.Train.Rows.Length} training row(s), and these trees need {task.Learner.FewestRows} at each "
+                + "site: add rows");
         }
 
         if (job.Compare && (split.Test ?? split.Validation) is null)

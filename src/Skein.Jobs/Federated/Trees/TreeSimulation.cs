@@ -17,7 +17,7 @@ internal sealed class TreeSimulation(SimulationJob job, SchemaTask task, Simulat
 
     public async Task<FederatedResult> RunAsync(RunClaim claim, CancellationToken cancellationToken)
     {
-        if (data.Samples.Train.Count < learner.FewestRows) throw new UsageException("trees need two or more training rows");
+        if (data.Samples.Train.Count < learner.FewestRows) throw new UsageException($"trees need {learner.FewestRows} training rows");
         learner.Load();
         using nn.Module<Tensor, Tensor> model = data.CreateModel(job.Seed);
         using RunDirectory directory = claim.Begin();

@@ -7,8 +7,8 @@ namespace Skein.Workloads.Trees;
 /// <summary>Gradient-boosted trees as a federation's learner.</summary>
 internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings) : IFederatedLearner
 {
-    // A site runs two ranks of LightGBM, and each needs a row.
-    public int FewestRows => 2;
+    // A site runs two ranks of LightGBM, and each needs a row, also in its sample.
+    public int FewestRows => (int)(2 * Math.Ceiling(1 / settings.DrawnShare));
 
     public int MostRounds(bool stopsEarly) => settings.MostRounds(stopsEarly);
 
