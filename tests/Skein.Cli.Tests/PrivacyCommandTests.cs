@@ -15,7 +15,7 @@ public sealed class PrivacyCommandTests
 
         Assert.Equal(7.32911117, answer.GetProperty("epsilon").GetDouble(), 1e-8);
         Assert.Equal(3.9, answer.GetProperty("order").GetDouble());
-        Assert.Equal(2, answer.EnumerateObject().Count());
+        Assert.Equal(["epsilon", "notices", "order"], answer.EnumerateObject().Select(static field => field.Name).Order());
     }
 
     [Fact]

@@ -64,8 +64,9 @@ public static class RunFiles
 
     internal const string ServerLogs = "server-*.log";
 
-    /// <summary>The job and the summary of the model, while a later run in its directory has not finished.</summary>
-    internal const string PreviousJob = PreviousPrefix + Job, PreviousSummary = PreviousPrefix + Summary;
+    /// <summary>The records of the model, while a later run in its directory has not finished.</summary>
+    internal const string PreviousJob = PreviousPrefix + Job, PreviousSummary = PreviousPrefix + Summary,
+        PreviousLedger = PreviousPrefix + Ledger;
 
     private const string PreviousPrefix = "previous-";
     private const string RankPrefix = "rank-";

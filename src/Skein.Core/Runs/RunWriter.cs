@@ -65,6 +65,7 @@ public sealed partial class RunWriter(string directory) : IDisposable
         if (File.Exists(PathOf(RunFiles.Summary)) && Directory.Exists(PathOf(RunFiles.ModelFolder)))
         {
             Copy(RunFiles.Job, RunFiles.PreviousJob);
+            Copy(RunFiles.Ledger, RunFiles.PreviousLedger);
             Copy(RunFiles.Summary, RunFiles.PreviousSummary);
         }
 

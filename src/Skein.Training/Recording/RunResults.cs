@@ -17,7 +17,7 @@ internal static class RunResults
     public static void WriteSummary<T>(RunWriter run, T summary, JsonSerializerOptions? format = null)
     {
         run.Write(RunFiles.Summary, summary, format);
-        run.Delete([RunFiles.PreviousSummary, RunFiles.PreviousJob]);
+        run.Delete([RunFiles.PreviousSummary, RunFiles.PreviousJob, RunFiles.PreviousLedger]);
     }
 
     /// <summary>Returns the content of <c>config.json</c>: the settings, followed by the versions and the machine.</summary>
