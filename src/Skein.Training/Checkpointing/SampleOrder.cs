@@ -27,8 +27,8 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
     {
         if (Preprocessing is null || checkpoint.Index.Order is not { } saved || saved.Preprocessing == Preprocessing) return;
         // Equal features are proof enough. A checkpoint with neither a digest nor a checksum has only its seed and count to go by.
-        bool isComparable = Fingerprint is not null || (saved.Preprocessing is null && Seed == saved.Seed);
-        if (isComparable && (Samples, Fingerprint) == (saved.Samples, saved.Fingerprint)) return;
+        bool isSame = saved.Fingerprint is null ? saved.Preprocessing is null && Seed == saved.Seed : Fingerprint == saved.Fingerprint;
+        if (isSame && Samples == saved.Samples) return;
         throw new InvalidDataException(
             $"{checkpoint.Name} was trained with other preprocessing, so its weights would misread this data: resume with the same data, "
             + "seed and data options, or train on new data with --init-from RUN_DIR");

@@ -4,6 +4,7 @@ using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Checkpointing;
+using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tables;
 using static TorchSharp.torch;
@@ -118,6 +119,25 @@ public sealed class RetrainingTests : IDisposable
         }
     }
 
+    // Release a0b70537 saved such checkpoints for images.
+    [Fact]
+    public async Task A_checkpoint_without_a_digest_or_a_checksum_resumes_on_data_that_has_both()
+    {
+        List<long> saved = [];
+        foreach ((int epochs, Ones data) in new[] { (1, new Ones()), (2, new Ones { Checksum = 7, PreprocessingDigest = "digest" }) })
+        {
+            using nn.Module<Tensor, Tensor> model = nn.Linear(1, 1);
+            var trainer = new Trainer(model, parameters => optim.AdamW(parameters), static (output, labels) => (output - labels).mean())
+            {
+                BatchSize = 4,
+                Checkpoints = new CheckpointOptions(At("own")) { EverySteps = 1, Resume = true, Completed = one => saved.Add(one.Step) },
+            };
+            await trainer.FitAsync(data, epochs, TestContext.Current.CancellationToken);
+        }
+
+        Assert.Equal([1, 2], saved);
+    }
+
     [Fact]
     public async Task A_checkpoint_does_not_resume_under_other_preprocessing()
     {
@@ -224,5 +244,13 @@ public sealed class RetrainingTests : IDisposable
             .. File.ReadLines(At($"{run}.csv")).Skip(1)
                 .Select(line => Array.ConvertAll(line.Split(',')[1..], cell => double.Parse(cell, CultureInfo.InvariantCulture))),
         ];
+    }
+
+    private sealed class Ones : Dataset<(Tensor Features, Tensor Labels)>
+    {
+        public override int Count => 4;
+
+        public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device) =>
+            (ones([samples.Length, 1], device: device), ones([samples.Length, 1], device: device));
     }
 }
