@@ -16,7 +16,7 @@ internal sealed class Outliers(double[] targets, double[] values, int season)
     private const double LeastErrors = 4, Low = 0.6, FarBelowAll = 0.1, FarAboveAll = 2;
 
     private double least = double.PositiveInfinity, most;
-    private int run;
+    private int run, zeros;
 
     /// <summary>The steps that were rejected, in order.</summary>
     public List<int> Steps { get; } = [];
@@ -37,7 +37,9 @@ internal sealed class Outliers(double[] targets, double[] values, int season)
         most = Math.Max(most, value);
         bool rejects = run is > 0 and <= LongestRun;
         if (rejects) Steps.Add(at);
-        else least = Math.Min(least, targets[at]);
+        // Zeros that recur within the usual noise are periods without demand. Leaving all of them out would raise the forecasts.
+        bool isUsualZero = run == 1 && targets[at] == 0 && errors >= -LeastErrors && ++zeros > 1;
+        if (!rejects || isUsualZero) least = Math.Min(least, targets[at]);
         return rejects;
     }
 }
