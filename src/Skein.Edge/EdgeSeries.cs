@@ -39,7 +39,10 @@ public sealed class EdgeSeries
         PredictMany([row ?? throw new ArgumentNullException(nameof(row))])[0];
 
     /// <summary>Frees the rows of a series that has ended. Its next row starts a new window.</summary>
-    /// <param name="series">A value of the group column; empty if the model has none.</param>
+    /// <param name="series">
+    /// A value of the group column; empty if the model has none. Join the values of several columns by commas, and write a percent sign
+    /// inside one as <c>%25</c> and a comma as <c>%2C</c>.
+    /// </param>
     public void Forget(string series)
     {
         lock (latest) latest.Remove(series);

@@ -77,6 +77,9 @@ internal sealed partial record TableReading
     /// <summary>Returns the record of a column, or null if the model does not read it.</summary>
     public ColumnReading? Find(string name) => names.IndexOf(name) is >= 0 and var index ? Columns[index] : null;
 
+    /// <summary>Returns whether an input is in <see cref="Machine"/> or is the <see cref="Clock"/>.</summary>
+    public bool IsContext(string column) => column == Clock || Machine?.Contains(column) == true;
+
     /// <summary>Returns the record of only the columns that a model uses, in the model's order.</summary>
     public TableReading Of(IEnumerable<string> inputs, string target)
     {

@@ -37,6 +37,7 @@ internal sealed class ColumnMonitor
         (Name, Type, DayFirst) = ((string?)encoder["name"] ?? "", (string?)encoder["type"], (bool?)encoder["day_first"]);
         (Reading, isUnscaled) = (reading?.Find(Name), encoder.Parent?.Parent?["numbers"] is not null);
         keepsMissingWords = reading?.Missing?.Contains("") == true;
+        IsOptional = reading?.IsContext(Name) == true && reading.Window?.ReadColumns().Contains(Name) != true;
         isOfDetector = (string?)encoder.Parent?.Parent?["target"]?["name"] == NoTarget;
         kinds = [.. Enum.GetValues<UnusualKind>().Select(kind => new UnusualValue(Name, kind))];
         (counts, examples) = (new long[kinds.Length], new string?[kinds.Length]);
@@ -86,6 +87,9 @@ internal sealed class ColumnMonitor
 
     /// <summary>The column's notation in the training data; null if the model does not record it.</summary>
     public ColumnReading? Reading { get; }
+
+    /// <summary>Whether new data may lack the column, whose values then count as missing: a detector's machine or clock.</summary>
+    public bool IsOptional { get; }
 
     /// <summary>Spells the values that a program passes in other types than strings.</summary>
     public TypedCells Typed => field ??= new(categories, holdsNumbers: Type is "number" or "boolean");
@@ -186,7 +190,7 @@ internal sealed class ColumnMonitor
 
         if (counts[(int)UnusualKind.Missing] > 0)
         {
-            string effect = Type != "number" ? ""
+            string effect = Type != "number" || IsOptional ? ""
                 : isOfDetector ? "; the detector infers them from the other columns"
                 : isUnscaled ? "; trees read them as 0" : "; they count as its median";
             yield return Note(NoticeCode.MissingValues, UnusualKind.Missing, $"missing value(s), unlike the training data{effect}");

@@ -21,7 +21,7 @@ internal enum NoticeCode
     TargetLeakage, GroupLeakage, TimeLeakage, DuplicateLeakage, AlreadyTrained, FewHeldOut, RareClass, SuspectLabels, UnknownLabels,
     MissingLabels, TargetRange, ImageRange, SmallObjects, Truncated, UnusedContent, Tokenization, TimeLimit, WorseThanBaseline,
     WorseThanInitial, WorkloadWarning, AssumedThreshold, LowMemory, MissingLibrary, WorseRound, AbsentSite,
-    SuspectIdentifiers, AssumedOrientation, MirroredClasses, ForgottenClasses, BoxLimit, OnlyCounters, UnevenWeights,
+    SuspectIdentifiers, AssumedOrientation, MirroredClasses, ForgottenClasses, BoxLimit, OnlyCounters, AbsentContext, UnevenWeights,
 
     // Warnings about the running job.
     SharedGpu, Storage, Checkpoint, NothingToResume, ChangedSettings, ResumedStudy, WorkerLost, NoProgress, SkippedRound, RuntimeEvent,

@@ -17,6 +17,15 @@ internal enum WindowStatistic
 
     /// <summary>The value of that line at the row: the level without its noise, and without the mean's delay.</summary>
     [JsonStringEnumMemberName("trend")] Trend,
+
+    /// <summary>
+    /// The mean, but missing until a series has filled its window, and while over a third of the values are. Statistics of fewer values
+    /// vary more, which a detector would take for an anomaly. Release e6fa931b refuses this name, whereas it would ignore a flag.
+    /// </summary>
+    [JsonStringEnumMemberName("full_mean")] FullMean,
+
+    /// <summary>The standard deviation, missing where <see cref="FullMean"/> is.</summary>
+    [JsonStringEnumMemberName("full_std")] FullStd,
 }
 
 /// <summary>
@@ -38,13 +47,6 @@ internal sealed record SeriesWindow(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public IReadOnlyList<string>? GroupColumns { get; init; }
 
-    /// <summary>
-    /// Whether the statistics are missing until a series has filled its window, and while over a third of the values are. Those of fewer
-    /// values vary more, which a detector would take for an anomaly.
-    /// </summary>
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
-    public bool MustBeFull { get; init; }
-
     /// <summary>Returns the columns that name a row's series.</summary>
     public IReadOnlyList<string> Groups() => GroupColumns ?? (GroupColumn is null ? [] : [GroupColumn]);
 
@@ -55,7 +57,7 @@ internal sealed record SeriesWindow(
     public string[] ReadColumns() => [.. Columns, .. Groups().Append(TimeColumn?.Name).OfType<string>()];
 
     /// <summary>Returns the name of an added column, such as <c>pressure_mean_30</c>.</summary>
-    public string NameOf(string column, WindowStatistic statistic) => $"{column}_{statistic.ToString().ToLowerInvariant()}_{Rows}";
+    public string NameOf(string column, WindowStatistic statistic) => $"{column}_{Plain(statistic).ToString().ToLowerInvariant()}_{Rows}";
 
     /// <summary>Returns the window without the columns that have no statistic among a model's inputs.</summary>
     public SeriesWindow For(IReadOnlyCollection<string> inputs) =>
@@ -79,11 +81,12 @@ internal sealed record SeriesWindow(
             (places, placeSquares) = (places + place, placeSquares + (place * place));
         }
 
-        if (MustBeFull && (window.Length < Rows || 3 * count < 2 * Rows)) count = 0;
+        bool isFull = window.Length == Rows && 3 * count >= 2 * Rows;
         double slope = count == 1 ? 0 : (products - (sum * places / count)) / (placeSquares - (places * places / count));
         for (int at = 0; at < results.Length; at++)
         {
-            results[at] = count == 0 ? double.NaN : Statistics[at] switch
+            WindowStatistic plain = Plain(Statistics[at]);
+            results[at] = count == 0 || (!isFull && plain != Statistics[at]) ? double.NaN : plain switch
             {
                 WindowStatistic.Mean => first + (sum / count),
                 WindowStatistic.Std => Math.Sqrt(Math.Max(0, squares - (sum * sum / count)) / count),
@@ -100,4 +103,11 @@ internal sealed record SeriesWindow(
             throw new JsonException("its 'window' is invalid");
         }
     }
+
+    private static WindowStatistic Plain(WindowStatistic statistic) => statistic switch
+    {
+        WindowStatistic.FullMean => WindowStatistic.Mean,
+        WindowStatistic.FullStd => WindowStatistic.Std,
+        _ => statistic,
+    };
 }

@@ -1,3 +1,4 @@
+using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Prediction;
@@ -18,16 +19,32 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
     /// <param name="predict">The model.</param>
     public PredictionInput Open(Target? target, int width, Func<IReadOnlyList<Column>, float[]> predict)
     {
-        ColumnSpec[] copied = TablePredictor.CheckColumns(table, inputs.Select(static column => column.Name), target, options);
+        int[] lacking = [.. Enumerable.Range(0, monitors.Length).Where(at => monitors[at].IsOptional && !table.HasColumn(inputs[at].Name))];
+        ColumnSpec[] present = [.. inputs.Where((_, at) => !lacking.Contains(at))];
+        ColumnSpec[] copied = TablePredictor.CheckColumns(table, present.Select(static column => column.Name), target, options);
+        if (lacking.Length > 0)
+        {
+            options.Notify(NoticeCode.AbsentContext,
+                $"{table.Name} lacks {NameLookup.List([.. lacking.Select(at => inputs[at].Name)])}, so the detector cannot tell a row's "
+                + "usual level and misses more anomalies: add the column(s), or name them in --ignore when you train");
+        }
+
         foreach (Notice absent in RowWeights.NoteAbsent(table, target)) options.Notify(absent);
         return new(table.Files, copied, Chunks(target is null ? null : new(target))) { Conclude = table.Group.Size > 1 ? Conclude : null };
 
         IEnumerable<Func<PredictedRows>> Chunks(TargetReader? targets)
         {
             ColumnSpec[] truth = targets is null ? [] : [.. RowWeights.SpecIn(table, target!.WeightColumn), targets.Spec];
-            foreach (TableBatch batch in table.Read([.. inputs, .. copied, .. truth]))
+            foreach (TableBatch read in table.Read([.. present, .. copied, .. truth]))
             {
-                for (int i = 0; i < monitors.Length; i++) Check(batch[i], monitors[i]);
+                List<Column> columns = [.. read.Columns];
+                for (int i = 0; i < monitors.Length; i++)
+                {
+                    if (lacking.Contains(i)) columns.Insert(i, Empty(inputs[i], read.RowCount));
+                    else Check(columns[i], monitors[i]);
+                }
+
+                TableBatch batch = lacking is [] ? read : read.With([.. columns]);
                 LabeledRows all =
                     targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
                 skipped += batch.SkippedRows + batch.RowCount - all.Targets.Length;
@@ -45,6 +62,9 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
             if (table.Group.Size == 1) Conclude();
         }
     }
+
+    private static Column Empty(ColumnSpec spec, int rows) =>
+        new(spec.Name, spec.Kind, spec.Kind == ColumnKind.Text ? new string?[rows] : Enumerable.Repeat(double.NaN, rows).ToArray());
 
     private static void Check(Column column, ColumnMonitor monitor)
     {

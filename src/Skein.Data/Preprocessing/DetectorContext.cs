@@ -24,6 +24,18 @@ internal static class DetectorContext
         }
 
         string[] ignored = [.. task.Ignore.Select(table.GetColumn)];
+        if (table.Window is null && task.TestData is { } test)
+        {
+            string[] given = [.. table.GetColumns(task.GroupColumn).Concat(table.GetColumns(task.TimeColumn)).Except(ignored)];
+            if (given is not [] && Lacking(test, given, task.Group) is [_, ..] absent)
+            {
+                ignored = [.. ignored, .. absent];
+                var notice = new Notice(NoticeCode.AbsentContext,
+                    $"{test.Name} lacks {NameLookup.List(absent)}, so the detector learns no usual levels by it: add the column(s)");
+                task = task with { Notices = [.. task.Notices, notice] };
+            }
+        }
+
         string[] machine = [.. table.GetColumns(task.GroupColumn).Except(ignored)];
         string[] named = [.. machine, .. table.GetColumns(task.TimeColumn).Except(ignored)];
         if (named is []) return task;
@@ -83,6 +95,9 @@ internal static class DetectorContext
 
     /// <summary>Returns the length of a day in a clock's first raw feature, which counts from the start of a Thursday.</summary>
     public static double DayOf(ColumnEncoder clock) => clock is NumberEncoder number ? UnixDay(number.Offset + number.Center) : 1;
+
+    private static string[] Lacking(Table table, string[] columns, ReadingGroup group) =>
+        [.. group.Run(() => Array.FindAll(columns, column => !table.HasColumn(column))).SelectMany(static own => own).Distinct()];
 
     // In seconds, milliseconds, microseconds or nanoseconds; NaN if the number is no Unix time.
     private static double UnixDay(double time) =>

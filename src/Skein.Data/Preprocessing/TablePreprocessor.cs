@@ -152,7 +152,7 @@ public sealed class TablePreprocessor
         : new(Columns, numbers == NumberFeatures.Raw ? Target.Unscaled() : Target, numbers) { Reading = Reading, Quantiles = Quantiles };
 
     /// <summary>Returns whether a column is a detector's machine or clock, which is not scored itself.</summary>
-    internal bool IsContext(ColumnEncoder column) => column.Name == Reading?.Clock || Reading?.Machine?.Contains(column.Name) == true;
+    internal bool IsContext(ColumnEncoder column) => Reading?.IsContext(column.Name) == true;
 
     /// <summary>Returns the indices of a column's encoder's features; none if its raw features replace them.</summary>
     internal IEnumerable<int> ScaledFeaturesOf(ColumnEncoder column) =>

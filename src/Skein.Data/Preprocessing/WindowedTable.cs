@@ -66,7 +66,6 @@ internal static class WindowedTable
             task.TimeColumn is null ? null : SeriesRows.InferTime(table, task.TimeColumn, task.ColumnTypes))
         {
             GroupColumns = groups.Length > 1 ? groups : null,
-            MustBeFull = isForDetector,
         };
     }
 

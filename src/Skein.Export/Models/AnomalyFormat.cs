@@ -66,10 +66,13 @@ internal sealed class AnomalyFormat : TaskFormat
 
         OrderedDictionary<string, double> metrics = original.Metrics();
         if (original.Rows > 0) metrics["loss"] = loss / original.Rows;
+        string[] disclosure = AnomalySettings.Of(description).StoredRows is > 0 and var stored
+            ? [$"the file contains {stored:N0} training rows, which anyone who has it can recover: to avoid that, train --model gaussians"]
+            : [];
         return new(
             difference, original.Rows, new(metrics, exported.Metrics()), data.Timed.Rows, () => Original(data.Timed),
             () => export.Run(data.Timed.Inputs))
-        { Notices = [.. table.Notices, .. data.Notices] };
+        { Notices = [.. disclosure, .. table.Notices, .. data.Notices] };
 
         (float[] Scores, float[] Losses) Original(Batch batch)
         {

@@ -51,7 +51,9 @@ internal sealed class AnomalyTask : RowTask
     {
         AnomalySettings? initial = options.Initial is null ? null : AnomalySettings.Of(options.Initial.Description);
         var settings = new AnomalySettings(options.FalseAlarmRate ?? initial?.FalseAlarmRate ?? AnomalySettings.DefaultRate);
-        EncodedTable table = Opening(options with { WindowStatistics = [WindowStatistic.Mean, WindowStatistic.Std] }, NumberFeatures.Raw)();
+        WindowStatistic[] statistics =
+            options.HasEarlierRules ? [WindowStatistic.Mean, WindowStatistic.Std] : [WindowStatistic.FullMean, WindowStatistic.FullStd];
+        EncodedTable table = Opening(options with { WindowStatistics = statistics }, NumberFeatures.Raw)();
         TablePreprocessor preprocessor = table.Preprocessor;
         int features = AnomalyFeatures.Of(preprocessor).Length;
         Hyperparameters defaults = TableWorkload.DefaultsFor(preprocessor, table.TrainingRows);

@@ -96,7 +96,7 @@ internal sealed class ForecastData
                 ? new CategoryEncoder { Name = feature.Name, Values = [.. values.Select(static (value, at) => $"{at + 1}: {value}")] }
                 : new NumberEncoder { Name = feature.Name, Center = 0, Spread = 1 });
         JsonObject json = new TablePreprocessor([.. features], new Target(Plan.Target), NumberFeatures.Raw).ToJson();
-        (json["kind"], json[ForecastPlan.Field], json[TableReading.Field]) = (ForecastPlan.Kind, Plan.ToJson(), reading?.ToJson());
+        (json["kind"], json[Plan.Field], json[TableReading.Field]) = (ForecastPlan.Kind, Plan.ToJson(), reading?.ToJson());
         return json;
     }
 

@@ -45,7 +45,8 @@ public sealed class AnomalySeriesTests(Detector files) : IClassFixture<Detector>
             await PredictAsync(run, files.Write("odd.csv", odd, Columns), "--explain"),
             static row => Assert.InRange(Number(row["contribution_heat"]) / Number(row["score"]), 0.9, 1.1));
 
-        await NewTaskTests.JsonAsync("export", run, "--output", onnx);
+        string report = (await NewTaskTests.JsonAsync("export", run, "--output", onnx)).GetRawText();
+        Assert.Equal(isUnix, report.Contains("training rows, which anyone", StringComparison.Ordinal));
         using var edge = EdgePredictor.Open(onnx);
         EdgeSeries? series = isUnix ? null : new(edge);
         foreach ((string line, Dictionary<string, string> row) in normal.Concat(odd).Zip(rows))
@@ -54,6 +55,37 @@ public sealed class AnomalySeriesTests(Detector files) : IClassFixture<Detector>
             double score = Number(row["score"]);
             Assert.Equal(score, (series?.Predict(cells) ?? edge.Predict(cells)).Value!.Value, 1e-4 * Math.Max(1, score));
         }
+
+        if (series is not null) return;
+
+        // Programs for release e6fa931b pass neither the machine nor the time.
+        string[] blank = [",,,250,5,0", ",,,2000,5,0"];
+        Dictionary<string, string>[] bare = await PredictAsync(run, files.Write("bare.csv", ["250,5", "2000,5"], "heat,flow"));
+        Assert.Equal(["false", "true"], bare.Select(static row => row["prediction"]));
+        Assert.Equal(await PredictAsync(run, files.Write("blank.csv", blank, Columns)), bare);
+        using var typed = EdgePredictor.Open<Sensors>(onnx);
+        double far = Number(bare[1]["score"]);
+        Assert.Equal(far, typed.Predict(new Sensors(2000, 5)).Value!.Value, 1e-4 * far);
+        Assert.Equal(far, edge.Predict(new Dictionary<string, object?> { ["heat"] = 2000, ["flow"] = 5 }).Value!.Value, 1e-4 * far);
+    }
+
+    [Fact]
+    public void Test_data_may_lack_the_machine_and_the_time()
+    {
+        string file = files.Write("tested.csv", Fleet(0, Week, isUnix: false), Columns);
+        string test = files.Write("sensors.csv", ["100,5", "200,5"], "heat,flow");
+        var task = new TableTask(Table.NoTarget)
+        {
+            IsClassification = false,
+            LearnsContext = true,
+            TimeColumn = "time",
+            GroupColumn = "site,unit",
+            Ignore = ["total"],
+        };
+
+        Assert.All(
+            ThreadGroup.Run(2, group => new PreparedTable(Table.Open(file), task with { Group = group, TestData = Table.Open(test) })),
+            static prepared => Assert.Equal(["flow", "heat"], prepared.Preprocessor.Columns.Select(static column => column.Name)));
     }
 
     [Fact]
@@ -113,4 +145,6 @@ public sealed class AnomalySeriesTests(Detector files) : IClassFixture<Detector>
         DateTimeOffset time = new DateTimeOffset(2024, 1, 1, 0, 0, 0, TimeSpan.Zero).AddHours(hour);
         return isUnix ? Invariant($"{time.ToUnixTimeSeconds()}") : Invariant($"{time:s}");
     }
+
+    private sealed record Sensors(double Heat, double Flow);
 }

@@ -183,6 +183,9 @@ public sealed class ForecastTests : IDisposable
         await TrainAsync(sold, "--group-column", "item", "--trees", "3", "--frequency", "day");
         await NewTaskTests.JsonAsync("export", At("run"), "--output", At("model.onnx"));
 
+        // Release e6fa931b would misread the plan if it found it.
+        JsonElement stored = JsonElement.Parse(File.ReadAllText(Path.Combine(At("sums"), "model", "model.json")));
+        Assert.False(stored.GetProperty("preprocessing").TryGetProperty("series", out _));
         string[][] expected = await PredictAsync(At("sums"), sums);
         Assert.Equal(["shop", "item", "day", "prediction", "lower", "upper"], expected[0]);
         Assert.Equal(expected, await PredictAsync(At("run"), sold));

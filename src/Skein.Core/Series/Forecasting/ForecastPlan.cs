@@ -48,12 +48,13 @@ internal sealed record ForecastColumn(string Name, ColumnUse Use, IReadOnlyList<
 internal sealed record ForecastPlan(
     string Target, string? Group, TimeColumn Time, Frequency Frequency, int Horizon, IReadOnlyList<ForecastColumn> Columns)
 {
-    /// <summary>The <c>kind</c> of the preprocessing, and the name of the field in it.</summary>
-    public const string Kind = "forecast", Field = "series";
+    /// <summary>The <c>kind</c> of the preprocessing.</summary>
+    public const string Kind = "forecast";
 
     public const int LongestHorizon = 10_000;
 
     private const int LongestSeason = 20_000;
+    private const string FirstField = "series", SecondField = "series_v2";
 
     /// <summary>The forecast that the trees correct. Its season is also that of the baseline.</summary>
     public required Smoothing Smoothing { get; init; }
@@ -87,13 +88,21 @@ internal sealed record ForecastPlan(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public IReadOnlyList<string>? GroupColumns { get; init; }
 
+    /// <summary>
+    /// The plan's field in the preprocessing. Release e6fa931b checks no version and skips unknown members, so only another name makes it
+    /// refuse a plan from which it would compute wrong forecasts.
+    /// </summary>
+    [JsonIgnore]
+    public string Field => ClassicalSeason is null && SummedBy is null ? FirstField : SecondField;
+
     /// <summary>Returns the columns that name a row's series.</summary>
     public IReadOnlyList<string> Groups() => GroupColumns ?? (Group is null ? [] : [Group]);
 
     /// <summary>Reads the plan in a model's preprocessing.</summary>
     /// <exception cref="InvalidDataException">It is absent or damaged.</exception>
     public static ForecastPlan Of(JsonNode? preprocessing) => ForecastJson.Read(
-        preprocessing?[Field], ForecastJson.Default.ForecastPlan, Field,
+        preprocessing?[SecondField] ?? preprocessing?[FirstField], ForecastJson.Default.ForecastPlan,
+        preprocessing?[SecondField] is null ? FirstField : SecondField,
         static plan => plan is { Horizon: >= 1 and <= LongestHorizon, Frequency.Step: > 0, Columns.Count: <= ForecastFeatures.MostColumns }
             && plan.Cycles.Concat([plan.Smoothing.Season, plan.ClassicalSeason ?? 1])
                 .All(static steps => steps is >= 1 and <= LongestSeason)
