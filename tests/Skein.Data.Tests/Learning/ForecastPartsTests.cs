@@ -81,6 +81,8 @@ public sealed class ForecastPartsTests
 
         Assert.Empty(new AdjustedSeries(Daily, [.. Noise(100).Select(static (y, day) => day % 7 == 6 ? 0 : y)], []).OutlierSteps);
         Assert.Empty(new AdjustedSeries(Daily, [0, .. Noise(100).Select(_ => (double)random.Next(3))], []).OutlierSteps);
+        double[] demand = [.. Enumerable.Range(0, 100).Select(static day => day > 20 && day % 5 == 0 ? 0.0 : day % 2 == 0 ? 5 : 35)];
+        Assert.Equal([25, 30], new AdjustedSeries(Daily, demand, []).OutlierSteps);
     }
 
     [Fact]

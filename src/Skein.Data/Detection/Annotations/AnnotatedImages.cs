@@ -26,7 +26,7 @@ internal static class AnnotatedImages
             coco ?? VocAnnotations.Read(folder) ?? YoloAnnotations.Read(folder) ?? throw AnnotatedFolder.NoAnnotations(path);
         string? kind = all.Select(static one => Path.GetExtension(one.File)).FirstOrDefault();
         IEnumerable<string> sidecars = folder.With(".json", ".xml", ".txt").Where(folder.HasImageNamedLike);
-        foreach (string other in sidecars.Where(file => Path.GetExtension(file) != kind))
+        foreach (string other in sidecars.Where(file => !Path.GetExtension(file).Equals(kind, StringComparison.OrdinalIgnoreCase)))
         {
             findings.Note(
                 NoticeCode.UnusedFile, $"read the {kind} annotations, and ignored # file(s) of another format", folder.PathOf(other));
