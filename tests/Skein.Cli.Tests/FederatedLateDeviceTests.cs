@@ -1,7 +1,6 @@
 using Grpc.Core;
 using Skein.Data;
 using Skein.Data.Schemas;
-using Skein.Federated;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 
