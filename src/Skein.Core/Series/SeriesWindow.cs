@@ -43,6 +43,10 @@ internal sealed record SeriesWindow(
 {
     public const int MostRows = 10_000;
 
+    /// <summary>The statistics of a classifier or a regression.</summary>
+    public static IReadOnlyList<WindowStatistic> Usual { get; } =
+        [WindowStatistic.Mean, WindowStatistic.Std, WindowStatistic.Slope, WindowStatistic.Trend];
+
     /// <summary>The columns in <see cref="GroupColumn"/>, if it lists several.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public IReadOnlyList<string>? GroupColumns { get; init; }

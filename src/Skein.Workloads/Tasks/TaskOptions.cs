@@ -125,7 +125,7 @@ internal sealed record TaskOptions
     public int MostSmallRows { get; init; } = TableTask.SmallTableRows;
 
     /// <summary>The statistics that <c>--window</c> adds for each number column.</summary>
-    public IReadOnlyList<WindowStatistic> WindowStatistics { get; init; } = Enum.GetValues<WindowStatistic>();
+    public IReadOnlyList<WindowStatistic> WindowStatistics { get; init; } = SeriesWindow.Usual;
 
     /// <summary>Whether the data is to be split and preprocessed as the first release did, for a run that it started.</summary>
     public bool HasFirstRules => DataRules == 1;

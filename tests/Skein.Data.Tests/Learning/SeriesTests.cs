@@ -88,7 +88,7 @@ public sealed class SeriesTests
 
         double[][] Read((string Series, double Time, double Value)[] all)
         {
-            var window = new SeriesWindow(size, ["x"], Enum.GetValues<WindowStatistic>(), "id", new("t"));
+            var window = new SeriesWindow(size, ["x"], SeriesWindow.Usual, "id", new("t"));
             Table table = Table.FromColumns(
                 Column.FromTexts("id", [.. all.Select(static row => row.Series)]),
                 Column.FromNumbers("t", [.. all.Select(static row => row.Time)]),
