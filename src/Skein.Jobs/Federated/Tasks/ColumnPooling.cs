@@ -52,7 +52,7 @@ internal static class ColumnPooling
         return columns;
     }
 
-    public static TablePreprocessor Fit(DataSchema schema, PooledStatistics statistics, bool isLinear = false)
+    public static TablePreprocessor Fit(DataSchema schema, PooledStatistics statistics, bool isLinear = false, bool growsTrees = false)
     {
         if (statistics.HasEarlierDevices)
         {
@@ -73,7 +73,8 @@ internal static class ColumnPooling
         ColumnEncoder[] encoders = [.. schema.Inputs.Select(column => Summarize(column, statistics, schema, mayBeSkewed).ToEncoder())];
         return new(encoders, FitTarget(schema, statistics, mayBeSkewed))
         {
-            Quantiles = schema.HasTarget && !statistics.HasEarlierDevices ? quantiles : null,
+            // A network's federation without histograms may be a release's, whose state pins the text of this preprocessing.
+            Quantiles = quantiles.Count > 0 || growsTrees ? quantiles : null,
         };
     }
 

@@ -148,7 +148,8 @@ internal sealed class SchemaTask : FederatedTask
 
     public override ModelDescription Agree(PooledStatistics? statistics)
     {
-        ModelDescription agreed = recipe.Describe(statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear));
+        ModelDescription agreed = recipe.Describe(
+            statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear, growsTrees: Learner is not null));
         Adopt(agreed, own: null);
         return Options.Threshold is null ? agreed : agreed.WithTarget(agreed.ReadTarget().DecidingAt(Options.Threshold));
     }
