@@ -102,6 +102,30 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     }
 
     [Fact]
+    public async Task The_store_moves_away_from_preempted_hosts_and_their_replacements_find_it()
+    {
+        steps = 1_000_000;
+        launchOptions = ["--preemptible"];
+        SkeinProcess[] nodes = await StartAsync();
+        List<int> sizes = [3];
+        foreach (int node in (int[])[0, 1])
+        {
+            nodes[node].Signal(SkeinProcess.Terminate);
+            Assert.Equal(75, await nodes[node].ExitAsync());
+            await SizesAsync([.. sizes, 2]);
+            nodes[node] = Node(node);
+            sizes.AddRange([2, 3]);
+            await SizesAsync([.. sizes]);
+        }
+
+        foreach (SkeinProcess node in nodes) node.Signal(SkeinProcess.Terminate);
+        foreach (SkeinProcess node in nodes) Assert.Equal(75, await node.ExitAsync());
+        steps = (int)Checkpoint.Open(new FolderStorage(Path.Combine(Run, "checkpoints"))).Index.Step + 5;
+        Assert.True(steps > Members(Run)[^1].GetProperty("step").GetInt64());
+        await EndAsync([.. Enumerable.Range(0, Nodes).Select(node => Node(node, options: ["--resume"]))], Run);
+    }
+
+    [Fact]
     public async Task Only_the_part_of_a_network_that_has_the_store_goes_on_be_it_the_smaller_one()
     {
         network = NetworkOfHosts.Create(Nodes);

@@ -1,3 +1,5 @@
+using System.Collections.Concurrent;
+using System.Net;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.TestKit;
@@ -18,20 +20,52 @@ public sealed class NodeDepartureTests : IDisposable
     }
 
     [Theory]
-    [InlineData(1)]
-    [InlineData(0)]
-    public async Task A_node_leaves_alone_unless_too_few_would_remain_or_it_hosts_the_store(int second)
+    [InlineData(2, new[] { 2 })]
+    [InlineData(2, new[] { 0 })]
+    [InlineData(1, new[] { 0, 1 })]
+    public async Task Any_node_leaves_alone_unless_too_few_would_remain(int least, int[] leaving)
     {
-        Task<LaunchOutcome>[] nodes = Start(least: second == 0 ? 1 : 2);
+        Task<LaunchOutcome>[] nodes = Start(least);
+        int[] staying = [.. Enumerable.Range(0, nodes.Length).Except(leaving)];
 
-        await signals[2].CancelAsync();
-        Assert.Equal(75, (await nodes[2]).ExitCode);
-        Assert.Empty(Directory.GetFiles(directory, "saved-*"));
-        Assert.DoesNotContain(nodes[..2], static node => node.IsCompleted);
+        foreach (int node in leaving)
+        {
+            await signals[node].CancelAsync();
+            Assert.Equal(75, (await nodes[node]).ExitCode);
+            Assert.Empty(Directory.GetFiles(directory, "saved-*"));
+            Assert.DoesNotContain(staying, other => nodes[other].IsCompleted);
+        }
 
-        await signals[second].CancelAsync();
+        await signals[staying[^1]].CancelAsync();
         Assert.All(await Task.WhenAll(nodes), static outcome => Assert.Equal(75, outcome.ExitCode));
-        Assert.Equal(["saved-0", "saved-1"], Directory.GetFiles(directory, "saved-*").Select(Path.GetFileName).Order());
+        IEnumerable<string?> saved = Directory.GetFiles(directory, "saved-*").Select(Path.GetFileName).Order();
+        Assert.Equal(staying.Select(static node => $"saved-{node}"), saved);
+    }
+
+    [Fact]
+    public async Task A_store_that_moves_applies_every_request_once_and_keeps_waiting_readers()
+    {
+        const int Clients = 4, Additions = 400;
+        var secret = JobSecret.Generate();
+        var timeout = TimeSpan.FromSeconds(30);
+        await using var first = TcpStoreServer.Start(new(IPAddress.Loopback, 0), secret);
+        await using var second = TcpStoreServer.Start(new(IPAddress.Loopback, 0), secret);
+        await using TcpStore client = await TcpStore.ConnectAsync("127.0.0.1", first.Endpoint.Port, secret, timeout);
+        Task<byte[]> waiting = client.GetAsync("late", timeout);
+        var sums = new ConcurrentBag<long>();
+        Task moving = Task.CompletedTask;
+
+        await Parallel.ForAsync(0, Additions, new ParallelOptions { MaxDegreeOfParallelism = Clients }, async (addition, token) =>
+        {
+            if (addition == Additions / 2) moving = first.MoveAsync(second.Store, second.Endpoint, token);
+            sums.Add(await client.AddAsync("count", 1, token));
+        });
+        await moving;
+        await second.Store.SetAsync("late", new byte[] { 7 });
+
+        Assert.Equal(Enumerable.Range(1, Additions).Select(static sum => (long)sum), sums.Order());
+        Assert.Equal(Additions, await second.Store.AddAsync("count", 0));
+        Assert.Equal([7], await waiting);
     }
 
     private Task<LaunchOutcome>[] Start(int least)

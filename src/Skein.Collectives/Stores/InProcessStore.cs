@@ -142,6 +142,11 @@ public sealed class InProcessStore : Store
         }
     }
 
+    internal KeyValuePair<string, byte[]>[] ListValues()
+    {
+        lock (values) return [.. values];
+    }
+
     private void Replace(string key, byte[] value)
     {
         values[key] = value;

@@ -80,6 +80,9 @@ internal enum StoreStatus : byte
 
     /// <summary>Add: the value is not an integer.</summary>
     NotAnInteger = 3,
+
+    /// <summary>The store is at the address in the value. No request that is still unanswered has changed it.</summary>
+    Moved = 4,
 }
 
 /// <summary>The answer to the request with the same id.</summary>

@@ -1,4 +1,6 @@
 using System.Collections.Concurrent;
+using System.Net;
+using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -10,19 +12,25 @@ public sealed class TcpStore : Store
     // A busy server may say this much later than its own limit that nobody set a key.
     private static readonly TimeSpan AnswerGrace = TimeSpan.FromSeconds(5);
 
-    private readonly FrameConnection connection;
-    private readonly string address;
+    private readonly JobSecret secret;
     private readonly TimeSpan answerTimeout;
-    private readonly ConcurrentDictionary<int, TaskCompletionSource<StoreReply>> pending = new();
+    private readonly Action<IPEndPoint>? moved;
+    private readonly ConcurrentDictionary<int, PendingRequest> pending = new();
+    private readonly CancellationTokenSource closing = new();
+    private readonly Lock sending = new();
     private readonly Task receiving;
+    private FrameConnection connection;
+    private string address;
     private volatile Exception? lost;
     private int lastId;
 
-    private TcpStore(PeerStream stream, string address, TimeSpan answerTimeout)
+    private TcpStore(FrameConnection connection, string address, JobSecret secret, TimeSpan answerTimeout, Action<IPEndPoint>? moved)
     {
-        connection = new FrameConnection(stream, StoreReply.MaximumLength);
+        this.connection = connection;
         this.address = address;
+        this.secret = secret;
         this.answerTimeout = answerTimeout;
+        this.moved = moved;
         receiving = Task.Run(ReceiveAsync);
     }
 
@@ -34,15 +42,19 @@ public sealed class TcpStore : Store
     /// <param name="cancellationToken">Ends the attempts early.</param>
     /// <exception cref="JobAuthenticationException">The server's secret differs.</exception>
     /// <exception cref="RendezvousException">The server was not reached in time.</exception>
-    public static async Task<TcpStore> ConnectAsync(
-        string host, int port, JobSecret secret, TimeSpan timeout, CancellationToken cancellationToken = default)
+    public static Task<TcpStore> ConnectAsync(
+        string host, int port, JobSecret secret, TimeSpan timeout, CancellationToken cancellationToken = default) =>
+        ConnectAsync(host, port, secret, timeout, moved: null, cancellationToken);
+
+    /// <summary>Connects likewise, and reports the store's new address whenever it has moved.</summary>
+    internal static async Task<TcpStore> ConnectAsync(
+        string host, int port, JobSecret secret, TimeSpan timeout, Action<IPEndPoint>? moved, CancellationToken cancellationToken)
     {
         ArgumentException.ThrowIfNullOrEmpty(host);
         ArgumentNullException.ThrowIfNull(secret);
         CheckTimeout(timeout);
-        PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
-            host, port, secret, ConnectionPurpose.Store, ReadOnlyMemory<byte>.Empty, timeout, cancellationToken).ConfigureAwait(false);
-        return new TcpStore(stream, AuthenticatedConnection.Name(host, port), timeout);
+        FrameConnection connection = await OpenAsync(host, port, secret, timeout, cancellationToken).ConfigureAwait(false);
+        return new TcpStore(connection, AuthenticatedConnection.Name(host, port), secret, timeout, moved);
     }
 
     /// <inheritdoc/>
@@ -107,8 +119,9 @@ public sealed class TcpStore : Store
     public override async ValueTask DisposeAsync()
     {
         lost ??= new ObjectDisposedException(nameof(TcpStore));
-        await connection.DisposeAsync().ConfigureAwait(false);
+        await closing.CancelAsync().ConfigureAwait(false);
         await receiving.ConfigureAwait(false);
+        await connection.DisposeAsync().ConfigureAwait(false);
     }
 
     internal override async Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken)
@@ -119,17 +132,30 @@ public sealed class TcpStore : Store
         return [.. replies.SelectMany(static reply => StoreTexts.Decode(reply.Value.Span))];
     }
 
+    private static async Task<FrameConnection> OpenAsync(
+        string host, int port, JobSecret secret, TimeSpan timeout, CancellationToken cancellationToken)
+    {
+        PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
+            host, port, secret, ConnectionPurpose.Store, ReadOnlyMemory<byte>.Empty, timeout, cancellationToken).ConfigureAwait(false);
+        return new FrameConnection(stream, StoreReply.MaximumLength);
+    }
+
     private int NextId() => Interlocked.Increment(ref lastId);
 
     private async Task<StoreReply> AskAsync(StoreRequest request, TimeSpan limit, CancellationToken cancellationToken)
     {
         var answer = new TaskCompletionSource<StoreReply>(TaskCreationOptions.RunContinuationsAsynchronously);
-        pending[request.Id] = answer;
+        byte[] frame = request.Encode();
         try
         {
-            // Looked at only after the entry was added: who sets it then fails all entries.
-            if (lost is { } error) throw error;
-            _ = connection.SendAsync(request.Encode());
+            lock (sending)
+            {
+                pending[request.Id] = new(frame, answer);
+                // Checked after the entry is added, because whoever sets it then fails all entries.
+                if (lost is { } error) throw error;
+                _ = connection.SendAsync(frame);
+            }
+
             return await answer.Task.WaitAsync(limit, cancellationToken).ConfigureAwait(false);
         }
         catch (TimeoutException error)
@@ -148,10 +174,11 @@ public sealed class TcpStore : Store
     {
         try
         {
-            while (await connection.ReceiveAsync().ConfigureAwait(false) is { } content)
+            while (await connection.ReceiveAsync(closing.Token).ConfigureAwait(false) is { } content)
             {
                 StoreReply reply = StoreReply.Decode(content);
-                if (pending.TryGetValue(reply.Id, out TaskCompletionSource<StoreReply>? answer)) answer.TrySetResult(reply);
+                if (reply.Status == StoreStatus.Moved) await FollowAsync(Encoding.UTF8.GetString(reply.Value.Span)).ConfigureAwait(false);
+                else if (pending.TryRemove(reply.Id, out PendingRequest? request)) request.Answer.TrySetResult(reply);
             }
 
             lost ??= new PeerLostException(
@@ -161,7 +188,29 @@ public sealed class TcpStore : Store
         {
             lost ??= new PeerLostException($"the store at {address} was lost: it sent a malformed reply: {error.Message}", error);
         }
+        catch (Exception error) when (error is SkeinException or OperationCanceledException)
+        {
+            lost ??= new PeerLostException($"the store at {address} was lost: {error.Message}", error);
+        }
 
-        foreach (TaskCompletionSource<StoreReply> answer in pending.Values) answer.TrySetException(lost);
+        foreach (PendingRequest request in pending.Values) request.Answer.TrySetException(lost);
     }
+
+    /// <summary>Connects to the store's new address, and repeats the unanswered requests there.</summary>
+    private async Task FollowAsync(string target)
+    {
+        if (!IPEndPoint.TryParse(target, out IPEndPoint? endpoint)) throw new InvalidDataException("its new address is not valid");
+        address = target;
+        moved?.Invoke(endpoint);
+        await connection.DisposeAsync().ConfigureAwait(false);
+        FrameConnection next = await OpenAsync($"{endpoint.Address}", endpoint.Port, secret, answerTimeout, closing.Token)
+            .ConfigureAwait(false);
+        lock (sending)
+        {
+            connection = next;
+            foreach ((_, PendingRequest request) in pending.ToArray().OrderBy(static entry => entry.Key)) _ = next.SendAsync(request.Frame);
+        }
+    }
+
+    private sealed record PendingRequest(byte[] Frame, TaskCompletionSource<StoreReply> Answer);
 }

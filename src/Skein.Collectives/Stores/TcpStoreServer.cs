@@ -1,4 +1,5 @@
 using System.Net;
+using System.Text;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 
@@ -10,9 +11,16 @@ namespace Skein.Collectives.Rendezvous;
 /// </summary>
 public sealed class TcpStoreServer : IAsyncDisposable
 {
+    // Every client of an elastic job asks at least once a second.
+    private static readonly TimeSpan LongestRedirecting = TimeSpan.FromSeconds(3);
+
     private readonly InProcessStore store = new();
     private readonly HashSet<FrameConnection> connections = [];
     private readonly ILogger logger;
+    private readonly Lock changing = new();
+
+    // Null while the store is here. It completes with the new address, or with null if the move has failed.
+    private volatile Task<IPEndPoint?>? move;
     private bool disposed;
 
     private TcpStoreServer(AuthenticatedListener listener, ILogger logger)
@@ -59,6 +67,59 @@ public sealed class TcpStoreServer : IAsyncDisposable
         await store.DisposeAsync().ConfigureAwait(false);
     }
 
+    /// <summary>Sends all clients to another server from their next request on.</summary>
+    internal void RedirectTo(IPEndPoint address) => move = Task.FromResult<IPEndPoint?>(address);
+
+    /// <summary>
+    /// Copies the values to another server while requests wait, and gives the clients a few seconds to follow. If the copy fails, this
+    /// server continues.
+    /// </summary>
+    internal async Task MoveAsync(Store successor, IPEndPoint address, CancellationToken cancellationToken)
+    {
+        var moved = new TaskCompletionSource<IPEndPoint?>(TaskCreationOptions.RunContinuationsAsynchronously);
+        lock (changing) move = moved.Task;
+        try
+        {
+            IEnumerable<Task> copies = store.ListValues().Select(entry => successor.SetAsync(entry.Key, entry.Value, cancellationToken));
+            await Task.WhenAll(copies).ConfigureAwait(false);
+        }
+        catch
+        {
+            move = null;
+            moved.SetResult(null);
+            throw;
+        }
+
+        moved.SetResult(address);
+        for (Task deadline = Task.Delay(LongestRedirecting, CancellationToken.None); HasClients() && !deadline.IsCompleted;)
+        {
+            await Task.Delay(LongestRedirecting / 50, CancellationToken.None).ConfigureAwait(false);
+        }
+    }
+
+    private bool HasClients()
+    {
+        lock (connections) return connections.Count > 0;
+    }
+
+    /// <summary>Carries out a request or redirects it, and returns the sending of the reply.</summary>
+    private async Task<Task> BeginReplyAsync(FrameConnection connection, StoreRequest request, CancellationToken closed)
+    {
+        while (true)
+        {
+            Task<IPEndPoint?>? current;
+            // The values change before ReplyAsync first yields, so a move's copy has every change that gets a reply.
+            lock (changing)
+            {
+                current = move;
+                if (current is null) return ReplyAsync(connection, request, closed);
+            }
+
+            if (await current.ConfigureAwait(false) is not { } address) continue;
+            return connection.SendAsync(new StoreReply(request.Id, StoreStatus.Moved, 0, Encoding.UTF8.GetBytes($"{address}")).Encode());
+        }
+    }
+
     private async Task ServeAsync(PeerStream stream, ReadOnlyMemory<byte> hello)
     {
         await using var connection = new FrameConnection(stream, StoreRequest.MaximumLength);
@@ -74,7 +135,7 @@ public sealed class TcpStoreServer : IAsyncDisposable
             while (await connection.ReceiveAsync().ConfigureAwait(false) is { } content)
             {
                 StoreRequest request = StoreRequest.Decode(content);
-                Task reply = ReplyAsync(connection, request, closed.Token);
+                Task reply = await BeginReplyAsync(connection, request, closed.Token).ConfigureAwait(false);
 
                 // Only a Get may wait; all else is answered before the next request is read, so that a client that
                 // does not read its replies cannot pile them up here.

@@ -25,12 +25,15 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
     /// <summary>Returns the key of the counter that a node raises when it has got SIGTERM.</summary>
     public static string LeavingKey(int node) => $"launcher/leaving/{node}";
 
-    /// <summary>Returns whether at least the minimum of workers live on other nodes and stay. Takes six seconds at most.</summary>
-    public async Task<bool> CanLeaveAsync()
+    /// <summary>
+    /// Returns whether at least the minimum of workers live on other nodes and stay. If so, a store on this node moves to one of them.
+    /// Takes eight seconds at most.
+    /// </summary>
+    public async Task<bool> TryLeaveAsync()
     {
         if (options.Elastic is null || options.Nodes == 1) return false;
-        // The store would end with this node.
-        if (!nodes.HostsStore && await TryAsync(AreEnoughStayingAsync, Patience).ConfigureAwait(false)) return true;
+        bool endsStore = nodes.HostsStore && nodes.Movable is null;
+        if (!endsStore && await TryAsync(HandOverAsync, Patience).ConfigureAwait(false)) return true;
         // A node that left now would take its workers out of the checkpoint.
         await TryAsync(async token => await nodes.Store.AddAsync(StoppingKey, 1, token).ConfigureAwait(false) > 0, Spread)
             .ConfigureAwait(false);
@@ -50,7 +53,15 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
         }
     }
 
-    private async Task<bool> AreEnoughStayingAsync(CancellationToken cancellationToken)
+    private async Task<bool> HandOverAsync(CancellationToken cancellationToken)
+    {
+        if (await FindStayingNodesAsync(cancellationToken).ConfigureAwait(false) is not [int successor, ..]) return false;
+        if (nodes.HostsStore) await nodes.Movable!.MoveToAsync(successor, cancellationToken).ConfigureAwait(false);
+        return true;
+    }
+
+    /// <summary>Returns the node of each worker that lives and stays; none if they are too few.</summary>
+    private async Task<int[]> FindStayingNodesAsync(CancellationToken cancellationToken)
     {
         long start = Stopwatch.GetTimestamp();
         await nodes.Store.AddAsync(LeavingKey(options.NodeRank), 1, cancellationToken).ConfigureAwait(false);
@@ -64,9 +75,10 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
             bool isStopping = await nodes.Store.AddAsync(StoppingKey, 0, cancellationToken).ConfigureAwait(false) > 0;
 
             int[] staying = Array.FindAll(workers, node => leaving[node] == 0);
-            if (isStopping || nodes.Failure.IsCompleted || staying.Length < options.Elastic!.Least) return false;
+            if (isStopping || nodes.Failure.IsCompleted || staying.Length < options.Elastic!.Least) return [];
             // A node that has just been killed is still listed, but its heartbeat stands still.
-            if (hasWaited && staying.Count(node => beats[node] != firstBeats[node]) >= options.Elastic.Least) return true;
+            int[] living = Array.FindAll(staying, node => beats[node] != firstBeats[node]);
+            if (hasWaited && living.Length >= options.Elastic.Least) return living;
             await Task.Delay(Poll, cancellationToken).ConfigureAwait(false);
         }
     }

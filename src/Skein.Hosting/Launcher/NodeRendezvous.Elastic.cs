@@ -21,7 +21,7 @@ internal sealed partial class NodeRendezvous
     private static byte[] Name => Encoding.UTF8.GetBytes($"{Environment.MachineName}, process {Environment.ProcessId}");
 
     /// <summary>Lets an elastic job know that a process has ended. Does not wait for the store.</summary>
-    public void ReportEnded(int process, int restarts) => _ = AttemptAsync(Roster.ReportEndedAsync(store, JobId, process, restarts));
+    public void ReportEnded(int process, int restarts) => _ = AttemptAsync(Roster.ReportEndedAsync(Store, JobId, process, restarts));
 
     /// <summary>Returns how many processes an elastic job has had with a number of which one is to be started now.</summary>
     public Task<int> CountStartAsync(int process) => InsistAsync(store => Roster.CountStartAsync(store, JobId, process));
@@ -50,7 +50,7 @@ internal sealed partial class NodeRendezvous
         {
             try
             {
-                return await ask(store).ConfigureAwait(false);
+                return await ask(Store).ConfigureAwait(false);
             }
             catch (Exception error) when (error is SkeinException or ObjectDisposedException)
             {
@@ -63,30 +63,30 @@ internal sealed partial class NodeRendezvous
     /// <exception cref="LaunchException">One has, or the job has ended.</exception>
     private async Task TakePlaceAsync(CancellationToken cancellationToken)
     {
-        var failed = await TryReadAsync(store, FailureKey, cancellationToken).ConfigureAwait(false);
-        if (failed is not null || await TryReadAsync(store, DoneKey, cancellationToken).ConfigureAwait(false) is not null)
+        var failed = await TryReadAsync(Store, FailureKey, cancellationToken).ConfigureAwait(false);
+        if (failed is not null || await TryReadAsync(Store, DoneKey, cancellationToken).ConfigureAwait(false) is not null)
         {
-            var advice = Redis is null ? "" : $": to start it again, set SKEIN_JOB_ID to a name other than '{JobId}'";
+            var advice = NodeStore.Redis is null ? "" : $": to start it again, set SKEIN_JOB_ID to a name other than '{JobId}'";
             throw new LaunchException($"the job has ended already{advice}");
         }
 
         var place = PlaceOf(options.NodeRank);
-        while (!await store.CompareAndSetAsync(place, null, Name, cancellationToken).ConfigureAwait(false))
+        while (!await Store.CompareAndSetAsync(place, null, Name, cancellationToken).ConfigureAwait(false))
         {
-            if (await TryReadAsync(store, place, cancellationToken).ConfigureAwait(false) is not { } other) continue;
+            if (await TryReadAsync(Store, place, cancellationToken).ConfigureAwait(false) is not { } other) continue;
             if (await LivesAsync(options.NodeRank, cancellationToken).ConfigureAwait(false)) throw IsTaken(other);
             var before = Encoding.UTF8.GetBytes(other);
-            if (await store.CompareAndSetAsync(place, before, Name, cancellationToken).ConfigureAwait(false)) return;
+            if (await Store.CompareAndSetAsync(place, before, Name, cancellationToken).ConfigureAwait(false)) return;
         }
     }
 
     private async Task<bool> LivesAsync(int node, CancellationToken cancellationToken)
     {
-        var before = await store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false);
+        var before = await Store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false);
         for (var start = Environment.TickCount64; Environment.TickCount64 - start < ShortestSilence.TotalMilliseconds;)
         {
             await Task.Delay(Beat / 2, cancellationToken).ConfigureAwait(false);
-            if (await store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false) != before) return true;
+            if (await Store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false) != before) return true;
         }
 
         return false;
@@ -95,12 +95,12 @@ internal sealed partial class NodeRendezvous
     private Task<bool> GiveUpPlaceAsync(CancellationToken cancellationToken)
     {
         finished = true;
-        return store.DeleteAsync(PlaceOf(options.NodeRank), cancellationToken);
+        return Store.DeleteAsync(PlaceOf(options.NodeRank), cancellationToken);
     }
 
     private async Task WatchElasticAsync()
     {
-        for (var answered = Environment.TickCount64; !closing.IsCancellationRequested && (!finished || server is not null);)
+        for (var answered = Environment.TickCount64; !closing.IsCancellationRequested && (!finished || HostsStore);)
         {
             using var round = CancellationTokenSource.CreateLinkedTokenSource(closing.Token);
             round.CancelAfter(silenceLimit + Beat);
@@ -137,8 +137,8 @@ internal sealed partial class NodeRendezvous
             return false;
         }
 
-        if (await TryReadAsync(store, DoneKey, cancellationToken).ConfigureAwait(false) is not null) done.TrySetResult();
-        var holder = await TryReadAsync(store, PlaceOf(options.NodeRank), cancellationToken).ConfigureAwait(false);
+        if (await TryReadAsync(Store, DoneKey, cancellationToken).ConfigureAwait(false) is not null) done.TrySetResult();
+        var holder = await TryReadAsync(Store, PlaceOf(options.NodeRank), cancellationToken).ConfigureAwait(false);
         if (!finished && holder != Encoding.UTF8.GetString(Name))
         {
             Fail(1, holder is null
@@ -157,21 +157,19 @@ internal sealed partial class NodeRendezvous
         return true;
     }
 
-    /// <summary>Connects again to node 0's launcher, which may only have been out of reach.</summary>
+    /// <summary>Connects again to the launcher that hosts the store, which may only have been out of reach.</summary>
     /// <returns>False if it is gone, and the job with it.</returns>
     private async Task<bool> ReconnectAsync()
     {
         // Others connect again by themselves.
-        if (store is not TcpStore lost) return true;
+        if (Store is not TcpStore) return true;
         try
         {
-            store = await TcpStore.ConnectAsync(
-                Endpoint.Host, Endpoint.Port, secret, ShortestSilence, closing.Token).ConfigureAwait(false);
-            await lost.DisposeAsync().ConfigureAwait(false);
+            await link.ConnectAsync(ShortestSilence, closing.Token).ConfigureAwait(false);
         }
         catch (RendezvousException error) when (error.InnerException is SocketException { SocketErrorCode: SocketError.ConnectionRefused })
         {
-            Fail(1, $"{LostNode0()}: it has ended, and the job's store with it; with SKEIN_REDIS_STORE a job outlives every node");
+            Fail(1, $"{DescribeLostHost()}: it has ended, and the job's store with it; with SKEIN_REDIS_STORE a job outlives every node");
             return false;
         }
         catch (Exception error) when (error is SkeinException or OperationCanceledException)
@@ -189,7 +187,7 @@ internal sealed partial class NodeRendezvous
             await store.SetAsync(DoneKey, Array.Empty<byte>(), closing.Token).ConfigureAwait(false);
             return true;
         }).ConfigureAwait(false);
-        if (server is null)
+        if (!HostsStore)
         {
             await AttemptAsync(GiveUpPlaceAsync(closing.Token)).ConfigureAwait(false);
             return;
@@ -197,10 +195,10 @@ internal sealed partial class NodeRendezvous
 
         // The store ends with this node, and whoever is still there needs it.
         finished = true;
-        for (var node = 1; node < options.Nodes; node++)
+        foreach (int node in Enumerable.Range(0, options.Nodes).Except([options.NodeRank]))
         {
             while (Environment.TickCount64 - heard[node] < silenceLimit.TotalMilliseconds
-                && await TryReadAsync(store, PlaceOf(node), closing.Token).ConfigureAwait(false) is not null)
+                && await TryReadAsync(Store, PlaceOf(node), closing.Token).ConfigureAwait(false) is not null)
             {
                 await Task.Delay(Beat / 4, closing.Token).ConfigureAwait(false);
             }

@@ -7,9 +7,8 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Hosting;
 
 /// <summary>
-/// The meeting place of the launchers of a job's nodes. Node 0 hosts the store, which the workers use too. Through it the
-/// launchers agree on the job's name and tell each other that a node failed or finished. Those of an elastic job meet in Redis where its
-/// ranks do, so that node 0 may be lost too.
+/// The rendezvous of a job's launchers, in the store that the workers use too. Through it the launchers agree on the job's name, and tell
+/// each other that a node failed or finished.
 /// </summary>
 internal sealed partial class NodeRendezvous : IAsyncDisposable
 {
@@ -23,9 +22,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
 
     private readonly LaunchOptions options;
     private readonly TimeSpan silenceLimit;
-    private readonly TcpStoreServer? server;
-    private readonly JobSecret secret;
-    private volatile Store store;
+    private readonly NodeStore link;
     private readonly long[] beats;
     private readonly long[] heard;
     private readonly HashSet<int> missed = [];
@@ -34,17 +31,13 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     private Task watch = Task.CompletedTask;
     private volatile bool finished;
 
-    private NodeRendezvous(
-        LaunchOptions options, JobSecret secret, TcpStoreServer? server, Store store, string jobId, DnsEndPoint endpoint)
+    private NodeRendezvous(LaunchOptions options, NodeStore link, string jobId)
     {
         this.options = options;
-        this.secret = secret;
+        this.link = link;
         silenceLimit = TimeSpan.FromSeconds(
             Math.Clamp(options.Timeout.TotalSeconds, ShortestSilence.TotalSeconds, LongestSilence.TotalSeconds));
-        this.server = server;
-        this.store = store;
         JobId = jobId;
-        Endpoint = endpoint;
         beats = new long[options.Nodes];
         heard = new long[options.Nodes];
         Array.Fill(heard, Environment.TickCount64);
@@ -54,13 +47,16 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     public string JobId { get; }
 
     /// <summary>The job's store.</summary>
-    public Store Store => store;
+    public Store Store => link.Current;
 
     /// <summary>Whether the store ends with this node.</summary>
-    public bool HostsStore => server is not null;
+    public bool HostsStore => link.IsHere;
+
+    /// <summary>Null if the store cannot move to another node.</summary>
+    public MovableStore? Movable => link.Movable;
 
     /// <summary>The address where this node's workers find the store.</summary>
-    public DnsEndPoint Endpoint { get; }
+    public DnsEndPoint Endpoint => Movable?.WorkerEndpoint ?? link.Rendezvous;
 
     /// <summary>Completes when another node failed or was lost; in an elastic job, when that has to end.</summary>
     public Task<LaunchOutcome> Failure => failure.Task;
@@ -71,33 +67,24 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     /// <summary>Returns whether a <see cref="Failure"/> is another launcher's SIGTERM.</summary>
     public static bool IsTermination(LaunchOutcome news) => news.Failure?.EndsWith(Termination, StringComparison.Ordinal) == true;
 
-    private static string? Redis => Environment.GetEnvironmentVariable("SKEIN_REDIS_STORE") is { Length: > 0 } redis ? redis : null;
-
     /// <exception cref="LaunchException">The port is in use, node 0 was not reached in time, or the nodes disagree.</exception>
     public static async Task<NodeRendezvous> JoinAsync(
         LaunchOptions options, JobSecret secret, string jobId, CancellationToken cancellationToken)
     {
-        var redis = options.Elastic is null ? null : Redis;
+        var link = new NodeStore(options, secret);
         // What a job before has left there under the same name is not this one's.
-        if (redis is not null && options.Nodes == 1) jobId = $"{jobId}-{Guid.NewGuid().ToString("N")[..8]}";
-        var hosts = options.NodeRank == 0 && (redis is null || options.Nodes == 1);
-        var server = hosts ? await HostAsync(options, secret, cancellationToken).ConfigureAwait(false) : null;
-        var endpoint = server is null
-            ? new DnsEndPoint(options.RendezvousHost!, options.RendezvousPort)
-            : new DnsEndPoint(server.Endpoint.Address.ToString(), server.Endpoint.Port);
-        Store? store = redis is null ? server?.Store : null;
+        if (link.IsInRedis && options.Nodes == 1) jobId = $"{jobId}-{Guid.NewGuid().ToString("N")[..8]}";
         try
         {
-            store ??= redis is null
-                ? await TcpStore.ConnectAsync(
-                    endpoint.Host, endpoint.Port, secret, options.Timeout, cancellationToken).ConfigureAwait(false)
-                : await RedisStore.ConnectAsync(redis, jobId, options.Timeout, cancellationToken).ConfigureAwait(false);
-            if (options.Nodes == 1) return new NodeRendezvous(options, secret, server, store, jobId, endpoint);
-            jobId = await AgreeAsync(store, options, jobId, hosts || redis is not null, cancellationToken).ConfigureAwait(false);
-            var joined = new NodeRendezvous(options, secret, server, store, jobId, endpoint);
+            await link.OpenAsync(jobId, cancellationToken).ConfigureAwait(false);
+            if (options.Nodes == 1) return new NodeRendezvous(options, link, jobId);
+            Store store = link.Current;
+            jobId = await AgreeAsync(store, options, jobId, link.IsHere || link.IsInRedis, cancellationToken).ConfigureAwait(false);
+            var joined = new NodeRendezvous(options, link, jobId);
             if (options.Elastic is not null)
             {
                 await joined.TakePlaceAsync(cancellationToken).ConfigureAwait(false);
+                if (link.Movable is { } movable) await movable.OfferAsync(store, cancellationToken).ConfigureAwait(false);
                 await store.DeleteAsync(NodeDeparture.LeavingKey(options.NodeRank), cancellationToken).ConfigureAwait(false);
                 joined.watch = joined.WatchElasticAsync();
                 return joined;
@@ -109,11 +96,10 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         }
         catch (Exception error)
         {
-            if (server is not null) await server.DisposeAsync().ConfigureAwait(false);
-            if (store is not null && store != server?.Store) await store.DisposeAsync().ConfigureAwait(false);
+            await link.DisposeAsync().ConfigureAwait(false);
             if (error is SkeinException)
             {
-                var place = redis is null ? $"at {endpoint.Host}:{endpoint.Port}" : $"'{jobId}'";
+                var place = link.IsInRedis ? $"'{jobId}'" : $"at {options.RendezvousHost}:{options.RendezvousPort}";
                 throw new LaunchException($"node {options.NodeRank} could not join the job {place}: {error.Message}", error);
             }
 
@@ -129,8 +115,8 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     public async Task<string> ShareAsync(string name, string? value, CancellationToken cancellationToken)
     {
         var key = $"launcher/{name}";
-        if (value is not null) await store.SetAsync(key, Encoding.UTF8.GetBytes(value), cancellationToken).ConfigureAwait(false);
-        return value ?? Encoding.UTF8.GetString(await store.GetAsync(key, options.Timeout, cancellationToken).ConfigureAwait(false));
+        if (value is not null) await Store.SetAsync(key, Encoding.UTF8.GetBytes(value), cancellationToken).ConfigureAwait(false);
+        return value ?? Encoding.UTF8.GetString(await Store.GetAsync(key, options.Timeout, cancellationToken).ConfigureAwait(false));
     }
 
     /// <summary>
@@ -139,10 +125,10 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     /// </summary>
     public async Task<bool> HasJoinedAsync(int rank)
     {
-        if (options.Elastic is null && Redis is not null) return true;
+        if (options.Elastic is null && NodeStore.Redis is not null) return true;
         try
         {
-            return await Roster.HasJoinedAsync(store, JobId, rank).ConfigureAwait(false);
+            return await Roster.HasJoinedAsync(Store, JobId, rank).ConfigureAwait(false);
         }
         catch (Exception error) when (error is SkeinException or ObjectDisposedException)
         {
@@ -151,7 +137,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     }
 
     /// <summary>Lets those who wait for a rank that ended before it joined hear of it. Does not wait for the store.</summary>
-    public void ReportGone(int rank, string how) => _ = AttemptAsync(Roster.ReportGoneAsync(store, JobId, rank, how));
+    public void ReportGone(int rank, string how) => _ = AttemptAsync(Roster.ReportGoneAsync(Store, JobId, rank, how));
 
     /// <summary>
     /// Waits until every node has finished; on node 0 also until the others know, since the store ends with it. Never
@@ -172,7 +158,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         }
         catch (SkeinException error)
         {
-            Fail(1, LostNode0(error));
+            Fail(1, DescribeLostHost(error));
             await Task.Delay(Timeout.InfiniteTimeSpan, closing.Token).ConfigureAwait(false);
         }
 
@@ -197,7 +183,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         if (options.Nodes == 1) return;
         using var limit = CancellationTokenSource.CreateLinkedTokenSource(closing.Token);
         limit.CancelAfter(ToLeave);
-        if (!endsJob && server is null)
+        if (!endsJob && !HostsStore)
         {
             await AttemptAsync(GiveUpPlaceAsync(limit.Token)).ConfigureAwait(false);
             return;
@@ -207,7 +193,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         {
             var cause = IsTerminated && ReferenceEquals(outcome, LaunchOutcome.Interrupted) ? Termination : outcome.Failure;
             var text = Encoding.UTF8.GetBytes($"{outcome.ExitCode} node {options.NodeRank}: {cause}");
-            await AttemptAsync(store.CompareAndSetAsync(FailureKey, null, text, limit.Token)).ConfigureAwait(false);
+            await AttemptAsync(Store.CompareAndSetAsync(FailureKey, null, text, limit.Token)).ConfigureAwait(false);
         }
 
         await AttemptAsync(MeetAsync("left", ToLeave, limit.Token)).ConfigureAwait(false);
@@ -217,22 +203,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     {
         await closing.CancelAsync().ConfigureAwait(false);
         await watch.ConfigureAwait(false);
-        if (store != server?.Store) await store.DisposeAsync().ConfigureAwait(false);
-        if (server is not null) await server.DisposeAsync().ConfigureAwait(false);
-    }
-
-    private static async Task<TcpStoreServer> HostAsync(LaunchOptions options, JobSecret secret, CancellationToken cancellationToken)
-    {
-        try
-        {
-            var here = await ListenAddress.FindAsync(
-                options.RendezvousHost ?? "127.0.0.1", options.Nodes == 1, "--rendezvous", cancellationToken).ConfigureAwait(false);
-            return TcpStoreServer.Start(new IPEndPoint(here.Address, options.RendezvousPort), secret, options.Logger);
-        }
-        catch (RendezvousException error)
-        {
-            throw new LaunchException(error.Message, error);
-        }
+        await link.DisposeAsync().ConfigureAwait(false);
     }
 
     // Ranks are numbered node by node, so all nodes must have been given the same numbers.
@@ -262,8 +233,8 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
 
     private async Task TakeFreePlaceAsync(CancellationToken cancellationToken)
     {
-        if (await store.CompareAndSetAsync(PlaceOf(options.NodeRank), null, Name, cancellationToken).ConfigureAwait(false)) return;
-        throw IsTaken(await TryReadAsync(store, PlaceOf(options.NodeRank), cancellationToken).ConfigureAwait(false));
+        if (await Store.CompareAndSetAsync(PlaceOf(options.NodeRank), null, Name, cancellationToken).ConfigureAwait(false)) return;
+        throw IsTaken(await TryReadAsync(Store, PlaceOf(options.NodeRank), cancellationToken).ConfigureAwait(false));
     }
 
     private LaunchException IsTaken(string? holder) =>
@@ -271,9 +242,9 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
 
     private async Task ArriveAsync(string where, CancellationToken cancellationToken)
     {
-        if (await store.AddAsync($"launcher/{where}", 1, cancellationToken).ConfigureAwait(false) == options.Nodes)
+        if (await Store.AddAsync($"launcher/{where}", 1, cancellationToken).ConfigureAwait(false) == options.Nodes)
         {
-            await store.SetAsync($"launcher/all-{where}", Array.Empty<byte>(), cancellationToken).ConfigureAwait(false);
+            await Store.SetAsync($"launcher/all-{where}", Array.Empty<byte>(), cancellationToken).ConfigureAwait(false);
         }
     }
 
@@ -285,7 +256,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         {
             try
             {
-                await store.GetAsync($"launcher/all-{where}", patience ?? Beat, cancellationToken).ConfigureAwait(false);
+                await Store.GetAsync($"launcher/all-{where}", patience ?? Beat, cancellationToken).ConfigureAwait(false);
                 return;
             }
             catch (CollectiveTimeoutException) when (patience is null)
@@ -321,13 +292,13 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
                 if (closing.IsCancellationRequested) return;
                 Fail(
                     1,
-                    $"{LostNode0()}: its store has not answered for {silenceLimit.TotalSeconds:0} s; that process hangs, "
+                    $"{DescribeLostHost()}: its store has not answered for {silenceLimit.TotalSeconds:0} s; that process hangs, "
                     + "or the network lost it");
                 return;
             }
             catch (SkeinException error)
             {
-                Fail(1, LostNode0(error));
+                Fail(1, DescribeLostHost(error));
                 return;
             }
         }
@@ -338,7 +309,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     {
         try
         {
-            var text = Encoding.UTF8.GetString(await store.GetAsync(FailureKey, Beat, cancellationToken).ConfigureAwait(false));
+            var text = Encoding.UTF8.GetString(await Store.GetAsync(FailureKey, Beat, cancellationToken).ConfigureAwait(false));
             var space = text.IndexOf(' ', StringComparison.Ordinal);
             return new LaunchOutcome(int.Parse(text[..space], CultureInfo.InvariantCulture), null, text[(space + 1)..]);
         }
@@ -354,10 +325,10 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     private async Task<IReadOnlyList<int>> ListenAsync(CancellationToken cancellationToken)
     {
         var silent = new List<int>();
-        await store.AddAsync(BeatOf(options.NodeRank), 1, cancellationToken).ConfigureAwait(false);
+        await Store.AddAsync(BeatOf(options.NodeRank), 1, cancellationToken).ConfigureAwait(false);
         for (var node = 0; node < beats.Length; node++)
         {
-            var beat = await store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false);
+            var beat = await Store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false);
             if (beat != beats[node])
             {
                 (beats[node], heard[node]) = (beat, Environment.TickCount64);
@@ -375,9 +346,10 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     /// <summary>Returns the key of the counter that a node raises about once a second.</summary>
     public static string BeatOf(int node) => $"launcher/beat/{node}";
 
-    private string LostNode0() => $"lost the launcher of node 0 at {Endpoint.Host}:{Endpoint.Port}";
+    private string DescribeLostHost() =>
+        Movable is null ? $"lost the launcher of node 0 at {Endpoint.Host}:{Endpoint.Port}" : "lost the launcher that hosted the store";
 
-    private string LostNode0(SkeinException error) => $"{LostNode0()}: {error.Message}";
+    private string DescribeLostHost(SkeinException error) => $"{DescribeLostHost()}: {error.Message}";
 
     /// <summary>Ends the job, unless it has ended.</summary>
     public void Fail(int exitCode, string what)

@@ -96,7 +96,7 @@ internal sealed partial class WorkerGroup : IDisposable
         bool isAlone = options.Elastic is not null && (terminated || outcome is { FailedRank: not null, ExitCode: not Signals.TryAgain });
         if (terminated && (options.Preemptible || options.WaitForNodes is not null))
         {
-            bool leaves = await new NodeDeparture(nodes, options).CanLeaveAsync().ConfigureAwait(false);
+            bool leaves = await new NodeDeparture(nodes, options).TryLeaveAsync().ConfigureAwait(false);
             if (leaves || options.WaitForNodes is not null) (outcome, isAlone) = (LaunchOutcome.Preempted, leaves);
             // SIGTERM would make the whole job save and stop.
             if (leaves) Signal(ProcessSignal.Kill);

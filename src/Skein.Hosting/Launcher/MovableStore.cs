@@ -1,0 +1,148 @@
+using System.Net;
+using System.Text;
+using Microsoft.Extensions.Logging;
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+
+namespace Skein.Hosting;
+
+/// <summary>
+/// A node's part in a rendezvous store that outlives preempted nodes. Every launcher runs a store server, and one of them holds the values;
+/// before that node leaves, it moves them to another. The store at <c>--rendezvous</c> is then only a lobby, which tells arriving nodes
+/// where the values are. A replacement of node 0 opens a new lobby, and the store's host fills it in.
+/// </summary>
+internal sealed class MovableStore : IAsyncDisposable
+{
+    // In the lobby: the store's address, which is empty if the lobby is the store.
+    private const string LocationKey = "launcher/store";
+
+    private static readonly TimeSpan Poll = TimeSpan.FromMilliseconds(100);
+    private static readonly TimeSpan AnnouncementInterval = TimeSpan.FromSeconds(1);
+
+    // Longer than a resolver remembers that a replaced node's name was unknown.
+    private static readonly TimeSpan LongestSearch = TimeSpan.FromSeconds(60);
+
+    private readonly LaunchOptions options;
+    private readonly JobSecret secret;
+    private readonly TcpStoreServer server;
+    private readonly TcpStoreServer signpost;
+    private readonly CancellationTokenSource closing = new();
+    private Task announcing = Task.CompletedTask;
+    private volatile IPEndPoint location;
+
+    private MovableStore(LaunchOptions options, JobSecret secret, IPAddress here)
+    {
+        this.options = options;
+        this.secret = secret;
+        server = TcpStoreServer.Start(new IPEndPoint(here, 0), secret, options.Logger);
+        signpost = TcpStoreServer.Start(new IPEndPoint(here, 0), secret, options.Logger);
+        location = server.Endpoint;
+    }
+
+    /// <summary>An address on this node that redirects to the store, wherever it is.</summary>
+    public DnsEndPoint WorkerEndpoint => new(signpost.Endpoint.Address.ToString(), signpost.Endpoint.Port);
+
+    /// <summary>Whether this node holds the values.</summary>
+    public bool IsHere => location.Equals(server.Endpoint);
+
+    /// <summary>Finds the store through the lobby. Returns null if the lobby is the store, because node 0 is not preemptible.</summary>
+    /// <exception cref="SkeinException">The lobby was lost, or did not answer in time.</exception>
+    public static async Task<MovableStore?> FindAsync(
+        Store lobby, LaunchOptions options, JobSecret secret, CancellationToken cancellationToken)
+    {
+        if (options is { NodeRank: 0, Preemptible: false })
+        {
+            await lobby.SetAsync(LocationKey, Array.Empty<byte>(), cancellationToken).ConfigureAwait(false);
+            return null;
+        }
+
+        await lobby.SetAsync(ArrivalKey(options.NodeRank), Array.Empty<byte>(), cancellationToken).ConfigureAwait(false);
+        string? address = options.NodeRank == 0
+            ? await FindRunningJobAsync(lobby, options, cancellationToken).ConfigureAwait(false)
+            : Encoding.UTF8.GetString(await lobby.GetAsync(LocationKey, options.Timeout, cancellationToken).ConfigureAwait(false));
+        if (address == "") return null;
+
+        ListenAddress here = await ListenAddress.FindAsync(options.RendezvousHost!, withinHost: false, "--rendezvous", cancellationToken)
+            .ConfigureAwait(false);
+        var store = new MovableStore(options, secret, here.Address);
+        store.Follow(address is null ? store.server.Endpoint : IPEndPoint.Parse(address));
+        if (store.IsHere) await lobby.SetAsync(LocationKey, store.EncodeAddress(), CancellationToken.None).ConfigureAwait(false);
+        store.announcing = store.AnnounceAsync();
+        return store;
+    }
+
+    /// <summary>Connects this launcher to the store.</summary>
+    public Task<TcpStore> ConnectAsync(TimeSpan timeout, CancellationToken cancellationToken) =>
+        TcpStore.ConnectAsync(location.Address.ToString(), location.Port, secret, timeout, Follow, cancellationToken);
+
+    /// <summary>Offers this node as a later host of the store.</summary>
+    public Task OfferAsync(Store store, CancellationToken cancellationToken) =>
+        store.SetAsync(OfferKey(options.NodeRank), EncodeAddress(), cancellationToken);
+
+    /// <summary>Moves the values to another node. If that fails, they stay here.</summary>
+    /// <exception cref="SkeinException">That node was not reached.</exception>
+    public async Task MoveToAsync(int node, CancellationToken cancellationToken)
+    {
+        var target = IPEndPoint.Parse(Encoding.UTF8.GetString(
+            await server.Store.GetAsync(OfferKey(node), TimeSpan.Zero, cancellationToken).ConfigureAwait(false)));
+        await using TcpStore successor = await TcpStore.ConnectAsync(
+            target.Address.ToString(), target.Port, secret, options.Timeout, cancellationToken).ConfigureAwait(false);
+        await server.MoveAsync(successor, target, cancellationToken).ConfigureAwait(false);
+        Follow(target);
+    }
+
+    public async ValueTask DisposeAsync()
+    {
+        await closing.CancelAsync().ConfigureAwait(false);
+        await announcing.ConfigureAwait(false);
+        await signpost.DisposeAsync().ConfigureAwait(false);
+        await server.DisposeAsync().ConfigureAwait(false);
+        closing.Dispose();
+    }
+
+    private static string ArrivalKey(int node) => $"launcher/arrived/{node}";
+
+    private static string OfferKey(int node) => $"launcher/store/{node}";
+
+    /// <summary>Returns the address of a running job's store; null if the job is new, as is certain once all nodes have arrived.</summary>
+    private static async Task<string?> FindRunningJobAsync(Store lobby, LaunchOptions options, CancellationToken cancellationToken)
+    {
+        string[] keys = [LocationKey, .. Enumerable.Range(0, options.Nodes).Select(ArrivalKey)];
+        double patience = Math.Min(LongestSearch.TotalMilliseconds, options.Timeout.TotalMilliseconds / 2);
+        for (long start = Environment.TickCount64; Environment.TickCount64 - start < patience;)
+        {
+            string?[] values = await lobby.ReadAllAsync(keys, cancellationToken).ConfigureAwait(false);
+            if (values[0] is not null || !values.Skip(1).Contains(null)) return values[0];
+            await Task.Delay(Poll, cancellationToken).ConfigureAwait(false);
+        }
+
+        return null;
+    }
+
+    private byte[] EncodeAddress() => Encoding.UTF8.GetBytes(server.Endpoint.ToString());
+
+    private void Follow(IPEndPoint address)
+    {
+        location = address;
+        signpost.RedirectTo(address);
+    }
+
+    private async Task AnnounceAsync()
+    {
+        while (!closing.IsCancellationRequested)
+        {
+            try
+            {
+                await Task.Delay(AnnouncementInterval, closing.Token).ConfigureAwait(false);
+                if (!IsHere) continue;
+                await using TcpStore lobby = await TcpStore.ConnectAsync(
+                    options.RendezvousHost!, options.RendezvousPort, secret, 3 * AnnouncementInterval, closing.Token).ConfigureAwait(false);
+                if (IsHere) await lobby.SetAsync(LocationKey, EncodeAddress(), closing.Token).ConfigureAwait(false);
+            }
+            catch (Exception error) when (error is SkeinException or OperationCanceledException)
+            {
+                options.Logger.LogDebug("node 0 has no replacement yet: {Message}", error.Message);
+            }
+        }
+    }
+}
