@@ -32,6 +32,9 @@ internal static class ScalingPlanner
     // and the compilation that every rank repeats while it prepares, fits and scores.
     private const double StartOfLaunchedRank = 2.2, RepeatedWork = 1.5;
 
+    // In the same unit: the trial steps and the probe of the link that choose the teams, and the compilation of the collectives.
+    private const double Placement = 2;
+
     // The system calls of a short message.
     private const double SecondsPerMessage = 1e-4;
 
@@ -66,7 +69,8 @@ internal static class ScalingPlanner
         double fitShare = cost.PredictSeconds(teamSize, cluster, rowBytes) / PredictAlone(cost);
         double repeated = Math.Min(readingAndScoring, RepeatedWork * start);
         double divided = (readingAndScoring - repeated) / machines;
-        return new(machines, teamSize, (StartOfLaunchedRank * start) + repeated + divided + (fitShare * fitSeconds) + phases["save"]);
+        double overhead = (StartOfLaunchedRank + Placement) * start;
+        return new(machines, teamSize, overhead + repeated + divided + (fitShare * fitSeconds) + phases["save"]);
     }
 
     private static async Task<(FitCost Cost, long RowBytes)> MeasureCostAsync(TrainOptions job, CancellationToken cancellationToken)

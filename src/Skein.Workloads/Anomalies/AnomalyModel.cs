@@ -88,6 +88,9 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>, IFullPrecisionIn
     // Adam moves every slope by about the learning rate, and a row's residual by their sum.
     private double SlopeScale => Math.Min(1, 4 / Math.Sqrt(features.Length));
 
+    /// <summary>The scores that set the threshold, or null. Those rows are usually the test rows too, and scoring is slow.</summary>
+    public ScoredShare? CalibratedOn { get; set; }
+
     /// <summary>Returns the mean negative log-likelihood for each column, up to a constant that makes it positive.</summary>
     public static Tensor Loss(Tensor output, Tensor labels) => output.select(1, 1).mean();
 

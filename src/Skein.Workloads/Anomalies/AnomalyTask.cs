@@ -131,9 +131,7 @@ internal sealed class AnomalyTask : RowTask
             Describe = pooled => settings.Describe(pooled!.With(NumberFeatures.Raw), Model),
             DefaultsAlone = (agreed, rows, _) =>
                 Outline(TableWorkload.DefaultsFor(TablePreprocessor.FromJson(agreed.Preprocessing!), rows)).Defaults,
-            Calibration = new(
-                ScoreHistogram.Names(), static (model, rows) => Calibration.Count(model, rows, ReadingGroup.Alone),
-                Calibration.OfFederation),
+            Calibration = new(ScoreHistogram.Names(), Calibration.Count, Calibration.OfFederation),
             Defaults = new(Epochs: 2, BatchSize: 32, "adam", FederatedRate),
             SgdRate = FederatedRate,
         };
@@ -154,9 +152,7 @@ internal sealed class AnomalyTask : RowTask
         }
     }
 
-    public override ModelDescription Calibrate(ScoreContext context) => Calibration.Apply(
-        context.Description,
-        new(context.Peers.AllGather(Calibration.Count(context.Model, context.Splits.Validation!.Data, context.Peers))));
+    public override ModelDescription Calibrate(ScoreContext context) => Calibration.Fit(context);
 
     public override TaskScore Score(ScoreContext context) =>
         Calibration.Measure(context, context.Purpose == ScorePurpose.Initial ? InputOf(context.Options.Initial!) : null);

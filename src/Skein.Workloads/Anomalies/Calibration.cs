@@ -26,13 +26,17 @@ internal static class Calibration
         return (outputs.select(1, 0).contiguous().data<float>().ToArray(), outputs.select(1, 1).contiguous().data<float>().ToArray());
     }
 
-    /// <summary>Counts the scores of a model in evaluation mode, on this rank's share of the rows.</summary>
+    /// <summary>Counts the scores of a model in evaluation mode.</summary>
     public static IReadOnlyDictionary<string, double> Count(
-        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers)
+        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows) =>
+        ScoreShare(model, rows, ReadingGroup.Alone, input: null).Count();
+
+    /// <summary>Returns the description with the threshold that the validation rows of all ranks give. Collective.</summary>
+    public static ModelDescription Fit(ScoreContext context)
     {
-        var histogram = new ScoreHistogram();
-        ForEachBatch(rows, peers, features => Array.ForEach(Run(model, features).Scores, histogram.Add));
-        return histogram.ToMetrics();
+        ScoredShare own = ScoreShare(context.Model, context.Splits.Validation!.Data, context.Peers, input: null);
+        ((AnomalyModel)context.Model).CalibratedOn = own;
+        return Apply(context.Description, new(context.Peers.AllGather(own.Count())));
     }
 
     /// <summary>
@@ -88,14 +92,11 @@ internal static class Calibration
         Dataset<(Tensor Features, Tensor Labels)> rows = context.Rows, heldOut = context.Splits.Validation!.Data;
         (ModelDescription description, float threshold) = (context.Description, AnomalySettings.ThresholdOf(context.Description));
         var limits = new ColumnLimits(TablePreprocessor.FromJson(description.Preprocessing!));
-        var sums = new double[3];
+        ScoredShare? own = ((AnomalyModel)context.Model).CalibratedOn;
+        if (own?.Rows != rows) own = ScoreShare(context.Model, rows, context.Peers, initialInput);
+        double[] sums = [own.Scores.Count(score => score >= threshold), own.LossSum, 0];
         ForEachBatch(rows, context.Peers, features =>
-        {
-            (float[] scores, float[] losses) = Run(context.Model, initialInput?.Invoke(features) ?? features);
-            sums[0] += scores.Count(score => score >= threshold);
-            sums[1] += losses.Sum(static loss => (double)loss);
-            sums[2] += limits.Score(features.data<float>().ToArray()).Count(static score => score >= ColumnLimits.Threshold);
-        });
+            sums[2] += limits.Score(features.data<float>().ToArray()).Count(static score => score >= ColumnLimits.Threshold));
         context.Peers.Sum(sums);
         OrderedDictionary<string, double> metrics =
             new() { [AlarmCounts.FalseAlarmRate] = sums[0] / rows.Count, ["loss"] = sums[1] / rows.Count };
@@ -122,6 +123,20 @@ internal static class Calibration
             : "")
         + (settings.StoredRows > 0 ? $"; the model stores {settings.StoredRows:N0} training rows, which --model gaussians avoids" : "");
 
+    private static ScoredShare ScoreShare(
+        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Func<Tensor, Tensor>? input)
+    {
+        List<float> all = [];
+        double lossSum = 0;
+        ForEachBatch(rows, peers, features =>
+        {
+            (float[] scores, float[] losses) = Run(model, input?.Invoke(features) ?? features);
+            all.AddRange(scores);
+            lossSum += losses.Sum(static loss => (double)loss);
+        });
+        return new(rows, all, lossSum);
+    }
+
     private static void ForEachBatch(Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Action<Tensor> use)
     {
         foreach (long[] batch in BatchScorer.Share(rows, peers))
@@ -129,5 +144,17 @@ internal static class Calibration
             using var scope = NewDisposeScope();
             use(rows.Gather(batch, CPU).Features);
         }
+    }
+}
+
+/// <summary>A detector's scores of this rank's share of some rows, and the sum of their losses.</summary>
+internal sealed record ScoredShare(Dataset<(Tensor Features, Tensor Labels)> Rows, List<float> Scores, double LossSum)
+{
+    /// <summary>Returns the counts of a <see cref="ScoreHistogram"/>.</summary>
+    public IReadOnlyDictionary<string, double> Count()
+    {
+        var histogram = new ScoreHistogram();
+        Scores.ForEach(histogram.Add);
+        return histogram.ToMetrics();
     }
 }

@@ -26,13 +26,14 @@ internal static unsafe class TreeBins
 
         // [count, rows]. The pages that a sparse feature leaves untouched take no memory.
         double[] values = GC.AllocateUninitializedArray<double>(checked(rows * count));
+        float[] scratch = GC.AllocateUninitializedArray<float>(rows);
         for (int feature = 0; feature < count; feature++)
         {
             Span<float> column = pooled is null ? columns[feature].Span : pooled.Sample(feature, rows);
             if (plan.Peers.Size > 1)
             {
                 // Every rank runs LightGBM's merge sort on all values, which is several times as fast if they come in sorted runs.
-                column.Sort();
+                RadixSort.Sort(column, scratch);
                 column = plan.Peers.Concat(column.ToArray());
             }
 
