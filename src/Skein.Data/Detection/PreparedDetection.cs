@@ -26,7 +26,7 @@ internal sealed class PreparedDetection
         if (!HasObjects(listed[0])) throw new InvalidDataException($"{path} has no training image with a box: add annotations");
         ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task.CheckSize(), task.Group));
         bool keep = listed.Sum(static images => (long)images.Length) * input.Shape.Length <= task.CacheBytes;
-        var scan = new ImageScan(input.Shape, keep, task.SkipBadImages, task.Group);
+        var scan = new ImageScan(input.Shape, keep, task.SkipBadImages, task.Group) { Earlier = task.Kept };
         AnnotatedImage[][] parts = Array.ConvertAll(listed, images => Scan(images, scan, notices));
 
         (HasValidationFiles, Test) = (HasObjects(parts[1]), parts[2]);

@@ -12,6 +12,9 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
 {
     private const int RoundBytes = 4 << 20;
 
+    /// <summary>The images of an elastic worker's earlier scans, which this one uses and updates; or null.</summary>
+    public KeptImages? Earlier { get; init; }
+
     /// <summary>Returns the good images in order, and adds a notice if any were skipped. Collective.</summary>
     /// <exception cref="InvalidDataException">An image is bad, and bad images are not to be skipped.</exception>
     public ScannedImage[] Run(IReadOnlyList<ImageEntry> images, List<Notice> notices)
@@ -19,6 +22,7 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
         var pixels = new byte[]?[images.Count];
         var errors = new ConcurrentDictionary<int, InvalidDataException>();
         int last = int.MaxValue;
+        ScannedImage?[]? decoded = Earlier?.Redistribute(images, shape, group);
         ImageStatistics[] all = ImageShares.Map(images, group, Decode);
         int[] good = [.. Enumerable.Range(0, all.Length).Where(at => all[at].Channels > 0)];
         if (Array.FindIndex(all, static image => image.Channels == 0) is >= 0 and var bad)
@@ -35,15 +39,19 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
             foreach (int[] round in good.Chunk(Math.Max(group.Size, RoundBytes / shape.Length))) Exchange(round);
         }
 
-        return Array.ConvertAll(good, at => new ScannedImage(images[at], pixels[at], all[at]));
+        ScannedImage[] scanned = Array.ConvertAll(good, at => new ScannedImage(images[at], pixels[at], all[at]));
+        foreach ((int at, ScannedImage image) in good.Zip(scanned)) Earlier?.Update(at, image, shape, group);
+        return scanned;
 
         ImageStatistics Decode(int at)
         {
             try
             {
                 if (at > last) return default;
-                (_, pixels[at], ImageStatistics statistics) = ScannedImage.Of(images[at], shape, keep);
-                return statistics;
+                ScannedImage? image = decoded?[at];
+                if (image is null || (keep && image.Pixels is null)) image = ScannedImage.Of(images[at], shape, keep);
+                if (keep) pixels[at] = image.Pixels;
+                return image.Statistics;
             }
             catch (InvalidDataException error)
             {

@@ -43,6 +43,9 @@ public sealed record ImageTask
     [EditorBrowsable(EditorBrowsableState.Never)]
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 
+    /// <summary>The images of an elastic worker's earlier generations, or null.</summary>
+    internal KeptImages? Kept { get; init; }
+
     /// <summary>Whether every rank must be able to read every image. Otherwise the ranks divide a large set.</summary>
     internal bool NeedsAllImages { get; init; } = true;
 

@@ -145,7 +145,7 @@ public sealed class PreparedImages
                 + $"{task.CacheBytes >> 20:N0}: lower --image-size{(IsLarge ? ", or use --strategy ddp without compression" : "")}");
         }
 
-        return new(shape, bytes <= task.CacheBytes, task.SkipBadImages, task.Group, isDivided: Owners is not null);
+        return new(shape, bytes <= task.CacheBytes, task.SkipBadImages, task.Group, isDivided: Owners is not null) { Earlier = task.Kept };
     }
 
     /// <summary>

@@ -80,7 +80,7 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
         try
         {
             InteractionLog log = OpenData(model, original, options.CalibrationData);
-            var split = new RankingScore(log, log.Shard, isTest: log.Test is not null) { Popular = original };
+            var split = new RankingScore(log.Summary, log.Shard, isTest: log.Test is not null) { Popular = original };
             var running = new PredictionOptions { CancellationToken = options.CancellationToken };
             (before, after) = (split.Of(original, running), split.Of(exported, running));
             bool isNewer = options.CalibrationData is not null && log.HoldsOutOnlyNewer;

@@ -6,8 +6,8 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>
-/// An elastic worker's data. A rank's share depends on the number of ranks, so each generation divides the rows again: those of a table
-/// from the survivors' memory, and any others by reading them.
+/// An elastic worker's data. A rank's share depends on the number of ranks, so each generation divides the rows again: from the survivors'
+/// memory if the task has <see cref="KeptData"/>, and otherwise by reading them.
 /// </summary>
 internal sealed class ElasticData(TrainOptions options) : IDisposable
 {

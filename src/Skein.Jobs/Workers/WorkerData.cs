@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Data;
 using Skein.Jobs.Functions;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;

@@ -39,6 +39,7 @@ internal sealed class DetectionTask : LearningTask
         TestData = options.TestData,
         ValidationSplit = options.ValidationSplit,
         Group = options.Group,
+        Kept = (KeptImages?)options.Kept,
         Size = options.ImageSize,
         SkipBadImages = options.SkipBadRows,
         OrientsBoxesBySize = !options.Rules.WeighsBoxOrientation,
@@ -112,6 +113,8 @@ internal sealed class DetectionTask : LearningTask
 
         Detector Create() => Detector.Create(model, spec.Labels.Count, pretrained);
     }
+
+    public override KeptData CreateKeptData() => new KeptImages();
 
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
     {

@@ -35,17 +35,18 @@ internal static class Calibrator
     public static ForecastCalibration Run(ForecastData data, Backtest stopping, Forecaster forecaster, ReadingGroup peers)
     {
         ForecastPlan plan = data.Plan;
+        double testFrom = data.Outline.TestFrom;
         ReadingGroup owners = stopping.Division is null ? ReadingGroup.Alone : peers;
-        var whole = new Backtest(plan, data.Series, owners, double.NegativeInfinity, data.TestFrom);
+        var whole = new Backtest(plan, data.Series, owners, double.NegativeInfinity, testFrom);
         (TimeSeries Series, ForecastCase[] Cases)[] sample = whole.ShareOf(peers);
         long[] starts = peers.Starts(sample.Length);
         long every = plan.ClassicalSeason is null ? 1 : 1 + Math.Min(starts[^1] / FewestSeries, whole.Count / FewestForecasts);
         sample = [.. sample.Where((_, at) => ValidationSplit.Mix((ulong)(starts[peers.Rank] + at)) % (ulong)every == 0)];
 
         (ForecastBlend plain, double[] plainWidths) = Fit(ahead: 0);
-        if (plan.Columns.All(static one => one.Use == ColumnUse.Past)) return new(data.TestFrom, plainWidths, plain, plain);
+        if (plan.Columns.All(static one => one.Use == ColumnUse.Past)) return new(testFrom, plainWidths, plain, plain);
         (ForecastBlend informed, double[] informedWidths) = Fit(ulong.MaxValue);
-        return new(data.TestFrom, plainWidths, plain, informed) { InformedWidths = informedWidths };
+        return new(testFrom, plainWidths, plain, informed) { InformedWidths = informedWidths };
 
         // Series of the same period share its conditions, so the margin depends on their length rather than on their number.
         double MarginAt(int step) => plan.ClassicalSeason is null

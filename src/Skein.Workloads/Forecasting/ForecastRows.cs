@@ -27,7 +27,7 @@ internal sealed class ForecastRows : Dataset<(Tensor Features, Tensor Labels)>
         hasKnown = data.Plan.Columns.Any(static column => column.Use == ColumnUse.Known);
         int end = Owned.First;
         ends = Array.ConvertAll(backtest.Forecasts, own => end += own.Length);
-        Checksum = data.Checksum;
+        Checksum = data.Outline.Checksum;
     }
 
     public ForecastData Data { get; }

@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Series;
@@ -74,19 +75,23 @@ internal sealed class ForecastTask : LearningTask
             : null;
     }
 
+    public override KeptData CreateKeptData() => new KeptRecords<SeriesOutline>();
+
     public override TaskData Prepare(TaskOptions options)
     {
-        var data = new ForecastData(options);
+        var data = ForecastData.Open(options);
+        SeriesOutline outline = data.Outline;
         ModelDescription description =
-            new() { Architecture = new(Name, TreeTask.Model), Task = Name, Preprocessing = data.Preprocessing() };
+            new() { Architecture = new(Name, TreeTask.Model), Task = Name, Preprocessing = outline.Preprocessing };
         var features = TablePreprocessor.FromJson(description.Preprocessing);
-        DataReport report = data.Report(SettingsOf(options).Check(features.Target, new(features)));
-        ForecastRows training = Rows(double.NegativeInfinity, data.StoppingFrom), stopping = Rows(data.StoppingFrom, data.TestFrom);
+        var report = new DataReport(outline.Lines, [.. outline.Notices, .. SettingsOf(options).Check(features.Target, new(features))]);
+        ForecastRows training = Rows(double.NegativeInfinity, outline.StoppingFrom);
+        ForecastRows stopping = Rows(outline.StoppingFrom, outline.TestFrom);
         training.PreprocessingDigest = description.DigestPreprocessing();
-        var splits = new TrainingData(training, Rows(data.TestFrom, double.PositiveInfinity)) { Validation = new(stopping) };
+        var splits = new TrainingData(training, Rows(outline.TestFrom, double.PositiveInfinity)) { Validation = new(stopping) };
         return new Backtests(this, options, description, splits) { Report = report };
 
-        ForecastRows Rows(double from, double until) => new Backtest(data.Plan, data.Series, data.Group, from, until) switch
+        ForecastRows Rows(double from, double until) => new Backtest(data.Plan, data.Series, options.Group, from, until) switch
         {
             { Count: 0 } => throw new InvalidDataException(
                 $"{options.Data} is too short for a backtest: its training, early-stopping and test spans each need a series with "
@@ -117,7 +122,7 @@ internal sealed class ForecastTask : LearningTask
         var test = (ForecastRows)context.Rows;
         var forecaster =
             Forecaster.Of(context.Description.Preprocessing, context.Description.Architecture.Options, Running(context.Model));
-        bool isSeen = context.Purpose == ScorePurpose.Initial && test.Data.TestFrom < forecaster.Calibration.HeldOutFrom;
+        bool isSeen = context.Purpose == ScorePurpose.Initial && test.Data.Outline.TestFrom < forecaster.Calibration.HeldOutFrom;
         return test.Backtest.Score(forecaster, isSeen ? [new(NoticeCode.AlreadyTrained, Seen)] : [], context.Peers);
     }
 

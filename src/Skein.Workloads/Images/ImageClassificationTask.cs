@@ -37,6 +37,7 @@ internal sealed class ImageClassificationTask : LearningTask
         TestData = options.TestData,
         ValidationSplit = options.ValidationSplit,
         Group = options.Group,
+        Kept = (KeptImages?)options.Kept,
         Size = options.ImageSize,
         MatchesImageNet = options.Pretrained is not null,
         SkipBadImages = options.SkipBadRows,
@@ -67,6 +68,8 @@ internal sealed class ImageClassificationTask : LearningTask
         ResNetWeights? start = options is { Initial: null, Pretrained: { } weights } ? ResNetWeights.Open(weights) : null;
         return ImageWorkload.Deferred(() => new(options.Data, SettingsOf(options)), augmentation, start, options.Initial);
     }
+
+    public override KeptData CreateKeptData() => new KeptImages();
 
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
     {

@@ -14,8 +14,8 @@ internal static class AlsCost
     /// <summary>Returns null if this rank has no pairs to time.</summary>
     public static FitCost? Measure(RecommendData data, int steps)
     {
-        InteractionLog log = data.Log;
-        SparseRows own = log.Shard.Training;
+        LogSummary log = data.Log;
+        SparseRows own = data.Shard.Training;
         int users = Math.Min(SampledUsers, own.Count);
         int pairs = own.Starts[users] - own.Starts[0];
         if (pairs == 0) return null;

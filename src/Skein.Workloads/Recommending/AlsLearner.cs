@@ -15,7 +15,7 @@ internal sealed class AlsLearner : ILearner
 
     private readonly LearnerContext context;
     private readonly RecommendData data;
-    private readonly InteractionLog log;
+    private readonly LogSummary log;
     private readonly AlsSetting setting;
     private readonly AlsConstants constants;
     private readonly InitialItems? initial;
@@ -31,12 +31,12 @@ internal sealed class AlsLearner : ILearner
         (this.context, data) = (context, (RecommendData)context.Data);
         log = data.Log;
         running = RankingScore.ShareAmong(SharedReading.Of(context.Group));
-        shard = log.Shard.ShareOf(running.Group);
+        shard = data.Shard.ShareOf(running.Group);
         placed = PlacedAlternation.Create(context.Teams, new(shard.Users, shard.Training), log.Catalog, data.Factors);
         foreach (bool isTest in Splits) new RankingScore(log, shard, isTest).Choose(running.Group);
         if (Counts.Pairs == 0)
         {
-            throw new InvalidDataException($"{log.Data.Table.Name} has no training row of positive weight: check --target");
+            throw new InvalidDataException($"{log.Name} has no training row of positive weight: check --target");
         }
 
         initial = context.Options.Initial is { } model ? new(model, log.Catalog) : null;
@@ -62,7 +62,7 @@ internal sealed class AlsLearner : ILearner
 
     private Alternation Counts => placed.Whole;
 
-    private bool[] Splits => log.Test is null ? [false] : context.Options.ValidationMetrics ? [true, false] : [true];
+    private bool[] Splits => log.TestName is null ? [false] : context.Options.ValidationMetrics ? [true, false] : [true];
 
     // Under earlier rules, only the items without any user keep their vectors.
     private InitialItems? Kept => context.Options.Rules.KeepsInitialItems ? initial : null;

@@ -16,7 +16,7 @@ internal readonly record struct AlsSetting(double Confidence, double Regularizat
 /// <param name="context">The job.</param>
 /// <param name="log">The interactions.</param>
 /// <param name="pairs">This rank's share of its team's copy of the training pairs.</param>
-internal sealed class AlsSearch(LearnerContext context, InteractionLog log, TeamPairs pairs)
+internal sealed class AlsSearch(LearnerContext context, LogSummary log, TeamPairs pairs)
 {
     /// <summary>Work is counted in interactions, of which a user's or an item's factorization costs about so many.</summary>
     public const int WorkPerVector = 20;
@@ -31,15 +31,15 @@ internal sealed class AlsSearch(LearnerContext context, InteractionLog log, Team
     private readonly InteractionShard split = Split(pairs, log.Catalog, context.Options.Seed);
 
     /// <summary>Returns the default of <c>--factors</c>. Longer vectors rank better, but cost four times as much.</summary>
-    public static int FactorsOf(TaskOptions options, InteractionLog log) =>
+    public static int FactorsOf(TaskOptions options, LogSummary log) =>
         options.Rules.WidensAlsVectors && log.Catalog.Length >= FewestItemsForWideVectors && CountWork(log) <= MostWorkForWideVectors
             ? 2 * UsualFactors
             : UsualFactors;
 
-    public static long CountWork(InteractionLog log) => log.Rows + (WorkPerVector * (log.UsersByRank.Sum() + log.Catalog.Length));
+    public static long CountWork(LogSummary log) => log.Rows + (WorkPerVector * (log.Users + log.Catalog.Length));
 
     /// <summary>Returns whether a new job leaves a setting open, and its log is small enough to search on.</summary>
-    public static bool IsWanted(TaskOptions given, InteractionLog log) => given is { Rules.SearchesAlsSettings: true, Initial: null }
+    public static bool IsWanted(TaskOptions given, LogSummary log) => given is { Rules.SearchesAlsSettings: true, Initial: null }
         && (given.Confidence is null || given.Regularization is null) && CountWork(log) <= MostWork;
 
     /// <summary>Returns the best setting near <paramref name="best"/>, which a log keeps if it is too small.</summary>

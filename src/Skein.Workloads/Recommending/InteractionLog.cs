@@ -58,7 +58,8 @@ internal sealed class InteractionLog
         ];
         TypicalWeight = weights.Length > 0 ? weights[weights.Length / 2] : 1;
         Shard = group.Together(() => exchange.Finish(this));
-        UsersByRank = group.Concat((long)Shard.Users.Length);
+        long users = group.Total(Shard.Users.Length);
+        Summary = new(data.Table.Name, test?.Table.Name, Catalog, Items, Rows, users, TypicalWeight, LearnsHeldOut);
     }
 
     public InteractionTable Data { get; }
@@ -68,7 +69,7 @@ internal sealed class InteractionLog
     /// <summary>This rank's users of both tables.</summary>
     public InteractionShard Shard { get; }
 
-    public long[] UsersByRank { get; }
+    public LogSummary Summary { get; }
 
     /// <summary>
     /// Whether a model learns the held-out pairs after it is scored. The latest interactions say most about the next ones, and are the only

@@ -60,6 +60,37 @@ internal sealed record InteractionShard(Identifier[] Users, SparseRows Training,
         static Cell Trained(Cell cell) => cell with { Index = Mark(cell.Index >> SideBits, isTest: false, isHeldOut: false) };
     }
 
+    /// <summary>Returns the shard of some records of <see cref="Pack"/>.</summary>
+    public static InteractionShard Unpack(PackedRecord[] users, bool hasUnsplit)
+    {
+        Identifier[] identifiers = Array.ConvertAll(users, static user => user.Read<Identifier>(0)[0]);
+        return new(identifiers, ReadRows(1), ReadRows(2), ReadRows(3), hasUnsplit ? ReadRows(4) : null);
+
+        SparseRows ReadRows(int field)
+        {
+            var rows = SparseRows.Of(Array.ConvertAll(users, user => user.Read<Cell>(field).Length));
+            for (int user = 0; user < users.Length; user++) users[user].Read<Cell>(field).CopyTo(rows[user]);
+            return rows;
+        }
+    }
+
+    /// <summary>Returns one record for each user, without the <see cref="Names"/>.</summary>
+    public RecordWriter Pack()
+    {
+        var records = new RecordWriter();
+        for (int user = 0; user < Users.Length; user++)
+        {
+            records.Begin(Users[user].Place);
+            records.Add([Users[user]]);
+            records.Add<Cell>(Training[user]);
+            records.Add<Cell>(HeldOut[user]);
+            records.Add<Cell>(Test[user]);
+            if (Unsplit is not null) records.Add<Cell>(Unsplit[user]);
+        }
+
+        return records;
+    }
+
     /// <summary>Returns a rank's own users. Workers that are threads of one process start from a shard of all users.</summary>
     public InteractionShard ShareOf(ReadingGroup group)
     {

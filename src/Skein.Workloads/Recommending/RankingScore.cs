@@ -10,7 +10,7 @@ namespace Skein.Workloads.Recommending;
 /// <param name="log">The interactions.</param>
 /// <param name="shard">This rank's users.</param>
 /// <param name="isTest">Whether to find the test data's pairs instead of the held-out ones, which then join the histories.</param>
-internal sealed class RankingScore(InteractionLog log, InteractionShard shard, bool isTest)
+internal sealed class RankingScore(LogSummary log, InteractionShard shard, bool isTest)
 {
     public const string Ndcg = "ndcg_at_10", Recall = "recall_at_10";
     public const int Top = 10;
@@ -44,8 +44,8 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         if (all == 0)
         {
             throw new InvalidDataException(isTest
-                ? $"{log.Test!.Table.Name} has no interaction of positive weight that {log.Data.Table.Name} lacks: pass other interactions"
-                : $"no held-out interaction of {log.Data.Table.Name} is new to its user and has a positive weight: add interactions");
+                ? $"{log.TestName} has no interaction of positive weight that {log.Name} lacks: pass other interactions"
+                : $"no held-out interaction of {log.Name} is new to its user and has a positive weight: add interactions");
         }
 
         double share = (double)Math.Min(most, MostUsers) / all;

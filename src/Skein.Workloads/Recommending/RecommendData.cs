@@ -1,3 +1,4 @@
+using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Training;
@@ -6,14 +7,25 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Recommending;
 
+/// <summary>What all ranks know of a job's interactions.</summary>
+/// <param name="Log">Their statistics and items.</param>
+/// <param name="Preprocessing">The model's <see cref="RecommenderInput"/>.</param>
+/// <param name="Factors">The length of a user's or an item's vector.</param>
+/// <param name="Digest">Identifies the rows and their split.</param>
+/// <param name="Lines">Describe the data for the user.</param>
+/// <param name="Notices">The findings of the preparation.</param>
+internal sealed record InteractionOutline(
+    LogSummary Log, JsonObject Preprocessing, int Factors, string Digest, string[] Lines, Notice[] Notices);
+
 /// <summary>A job's interactions, of which each rank holds those of its own users.</summary>
-internal sealed class RecommendData(
-    RecommendTask task, TaskOptions options, InteractionLog log, ModelDescription description, int factors, string digest)
+internal sealed class RecommendData(RecommendTask task, TaskOptions options, InteractionOutline outline, InteractionShard shard)
     : TaskData(task, options)
 {
-    public InteractionLog Log => log;
+    public LogSummary Log => outline.Log;
 
-    public int Factors => factors;
+    public InteractionShard Shard => shard;
+
+    public int Factors => outline.Factors;
 
     /// <summary>The constants that the learner has chosen.</summary>
     public RecommenderOptions? Chosen { get; set; }
@@ -21,19 +33,20 @@ internal sealed class RecommendData(
     /// <summary>The merged scores. The learner takes them before it trains on the held-out interactions too.</summary>
     public IReadOnlyDictionary<ScorePurpose, TaskScore>? Scores { get; set; }
 
-    public override int Rows => (int)Math.Min(log.Rows, int.MaxValue);
+    public override int Rows => (int)Math.Min(Log.Rows, int.MaxValue);
 
-    public override (uint? Checksum, string? Preprocessing) Identity => (null, digest);
+    public override (uint? Checksum, string? Preprocessing) Identity => (null, outline.Digest);
 
     public override HeldOutRows HeldOut => HeldOutRows.Of(Options, !TestsOnValidation);
 
-    public override bool TestsOnValidation => log.Test is null;
+    public override bool TestsOnValidation => Log.TestName is null;
 
     // A pair is an item's index and a weight.
-    public override long CountRowBytes(ReadingGroup peers) => log.Rows * (sizeof(int) + sizeof(float));
+    public override long CountRowBytes(ReadingGroup peers) => Log.Rows * (sizeof(int) + sizeof(float));
 
-    public override ModelDescription Describe(string model) => description;
+    public override ModelDescription Describe(string model) =>
+        new() { Architecture = new(Task.Name, RecommendTask.Model), Task = Task.Name, Preprocessing = outline.Preprocessing };
 
     public override nn.Module<Tensor, Tensor> CreateModel(string model, Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? embedding = null) =>
-        new RecommenderModel(log.Catalog.Length, factors);
+        new RecommenderModel(Log.Catalog.Length, Factors);
 }

@@ -67,7 +67,7 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
             ? [new(NoticeCode.AlreadyTrained,
                 "the model has learned all of its training data, so the metrics are too good if any of it is hidden now: use newer data")]
             : [];
-        return new RankingScore(log, log.Shard, isTest: log.Test is not null) { Warnings = warnings }.Of(ranker, options);
+        return new RankingScore(log.Summary, log.Shard, isTest: log.Test is not null) { Warnings = warnings }.Of(ranker, options);
     }
 
     private InteractionLog Noted(InteractionLog log, PredictionOptions options)

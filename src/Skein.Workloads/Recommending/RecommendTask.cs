@@ -12,7 +12,9 @@ namespace Skein.Workloads.Recommending;
 /// <summary>Recommends items to users, from a table of clicks or purchases.</summary>
 internal sealed class RecommendTask : LearningTask
 {
-    private const string Model = "als", UserOption = "--user-column", ItemOption = "--item-column";
+    public const string Model = "als";
+
+    private const string UserOption = "--user-column", ItemOption = "--item-column";
 
     public override TaskTraits Traits { get; } = new TaskTraits(
         ModelTasks.Recommend, "--task recommend reads a user, an item, a weight and a time, and takes no gradient steps")
@@ -33,15 +35,9 @@ internal sealed class RecommendTask : LearningTask
     public static (InteractionLog Log, IReadOnlyList<Notice> Notices) Open(TaskOptions options)
     {
         RecommenderInput? initial = options.Initial is { } model ? RecommenderInput.Of(model.Description) : null;
-        TableOptions reading = initial?.Follow(options.Reading) ?? InteractionTable.Verbatim(options.Reading);
         InteractionColumns columns = ColumnsOf(options);
         HoldOut holdOut = HoldOutOf(options);
-        var plan = new TablePlan(new ColumnRoles(columns.Item))
-        {
-            Source = new(options.Data, options.TestData, reading with { DefersOpening = true }),
-            ValidationSplit = holdOut.Share,
-        };
-        OpenedTables files = SplitFiles.Open(plan, options.Progress);
+        OpenedTables files = OpenFiles(options);
         Table table = files.Training;
         options.Group.CheckSame(table.Name, files.Test is null ? "no test files" : "test files");
         // Only the notation of a time needs a pass of its own.
@@ -70,35 +66,19 @@ internal sealed class RecommendTask : LearningTask
         return null;
     }
 
+    public override KeptData CreateKeptData() => new KeptRecords<InteractionOutline>();
+
     public override TaskData Prepare(TaskOptions options)
     {
-        (InteractionLog log, IReadOnlyList<Notice> notices) = Open(options);
-        int width = options.Factors ?? AlsSearch.FactorsOf(options, log);
-        if (log.Rows == 0) throw new InvalidDataException($"{log.Data.Table.Name} has no interactions");
-        string[] copied = [log.Data.Columns.User, log.Data.Columns.Item];
-        if (copied.Intersect([RecommendPredictor.RankColumn, RecommendPredictor.ScoreColumn]).FirstOrDefault() is { } taken)
-        {
-            throw new InvalidDataException($"the predictions have a column '{taken}' of their own: rename that of {log.Data.Table.Name}");
-        }
-
-        double? learnedBefore = options.Initial is { } initial ? RecommenderInput.Of(initial.Description).LearnedUntilIn(log.Data) : null;
-        if (log.UsersByRank.Max() * width > Array.MaxLength)
+        (InteractionOutline outline, InteractionShard shard) = RecoverOrRead(options);
+        long mostUsers = options.Group.Concat(shard.Users.Length).Max();
+        if (mostUsers * outline.Factors > Array.MaxLength)
         {
             throw new InvalidDataException(
-                $"a worker's {log.UsersByRank.Max():N0} users with {width} factors each exceed 8 GiB: add workers, or lower --factors");
+                $"a worker's {mostUsers:N0} users with {outline.Factors} factors each exceed 8 GiB: add workers, or lower --factors");
         }
 
-        RecommenderModel.CheckSize(log.Items.Length, width);
-        var input = new RecommenderInput(log.Data.Columns, HoldOutOf(options), log.Catalog)
-        {
-            Reading = log.Data.Table.RecordReading([]).ToJson(),
-            HasTestData = log.Test is not null,
-            LearnedUntil = learnedBefore > log.Latest ? learnedBefore : log.Latest,
-        };
-        var description = new ModelDescription { Architecture = new(Name, Model), Task = Name, Preprocessing = ToJson(input) };
-        var report = new DataReport(Describe(log), [.. notices, .. log.Notices(known: []), .. CheckSplit(options, log)]);
-        string digest = $"{log.Checksum:x16} {log.Catalog.Length} {width} {input.HoldOut} {log.Data.Columns.Time} {log.Test is null}";
-        return new RecommendData(this, options, log, description, width, digest) { Report = report };
+        return new RecommendData(this, options, outline, shard) { Report = new DataReport(outline.Lines, outline.Notices) };
     }
 
     public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial)
@@ -129,6 +109,62 @@ internal sealed class RecommendTask : LearningTask
     public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
         new RecommendPredictor(description, RecommenderModel.RankerOf(description, module), module);
 
+    private static OpenedTables OpenFiles(TaskOptions options)
+    {
+        TableOptions reading = options.Initial is { } model
+            ? RecommenderInput.Of(model.Description).Follow(options.Reading)
+            : InteractionTable.Verbatim(options.Reading);
+        var plan = new TablePlan(new ColumnRoles(ColumnsOf(options).Item))
+        {
+            Source = new(options.Data, options.TestData, reading with { DefersOpening = true }),
+            ValidationSplit = HoldOutOf(options).Share,
+        };
+        return SplitFiles.Open(plan, options.Progress);
+    }
+
+    private static (InteractionOutline Outline, InteractionShard Shard) RecoverOrRead(TaskOptions options)
+    {
+        var kept = (KeptRecords<InteractionOutline>?)options.Kept;
+        if (kept?.Recover(options, ListTables) is var (known, users))
+        {
+            return (known, InteractionShard.Unpack(users, hasUnsplit: known.Log.LearnsHeldOut));
+        }
+
+        (InteractionLog log, IReadOnlyList<Notice> notices) = Open(options);
+        InteractionOutline outline = CreateOutline(options, log, notices);
+        kept?.Keep(outline, log.Shard.Pack(), options);
+        return (outline, log.Shard);
+
+        Table[] ListTables()
+        {
+            OpenedTables files = OpenFiles(options);
+            return files.Test is null ? [files.Training] : [files.Training, files.Test];
+        }
+    }
+
+    private static InteractionOutline CreateOutline(TaskOptions options, InteractionLog log, IReadOnlyList<Notice> fileNotices)
+    {
+        int width = options.Factors ?? AlsSearch.FactorsOf(options, log.Summary);
+        if (log.Rows == 0) throw new InvalidDataException($"{log.Data.Table.Name} has no interactions");
+        string[] copied = [log.Data.Columns.User, log.Data.Columns.Item];
+        if (copied.Intersect([RecommendPredictor.RankColumn, RecommendPredictor.ScoreColumn]).FirstOrDefault() is { } taken)
+        {
+            throw new InvalidDataException($"the predictions have a column '{taken}' of their own: rename that of {log.Data.Table.Name}");
+        }
+
+        double? learnedBefore = options.Initial is { } initial ? RecommenderInput.Of(initial.Description).LearnedUntilIn(log.Data) : null;
+        RecommenderModel.CheckSize(log.Items.Length, width);
+        var input = new RecommenderInput(log.Data.Columns, HoldOutOf(options), log.Catalog)
+        {
+            Reading = log.Data.Table.RecordReading([]).ToJson(),
+            HasTestData = log.Test is not null,
+            LearnedUntil = learnedBefore > log.Latest ? learnedBefore : log.Latest,
+        };
+        string digest = $"{log.Checksum:x16} {log.Catalog.Length} {width} {input.HoldOut} {log.Data.Columns.Time} {log.Test is null}";
+        Notice[] notices = [.. fileNotices, .. log.Notices(known: []), .. CheckSplit(options, log)];
+        return new(log.Summary, ToJson(input), width, digest, [.. Describe(log)], notices);
+    }
+
     private static InteractionColumns ColumnsOf(TaskOptions options)
     {
         return new(
@@ -146,7 +182,7 @@ internal sealed class RecommendTask : LearningTask
     private static IEnumerable<string> Describe(InteractionLog log)
     {
         (InteractionColumns columns, string name) = (log.Data.Columns, log.Data.Table.Name);
-        yield return $"{name}: {log.Rows:N0} interactions of {log.UsersByRank.Sum():N0} users with {log.Catalog.Length:N0} items"
+        yield return $"{name}: {log.Rows:N0} interactions of {log.Summary.Users:N0} users with {log.Catalog.Length:N0} items"
             + (log.Test is null ? "" : $"; {log.Test.Table.Name}: {log.TestRows:N0} test interactions");
         if (columns.Weight is not null) yield return $"  {"weight",-11} {columns.Weight} (median {log.TypicalWeight:G5})";
     }

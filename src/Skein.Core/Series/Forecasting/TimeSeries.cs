@@ -28,6 +28,17 @@ internal sealed class TimeSeries
     private readonly SeriesTime last;
     private readonly Dictionary<double, int?> laterOffsets = [];
 
+    /// <summary>Restores a series for backtests. Its <see cref="Future"/> knows of no change in the offset from UTC.</summary>
+    public TimeSeries(string name, Frequency frequency, double[] values, SeriesTime[] times, double[][] columns)
+    {
+        Name = name;
+        Values = values;
+        Times = times;
+        Columns = columns;
+        this.frequency = frequency;
+        last = times[values.Length - 1];
+    }
+
     private TimeSeries(ForecastPlan plan, History history, int[] rows, SeriesCounts counts)
     {
         (Name, frequency) = (history.Series[rows[0]], plan.Frequency);

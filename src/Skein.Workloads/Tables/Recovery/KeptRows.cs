@@ -25,7 +25,7 @@ internal sealed class KeptRows : KeptData
     public void Keep(RowSource source, uint checksum, Dataset<(Tensor Features, Tensor Labels)>?[] rows, TableStreaming streaming)
     {
         ReadingGroup group = streaming.Group;
-        int neighbour = (group.Rank + (streaming.LocalWorkers < group.Size ? streaming.LocalWorkers : 1)) % group.Size;
+        int neighbour = FindNeighbour(group, streaming.LocalWorkers);
         var held = new HeldSplit[rows.Length];
         var shapes = new KeyShape[rows.Length];
         foreach ((int split, RowPlacement placement) in source.Splits.Index())

@@ -1,6 +1,6 @@
 using Skein.Data;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads;
 
 /// <summary>Consecutive rows of a split.</summary>
 internal readonly record struct RowSpan(int First, int Count)

@@ -1,4 +1,4 @@
-namespace Skein.Workloads.Tasks;
+namespace Skein.Data;
 
 /// <summary>The data that an elastic worker keeps between generations, so that it need not prepare all of it again.</summary>
 internal abstract class KeptData : IDisposable
@@ -8,4 +8,8 @@ internal abstract class KeptData : IDisposable
 
     /// <summary>Frees the data. The object can keep other data afterwards.</summary>
     public abstract void Dispose();
+
+    /// <summary>Returns the rank of whose share this one holds a copy: one on the next host, if there are several hosts.</summary>
+    protected static int FindNeighbour(ReadingGroup group, int localWorkers) =>
+        (group.Rank + (localWorkers < group.Size ? localWorkers : 1)) % group.Size;
 }
