@@ -1,4 +1,5 @@
 using System.Numerics;
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Data.Preprocessing;
 
@@ -34,8 +35,8 @@ internal sealed class ScoreCurve(int capacity)
         (uint, (double, double))[][] parts = [.. Enumerable.Range(0, peers.Size).Select(rank => byOwner[rank].ToArray())];
         shift = peers.Concat(shift).Max();
         Refill(peers.Exchange(parts).SelectMany(static part => part));
-        for (int agreed = peers.Concat(shift).Max(); shift < agreed;) Coarsen();
-        while (peers.Concat(counts.Count).Sum() > capacity) Coarsen();
+        Coarsen(peers.Concat(shift).Max() - shift);
+        Coarsen(CountBitsToDrop(peers));
         Refill(peers.Concat(Entries().ToArray()));
 
         IEnumerable<(uint Bits, (double, double) Rows)> Entries() => counts.Select(one => (one.Key << shift, one.Value));
@@ -96,14 +97,31 @@ internal sealed class ScoreCurve(int capacity)
     {
         (positives, negatives, sorted) = (positives + added.Positives, negatives + added.Negatives, null);
         Add(counts, bits >> shift, added);
-        while (counts.Count > capacity) Coarsen();
+        while (counts.Count > capacity) Coarsen(1);
     }
 
-    private void Coarsen()
+    // Counting neighbours in the sorted keys is much cheaper than rebuilding the table for every bit.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private int CountBitsToDrop(ReadingGroup peers)
     {
+        uint[] keys = [.. counts.Keys];
+        // Any order will do in which equal prefixes are adjacent, and the sort of signed integers is precompiled.
+        MemoryMarshal.Cast<uint, int>(keys.AsSpan()).Sort();
+        for (int bits = 0; ; bits++)
+        {
+            int distinct = Math.Min(1, keys.Length);
+            for (int at = 1; at < keys.Length; at++) distinct += keys[at] >> bits == keys[at - 1] >> bits ? 0 : 1;
+            if (peers.Total(distinct) <= capacity) return bits;
+        }
+    }
+
+    private void Coarsen(int bits)
+    {
+        if (bits == 0) return;
         Dictionary<uint, (double, double)> coarser = new(counts.Count);
-        foreach ((uint key, (double, double) count) in counts) Add(coarser, key >> 1, count);
-        (counts, shift) = (coarser, shift + 1);
+        foreach ((uint key, (double, double) count) in counts) Add(coarser, key >> bits, count);
+        counts = coarser;
+        shift += bits;
     }
 
     private (uint[], (double, double)[]) Sort()

@@ -26,7 +26,7 @@ internal sealed record JobOnOneMachine(
 internal static class ScalingPlanner
 {
     private const double TrialSeconds = 10;
-    private const int FewestTrialSteps = 20;
+    private const int FewestTrialSteps = 20, CostMeasurements = 5;
 
     // In multiples of one worker's start, which grows with the same costs on a slower processor: the start of a launcher and its rank,
     // and the compilation that every rank repeats while it prepares, fits and scores.
@@ -79,9 +79,12 @@ internal static class ScalingPlanner
         // Prepared data can be loaded only once.
         job = await WorkerData.LoadAsync(job.Data!.Splits is null ? job : JobResolver.PrepareData(job), cancellationToken);
         using TaskData data = job.Data!;
-        FitCost cost = FitPlacement.MeasureCost(job) ?? throw new UsageException(
+        // One measurement is short, and the first also compiles code.
+        FitCost[] costs = [.. Enumerable.Range(0, CostMeasurements).Select(_ => Measure()).OrderBy(PredictAlone)];
+        return (costs[costs.Length / 2], data.CountRowBytes(ReadingGroup.Alone));
+
+        FitCost Measure() => FitPlacement.MeasureCost(job) ?? throw new UsageException(
             "this job's time cannot be predicted, because its fit cannot be timed on the CPU or depends on the number of workers");
-        return (cost, data.CountRowBytes(ReadingGroup.Alone));
     }
 
     private static async Task<TrainSummary> RunTrialAsync(JobSpec spec, JobRunner runner, CancellationToken cancellationToken)

@@ -26,6 +26,7 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>, IFullPrecisionIn
 
     private readonly AnomalyFeature[] features;
     private readonly int width;
+    private readonly bool hasLogScales;
     private readonly Constant sources, centers, spreads, logScales, ids, blanks, lows, highs, reaches, shrinks, noises, clusterNoises;
     private readonly Constant leveled;
     private readonly UsualLevels? usual;
@@ -50,6 +51,7 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>, IFullPrecisionIn
         sources = new(tensor(Array.ConvertAll(features, static one => (long)one.Source)));
         (centers, spreads) = (Each(static one => one.Center), Each(static one => one.Spread));
         logScales = Each(static one => one.LogScale ?? -1);
+        hasLogScales = features.Any(static one => one.LogScale > 0);
         ids = Each(static one => one.Column is CategoryEncoder ? one.Index : -1);
         blanks = Each(static one => one.Column is BooleanEncoder ? 0 : float.MaxValue);
         reaches = Each(Reach);
@@ -177,7 +179,8 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>, IFullPrecisionIn
         Tensor raw = rows.index_select(1, sources.On(rows)), isMissing = raw.isnan();
         raw = where(isMissing, zeros_like(raw), raw).clamp(-Largest, Largest);
         Tensor logScale = logScales.On(raw), id = ids.On(raw);
-        Tensor z = ((where(logScale > 0, (raw / logScale).asinh(), raw) - centers.On(raw)) / spreads.On(raw)).clamp(-Farthest, Farthest);
+        Tensor scaled = hasLogScales ? where(logScale > 0, (raw / logScale).asinh(), raw) : raw;
+        Tensor z = ((scaled - centers.On(raw)) / spreads.On(raw)).clamp(-Farthest, Farthest);
         if (usual?.Subtract(rows, z) is var (deviations, isUnknown))
         {
             (z, isMissing) = (deviations.clamp(-Farthest, Farthest), isMissing.logical_or(isUnknown));

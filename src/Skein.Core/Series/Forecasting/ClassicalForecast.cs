@@ -138,20 +138,30 @@ internal sealed class ClassicalForecast(double[] values, int season)
         [MethodImpl(MethodImplOptions.AggressiveOptimization)]
         public void Follow(ReadOnlySpan<double> later)
         {
+            // In locals, the state stays in registers.
+            double now = level;
+            double trend = slope;
+            double errors = Error;
+            int at = place;
             foreach (double value in later)
             {
-                ref double index = ref indices[place];
-                if (++place == indices.Length) place = 0;
-                if (adapts) slope *= Damping;
-                level += slope;
+                ref double index = ref indices[at];
+                if (++at == indices.Length) at = 0;
+                if (adapts) trend *= Damping;
+                now += trend;
                 if (double.IsNaN(value)) continue;
-                double error = (areFactors ? value / index : value - index) - level;
-                Error += Math.Abs(areFactors ? error * index : error);
-                level += alpha * error;
-                if (adapts) slope += alpha * Beta * error;
+                double error = (areFactors ? value / index : value - index) - now;
+                errors += Math.Abs(areFactors ? error * index : error);
+                now += alpha * error;
+                if (adapts) trend += alpha * Beta * error;
                 if (!areFactors) index += gamma * (1 - alpha) * error;
-                else if (level > 0) index = Math.Max(LeastFactor, index + (gamma * Math.Min(index, (value / level) - index)));
+                else if (now > 0) index = Math.Max(LeastFactor, index + (gamma * Math.Min(index, (value / now) - index)));
             }
+
+            level = now;
+            slope = trend;
+            Error = errors;
+            place = at;
         }
 
         public double Forecast(int step, double dampedSteps)
