@@ -43,6 +43,18 @@ public sealed class NodeDepartureTests : IDisposable
     }
 
     [Fact]
+    public async Task A_first_node_that_returns_to_a_finished_run_does_not_train_again()
+    {
+        await File.WriteAllTextAsync(Path.Combine(directory, "summary.json"), "{}");
+        LaunchOptions late = CreateOptions(least: 1) with { RunDirectory = directory, Timeout = TimeSpan.FromSeconds(0.2) };
+
+        var error = await Assert.ThrowsAsync<LaunchException>(() => Launcher.RunAsync(late));
+
+        Assert.Contains("holds a finished run", error.Message);
+        Assert.Equal(["summary.json"], Directory.GetFiles(directory).Select(Path.GetFileName));
+    }
+
+    [Fact]
     public async Task A_store_that_moves_applies_every_request_once_and_keeps_waiting_readers()
     {
         const int Clients = 4, Additions = 400;
@@ -68,10 +80,10 @@ public sealed class NodeDepartureTests : IDisposable
         Assert.Equal([7], await waiting);
     }
 
-    private Task<LaunchOutcome>[] Start(int least)
+    private LaunchOptions CreateOptions(int least)
     {
         string save = $"[ -e $SKEIN_STOP_FILE ] && touch {directory}/saved-$RANK; exit 75";
-        var options = new LaunchOptions
+        return new LaunchOptions
         {
             Program = "sh",
             Arguments = ["-c", $"trap '{save}' TERM; touch {directory}/started-$RANK; sleep 60 & wait"],
@@ -85,6 +97,11 @@ public sealed class NodeDepartureTests : IDisposable
             Grace = TimeSpan.FromSeconds(30),
             Output = LaunchOutput.None,
         };
+    }
+
+    private Task<LaunchOutcome>[] Start(int least)
+    {
+        LaunchOptions options = CreateOptions(least);
         Task<LaunchOutcome>[] nodes =
             [.. signals.Select((signal, node) => Launcher.RunAsync(options with { NodeRank = node }, signal.Token))];
         Assert.True(SpinWait.SpinUntil(() => Directory.GetFiles(directory, "started-*").Length == nodes.Length, TimeSpan.FromMinutes(1)));

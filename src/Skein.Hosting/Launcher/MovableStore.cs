@@ -3,6 +3,7 @@ using System.Text;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting;
 
@@ -45,12 +46,15 @@ internal sealed class MovableStore : IAsyncDisposable
     /// <summary>Whether this node holds the values.</summary>
     public bool IsHere => location.Equals(server.Endpoint);
 
-    /// <summary>Finds the store through the lobby. Returns null if the lobby is the store, because node 0 is not preemptible.</summary>
+    /// <summary>Finds the store through the lobby. Returns null if the lobby is the store, which then stays on node 0.</summary>
+    /// <exception cref="LaunchException">This node 0 seems to replace that of a job that has finished meanwhile.</exception>
     /// <exception cref="SkeinException">The lobby was lost, or did not answer in time.</exception>
     public static async Task<MovableStore?> FindAsync(
         Store lobby, LaunchOptions options, JobSecret secret, CancellationToken cancellationToken)
     {
-        if (options is { NodeRank: 0, Preemptible: false })
+        // A scheduler that replaces nodes takes the end of node 0 for that of the job, so the job waits for that node's replacement.
+        bool mayMove = options is { Preemptible: true, WaitForNodes: null };
+        if (options.NodeRank == 0 && !mayMove)
         {
             await lobby.SetAsync(LocationKey, Array.Empty<byte>(), cancellationToken).ConfigureAwait(false);
             return null;
@@ -116,7 +120,10 @@ internal sealed class MovableStore : IAsyncDisposable
             await Task.Delay(Poll, cancellationToken).ConfigureAwait(false);
         }
 
-        return null;
+        if (options.RunDirectory is not { } run || !File.Exists(Path.Combine(run, RunFiles.Summary))) return null;
+        throw new LaunchException(
+            $"{run} holds a finished run and other nodes are missing, so the job seems to have ended without node 0: to train again, "
+            + "start all nodes, or choose another --run-dir");
     }
 
     private byte[] EncodeAddress() => Encoding.UTF8.GetBytes(server.Endpoint.ToString());

@@ -102,6 +102,10 @@ internal sealed partial class WorkerGroup : IDisposable
             if (leaves) Signal(ProcessSignal.Kill);
             if (leaves) options.LossSurvived($"node {options.NodeRank} has got SIGTERM and leaves; the job continues without it");
         }
+        else if (isAlone && !terminated && nodes is { HostsStore: true, Movable: not null })
+        {
+            await new NodeDeparture(nodes, options).TryLeaveAsync().ConfigureAwait(false);
+        }
 
         // At the same time, so that a store which does not answer keeps no worker alive.
         var left = isAlone ? Task.CompletedTask : nodes.LeaveAsync(outcome, endsJob: true);

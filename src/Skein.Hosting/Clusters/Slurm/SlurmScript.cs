@@ -11,6 +11,9 @@ internal static class SlurmScript
     /// <summary>Starts the log's last line, which keeps the exit code after Slurm has forgotten the job.</summary>
     public const string ExitLine = "skein: batch script exits with code ";
 
+    // Any node of a preemptible job may leave, so a success becomes the highest code, and a save the next.
+    private const string RankedTask = """trap : TERM; (node "$1"); c=$?; exit $((c == 0 ? 254 : c == 75 ? 253 : c > 252 ? 1 : c))""";
+
     /// <summary>The log's name in the directory of submission.</summary>
     public static string LogName(string name, string id) => $"{name}-{id}.log";
 
@@ -37,6 +40,7 @@ internal static class SlurmScript
         int wait = job.Elastic is null ? grace + 30 : 0;
         // srun exits with the highest code of all nodes, but an elastic job succeeds without those that it has lost.
         string task = job.Elastic is null ? "node \"$1\"" : """((SLURM_NODEID)) || node "$1"; trap : TERM; (node "$1") || true""";
+        if (job.Preemptible) task = RankedTask;
         return string.Create(CultureInfo.InvariantCulture, $$"""
             #!/bin/bash
             {{string.Join('\n', Arguments(job, options).Select(static option => $"#SBATCH {SlurmOptions.Directive(option)}"))}}
@@ -69,7 +73,7 @@ internal static class SlurmScript
             # A signal interrupts wait.
             while kill -0 "$step" 2>/dev/null; do wait "$step"; done
             wait "$step"
-            code=$?
+            code=$?{{(job.Preemptible ? "; code=$((code == 254 ? 0 : code == 253 ? 75 : code))" : "")}}
 
             # 75 means that the ranks have saved. Ranks that were stopped in their first two minutes may not have begun to train.
             if [[ -z $terminated ]] && ((code == 75 || (code != 0 && ${timed_out:-0} && SECONDS < 120))); then

@@ -17,6 +17,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
     public const string Name = "ssh";
 
     private const string Hosts = "hosts", Configuration = "ssh_config", Detached = "detached", Elastic = "elastic";
+    private const string Preemptible = "preemptible";
 
     // Launchers end a failed job themselves, except those that are still waiting for the failed one to join.
     private static readonly TimeSpan ToEndAlone = TimeSpan.FromSeconds(5);
@@ -69,6 +70,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
         if (configuration is not null) details[Configuration] = configuration;
         if (job.Detach) details[Detached] = "true";
         if (deployment.Job.Elastic is not null) details[Elastic] = "true";
+        if (deployment.Job.Preemptible) details[Preemptible] = "true";
         var submitted = new SubmittedJob(Name, job.Name, RandomNumberGenerator.GetHexString(8, lowercase: true)) { Details = details };
         try
         {
@@ -104,8 +106,9 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
         Task<NodeEnd[]> all = Task.WhenAll(ends);
         try
         {
-            // An elastic job outlives any node but the first, which holds its store.
-            await foreach (Task<NodeEnd> end in Task.WhenEach(isElastic ? ends[..1] : ends).ConfigureAwait(false))
+            // An elastic job outlives any node but the first, which holds its store, unless that store can move.
+            Task<NodeEnd>[] needed = job.Details.ContainsKey(Preemptible) ? [] : isElastic ? ends[..1] : ends;
+            await foreach (Task<NodeEnd> end in Task.WhenEach(needed).ConfigureAwait(false))
             {
                 if (await end.ConfigureAwait(false) is not { Problem: null, ExitCode: not 0 }) continue;
                 if (await Task.WhenAny(all, Task.Delay(ToEndAlone, stop.Token)).ConfigureAwait(false) == all) break;
