@@ -35,6 +35,9 @@ internal static class ScalingPlanner
     // In the same unit: the trial steps and the probe of the link that choose the teams, and the compilation of the collectives.
     private const double Placement = 2;
 
+    // The ranks of a team wait for the slowest in every step, and spend time on the bytes that they send.
+    private const double TeamSlowdown = 1.2;
+
     // The system calls of a short message.
     private const double SecondsPerMessage = 1e-4;
 
@@ -67,6 +70,7 @@ internal static class ScalingPlanner
         var cluster = new Cluster(machines, WorkersPerHost: 1, latency, link.BytesPerSecond);
         int teamSize = cost.ChooseTeamSize(cluster, rowBytes, RowMemory.CountWorkers(rowBytes, rowBudget, machines));
         double fitShare = cost.PredictSeconds(teamSize, cluster, rowBytes) / PredictAlone(cost);
+        if (teamSize > 1) fitShare *= TeamSlowdown;
         double repeated = Math.Min(readingAndScoring, RepeatedWork * start);
         double divided = (readingAndScoring - repeated) / machines;
         double overhead = (StartOfLaunchedRank + Placement) * start;

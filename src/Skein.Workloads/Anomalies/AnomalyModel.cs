@@ -197,7 +197,7 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>, IFullPrecisionIn
         Tensor factor = ((slopes.to(float32).tril(-1) * SlopeScale) + eye(features.Length, device: x.device))
             * logPrecision.exp().unsqueeze(1);                                                                    // [d, d]
         // On a GPU, the host would have to wait to learn whether a value is missing.
-        bool imputes = !training || x.device_type == TorchSharp.DeviceType.CUDA || present.min().item<float>() == 0;
+        bool imputes = !(training || isForTrainer) || x.device_type == TorchSharp.DeviceType.CUDA || present.min().item<float>() == 0;
         if (imputes) residuals += Impute(residuals, 1 - present, factor);
         Tensor distance = nn.functional.linear(residuals, factor).square().sum(1) / 2;
         Tensor scales = ((factor.square().sum(dim: 0) * noise) - (2 * logPrecision) - noise.log()) / 2;

@@ -97,20 +97,29 @@ internal sealed class Tree
         {
             TreeSplit split = splits[at];
             (int start, int end) = ranges[at];
-            int middle = start;
-            for (int i = start; i < end; i++)
-            {
-                int row = order[i];
-                float value = features[(row * width) + split.Feature];
-                (order[i], order[middle]) = (order[middle], row);
-                if (split.Categories is not null) middle += split.Has(value) ? 1 : 0;
-                else if (split.IsMissingLeft) middle += value > split.Threshold ? 0 : 1;
-                else middle += value <= split.Threshold ? 1 : 0;
-            }
-
+            int middle = start + Partition(split, features, width, order[start..end]);
             Reach(split.Left, start, middle, scores, order, ranges);
             Reach(split.Right, middle, end, scores, order, ranges);
         }
+    }
+
+    /// <summary>Moves the rows that go left to the front, and returns their number. Alone, this loop fits the registers.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization | MethodImplOptions.NoInlining)]
+    private static int Partition(TreeSplit split, ReadOnlySpan<float> features, int width, Span<int> rows)
+    {
+        int left = 0;
+        for (int i = 0; i < rows.Length; i++)
+        {
+            int row = rows[i];
+            float value = features[(row * width) + split.Feature];
+            rows[i] = rows[left];
+            rows[left] = row;
+            if (split.Categories is not null) left += split.Has(value) ? 1 : 0;
+            else if (split.IsMissingLeft) left += value > split.Threshold ? 0 : 1;
+            else left += value <= split.Threshold ? 1 : 0;
+        }
+
+        return left;
     }
 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]

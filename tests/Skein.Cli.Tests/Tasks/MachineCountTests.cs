@@ -31,8 +31,8 @@ public sealed class MachineCountTests
 
         MachinePlan[] plans = [.. ((int[])[1, 4]).Select(count => ScalingPlanner.Predict(count, alone, new(1e7, default)))];
 
-        // 4.2 s to start and place, 1.5 s repeated, a quarter of the other 40 s, 200 s times (0.25 + 0.075), and 0.5 s to save.
-        Assert.Equal([243, 81.2], plans.Select(static plan => Math.Round(plan.Seconds, 6)));
+        // 4.2 s to start and place, 1.5 s repeated, a quarter of the other 40 s, 200 s times 1.2 (0.25 + 0.075), and 0.5 s to save.
+        Assert.Equal([243, 94.2], plans.Select(static plan => Math.Round(plan.Seconds, 6)));
         Assert.Equal([1, 4], plans.Select(static plan => plan.FitWorkers));
     }
 }
