@@ -42,6 +42,7 @@
     - href: how-to/edge-devices.md
     - href: how-to/shrink-a-model.md
     - href: how-to/choose-a-strategy.md
+    - href: how-to/train-large-models.md
     - href: how-to/run-on-a-cluster.md
     - href: how-to/use-more-machines.md
     - href: how-to/run-on-kubernetes.md

@@ -7,7 +7,8 @@
 // - the backward pass runs on a separate thread for each device;
 // - CUDA_VISIBLE_DEVICES sets the number of devices, and SIMULATED_GPU_BYTES the memory of each.
 // It counts memory, operator launches and the host's waits; see the C functions at the end. If SIMULATED_GPU_LOG names a file, each
-// launch and wait is also appended to it. It says nothing about CUDA kernels, streams or speed.
+// launch and wait is also appended to it. If SIMULATED_GPU_PEAKS names one, each new peak of a device's memory is.
+// It says nothing about CUDA kernels, streams or speed.
 #include <ATen/CPUGeneratorImpl.h>
 #include <ATen/EmptyTensor.h>
 #include <ATen/core/dispatch/Dispatcher.h>
@@ -51,7 +52,7 @@ constexpr uintptr_t DeviceBit = uintptr_t{1} << 62;
 
 void* HostAddress(const void* address) { return reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(address) & ~DeviceBit); }
 
-enum Counter { Waits, Launches, BytesInUse, Allocations, PinnedUploads, Counters };
+enum Counter { Waits, Launches, BytesInUse, Allocations, PinnedUploads, PeakBytes, Counters };
 constexpr int MostDevices = 16;
 std::atomic<long> counts[MostDevices][Counters];
 std::atomic<long> fullAt[MostDevices];  // the number of the first allocation that fails; 0 for none
@@ -100,13 +101,24 @@ struct Block {
   }
 };
 
+void CountPeak(long bytes) {
+  if (bytes <= counts[currentDevice][PeakBytes]) return;
+  counts[currentDevice][PeakBytes] = bytes;
+  static const char* path = std::getenv("SIMULATED_GPU_PEAKS");
+  static FILE* log = path == nullptr ? nullptr : std::fopen(path, "a");
+  if (log == nullptr) return;
+  std::fprintf(log, "%d %ld\n", currentDevice, bytes);
+  std::fflush(log);
+}
+
 struct DeviceMemory final : c10::Allocator {
   DataPtr allocate(size_t bytes) override {
     long number = ++counts[currentDevice][Allocations], full = fullAt[currentDevice];
     static const char* capacity = std::getenv("SIMULATED_GPU_BYTES");
     bool fits = (full == 0 || number < full) && (capacity == nullptr || counts[currentDevice][BytesInUse] + bytes <= std::stoul(capacity));
-    TORCH_CHECK_WITH(OutOfMemoryError, bytes == 0 || fits, "CUDA out of memory. Tried to allocate ", bytes, " bytes.");
-    counts[currentDevice][BytesInUse] += bytes;
+    TORCH_CHECK_WITH(OutOfMemoryError, bytes == 0 || fits, "CUDA out of memory. Tried to allocate ", bytes, " bytes.",
+                     capacity == nullptr ? "" : c10::str(" The GPU has a total capacity of ", capacity, " bytes."));
+    CountPeak(counts[currentDevice][BytesInUse] += bytes);
     void* host = c10::alloc_cpu(bytes);
     void* address = host == nullptr ? nullptr : reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(host) | DeviceBit);
     return {address, new Block{host, bytes, currentDevice}, &Block::Free, Device(kCUDA, currentDevice)};
@@ -323,6 +335,9 @@ REGISTER_CUDA_HOOKS(CUDAHooks);
 extern "C" {
 // Returns one of a device's counters, by its position in Counter.
 long simulatedCount(int device, int counter) { return counts[device][counter]; }
+
+// Measures a device's peak memory from now on.
+void simulatedResetPeak(int device) { counts[device][PeakBytes] = counts[device][BytesInUse].load(); }
 
 // Makes a device run out of memory after that many more allocations. A negative number lifts the limit.
 void simulatedFillAfter(int device, long allocations) {

@@ -114,6 +114,9 @@ public sealed record Workload
     /// <summary>Estimates the peak memory of one worker in bytes; null if it is unknown.</summary>
     internal Func<MemoryUse, double>? EstimateMemory { get; init; }
 
+    /// <summary>Builds a large model with only its first blocks, to be timed, and returns the number of blocks left out; or null.</summary>
+    internal Func<(nn.Module<Tensor, Tensor> Model, int OmittedBlocks)>? CreateExcerpt { get; init; }
+
     private Func<IReadOnlyDictionary<string, object>, Workload>? Factory { get; init; }
 
     /// <summary>
@@ -253,7 +256,14 @@ public sealed record ModelChoice(
     Func<Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>, nn.Module<Tensor, Tensor>> Create,
     Hyperparameters? Defaults = null,
     double? FlopsPerToken = null,
-    Func<nn.Module, TensorParallelPlan>? TensorPlan = null);
+    Func<nn.Module, TensorParallelPlan>? TensorPlan = null)
+{
+    /// <summary>Builds the same model with <see cref="DeferredWeights"/>; null if it has no such variant.</summary>
+    internal Func<nn.Module<Tensor, Tensor>>? CreateDeferred { get => ReferenceEquals(Create, deferredFor) ? field : null; init; }
+
+    // A copy with another Create is another model.
+    private readonly Delegate deferredFor = Create;
+}
 
 /// <summary>The hyperparameters of a training run.</summary>
 /// <param name="Epochs">Passes over the training data.</param>

@@ -30,6 +30,11 @@ internal static class PlanCommand
 
         (IReadOnlyList<PlanPrediction> ranked, IReadOnlyList<ImpossiblePlan> impossible) =
             await planner.RankAsync(runner, options.MemoryBytes, options.Link);
+        if (PlanSyntax.FindUntimedOption(spec) is { } untimed)
+        {
+            Console.Error.WriteLine($"note: the memory reflects {untimed}, but times and traffic are those of full training on this CPU");
+        }
+
         PlanPrediction best = ranked[0];
         bool fits = best.MemoryBytes <= options.MemoryBytes;
         PlanCheck? check = fits && options.CheckSteps is { } steps ? await planner.CheckAsync(runner, best, steps) : null;

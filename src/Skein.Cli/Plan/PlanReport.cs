@@ -77,7 +77,8 @@ internal sealed record PlanReport(
         IEnumerable<string> flags = JobOption.All.OrderBy(option => Array.IndexOf(last, option.Name))
             .SelectMany(option => option.ToArguments(spec with { Workload = null }));
         string step = $"{prediction.StepSeconds:0.######}";
-        string[] words = ["skein", "train", spec.Workload!, .. options.WorkloadArguments, .. flags, "--planned-step", step];
+        string[] words = ["skein", "train", spec.Workload!, .. options.WorkloadArguments, .. flags];
+        if (PlanSyntax.FindUntimedOption(spec) is null) words = [.. words, "--planned-step", step];
         return string.Join(' ', words.Select(ShellWord.Quote));
     }
 }

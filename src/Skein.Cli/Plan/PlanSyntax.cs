@@ -26,12 +26,15 @@ internal static class PlanSyntax
         Arity = ArgumentArity.ZeroOrOne,
     };
 
+    // They change the memory of a pretrained model, but the model is timed without them.
+    private static readonly string[] OfMemory = ["--lora", "--precision", "--device", "--activation-checkpointing"];
+
     private static readonly string[] Shared =
     [
         "--model", "--workers", "--batch-size", "--optimizer", "--text", "--tokenizer", "--context", "--target", "--task", "--ignore",
         "--column", "--skip-bad-rows", "--set", .. Skein.Data.TableOptions.Flags, "--epochs", "--trees", "--tree-option", "--test-data",
         "--validation-split", "--group-column", "--time-column", "--weight-column", "--window", "--horizon", "--frequency",
-        "--known-columns", "--user-column", "--item-column", "--factors", "--iterations",
+        "--known-columns", "--user-column", "--item-column", "--factors", "--iterations", .. OfMemory,
     ];
 
     public static Command Create(Func<PlanOptions, Task<int>> run) => NewCommand.Of(
@@ -47,6 +50,16 @@ internal static class PlanSyntax
             throw new UsageException($"{unused.Option.Name} compares the strategies of a network, but the model is {planner.Spec.Model}");
         }
 
+        if (FindUntimedOption(spec) is { } untimed && !planner.EstimatesMemory)
+        {
+            throw new UsageException($"skein plan takes {untimed} only with a pretrained --model: remove the option");
+        }
+
+        if (spec.Device == "cuda" && (parsed.GetResult(Memory) is null || parsed.GetResult(Check) is not null))
+        {
+            throw new UsageException($"skein plan --device cuda uses no GPU: pass {Memory.Name} with the size of one, and no {Check.Name}");
+        }
+
         long memoryBytes = parsed.GetValue(Memory) is { } memory
             ? SizeOption.Parse(Memory.Name, memory)
             : GC.GetGCMemoryInfo().TotalAvailableMemoryBytes / planner.Spec.Workers!.Value;
@@ -54,6 +67,9 @@ internal static class PlanSyntax
         return new PlanOptions(
             planner, memoryBytes, ReadLink(parsed), steps, TrainCommand.CreateRunner(parsed), [.. WorkloadOption.Arguments(parsed)]);
     }
+
+    /// <summary>Returns an option of the job that the predicted step times do not reflect, or null.</summary>
+    internal static string? FindUntimedOption(JobSpec spec) => Array.Find(OfMemory, spec.Has);
 
     private static int ReadSteps(int steps) =>
         steps >= FewestCheckSteps

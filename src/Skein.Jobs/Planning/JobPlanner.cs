@@ -3,6 +3,7 @@ using Skein.Collectives;
 using Skein.Core;
 using Skein.Core.Runs;
 using Skein.Training.Planning;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -55,6 +56,9 @@ public sealed class JobPlanner
     /// <summary>Whether the job reads a table, for which <see cref="PredictMachinesAsync"/> compares numbers of machines.</summary>
     public bool PredictsMachines => options.Task.Traits.Options.Contains(FitWorkerSettings.Option);
 
+    /// <summary>Whether the memory follows from a pretrained model's configuration, for any precision, adapters and device.</summary>
+    internal bool EstimatesMemory => options.Network?.EstimateMemory is not null;
+
     /// <summary>
     /// Predicts the duration of the whole job on 1, 2, 4 and 8 machines like this one, on further powers of two below its number of
     /// workers, and on that number. It prepares the data twice, and trains for about ten seconds.
@@ -96,13 +100,16 @@ public sealed class JobPlanner
         int workers = Spec.Workers!.Value;
         await runner.InstallLibTorch();
         ModelProfile profile = await Measurements.ProfileAsync(runner, Spec);
+        // Tensor parallelism does not take adapters.
+        if (options.Lora is not null) profile = profile with { TensorLimits = null };
         CollectiveCosts collectives = link is null
             ? await Measurements.CollectivesAsync(runner, workers, sizeof(float) * profile.ParameterCount)
             : CollectiveCosts.OfLink(link.BytesPerSecond, link.Latency.TotalSeconds);
         (IReadOnlyList<ParallelPlan> possible, IReadOnlyList<ImpossiblePlan> impossible) =
             PlanCandidates.Of(profile, workers, options.BatchSize);
+        IEnumerable<PlanPrediction> predictions = possible.Select(plan => Planner.Predict(profile, collectives, plan, options.BatchSize));
         return possible.Count > 0
-            ? new JobPlans(Planner.Rank(profile, collectives, possible, options.BatchSize, memoryBytes), impossible)
+            ? new JobPlans(Planner.Order(predictions.Select(WithEstimatedMemory), memoryBytes), impossible)
             : throw new InvalidOperationException(
                 $"no parallelization plan is possible with {workers} workers: "
                 + $"{string.Join("; ", impossible.Select(static entry => $"{entry.Plan.Mesh}: {entry.Reason}"))}");
@@ -155,4 +162,18 @@ public sealed class JobPlanner
     /// <summary>Profiles the model, in a process that <see cref="RankAsync"/> has started.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public Task ProfileAsRankAsync() => PlanWorker.RunAsync(options, Spec.Workers!.Value);
+
+    private PlanPrediction WithEstimatedMemory(PlanPrediction prediction)
+    {
+        if (options.Network?.EstimateMemory is not { } estimate) return prediction;
+        ParallelPlan plan = prediction.Plan;
+        MemoryUse use = WorkerMemory.UseOf(options) with
+        {
+            Samples = (options.BatchSize + plan.Data - 1) / plan.Data,
+            MicroBatches = plan.MicroBatches,
+            Mesh = plan.Mesh,
+            Zero = (int?)plan.Zero ?? 0,
+        };
+        return prediction with { MemoryBytes = estimate(use) };
+    }
 }

@@ -22,7 +22,9 @@ internal static class PlanWorker
         NativeLibTorch.Load();
         training = await WorkerData.LoadAsync(JobResolver.PrepareData(training), CancellationToken.None);
         using TrainingData data = training.Data!.Splits!;
-        using nn.Module<Tensor, Tensor> model = training.Workload.CreateModel(training.Model, training.Seed);
+        var excerpt = training.Workload.CreateExcerpt?.Invoke();
+        using nn.Module<Tensor, Tensor> model = excerpt?.Model ?? training.Workload.CreateModel(training.Model, training.Seed);
+        DeferredWeights.Load(model);
         await using ProcessGroup group = await ProcessGroup.InitializeAsync(LauncherEnvironment.Read());
         using InMemoryDataset sample = NetworkData.SampleOf(data.Train, training.BatchSize);
         TensorParallelPlan? rules = training.Workload.Choice(training.Model).TensorPlan?.Invoke(model);
@@ -30,6 +32,7 @@ internal static class PlanWorker
             group, model, training.Workload.Loss, data.Train as InMemoryDataset ?? sample,
             parameters => OptimizerChoice.Create(training, parameters), rules,
             Math.Max(2, training.BatchSize / workers));
+        profile = profile.AddBlocks(excerpt?.OmittedBlocks ?? 0);
         if (group.Rank == 0)
         {
             string directory = RunFiles.LauncherDirectory

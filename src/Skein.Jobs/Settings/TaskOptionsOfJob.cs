@@ -83,7 +83,7 @@ internal static class TaskOptionsOfJob
             NeedsFixedShapes = spec.SequenceParallel || spec.Strategy == MeshTraining.Pipeline
                 || (spec.Mesh is { } mesh && Training.MeshShape.Parse(mesh)[Training.MeshShape.Pipeline] > 1),
             // Moving a model to another device needs its weights.
-            DefersWeights = spec is { Strategy: MeshTraining.Sharded or MeshTraining.Pipeline or MeshTraining.Mesh, Device: null or "cpu" },
+            DefersWeights = spec.Strategy is MeshTraining.Sharded or MeshTraining.Pipeline or MeshTraining.Tensor or MeshTraining.Mesh,
             Progress = new ReadingLines(spec.Workload!).Report,
         };
     }

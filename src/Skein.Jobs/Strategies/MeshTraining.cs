@@ -78,10 +78,9 @@ internal sealed class MeshTraining : TrainStrategy
 
     public override bool DividesState => zero is not null || DividesModel;
 
-    private bool DividesLayers { get; }
+    public override bool DividesModel => zero == ZeroStage.Parameters || shape[MeshShape.Pipeline] > 1 || shape[MeshShape.Tensor] > 1;
 
-    // No worker has the whole model between two steps.
-    private bool DividesModel => zero == ZeroStage.Parameters || shape[MeshShape.Pipeline] > 1 || shape[MeshShape.Tensor] > 1;
+    private bool DividesLayers { get; }
 
     public override int DataWorkers(int worldSize) => shape[MeshShape.Data];
 

@@ -56,6 +56,9 @@ internal abstract class TrainStrategy(string name)
     /// <summary>True when a worker has parts of the model or the optimizer's state that no other has.</summary>
     public virtual bool DividesState => false;
 
+    /// <summary>Whether no worker has the whole model.</summary>
+    public virtual bool DividesModel => false;
+
     /// <summary>The division of the data among the workers; null: each has a part of each global batch.</summary>
     public virtual DataPartition? Partition => null;
 

@@ -60,7 +60,7 @@ internal static class FoldFit
             Validation = NetworkFit.ValidationOf(options, data),
             Callbacks = pruning is null ? [new NoRecorder()] : [pruning, new NoRecorder()],
         };
-        trainer.Core.MemoryRemedy = DeviceChoice.MemoryRemedy;
+        trainer.Core.MemoryRemedy = capacity => MemoryAdvice.ForFullGpu(options, capacity);
         using Strategy strategy = trainer.Strategy;
         try
         {

@@ -1,5 +1,6 @@
 using Skein.Collectives.Rendezvous;
 using Skein.Data;
+using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;
@@ -12,7 +13,6 @@ namespace Skein.Jobs;
 /// <summary>Fits a task's network with a <see cref="Training.Trainer"/>, under any strategy.</summary>
 internal sealed class NetworkFit : WorkerFit
 {
-    private const int RowsPerPull = 1 << 16;
     private const string TestPrefix = "test_";
 
     private readonly StepAccount? account;
@@ -73,7 +73,7 @@ internal sealed class NetworkFit : WorkerFit
         };
         // Reading each loss at once would make the host wait for the GPU.
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;
-        Trainer.Core.MemoryRemedy = DeviceChoice.MemoryRemedy;
+        Trainer.Core.MemoryRemedy = capacity => MemoryAdvice.ForFullGpu(options, capacity);
         if (Progress is not null) PrecisionSettings.RaiseNotices(options);
         job.Configure?.Invoke(Trainer);
     }
@@ -166,33 +166,12 @@ internal sealed class NetworkFit : WorkerFit
     {
         ModelDescription description = Data.Describe(Options.Model);
         if (quantization is not null) description = description with { ActivationRanges = quantization.Ranges };
-        if (Data.IsScored && peers is not null)
-        {
-            using nn.Module<Tensor, Tensor> whole = Gather();
-            var context = new ScoreContext(Data, description, whole, peers)
-            {
-                Folds = Worker.Folds,
-                ChoseEpoch = Trainer.Validation is { KeepBest: true },
-                Epochs = Trainer.Validation?.Judge is EpochChoice { IsCrossFitted: true } epochs ? epochs : null,
-            };
-            if (Worker.FirstTeam is { } team) context = FirstTeamFit.ShareModel(team.Everyone, context);
-            return SavedModel.Write(folder, context, Options.Phases);
-        }
-
-        Options.Phases.Enter(JobPhase.Save);
-        if (Data.IsScored) foreach (var _ in Job.Strategy.FullState(Worker.Model)) { }
-        else ModelFolder.Write(folder, description, Worker.Model, Job.Strategy);
-        var saved = new SavedModel(folder, description);
-        if (peers is null || Data.Options.Initial is not { } initial) return saved;
-        using var before = TrainedModel.Load(initial.Folder);
-        var trainer = new Trainer(
-            before.Module.MoveTo(Worker.Device), all => OptimizerChoice.Create(Options, all), Options.Workload.Objective)
-        {
-            BatchSize = Math.Max(1, Options.BatchSize / (Options.WorldSize * Options.GradientAccumulation)),
-        };
-        using Strategy strategy = trainer.Strategy;
-        EvaluationReport report = await trainer.EvaluateAsync(Splits.Test);
-        return saved with { Initial = new(report.Samples, MetricsOf(new(report.Loss, null, 0), null)), Overlap = Data.CheckOverlap(peers) };
+        var saving = new NetworkSaving(Worker, Trainer, folder, peers);
+        if (Data.IsScored) return saving.ScoreAndSave(description);
+        SavedModel saved = saving.Save(description);
+        if (Data.Options.Initial is not { } initial || await saving.EvaluateInitialAsync(initial) is not { } report) return saved;
+        var score = new TaskScore(report.Samples, MetricsOf(new(report.Loss, null, 0), null));
+        return saved with { Initial = score, Overlap = Data.CheckOverlap(peers!) };
     }
 
     protected override long? HoldState()
@@ -229,33 +208,5 @@ internal sealed class NetworkFit : WorkerFit
         }
 
         return metrics;
-    }
-
-    // A whole float32 copy is what skein predict will run, and needs no other rank, whatever the strategy.
-    private nn.Module<Tensor, Tensor> Gather()
-    {
-        nn.Module<Tensor, Tensor> whole = Options.Workload.CreateDeferredModel?.Invoke() ?? Data.CreateModel(Options.Model);
-        DeferredWeights.Allocate(whole);
-        LoraSettings.Apply(Options.Lora, whole);
-        Dictionary<string, Tensor> state = whole.state_dict();
-        foreach ((string name, Tensor value) in Job.Strategy.FullState(Worker.Model))
-        {
-            using var noGradient = no_grad();
-            state[name].copy_(value);
-        }
-
-        foreach ((string name, nn.Module module) in Worker.Model.named_modules())
-        {
-            if (module is not RemoteEmbedding table) continue;
-            using var noGradient = no_grad();
-            for (long first = 0; first < table.Spec.Rows; first += RowsPerPull)
-            {
-                using var scope = NewDisposeScope();
-                Tensor ids = arange(first, Math.Min(table.Spec.Rows, first + RowsPerPull));
-                state[$"{name}.weight"].narrow(0, first, ids.numel()).copy_(table.forward(ids));
-            }
-        }
-
-        return whole;
     }
 }

@@ -24,8 +24,28 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
 
     private TaskScore? Validation { get; init; }
 
-    /// <summary>Calibrates, scores and saves a model. All of the context's peers call it.</summary>
-    public static SavedModel Write(string? folder, ScoreContext context, PhaseClock phases)
+    /// <summary>Calibrates, scores and saves a whole model, and scores any initial one on a device. All peers call it.</summary>
+    public static SavedModel Write(string? folder, ScoreContext context, PhaseClock phases, Device? device = null)
+    {
+        SavedModel scored = Score(folder, context);
+        try
+        {
+            if (context.Options.Initial is not { } initial) return scored;
+            using var before = TrainedModel.Load(initial.Folder);
+            before.Module.MoveToIfItFits(device ?? CPU);
+            return scored.AddInitial(context with { Description = before.Description, Model = before.Module });
+        }
+        finally
+        {
+            // Last, so that no rank waits for a slow disk, and even if the initial model is gone.
+            phases.Enter(JobPhase.Save);
+            using var noGradient = no_grad();
+            if (folder is not null) ModelFolder.Write(folder, scored.Description, context.Model);
+        }
+    }
+
+    /// <summary>Calibrates and scores a model that is yet to be written. All peers call it.</summary>
+    public static SavedModel Score(string? folder, ScoreContext context)
     {
         using var noGradient = no_grad();
         (TaskData data, LearningTask task) = (context.Data, context.Data.Task);
@@ -39,26 +59,20 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
             context = context with { Description = context.Description with { IntervalCalibration = IntervalCalibration.Of(residuals) } };
         }
 
-        try
+        return new(folder, context.Description)
         {
-            using TrainedModel? before = data.Options.Initial is { } initial ? TrainedModel.Load(initial.Folder) : null;
-            return new(folder, context.Description)
-            {
-                Test = test,
-                Validation = data.Options is { ValidationMetrics: false, Folds: null } ? null
-                    : data.TestsOnValidation ? test : task.Score(context with { Purpose = ScorePurpose.Validation }),
-                Initial = before is null
-                    ? null
-                    : task.Score(context with { Description = before.Description, Model = before.Module, Purpose = ScorePurpose.Initial }),
-                Overlap = before is null ? [] : data.CheckOverlap(context.Peers),
-            };
-        }
-        finally
-        {
-            // Last, so that no rank waits for a slow disk, and even if the initial model is gone.
-            phases.Enter(JobPhase.Save);
-            if (folder is not null) ModelFolder.Write(folder, context.Description, context.Model);
-        }
+            Test = test,
+            Validation = data.Options is { ValidationMetrics: false, Folds: null } ? null
+                : data.TestsOnValidation ? test : task.Score(context with { Purpose = ScorePurpose.Validation }),
+        };
+    }
+
+    /// <summary>Returns this result with the score of the model of <c>--init-from</c>. All peers call it.</summary>
+    public SavedModel AddInitial(ScoreContext initial)
+    {
+        using var noGradient = no_grad();
+        TaskScore score = initial.Data.Task.Score(initial with { Purpose = ScorePurpose.Initial });
+        return this with { Initial = score, Overlap = initial.Data.CheckOverlap(initial.Peers) };
     }
 
     /// <summary>Returns the summary with this model's fields.</summary>

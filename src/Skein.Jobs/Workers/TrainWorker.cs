@@ -36,8 +36,9 @@ internal static class TrainWorker
         await options.Runner.InstallLibTorch();
         WorkerMemory.Prepare(options);
         NativeLibTorch.Load();
-        Device device = DeviceChoice.Find(options.Device, place.LocalRank);
+        Device device = DeviceChoice.Find(options.Device);
         using IDisposable? tf32 = PrecisionSettings.AllowTf32(options);
+        using IDisposable? determinism = options.Spec.Deterministic ? DeterministicKernels.Enable() : null;
 
         if (place.Elastic is null && !options.UsesThreads)
         {
@@ -94,7 +95,11 @@ internal static class TrainWorker
         }
         catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
         {
-            var full = DeviceOutOfMemoryException.From(error, $"{device}", DeviceChoice.MemoryRemedy);
+            // An estimate gives better advice than that for weights which do not fit.
+            Exception cause = error is DeviceOutOfMemoryException && options.Network?.EstimateMemory is not null
+                ? error.InnerException!
+                : error;
+            var full = DeviceOutOfMemoryException.From(cause, $"{device}", capacity => MemoryAdvice.ForFullGpu(options, capacity));
             group?.ExplainLeaving(full ?? error);
             if (full is not null) throw full;
             throw;

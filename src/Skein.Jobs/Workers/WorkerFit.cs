@@ -168,11 +168,12 @@ internal abstract class WorkerFit : IAsyncDisposable
     {
         TrainOptions options = worker.Options;
         TrainStrategy strategy = worker is { FirstTeam: not null, FitWorkers: 1 } ? new SingleTraining() : options.Strategy;
-        nn.Module<Tensor, Tensor> model =
-            options.Data!.CreateModel(options.Model, options.Strategy.Embedding).MoveTo(worker.Device);
+        nn.Module<Tensor, Tensor> model = options.Data!.CreateModel(options.Model, options.Strategy.Embedding);
         JoinedStrategy? job = null;
         try
         {
+            if (strategy.DividesModel) DeferredWeights.Move(model, worker.Device);
+            else model.MoveTo(worker.Device);
             adapt?.Invoke(model);
             worker = worker with { Model = model };
             return create(worker, job = await strategy.JoinAsync(worker, cancellationToken));

@@ -22,7 +22,7 @@ internal sealed class TrainerState
     public Device Device => Model.parameters().FirstOrDefault()?.device ?? CPU;
 
     /// <summary>The advice when the device runs out of memory. The command replaces it by one that names its options.</summary>
-    public string MemoryRemedy { get; set; } =
+    public Func<long?, string> MemoryRemedy { get; set; } = static _ =>
         "lower BatchSize, raise GradientAccumulation, or use MixedPrecision, ActivationCheckpointing or ShardedDataParallel";
 
     /// <inheritdoc cref="StepBatch.LossRead"/>

@@ -12,16 +12,16 @@ namespace Skein.Training;
 public delegate Tensor WeightReader(long start, long count);
 
 /// <summary>
-/// Leaves parameters in their files until a strategy is attached, like PyTorch's meta device. ZeRO stage 3 then reads only each rank's
-/// shard, and a pipeline only each stage's layers; every other strategy loads them whole. Until then they take no memory and read as NaN,
-/// and the model must not be moved to another device, or cast other than by <see cref="Cast"/>.
+/// Leaves parameters in their files, in host memory or uninitialized until a strategy is attached, like PyTorch's meta device. Under ZeRO
+/// stage 3, pipeline and tensor parallelism, each rank then reads only its own part; every other strategy loads them whole. Until then they
+/// read as NaN, and the model must be moved only by <see cref="Move"/>, and cast only by <see cref="Cast"/>.
 /// </summary>
 public static class DeferredWeights
 {
     // Bounds the memory that reading takes beside the parameters.
     private const long PieceElements = 4 << 20;
 
-    private static readonly ConditionalWeakTable<Tensor, WeightReader> Readers = [];
+    private static readonly ConditionalWeakTable<Tensor, WeightSource> Sources = [];
 
     /// <summary>Frees a CPU parameter's memory, and records where its values are. All ranks must defer the same values.</summary>
     /// <param name="parameter">As <c>named_parameters</c> returns it.</param>
@@ -30,16 +30,57 @@ public static class DeferredWeights
     {
         ArgumentNullException.ThrowIfNull(parameter);
         ArgumentNullException.ThrowIfNull(read);
-        using Tensor withheld = ParameterData.Withheld(parameter);
-        using (no_grad()) parameter.set_(withheld);
-        Readers.AddOrUpdate(parameter, read);
+        Defer(parameter, new WeightSource(read));
+    }
+
+    /// <summary>
+    /// Builds a layer on the CPU and frees its parameters at once, so that a model of many such layers is never whole. A rank that needs
+    /// them builds the layer again. The values are those that <paramref name="create"/> alone gives on rank 0.
+    /// </summary>
+    /// <param name="create">
+    /// Builds and initializes the layer. It must draw only from LibTorch's default generator, and reuse no parameter of another layer.
+    /// </param>
+    public static T Create<T>(Func<T> create)
+        where T : nn.Module
+    {
+        ArgumentNullException.ThrowIfNull(create);
+        using Lock.Scope drawing = Core.HostProcess.GeneratorLock.EnterScope();
+        var initialization = new RepeatedInitialization(create, random.get_rng_state().DetachFromDisposeScope());
+        T layer = create();
+        foreach ((string name, Parameter parameter) in layer.named_parameters().Where(static entry => CanDefer(entry.parameter)))
+        {
+            Defer(parameter, initialization.CreateSource(name));
+        }
+
+        return layer;
+    }
+
+    /// <summary>
+    /// Moves a model like <c>model.to(device)</c>, but defers its parameters: they stay where they are until a strategy is attached, so the
+    /// device gets only this rank's part. Call it before <c>Lora.Apply</c>. It does nothing if the device is the CPU.
+    /// </summary>
+    public static void Move(nn.Module model, Device device)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        ArgumentNullException.ThrowIfNull(device);
+        if (device.type == DeviceType.CPU) return;
+        foreach (IGrouping<Tensor, Parameter> tied in model.parameters().ToLookup(static Tensor (one) => one, ModelParameters.Identity))
+        {
+            Tensor parameter = tied.FirstOrDefault(IsDeferred) ?? tied.Key;
+            // A source belongs to one object, so a parameter that the model holds through several is moved whole.
+            if (tied.Any(other => !ReferenceEquals(other, parameter))) Materialize(tied, read: true);
+            else if (CanDefer(parameter)) Sources.Add(parameter, WeightSource.KeepOnHost(parameter));
+            if (IsDeferred(parameter)) Withhold(parameter, parameter.shape, parameter.dtype, device);
+        }
+
+        model.to(device);
     }
 
     /// <summary>Reads all deferred parameters of a model. It does nothing if there are none.</summary>
     public static void Load(nn.Module model)
     {
         ArgumentNullException.ThrowIfNull(model);
-        Materialize(model, read: true);
+        Materialize(model.parameters(), read: true);
     }
 
     /// <summary>Casts a model like <c>model.to(dtype)</c>, but keeps its deferred parameters deferred.</summary>
@@ -55,23 +96,40 @@ public static class DeferredWeights
     {
         if (parameter.dtype == dtype) return;
         using DisposeScope scope = NewDisposeScope();
-        Tensor cast = IsDeferred(parameter) ? full([], float.NaN, dtype).expand(parameter.shape) : parameter.detach().to(dtype);
-        ParameterData.Exchange([parameter], [cast]);
+        if (IsDeferred(parameter)) Withhold(parameter, parameter.shape, dtype, parameter.device);
+        else ParameterData.Exchange([parameter], [parameter.detach().to(dtype)]);
     }
 
     /// <summary>Gives the deferred parameters uninitialized memory instead of reading them, for a caller that overwrites all.</summary>
-    internal static void Allocate(nn.Module model) => Materialize(model, read: false);
+    internal static void Allocate(nn.Module model) => Materialize(model.parameters(), read: false);
 
-    internal static bool IsDeferred(Tensor parameter) => Readers.TryGetValue(parameter, out _);
+    internal static bool IsDeferred(Tensor parameter) => Sources.TryGetValue(parameter, out _);
 
-    internal static void Forget(Tensor parameter) => Readers.Remove(parameter);
+    /// <summary>Returns the tensor that ranks make equal to get an equal parameter; null if that is read from a file.</summary>
+    internal static Tensor? OriginOf(Tensor parameter) =>
+        Sources.TryGetValue(parameter, out WeightSource? source) ? source.Origin : parameter;
+
+    internal static void Forget(Tensor parameter)
+    {
+        if (Sources.Remove(parameter, out WeightSource? source)) source.Release?.Invoke();
+    }
+
+    /// <summary>Reduces a parameter to a range along one dimension without reading it; returns false if it is not deferred.</summary>
+    internal static bool TryNarrow(Tensor parameter, int dimension, long first, long length)
+    {
+        if (!Sources.TryGetValue(parameter, out WeightSource? whole)) return false;
+        long[] shape = parameter.shape;
+        Sources.AddOrUpdate(parameter, whole.Narrow(shape, dimension, first, length));
+        Withhold(parameter, [.. shape[..dimension], length, .. shape[(dimension + 1)..]], parameter.dtype, parameter.device);
+        return true;
+    }
 
     /// <summary>Fills a contiguous tensor with the elements of a parameter, deferred or not, from <paramref name="start"/> on.</summary>
     internal static void Copy(Tensor parameter, long start, Tensor target)
     {
         using DisposeScope scope = NewDisposeScope();
         Tensor flat = target.view(-1);
-        if (!Readers.TryGetValue(parameter, out WeightReader? read))
+        if (!Sources.TryGetValue(parameter, out WeightSource? source))
         {
             flat.copy_(parameter.reshape(-1).narrow(0, start, flat.numel()));
             return;
@@ -80,15 +138,32 @@ public static class DeferredWeights
         for (long done = 0; done < flat.numel(); done += PieceElements)
         {
             long count = Math.Min(PieceElements, flat.numel() - done);
-            using Tensor piece = read(start + done, count);
+            using Tensor piece = source.Read(start + done, count);
             flat.narrow(0, done, count).copy_(piece);
         }
     }
 
-    private static void Materialize(nn.Module model, bool read)
+    private static bool CanDefer(Tensor parameter) =>
+        parameter.device_type == DeviceType.CPU && parameter.is_floating_point() && parameter.numel() > 0 && !IsDeferred(parameter);
+
+    private static void Defer(Tensor parameter, WeightSource source)
+    {
+        Forget(parameter);
+        using Tensor withheld = ParameterData.Withheld(parameter);
+        using (no_grad()) parameter.set_(withheld);
+        Sources.Add(parameter, source);
+    }
+
+    private static void Withhold(Tensor parameter, long[] shape, ScalarType dtype, Device device)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        ParameterData.Exchange([parameter], [full([], float.NaN, dtype, device).expand(shape)]);
+    }
+
+    private static void Materialize(IEnumerable<Parameter> parameters, bool read)
     {
         using var noGradient = no_grad();
-        foreach (Parameter parameter in model.parameters().Where(IsDeferred))
+        foreach (Parameter parameter in parameters.Where(IsDeferred))
         {
             using Tensor values = empty(parameter.shape, parameter.dtype, parameter.device);
             if (read) Copy(parameter, 0, values);

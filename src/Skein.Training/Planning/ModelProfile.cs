@@ -136,6 +136,16 @@ public sealed record ModelProfile
     [JsonIgnore]
     public long ParameterCount => Elements(Layers);
 
+    /// <summary>Returns the times and parameters of a transformer that has so many more copies of this one's first block.</summary>
+    internal ModelProfile AddBlocks(int count)
+    {
+        if (count == 0) return this;
+        int ids = Layers.Sum(static layer => layer.Parameters.Count);
+        IEnumerable<LayerProfile> copies = Enumerable.Range(1, count).Select(copy =>
+            Layers[1] with { Parameters = [.. Layers[1].Parameters.Select(one => one with { Id = one.Id + (copy * ids) })] });
+        return this with { Layers = [Layers[0], .. copies, .. Layers.Skip(1)] };
+    }
+
     internal static long Elements(IEnumerable<LayerProfile> layers, int tensor = 1) =>
         layers.SelectMany(static layer => layer.Parameters).DistinctBy(static parameter => parameter.Id)
             .Sum(parameter => Part(parameter, tensor));

@@ -17,12 +17,16 @@ public static class Planner
         ModelProfile profile, CollectiveCosts collectives, IEnumerable<ParallelPlan> plans, int batchSize, double memoryBytes)
     {
         ArgumentNullException.ThrowIfNull(plans);
-        return [.. plans.Select(plan => Predict(profile, collectives, plan, batchSize))
-            .OrderBy(prediction => prediction.MemoryBytes <= memoryBytes ? 0 : 1)
+        return Order(plans.Select(plan => Predict(profile, collectives, plan, batchSize)), memoryBytes);
+    }
+
+    internal static IReadOnlyList<PlanPrediction> Order(IEnumerable<PlanPrediction> predictions, double memoryBytes) =>
+    [
+        .. predictions.OrderBy(prediction => prediction.MemoryBytes <= memoryBytes ? 0 : 1)
             .ThenBy(prediction => prediction.MemoryBytes <= memoryBytes ? prediction.StepSeconds : prediction.MemoryBytes)
             // Of equally fast ones the smaller.
-            .ThenBy(static prediction => prediction.MemoryBytes)];
-    }
+            .ThenBy(static prediction => prediction.MemoryBytes),
+    ];
 
     /// <summary>Predicts the memory use, traffic and speed of one parallelization plan.</summary>
     /// <exception cref="ArgumentException">The model cannot be cut into as many chunks as the plan has.</exception>

@@ -24,7 +24,7 @@ internal static class Replicas
         ParameterData.CheckPresent(model);
         Check(group, model);
         if (Lora.IsApplied(model)) CheckBase(group, model);
-        Unify(group, [.. Sent(model).Where(static parameter => !DeferredWeights.IsDeferred(parameter)), .. model.buffers()]);
+        Unify(group, [.. Sent(model).Select(DeferredWeights.OriginOf).OfType<Tensor>(), .. model.buffers()]);
     }
 
     /// <summary>Returns the parameters that ranks send to each other: all but the frozen base of a model with LoRA adapters.</summary>

@@ -13,17 +13,11 @@ internal abstract class FineTuningTask : LearningTask
 {
     public override string? BaseOf(ModelDescription description) => FineTunedModel.BaseOf(description);
 
-    public override nn.Module<Tensor, Tensor>? Load(string folder, ModelDescription description)
-    {
-        if (FineTunedModel.BaseOf(description) is null) return null;
-        var model = PretrainedModel.Open(folder);
-        if (description.Task == ModelTasks.LanguageModel) return model.CreateLanguageModel();
-        int outputs = Math.Max(1, description.Labels.Count);
-        return model.NewModules(outputs).Count == 0
-            ? model.CreateClassifier(outputs)
-            : throw new InvalidDataException(
-                $"{folder} is damaged: its weights have no head for the {Plural.Count(outputs, "output")} in model.json");
-    }
+    public override nn.Module<Tensor, Tensor>? Load(string folder, ModelDescription description) =>
+        Load(folder, description, deferWeights: false);
+
+    public override nn.Module<Tensor, Tensor>? LoadDeferred(InitialModel saved) =>
+        Load(saved.Folder, saved.Description, deferWeights: true);
 
     public override void Write(ModelToSave saved)
     {
@@ -98,6 +92,18 @@ internal abstract class FineTuningTask : LearningTask
             : options.Lora is null ? WeightDtype.Float32
             : WeightDtype.AsStored,
     };
+
+    private static nn.Module<Tensor, Tensor>? Load(string folder, ModelDescription description, bool deferWeights)
+    {
+        if (FineTunedModel.BaseOf(description) is null) return null;
+        var model = PretrainedModel.Open(folder);
+        if (description.Task == ModelTasks.LanguageModel) return model.CreateLanguageModel(deferWeights);
+        int outputs = Math.Max(1, description.Labels.Count);
+        return model.NewModules(outputs).Count == 0
+            ? model.CreateClassifier(outputs, deferWeights)
+            : throw new InvalidDataException(
+                $"{folder} is damaged: its weights have no head for the {Plural.Count(outputs, "output")} in model.json");
+    }
 
     // An adapter that an earlier run left there is kept.
     private static string FreePathBeside(string folder)

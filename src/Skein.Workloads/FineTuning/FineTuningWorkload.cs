@@ -58,6 +58,7 @@ public static class FineTuningWorkload
             Workload fitted = outline with
             {
                 EstimateMemory = new MemoryFootprint(model, packed ?? length ?? lengths.Max()).Estimate,
+                CreateExcerpt = () => model.CreateExcerpt(model.Config.Shape),
                 TokensPerSample = training.MeanLength,
                 DescribeModel = _ => ChatSettings.AddTo(FineTunedModel.Describe(model, context, prepared.Format), prepared),
                 ConfigureLora = lora => outline.ConfigureLora!(lora with { TrainableTokens = [.. lora.TrainableTokens.Union(untrained)] }),
@@ -107,6 +108,7 @@ public static class FineTuningWorkload
                 Models = [outline.Models[0] with { Create = _ => CreateClassifier(model, texts.Target, options) }],
                 CreateDeferredModel = () => model.CreateClassifier(texts.Target.Width, deferWeights: true),
                 EstimateMemory = new MemoryFootprint(model, length ?? lengths.Max()).Estimate,
+                CreateExcerpt = () => model.CreateExcerpt(model.ShapeFor(texts.Target.Width)),
                 Loss = TableModels.LossFor(texts.Target),
                 DescribeModel = _ => FineTunedModel.Describe(model, context, texts.Column, texts.Target, texts.Reading),
                 LoadDataAsync = _ => Task.FromResult(new WorkloadData(splits[0].InMemory(), splits[texts.Test is null ? 1 : 2].InMemory())),

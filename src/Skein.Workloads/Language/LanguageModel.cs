@@ -77,9 +77,13 @@ internal static class LanguageModel
         {
             LanguageOptions chosen = Fill(options);
             GptConfiguration shape = Shape(TextTokenizer.Create(chosen.Tokenizer!).Vocabulary, chosen.Context!.Value);
-            return new ModelChoice(
-                Name, _ => CausalAttention.HasLargeProducts(shape.Context) ? OneDnnMatmul.Prefer(new Gpt(shape)) : new Gpt(shape), Defaults,
-                shape.FlopsPerToken, _ => TensorParallelPlan.Transformer(shape.Heads));
+            return new ModelChoice(Name, _ => Build(shape), Defaults, shape.FlopsPerToken, _ => TensorParallelPlan.Transformer(shape.Heads))
+            {
+                CreateDeferred = () => Build(shape with { DefersWeights = true }),
+            };
         }
+
+        private static Gpt Build(GptConfiguration shape) =>
+            CausalAttention.HasLargeProducts(shape.Context) ? OneDnnMatmul.Prefer(new Gpt(shape)) : new Gpt(shape);
     }
 }

@@ -19,24 +19,41 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
 
     private readonly GptConfiguration shape = model.Config.Shape;
 
-    /// <summary>Returns the peak of one worker in bytes, the final save included.</summary>
+    /// <summary>Returns the largest worker's peak in bytes, the final save included.</summary>
     public double Estimate(MemoryUse use)
     {
-        MappedModule[] modules =
-            [.. model.Modules(shape).Where(module => module.Stored != MappedModule.LanguageHead || !shape.TiesEmbeddings)];
-        int copies = use.Mesh[MeshShape.Data], parts = use.Mesh[MeshShape.Pipeline] * use.Mesh[MeshShape.Tensor];
-        double whole = modules.Where(module => IsTrained(module, use.Lora)).Sum(static module => (double)module.Elements);
-        double adapters = modules.Where(module => IsAdapted(module, use.Lora)).Sum(module => (double)use.Lora!.Rank * module.Shape.Sum());
-        double weights = modules.Sum(module => (double)module.Elements * BytesOf(module, use)) + (sizeof(float) * adapters);
-        // Replicas and micro-batches each keep one more copy of the gradients; half-precision weights need float32 master weights.
-        double gradients = sizeof(float) * (whole + adapters) * (1 + (copies > 1 && use.Zero < 2 ? 1 : 0) + (use.MicroBatches > 1 ? 1 : 0));
-        double optimizer = sizeof(float) * ((use.OptimizerStates * (whole + adapters)) + (use.IsBFloat16 ? whole : 0));
-        double state = ((weights / Shards(3)) + (gradients / Shards(2)) + (optimizer / Shards(1))) / parts;
-        // Saving widens one tensor at a time, and ZeRO stage 3 gathers it.
-        double largest = sizeof(float) * (double)modules.Max(static module => module.Elements);
-        return Runtime + state + Math.Max(largest, Activations(use) + (use.Zero == 3 ? largest : 0));
+        MappedModule[][] layers =
+            [.. model.Modules(shape).GroupBy(static module => module.Own.Split('.')[1], static (_, modules) => modules.ToArray())];
+        LayerWeights[] weights = Array.ConvertAll(layers, modules => Weigh(modules, use));
+        int[] stages = CutIntoStages(weights, use);
+        // A tied head is a copy only on a stage of its own.
+        if (shape.TiesEmbeddings && stages.Length == 1)
+        {
+            weights[^1] = Weigh(Array.FindAll(layers[^1], static module => module.Stored != MappedModule.LanguageHead), use);
+        }
 
-        int Shards(int stage) => use.Zero >= stage ? copies : 1;
+        // Saving widens one tensor at a time on the host.
+        double saving = use.IsOnGpu ? 0 : sizeof(float) * (double)layers.Max(static modules => modules.Max(static one => one.Elements));
+        double peak = 0;
+        for (int stage = 0, first = 0; stage < stages.Length; first += stages[stage++])
+        {
+            bool isLast = stage == stages.Length - 1;
+            int blocks = stages[stage] - (stage == 0 ? 1 : 0) - (isLast ? 1 : 0);
+            int inFlight = Math.Min(stages.Length - stage, use.MicroBatches);
+            var state = new WeightMemory(weights[first..(first + stages[stage])], use);
+            peak = Math.Max(peak, state.EstimatePeak(Math.Max(saving, EstimateActivations(use, blocks * inFlight, isLast))));
+        }
+
+        return peak + (use.IsOnGpu ? 0 : Runtime);
+    }
+
+    // As a pipeline does by default: by the multiplications, of which the embeddings have none.
+    private static int[] CutIntoStages(LayerWeights[] layers, MemoryUse use)
+    {
+        int stages = Math.Min(use.Mesh[MeshShape.Pipeline], layers.Length);
+        double[] costs = [1, .. layers.Skip(1).Select(static layer => layer.Elements)];
+        bool[] trained = Array.ConvertAll(layers, static layer => layer.Trained + layer.Adapters > 0);
+        return LayerPartition.Balance(costs, stages, new long[layers.Length], isTrained: trained.Count(true) >= stages ? trained : null);
     }
 
     private static bool Matches(MappedModule module, string pattern) => FileSystemName.MatchesSimpleExpression($"*{pattern}", module.Own);
@@ -47,25 +64,34 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
     private static bool IsAdapted(MappedModule module, LoraOptions? lora) => lora is not null && module.Shape.Length == 2
         && (lora.Targets.Count == 0 || lora.Targets.Any(pattern => Matches(module, pattern)));
 
-    private int BytesOf(MappedModule module, MemoryUse use) =>
-        use.IsBFloat16 || (shape.Encoder is null && !IsTrained(module, use.Lora) && model.Weights.DtypeOf(module) != ScalarType.Float32)
-            ? sizeof(ushort)
-            : sizeof(float);
-
-    // Bfloat16 saves little here, since norms, adapters and attention keep float32 copies.
-    private double Activations(MemoryUse use)
+    private LayerWeights Weigh(MappedModule[] modules, MemoryUse use)
     {
-        int stages = use.Mesh[MeshShape.Pipeline], ranks = use.Mesh[MeshShape.Tensor];
+        double ranks = use.Mesh[MeshShape.Tensor];
+        MappedModule[] frozen = Array.FindAll(modules, module => !IsTrained(module, use.Lora));
+        return new(
+            Elements: modules.Sum(module => module.Elements / ranks),
+            FrozenBytes: frozen.Sum(module => (double)module.Elements * BytesOfFrozen(module, use)),
+            Trained: modules.Except(frozen).Sum(module => module.Elements / ranks),
+            Adapters: modules.Where(module => IsAdapted(module, use.Lora)).Sum(module => (double)use.Lora!.Rank * module.Shape.Sum()));
+    }
+
+    private int BytesOfFrozen(MappedModule module, MemoryUse use) =>
+        use.IsBFloat16 || (shape.Encoder is null && model.Weights.DtypeOf(module) != ScalarType.Float32) ? sizeof(ushort) : sizeof(float);
+
+    private double EstimateActivations(MemoryUse use, int keptBlocks, bool hasHead)
+    {
+        int ranks = use.Mesh[MeshShape.Tensor];
         double positions = Math.Ceiling((double)use.Samples / use.MicroBatches) * tokens;
         double scores = (shape.AttentionDropout > 0 ? 3.0 : CausalAttention.IsShort(tokens) ? 1 : 0) * shape.Heads * tokens;
         double divided = (5.0 * shape.Heads * shape.HeadWidth) + ((shape.IsGated ? 4.0 : 2.0) * shape.InnerWidth) + scores;
-        double layer = (4.0 * shape.Width) + (divided / ranks);
-        // A stage has as many micro-batches in flight as there are stages.
-        double kept = (double)shape.Layers * Math.Min(stages, use.MicroBatches) / stages;
-        double narrowing = use.IsBFloat16 ? 0.5 : 1, bytes = sizeof(float) * positions;
-        double stored = bytes * kept * (use.RecomputesActivations ? narrowing * shape.Width : layer);
-        double working = bytes * layer * ((use.RecomputesActivations ? 1 : 0) + (narrowing * Temporaries));
-        double logits = shape.Encoder is null ? 3 * bytes * shape.Vocabulary / ranks : 0;
+        double block = (4.0 * shape.Width) + (divided / ranks);
+        // On a CPU, bfloat16 saves little here, since norms, adapters and attention keep float32 copies.
+        if (use.IsOnGpu && (use.IsBFloat16 || use.IsMixed)) block = (block / 2) + (2 * shape.Width);
+        double narrowing = use.IsBFloat16 ? 0.5 : 1;
+        double bytes = sizeof(float) * positions;
+        double stored = bytes * keptBlocks * (use.RecomputesActivations ? narrowing * shape.Width : block);
+        double working = bytes * block * ((use.RecomputesActivations ? 1 : 0) + (narrowing * Temporaries));
+        double logits = shape.Encoder is null && hasHead ? 3 * bytes * shape.Vocabulary / ranks : 0;
         return stored + Math.Max(working, ranks > 1 ? logits : Math.Min(logits, LossChunk));
     }
 }

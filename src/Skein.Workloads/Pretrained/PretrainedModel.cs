@@ -200,6 +200,19 @@ public sealed class PretrainedModel
             : throw new InvalidDataException($"{Folder} holds a {ModelType} language model, but text classification needs a BERT model");
     }
 
+    /// <summary>Creates the model with its first two blocks only, and returns the number of the others.</summary>
+    internal (nn.Module<Tensor, Tensor> Model, int OmittedBlocks) CreateExcerpt(GptConfiguration shape)
+    {
+        int blocks = Math.Min(2, shape.Layers);
+        GptConfiguration shortened = shape with
+        {
+            Layers = blocks,
+            Windows = [.. shape.Windows.Take(blocks)],
+            BlockRotaries = [.. shape.BlockRotaries.Take(blocks)],
+        };
+        return (Create(shortened, deferWeights: false), shape.Layers - blocks);
+    }
+
     internal Gpt Create(GptConfiguration shape, bool deferWeights, WeightDtype dtype = WeightDtype.Float32)
     {
         var model = new Gpt(shape with { WidensWeights = dtype == WeightDtype.AsStored });

@@ -44,7 +44,7 @@ internal sealed class BatchScorer(nn.Module<Tensor, Tensor> model, ReadingGroup 
             using var noGradient = no_grad();
             using var scope = NewDisposeScope();
             (Tensor features, Tensor labels) = rows.Gather(samples, CPU);
-            Tensor outputs = model.call(features.to(ModelScoring.DeviceOf(model)));
+            Tensor outputs = ModelScoring.Run(model, features);
             (double[] truth, double[]? weights) = RowLabels.Read(labels, target);
             double weight = weights?.Sum() ?? samples.Length;
             if (loss is not null) losses.Add(((double)loss(outputs.cpu(), labels).item<float>() * samples.Length, weight));

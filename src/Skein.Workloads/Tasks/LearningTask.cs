@@ -84,6 +84,9 @@ internal abstract class LearningTask
     /// <summary>Loads a model that has a format of its own; null if its weights are to be loaded into <see cref="CreateModel"/>.</summary>
     public virtual nn.Module<Tensor, Tensor>? Load(string folder, ModelDescription description) => null;
 
+    /// <summary>Loads one of its models with <see cref="DeferredWeights"/>; null if it has no such loader.</summary>
+    public virtual nn.Module<Tensor, Tensor>? LoadDeferred(InitialModel saved) => null;
+
     /// <summary>Writes a model folder.</summary>
     public virtual void Write(ModelToSave saved)
     {

@@ -12,6 +12,17 @@ internal sealed record MemoryUse(int Samples, int MicroBatches, int OptimizerSta
 
     public bool IsBFloat16 { get; init; }
 
+    /// <summary>Whether the forward pass runs under autocast.</summary>
+    public bool IsMixed { get; init; }
+
+    /// <summary>Whether the estimate is of a GPU's tensors, rather than of a whole process.</summary>
+    public bool IsOnGpu { get; init; }
+
+    public bool OffloadsOptimizer { get; init; }
+
+    /// <summary>Whether the worker keeps a copy of its state in host memory, from which checkpoints are written.</summary>
+    public bool SavesCheckpoints { get; init; }
+
     public bool RecomputesActivations { get; init; }
 
     public MeshShape Mesh { get; init; } = new();

@@ -14,6 +14,7 @@ internal static class ModelPlacement
     public static T MoveTo<T>(this T model, Device device)
         where T : nn.Module
     {
+        DeferredWeights.Load(model);
         if (device.type == DeviceType.CPU) return model.to(device);
         try
         {
@@ -25,6 +26,20 @@ internal static class ModelPlacement
         catch (Exception error) when (DeviceOutOfMemoryException.From(error, $"{device}", Remedy) is { } full)
         {
             throw full;
+        }
+    }
+
+    /// <summary>Moves a model that is to be scored, unless the trained one leaves too little room for it.</summary>
+    public static void MoveToIfItFits(this nn.Module model, Device device)
+    {
+        try
+        {
+            if (device.type != DeviceType.CPU) model.MoveTo(device);
+        }
+        catch (DeviceOutOfMemoryException)
+        {
+            model.to(CPU);
+            NoticeLog.Raise(NoticeCode.LowMemory, $"{device} has no room for a second copy of the model, so that is scored on the CPU");
         }
     }
 }

@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
@@ -38,6 +39,21 @@ public static class ModelScoring
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
         return Decode(model.call(features.to(DeviceOf(model))), target);
+    }
+
+    /// <summary>Runs a network on its device, in smaller batches if that runs out of memory.</summary>
+    internal static Tensor Run(nn.Module<Tensor, Tensor> model, Tensor features)
+    {
+        try
+        {
+            using var scope = NewDisposeScope();
+            return model.call(features.to(DeviceOf(model))).alias().MoveToOuterDisposeScope();
+        }
+        catch (ExternalException error) when (
+            DeviceOutOfMemoryException.IsCauseOf(error) && features.shape[0] > 1 && DeviceOf(model).type != TorchSharp.DeviceType.CPU)
+        {
+            return cat(Array.ConvertAll(features.chunk(2), half => Run(model, half)));
+        }
     }
 
     /// <summary>Returns the device of a network's parameters; the CPU if it has none.</summary>

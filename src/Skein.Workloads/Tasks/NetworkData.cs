@@ -42,7 +42,9 @@ internal sealed class NetworkData : SampleData
     }
 
     public override nn.Module<Tensor, Tensor> CreateModel(string model, Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? embedding = null) =>
-        workload.CreateModel(model, Options.Seed, embedding);
+        Options.DefersWeights && workload.Choice(model).CreateDeferred is { } create
+            ? Workload.Seeded(Options.Seed, create)
+            : workload.CreateModel(model, Options.Seed, embedding);
 
     private void Refine(Workload? fitted) =>
         workload = workload.Settings.Count > fitted?.Settings.Count ? fitted with { Settings = workload.Settings } : fitted ?? workload;

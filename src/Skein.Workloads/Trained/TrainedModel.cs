@@ -2,6 +2,7 @@ using System.Text.Json;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Texts;
+using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
@@ -68,6 +69,7 @@ public sealed class TrainedModel : IDisposable
 
         try
         {
+            DeferredWeights.Allocate(module);
             if (loaded is null) SafeTensors.Load(weights, module);
             Verify(weights, description, module);
             module.eval();

@@ -94,6 +94,7 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
 
     internal static Embedding Embedding(GptConfiguration shape, int rows)
     {
+        if (shape.DefersWeights) return DeferredWeights.Create(() => Embedding(shape with { DefersWeights = false }, rows));
         Embedding table = nn.Embedding(shape.IsPretrained ? 0 : rows, shape.Width);
         if (shape.IsPretrained)
         {
@@ -103,7 +104,7 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         }
         else
         {
-            nn.init.normal_(table.weight!, 0, InitialDeviation);
+            nn.init.normal_(table.parameters().Single(), 0, InitialDeviation);
         }
 
         return table;
@@ -130,6 +131,11 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         if (shape.IsPretrained)
         {
             return nn.Linear(nn.Parameter(Placeholder(outputs, inputs)), hasBias ? nn.Parameter(Placeholder(outputs)) : null);
+        }
+
+        if (shape.DefersWeights)
+        {
+            return DeferredWeights.Create(() => Linear(shape with { DefersWeights = false }, inputs, outputs, hasBias, deviation));
         }
 
         Linear linear = nn.Linear(inputs, outputs, hasBias);

@@ -139,6 +139,9 @@ internal sealed record GptConfiguration
     /// <summary>True when weights will be loaded, so that the matrices are created as placeholders without memory.</summary>
     public bool IsPretrained { get; init; }
 
+    /// <summary>Whether new matrices are <c>DeferredWeights</c>, which each rank initializes only as far as it needs them.</summary>
+    public bool DefersWeights { get; init; }
+
     /// <summary>
     /// The floating-point operations that training takes for one token, forward and backward: 6·N + 12·L·w·t (Chowdhery et al. 2022,
     /// "PaLM", appendix B), N counting the weights of matrix products only: what is looked up in a table multiplies nothing.

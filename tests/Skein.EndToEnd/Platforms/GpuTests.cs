@@ -81,6 +81,32 @@ public sealed class GpuTests : IDisposable
             metric.Value.GetDouble(), onGpu.GetProperty(metric.Name).GetDouble(), Tolerance * (1 + Math.Abs(metric.Value.GetDouble()))));
     }
 
+    [Theory]
+    [InlineData("{topics} --target topic", "{bert}", "sharded")]
+    [InlineData("{topics} --target topic", "{bert}", "pipeline")]
+    [InlineData("{topics} --target topic", "{bert}", "tensor")]
+    [InlineData("{texts}", "{llama3} --lora 2", "pipeline")]
+    public async Task Divided_models_get_the_scores_of_their_saved_folders(string data, string model, string strategy)
+    {
+        string file = data.Split()[0];
+        string[] lines = File.ReadAllLines(Expand(file)[0]);
+        string other = $"{{other{Path.GetExtension(Expand(file)[0])}}}";
+        File.WriteAllLines(Expand(other)[0], lines.Take(24).Select(static line => line.Replace(" ", " dog ")));
+        await JsonAsync($"train {data} --model {model} --max-steps 2 --run-dir {{first}}");
+
+        JsonElement summary = await JsonAsync(
+            $"train {file} --init-from {{first}} --test-data {other} --max-steps 2 --batch-size 4 --workers 2 --strategy {strategy} "
+            + "--device cuda --run-dir {second}");
+
+        string metric = model == "{bert}" ? "auc" : "loss";
+        double trained = metric == "loss" ? LossOf(summary) : summary.GetProperty("test_metrics").GetProperty(metric).GetDouble();
+        Assert.Equal(await EvaluateAsync("{second}"), trained, Tolerance);
+        Assert.Equal(await EvaluateAsync("{first}"), summary.GetProperty("initial_metrics").GetProperty(metric).GetDouble(), Tolerance);
+
+        async Task<double> EvaluateAsync(string run) =>
+            (await JsonAsync($"evaluate {run} {other}")).GetProperty("metrics").GetProperty(metric).GetDouble();
+    }
+
     [Fact]
     public async Task Predictions_are_those_of_the_cpu()
     {

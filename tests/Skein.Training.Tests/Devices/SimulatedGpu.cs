@@ -19,12 +19,21 @@ internal sealed class SimulatedGpu(int index)
 
     public long PinnedUploads => Count(index, 4);
 
+    public long PeakBytes => Count(index, 5);
+
     public static void SkipUnlessLoaded() =>
         Assert.SkipWhen(NativeLibTorch.FindExport(new("simulatedCount")) == 0, "./test gpu runs this class on simulated GPUs");
 
     /// <summary>Makes the device run out of memory after that many more allocations; -1 lifts the limit.</summary>
     public unsafe void FillAfter(long allocations) =>
         ((delegate* unmanaged<int, long, void>)NativeLibTorch.FindExport(new("simulatedFillAfter")))(index, allocations);
+
+    /// <summary>Measures the peak from now on, and returns the bytes in use.</summary>
+    public unsafe long ResetPeak()
+    {
+        ((delegate* unmanaged<int, void>)NativeLibTorch.FindExport(new("simulatedResetPeak")))(index);
+        return PeakBytes;
+    }
 
     private static unsafe long Count(int device, int counter) =>
         ((delegate* unmanaged<int, int, long>)NativeLibTorch.FindExport(new("simulatedCount")))(device, counter);

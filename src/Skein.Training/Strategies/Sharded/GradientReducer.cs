@@ -14,6 +14,9 @@ internal sealed class GradientReducer : IDisposable
     // On the CPU a piece fits the caches. On an accelerator, each call costs more than its size.
     private const int PieceElements = 1 << 20, DevicePieceElements = 16 << 20;
 
+    // The trained units size the pieces, but a larger one may be unfrozen later.
+    private const int FrozenPieceElements = 1 << 12;
+
     private readonly TensorBackend backend;
     private readonly Action<TimeSpan> waited;
     private readonly Slot[] slots;
@@ -29,8 +32,8 @@ internal sealed class GradientReducer : IDisposable
         this.backend = backend;
         this.waited = waited;
         (int ranks, Device device) = (backend.Group.WorldSize, units[0].Parameters[0].Parameter.device);
-        piece = Math.Min(
-            units.Max(static unit => unit.ShardLength), (HostStaging.IsAddressable(device) ? PieceElements : DevicePieceElements) / ranks);
+        long longest = units.Max(static unit => unit.IsTrained ? unit.ShardLength : Math.Min(unit.ShardLength, FrozenPieceElements));
+        piece = Math.Min(longest, (HostStaging.IsAddressable(device) ? PieceElements : DevicePieceElements) / ranks);
         // Host staging need not return the gradient of an offloaded shard to the device.
         Device target = backend is HostBackend ? units[0].Shard.Whole.device : device;
         slots =
@@ -39,6 +42,10 @@ internal sealed class GradientReducer : IDisposable
                 .Select(_ => new Slot(new(piece * ranks, ScalarType.Float32, device), new(piece, ScalarType.Float32, target))),
         ];
     }
+
+    /// <summary>Returns the most memory of the pieces, given the number of elements in the largest trained unit.</summary>
+    public static double CountBufferBytes(double unit, int ranks, bool isOnDevice) =>
+        2 * sizeof(float) * Math.Min(unit, isOnDevice ? DevicePieceElements : PieceElements) * (1 + (1.0 / ranks));
 
     /// <summary>
     /// Begins to average a unit's gradients; <see cref="Finish()"/> ends it. All ranks reduce the same units in the same order.

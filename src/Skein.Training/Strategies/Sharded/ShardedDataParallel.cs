@@ -15,7 +15,7 @@ namespace Skein.Training;
 /// single-process training, as with <see cref="DataParallel"/>.
 /// </summary>
 /// <remarks>
-/// The optimizer updates this rank's shards, one per sharding unit. Shards are FP32 whatever the model's precision. A parameter that no
+/// The optimizer updates this rank's shards, one per sharding unit. Trained shards are FP32 in any model. A parameter that no
 /// rank used in a step is unchanged, but the optimizer's step count still advances for it. All ranks must call modules in the same order.
 /// With stage 3, parameters hold values only while their unit runs and read as NaN otherwise; using them in a loss or writing to them then
 /// raises an error that names them, immediately or at the unit's next gather. To access them, use <see cref="Strategy.FullParameters"/> or

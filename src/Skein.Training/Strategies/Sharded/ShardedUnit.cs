@@ -24,8 +24,8 @@ internal sealed class ShardedUnit : IDisposable
     private readonly bool[] isUsed;
 
     // Views of the memory: this rank's shard, and each parameter's values.
-    private Tensor ownPart;
-    private Tensor[] values;
+    private readonly Tensor ownPart;
+    private readonly Tensor[] values;
     private ITransfer? gathering;
     private long checkedVersion;
     private bool isProbed;
@@ -68,7 +68,7 @@ internal sealed class ShardedUnit : IDisposable
         shardIsOwnPart = !FreesParameters && first.dtype == ScalarType.Float32 && !(options.OffloadOptimizer && memory.IsOnDevice);
         Shard = new UnitShard(layout, Parameters, shardIsOwnPart
             ? ownPart.alias()
-            : ownPart.to(ScalarType.Float32, options.OffloadOptimizer ? CPU : first.device, copy: true));
+            : ownPart.to(first.dtype, options.OffloadOptimizer ? CPU : first.device, copy: true));
         LookAtTrained();
         Release();
         if (FreesParameters && memory.IsOnDevice) checkedVersion = ParameterData.CountWrites(parameters);
@@ -111,7 +111,6 @@ internal sealed class ShardedUnit : IDisposable
     {
         if (IsGathered || gathering is not null) return;
         memory.Populate();
-        if (memory.IsOnDevice) (ownPart, values) = MakeViews();
         FillOwnPart();
         if (inBackground) gathering = backend.Start(TensorCall.AllGather(ownPart, memory.Flat));
         else Exchange();
@@ -128,6 +127,12 @@ internal sealed class ShardedUnit : IDisposable
         Publish();
     }
 
+    /// <summary>Returns a module's output, or a copy if it is a view of parameters whose memory will be freed.</summary>
+    public Tensor CopyIfView(Tensor output) =>
+        FreesParameters && !output.is_sparse && BorrowedTensor.StorageAddress(output) == BorrowedTensor.StorageAddress(memory.Flat)
+            ? output.clone()
+            : output;
+
     /// <summary>Frees the parameters' memory until the next <see cref="Gather"/>.</summary>
     public void Release()
     {
@@ -135,7 +140,6 @@ internal sealed class ShardedUnit : IDisposable
         if (gathering is not null) Gather();
         if (!FreesParameters || !IsGathered || IsHeld) return;
         ParameterData.Exchange(parameters, withheld);
-        if (memory.IsOnDevice) DisposeViews();
         memory.Release();
         IsGathered = false;
     }
@@ -168,6 +172,7 @@ internal sealed class ShardedUnit : IDisposable
         }
 
         Shard.IsTrained = trained.Length > 0;
+        if (IsTrained) Shard.Widen();
     }
 
     /// <summary>
@@ -270,8 +275,8 @@ internal sealed class ShardedUnit : IDisposable
         }
 
         Shard.Dispose();
-        DisposeViews();
-        foreach (Tensor tensor in withheld) tensor.Dispose();
+        ownPart.Dispose();
+        foreach (Tensor tensor in values.Concat(withheld)) tensor.Dispose();
         memory.Dispose();
     }
 
@@ -282,12 +287,6 @@ internal sealed class ShardedUnit : IDisposable
             memory.Flat.narrow(0, group.Rank * ShardLength, ShardLength).DetachFromDisposeScope(),
             [.. parameters.Select((parameter, index) =>
                 memory.Flat.narrow(0, layout.OffsetOf(index), parameter.numel()).view(parameter.shape).DetachFromDisposeScope())]);
-    }
-
-    private void DisposeViews()
-    {
-        ownPart.Dispose();
-        foreach (Tensor value in values) value.Dispose();
     }
 
     // The other ranks' pages of the unit's memory stay untouched, and so take no memory.

@@ -9,6 +9,7 @@ namespace Skein.Training;
 internal static class UnitHooks
 {
     /// <param name="module">One of which <see cref="ModuleCalls"/> are told.</param>
+    /// <param name="keep">Returns an output in a form that outlasts the end of the forward pass.</param>
     /// <param name="forwardBegins">May throw.</param>
     /// <param name="forwardEnds">
     /// May throw; told whether a backward pass can follow, and whether its beginning will be told of: not where the output is of a type
@@ -18,7 +19,8 @@ internal static class UnitHooks
     /// <param name="backwardEnds">Must not throw. Called for each of the inputs that need a gradient.</param>
     /// <returns>The action that removes the hooks.</returns>
     public static Action Register(
-        nn.Module module, Action forwardBegins, Action<bool, bool> forwardEnds, Action backwardBegins, Action backwardEnds) =>
+        nn.Module module, Func<Tensor, Tensor> keep, Action forwardBegins, Action<bool, bool> forwardEnds, Action backwardBegins,
+        Action backwardEnds) =>
         ModuleCalls.Hook(
             module,
             inputs =>
@@ -34,7 +36,8 @@ internal static class UnitHooks
             },
             output =>
             {
-                bool hasGraph = false, isTold = true;
+                bool hasGraph = false, isTold = true, isKnown = true;
+                output = ModuleCalls.Replace(output, keep, ref isKnown);
                 if (is_grad_enabled())
                 {
                     output = ModuleCalls.Replace(

@@ -115,6 +115,7 @@ internal sealed class UnitPasses : IDisposable
         bool isLast = Array.FindIndex(uses, use => use.Visit == visit) == index;
         return UnitHooks.Register(
             module,
+            visit.Unit.CopyIfView,
             () =>
             {
                 visit.Calls++;

@@ -5,8 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// This rank's shard of a unit, as the optimizer has it: in single precision, as one parameter or as a piece for each of the model's, and
-/// with the gradient that the ranks have reduced to it.
+/// This rank's shard of a unit, as the optimizer has it: one parameter or a piece for each of the model's, with the gradient that the ranks
+/// have reduced to it. It keeps the model's precision until it is trained.
 /// </summary>
 /// <param name="layout">Of the unit.</param>
 /// <param name="parameters">The unit's.</param>
@@ -29,6 +29,19 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
     public IReadOnlyList<ParameterHolder> Holders => pieces is null
         ? [new ParameterHolder(Whole, IsTrained, [.. layout.OwnParts.Select(part => PieceOf(part, part.Start))])]
         : [.. pieces.Select(piece => piece with { IsTrained = IsTrained })];
+
+    /// <summary>Converts the shard to single precision, in which small updates add up.</summary>
+    public void Widen()
+    {
+        if (Whole.dtype == float32) return;
+        using var scope = NewDisposeScope();
+        Tensor wide = Whole.detach().to(float32);
+        ParameterData.Exchange([Whole], [wide]);
+        foreach ((ParameterHolder piece, UnitPart part) in (pieces ?? []).Zip(layout.OwnParts))
+        {
+            ParameterData.Exchange([piece.Parameter], [wide.narrow(0, part.Start, part.Count)]);
+        }
+    }
 
     /// <summary>Lets the optimizer update a piece for each parameter, which are views of the shard, in the place of all of it.</summary>
     public void Split() => pieces ??=

@@ -18,8 +18,8 @@ internal sealed class DividedModel
     private readonly Dictionary<string, ParameterDivision> partitions = [];
     private readonly HashSet<Parameter> divided = new(ModelParameters.Identity);
     private readonly HashSet<Parameter> sliced = new(ModelParameters.Identity);
-    // Parts by the address of the whole: what tied parameters have in common.
-    private readonly Dictionary<nint, (ParameterDivision Partition, Tensor Part)> parts = [];
+    // Parts by the address of the whole, which tied parameters have in common. A deferred parameter has no part yet.
+    private readonly Dictionary<nint, (ParameterDivision Partition, Tensor? Part)> parts = [];
 
     /// <summary>Divides <paramref name="model"/>.</summary>
     /// <exception cref="ArgumentException">The plan does not fit the model; the same on every rank.</exception>
@@ -32,7 +32,6 @@ internal sealed class DividedModel
         (string Name, nn.Module Module, TensorParallelRule Rule)[] matches = Match();
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches) Check(name, module, rule);
         if (region.SequenceParallel) CheckCoverage(matches);
-        DeferredWeights.Load(model);
         // Before any of them changes: the address is gone afterwards.
         var wholes = new Dictionary<Parameter, nint>(ModelParameters.Identity);
         foreach ((_, nn.Module module, _) in matches)
@@ -47,7 +46,7 @@ internal sealed class DividedModel
             Apply(name, module, rule, wholes, entersRegion: !entered.Any(prefix => name.StartsWith(prefix, StringComparison.Ordinal)));
         }
 
-        foreach ((_, Tensor part) in parts.Values) part.Dispose();
+        foreach ((_, Tensor? part) in parts.Values) part?.Dispose();
     }
 
     /// <summary>
@@ -212,12 +211,10 @@ internal sealed class DividedModel
     private ParameterDivision Divide(string name, Parameter parameter, int dimension, Dictionary<Parameter, nint> wholes)
     {
         nint whole = wholes[parameter];
-        if (!parts.TryGetValue(whole, out (ParameterDivision Partition, Tensor Part) known))
+        if (!parts.TryGetValue(whole, out (ParameterDivision Partition, Tensor? Part) known))
         {
             known.Partition = new ParameterDivision(dimension, parameter.shape[dimension]);
-            using var noGradient = no_grad();
-            using Tensor slice = region.Collectives.Slice(parameter, dimension);
-            known.Part = slice.clone().DetachFromDisposeScope();
+            known.Part = CutPart(parameter, dimension);
             parts.Add(whole, known);
         }
 
@@ -230,11 +227,21 @@ internal sealed class DividedModel
         using (no_grad())
         {
             parameter.grad = null;
-            parameter.set_(known.Part);
+            if (known.Part is not null) parameter.set_(known.Part);
         }
 
         divided.Add(parameter);
         return partitions[name] = known.Partition;
+    }
+
+    private Tensor? CutPart(Parameter parameter, int dimension)
+    {
+        long first = EvenParts.Start(parameter.shape[dimension], ranks, region.Collectives.Rank);
+        long length = EvenParts.Length(parameter.shape[dimension], ranks, region.Collectives.Rank);
+        if (DeferredWeights.TryNarrow(parameter, dimension, first, length)) return null;
+        using var noGradient = no_grad();
+        using Tensor slice = parameter.narrow(dimension, first, length);
+        return slice.clone().DetachFromDisposeScope();
     }
 }
 

@@ -46,6 +46,9 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
         region = new ParallelRegion(collectives, failure, plan.SequenceParallel);
     }
 
+    /// <summary>True: only this rank's slices are read.</summary>
+    protected override bool ReadsDeferredWeights => true;
+
     bool IModelLayout.ForwardIsCollective => Inner.Layout.ForwardIsCollective;
 
     bool IModelLayout.OptimizesPieces => Inner.Layout.OptimizesPieces;

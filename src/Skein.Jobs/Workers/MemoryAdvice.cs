@@ -1,0 +1,109 @@
+using Skein.Core.Units;
+using Skein.Training;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>Finds the options with which a job fits into memory, from its workload's estimate.</summary>
+/// <param name="job">The job.</param>
+/// <param name="estimate">Returns the bytes that a variant of it needs of that memory.</param>
+internal sealed class MemoryAdvice(TrainOptions job, Func<MemoryUse, double> estimate)
+{
+    // An option is suggested only if it leaves less than this share of the estimate.
+    private const double WorthwhileShare = 0.97;
+
+    // Leaves room for the estimate's error, and for the CUDA context.
+    private const double UsableShare = 0.85;
+
+    private readonly MemoryUse asked = WorkerMemory.UseOf(job);
+
+    /// <summary>Returns the advice for a GPU that has run out of memory.</summary>
+    /// <param name="job">The job.</param>
+    /// <param name="capacity">The GPU's memory in bytes; null if it is unknown.</param>
+    public static string ForFullGpu(TrainOptions job, long? capacity)
+    {
+        if (job.Network?.EstimateMemory is not { } estimate)
+        {
+            string recomputing = job.Spec.ActivationCheckpointing ? "" : ", or use --activation-checkpointing";
+            return $"lower --batch-size, raise {AccumulationOption(job)}{recomputing}";
+        }
+
+        var advice = new MemoryAdvice(job, estimate);
+        double needed = estimate(advice.asked);
+        string need = $"the job needs about {Quantity.FormatBytes(needed)} on each GPU";
+        if (capacity is not { } bytes) return $"{need}; {advice.DescribeLeast()}";
+        string others = needed < UsableShare * bytes ? "stop other programs on it, or " : "";
+        return $"{need}, and this one has {Quantity.FormatBytes(bytes)}; {others}{advice.Advise(UsableShare * Math.Min(bytes, needed))}";
+    }
+
+    /// <summary>Names the options that bring the job within so many bytes, or says that there are none.</summary>
+    public string Advise(double memory)
+    {
+        List<Saving> chosen = Choose(memory);
+        double bytes = Estimate(chosen);
+        if (bytes <= memory) return $"pass {Join(chosen)}, which needs about {Quantity.FormatBytes(bytes)}";
+        return (chosen.Count == 0 ? "" : $"even with {Join(chosen)} it needs about {Quantity.FormatBytes(bytes)}, so ") + LastResort;
+    }
+
+    private string LastResort => "use a smaller model or --context, or "
+        + (asked.IsOnGpu ? "divide it among more GPUs (see skein plan)" : "--strategy sharded on several machines with one worker each");
+
+    private static string AccumulationOption(TrainOptions job) =>
+        job.Spec.MicroBatches is null ? "--gradient-accumulation" : "--micro-batches";
+
+    private static string Join(List<Saving> savings) => string.Join(' ', savings.Select(static one => one.Option));
+
+    private string DescribeLeast() => Choose(memory: 0) is [_, ..] all
+        ? $"the least is about {Quantity.FormatBytes(Estimate(all))}, with {Join(all)}"
+        : LastResort;
+
+    private List<Saving> Choose(double memory)
+    {
+        List<Saving> chosen = [];
+        foreach (Saving saving in ListSavings())
+        {
+            if (Estimate(chosen) > memory && Estimate([.. chosen, saving]) < WorthwhileShare * Estimate(chosen)) chosen.Add(saving);
+        }
+
+        // A later option may make an earlier one unnecessary.
+        foreach (Saving saving in chosen.ToArray())
+        {
+            if (Estimate(chosen.Except([saving])) <= Math.Max(memory, Estimate(chosen))) chosen.Remove(saving);
+        }
+
+        return chosen;
+    }
+
+    private double Estimate(IEnumerable<Saving> savings) => estimate(savings.Aggregate(asked, static (now, saving) => saving.Change(now)));
+
+    // Those that leave the losses unchanged come first.
+    private IEnumerable<Saving> ListSavings()
+    {
+        yield return new("--activation-checkpointing", static use => use with { RecomputesActivations = true });
+        bool mayShard = asked.Mesh[MeshShape.Data] > 1 && job.Compression is null;
+        if (mayShard && job.StrategyKind == DataParallelTraining.Kind) yield return new("--strategy sharded", Shard);
+        if (mayShard && job.Strategy is MeshTraining) yield return new("--zero 3", Shard);
+        foreach (Saving saving in ListAccumulations()) yield return saving;
+        if (asked.Lora is null && asked.Mesh[MeshShape.Tensor] == 1)
+        {
+            LoraOptions lora = job.Workload.ConfigureLora!(new() { Rank = 16 });
+            yield return new($"--lora {lora.Rank}", use => use with { Lora = lora });
+        }
+
+        yield return new("--precision bf16", static use => use with { IsBFloat16 = true, IsMixed = false });
+        foreach (Saving saving in ListAccumulations()) yield return saving;
+
+        static MemoryUse Shard(MemoryUse use) => use with { Zero = 3 };
+    }
+
+    private IEnumerable<Saving> ListAccumulations()
+    {
+        for (int count = 2 * asked.MicroBatches; count <= asked.Samples; count *= 2)
+        {
+            int parts = count;
+            yield return new($"{AccumulationOption(job)} {parts}", use => use with { MicroBatches = parts });
+        }
+    }
+
+    private sealed record Saving(string Option, Func<MemoryUse, MemoryUse> Change);
+}

@@ -1,0 +1,129 @@
+using Skein.Data;
+using Skein.Training;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Scores and saves a trained network, and measures the model of <c>--init-from</c> beside it. All workers make each call.</summary>
+/// <param name="worker">Has the model.</param>
+/// <param name="trainer">Has trained it.</param>
+/// <param name="folder">The model folder, on the one rank that writes it.</param>
+/// <param name="peers">The ranks that score; null on any other.</param>
+internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? folder, ReadingGroup? peers)
+{
+    private const int RowsPerPull = 1 << 16;
+
+    private TrainOptions Options => worker.Options;
+
+    private TaskData Data => Options.Data!;
+
+    /// <summary>Saves a model that its task scores.</summary>
+    public SavedModel ScoreAndSave(ModelDescription description)
+    {
+        // Ranks that divide the rows of a table or of images each need a copy, and other scores need more of a model than its outputs.
+        bool scoresInParts = Options.Strategy.DividesModel && peers is not { Size: > 1 } && worker.Splits.Target is not null;
+        if (scoresInParts) return ScoreAndSaveInParts(description);
+        if (peers is null)
+        {
+            Options.Phases.Enter(JobPhase.Save);
+            foreach (var _ in trainer.Strategy.FullState(worker.Model)) { }
+            return new(folder, description);
+        }
+
+        using nn.Module<Tensor, Tensor> whole = Gather();
+        ScoreContext context = CreateContext(description, whole);
+        if (worker.FirstTeam is { } team) context = FirstTeamFit.ShareModel(team.Everyone, context);
+        return SavedModel.Write(folder, context, Options.Phases, worker.Device);
+    }
+
+    /// <summary>Saves a model that only its trainer measures.</summary>
+    public SavedModel Save(ModelDescription description)
+    {
+        Options.Phases.Enter(JobPhase.Save);
+        ModelFolder.Write(folder, description, worker.Model, trainer.Strategy);
+        return new(folder, description);
+    }
+
+    /// <summary>Returns the initial model's loss on the test rows, on the ranks that score; otherwise null.</summary>
+    public async Task<EvaluationReport?> EvaluateInitialAsync(InitialModel initial)
+    {
+        bool isDivided = Options.Strategy.DividesModel;
+        if (peers is null && !isDivided) return null;
+        using nn.Module<Tensor, Tensor> model = isDivided ? LoadDeferred(initial) : TrainedModel.Load(initial.Folder).Module;
+        if (!isDivided) model.MoveToIfItFits(worker.Device);
+        using Strategy strategy = isDivided ? CreateInitialStrategy() : new SingleProcess();
+        int rowsPerRank = Math.Max(1, Options.BatchSize / (Options.WorldSize * Options.GradientAccumulation));
+        var evaluator = new Trainer(model, all => OptimizerChoice.Create(Options, all), Options.Workload.Objective)
+        {
+            Strategy = strategy,
+            BatchSize = rowsPerRank * strategy.WorldSize,
+        };
+        EvaluationReport report = await evaluator.EvaluateAsync(worker.Splits.Test);
+        return peers is null ? null : report;
+    }
+
+    private SavedModel ScoreAndSaveInParts(ModelDescription description)
+    {
+        SavedModel? scored = new DividedScoring(worker, trainer.Strategy, worker.Model)
+            .Run(whole => SavedModel.Score(folder, CreateContext(description, whole)));
+        SavedModel saved = Save(scored?.Description ?? description);
+        if (Data.Options.Initial is not { } initial) return scored ?? saved;
+
+        using nn.Module<Tensor, Tensor> model = LoadDeferred(initial);
+        using Strategy strategy = CreateInitialStrategy();
+        strategy.Attach(model);
+        return new DividedScoring(worker, strategy, model).Run(whole => scored!.AddInitial(CreateContext(initial.Description, whole)))
+            ?? saved;
+    }
+
+    private ScoreContext CreateContext(ModelDescription description, nn.Module<Tensor, Tensor> model) =>
+        new(Data, description, model, peers!)
+        {
+            Folds = worker.Folds,
+            ChoseEpoch = trainer.Validation is { KeepBest: true },
+            Epochs = trainer.Validation?.Judge is EpochChoice { IsCrossFitted: true } epochs ? epochs : null,
+        };
+
+    private nn.Module<Tensor, Tensor> LoadDeferred(InitialModel initial)
+    {
+        nn.Module<Tensor, Tensor> model = Data.Task.LoadDeferred(initial) ?? TrainedModel.Load(initial.Folder).Module;
+        foreach (Tensor parameter in model.parameters()) parameter.requires_grad = false;
+        DeferredWeights.Move(model, worker.Device);
+        return model;
+    }
+
+    // The trained model still fills the devices, so the shards stay on the hosts, and one layer at a time is gathered.
+    private ShardedDataParallel CreateInitialStrategy() => new(worker.Group!, new() { OffloadOptimizer = true, Overlap = false });
+
+    // A whole float32 copy is what skein predict will run, and needs no other rank, whatever the strategy.
+    private nn.Module<Tensor, Tensor> Gather()
+    {
+        nn.Module<Tensor, Tensor> whole = Options.Workload.CreateDeferredModel?.Invoke() ?? Data.CreateModel(Options.Model);
+        DeferredWeights.Allocate(whole);
+        // Before the adapters, which do not move with their layers.
+        if (worker.FirstTeam is null) whole.MoveToIfItFits(worker.Device);
+        LoraSettings.Apply(Options.Lora, whole);
+        Dictionary<string, Tensor> state = whole.state_dict();
+        foreach ((string name, Tensor value) in trainer.Strategy.FullState(worker.Model))
+        {
+            using var noGradient = no_grad();
+            state[name].copy_(value);
+        }
+
+        foreach ((string name, nn.Module module) in worker.Model.named_modules())
+        {
+            if (module is not RemoteEmbedding table) continue;
+            using var noGradient = no_grad();
+            for (long first = 0; first < table.Spec.Rows; first += RowsPerPull)
+            {
+                using var scope = NewDisposeScope();
+                Tensor ids = arange(first, Math.Min(table.Spec.Rows, first + RowsPerPull));
+                state[$"{name}.weight"].narrow(0, first, ids.numel()).copy_(table.forward(ids));
+            }
+        }
+
+        return whole;
+    }
+}

@@ -1,0 +1,40 @@
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Frees and reallocates a tensor's memory under all of its views, including those that a graph has saved. FSDP does this with
+/// <c>untyped_storage().resize_</c>, which only PyTorch's Python library has. Here the storage swaps its allocation with a new tensor's.
+/// </summary>
+internal static unsafe class TensorStorage
+{
+    // TensorImpl begins with its storage, and StorageImpl with its allocation, each after a virtual table and the reference counts.
+    private const int FirstMember = 16;
+
+    // The address, its owner and its deleter.
+    private const int AllocationWords = 3;
+
+    /// <summary>Frees the memory. No view may be read until <see cref="Allocate"/>.</summary>
+    public static void Free(Tensor whole) => SwapWithNew(whole, length: 0);
+
+    /// <summary>Gives uninitialized memory back to a tensor that spans its whole storage.</summary>
+    public static void Allocate(Tensor whole) => SwapWithNew(whole, whole.numel());
+
+    private static void SwapWithNew(Tensor whole, long length)
+    {
+        using Tensor other = empty(length, whole.dtype, whole.device);
+        nint* own = FindAllocation(whole);
+        nint* fresh = FindAllocation(other);
+        for (int word = 0; word < AllocationWords; word++) (own[word], fresh[word]) = (fresh[word], own[word]);
+    }
+
+    private static nint* FindAllocation(Tensor tensor)
+    {
+        byte* implementation = *(byte**)tensor.Handle;
+        byte* storage = *(byte**)(implementation + FirstMember);
+        var allocation = (nint*)(storage + FirstMember);
+        return *allocation == BorrowedTensor.StorageAddress(tensor)
+            ? allocation
+            : throw new NotSupportedException("this LibTorch lays out its tensors in an unknown way: use version 2.10, or ZeRO stage 2");
+    }
+}

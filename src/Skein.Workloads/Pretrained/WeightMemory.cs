@@ -1,0 +1,60 @@
+using Skein.Training;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Workloads.Pretrained;
+
+/// <summary>The weights of one layer, or a tensor-parallel rank's part of them.</summary>
+/// <param name="Elements">The number of all, without the adapters.</param>
+/// <param name="FrozenBytes">The size of the frozen ones.</param>
+/// <param name="Trained">The number of the others.</param>
+/// <param name="Adapters">The number of the adapters' values, which are float32.</param>
+internal sealed record LayerWeights(double Elements, double FrozenBytes, double Trained, double Adapters);
+
+/// <summary>Estimates the bytes that a worker needs for the weights, gradients and optimizer state of its layers.</summary>
+internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
+{
+    private readonly int replicas = use.Mesh[MeshShape.Data];
+    private readonly double trained = layers.Sum(static layer => layer.Trained);
+    private readonly double updated = layers.Sum(static layer => layer.Trained + layer.Adapters);
+    private readonly double frozenBytes = layers.Sum(static layer => layer.FrozenBytes);
+
+    /// <summary>Returns the peak, given that of the activations.</summary>
+    public double EstimatePeak(double activations)
+    {
+        // Autocast's copies of the trained weights stay until the backward pass.
+        if (use is { IsMixed: true, RecomputesActivations: false }) activations += sizeof(ushort) * trained;
+        bool hasCopy = use is { SavesCheckpoints: true, IsOnGpu: false };
+        double checkpoint = hasCopy ? sizeof(float) * updated * (1 + use.OptimizerStates) / replicas : 0;
+        return checkpoint + (use.Zero == 0 ? EstimateReplica(activations) : EstimateShard(activations));
+    }
+
+    private double CountTrainedBytes(LayerWeights layer) =>
+        ((use.IsBFloat16 ? sizeof(ushort) : sizeof(float)) * layer.Trained) + (sizeof(float) * layer.Adapters);
+
+    private double EstimateReplica(double activations)
+    {
+        double gradients = layers.Sum(CountTrainedBytes);
+        // Half-precision weights have float32 master weights, with gradients of their own.
+        double masters = use.IsBFloat16 ? sizeof(float) * trained : 0;
+        double buckets = replicas > 1 ? sizeof(float) * updated : 0;
+        double lasting = frozenBytes + gradients + masters + buckets + (sizeof(float) * use.OptimizerStates * updated);
+        // The gradients of a single pass grow as its activations are freed.
+        return lasting + (use.MicroBatches > 1 ? activations + gradients + masters : Math.Max(activations, gradients + masters));
+    }
+
+    private double EstimateShard(double activations)
+    {
+        double trainedBytes = layers.Sum(CountTrainedBytes);
+        bool sharesValues = use is { Zero: < 3, IsBFloat16: false };
+        double shards = (frozenBytes + (sizeof(float) * updated * (use.OptimizerStates + (sharesValues ? 1 : 2)))) / replicas;
+        if (use is { IsOnGpu: true, OffloadsOptimizer: true }) shards = 0;
+
+        // One layer runs while the next is gathered.
+        double gathered = layers.Select(layer => layer.FrozenBytes + CountTrainedBytes(layer)).OrderDescending().Take(2).Sum();
+        double values = use.Zero == 3 ? gathered : frozenBytes + trainedBytes;
+        bool keepsGradients = use.Zero == 1 || use.Mesh.WorldSize > replicas;
+        double gradients = keepsGradients ? trainedBytes : layers.Max(CountTrainedBytes);
+        double reducing = GradientReducer.CountBufferBytes(layers.Max(static one => one.Trained + one.Adapters), replicas, use.IsOnGpu);
+        return shards + values + gradients + reducing + activations;
+    }
+}
