@@ -107,6 +107,11 @@ const char* cudaGetErrorString(cudaError_t) { return "error of the simulated run
 cudaError_t cudaDriverGetVersion(int* version) { return Return(version, CUDART_VERSION); }
 cudaError_t cudaGetDeviceProperties(cudaDeviceProp* properties, int) { return Return(properties, cudaDeviceProp{"Simulated GPU"}); }
 
+cudaError_t cudaDeviceGetAttribute(int* value, cudaDeviceAttr attribute, int) {
+  if (attribute == cudaDevAttrComputeCapabilityMajor) return Return(value, 8);
+  return attribute == cudaDevAttrComputeCapabilityMinor ? Return(value, 6) : cudaErrorNotSupported;
+}
+
 cudaError_t cudaMemGetInfo(size_t* free, size_t* total) {
   *total = size_t{16} << 30;
   return Return(free, *total - simulatedCount(current, BytesInUse));

@@ -37,7 +37,7 @@ using Bytes = std::vector<char>;
 
 struct Gpu {
   std::atomic<int> callers, fault;
-  std::atomic<long> calls;
+  std::atomic<long> calls, destroyed;
 } gpus[MostRanks];
 
 struct Mailbox {
@@ -66,6 +66,8 @@ struct ncclComm {
   std::atomic<bool> isAborted;
   std::atomic<ncclResult_t> error;
   std::function<void()> launch;
+
+  bool SharesDevice() { return shared->arrived == ranks && std::count(shared->devices, shared->devices + ranks, device) > 1; }
 
   void Hang(ncclResult_t reported) {
     error = reported;
@@ -118,7 +120,8 @@ struct Call {
   Gpu& gpu;
 
   explicit Call(ncclComm_t comm) : gpu(gpus[comm->device]) {
-    Require(gpu.callers++ == 0, "two threads called NCCL at once");
+    // Ranks that share a device get an error instead. They are threads only in tests, and have no common lock.
+    Require(gpu.callers++ == 0 || comm->SharesDevice(), "two threads called NCCL at once");
     Require(!comm->isAborted, "a communicator was used after its abort");
   }
 
@@ -179,6 +182,7 @@ extern "C" {
 // Gives a device's next call a fault, by its position in Fault.
 void standInFault(int device, int fault) { gpus[device].fault = fault; }
 long standInCalls(int device) { return gpus[device].calls; }
+long standInDestroyed(int device) { return gpus[device].destroyed; }
 }
 
 ncclResult_t ncclGroupStart() { return ncclSuccess; }
@@ -218,9 +222,7 @@ ncclResult_t ncclCommInitRankConfig(ncclComm_t* comm, int ranks, ncclUniqueId id
 ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* state) {
   Call call(comm);
   if (comm->launch) std::exchange(comm->launch, nullptr)();
-  const int* devices = comm->shared->devices;
-  *state = comm->shared->arrived < comm->ranks ? ncclInProgress
-      : std::count(devices, devices + comm->ranks, comm->device) > 1 ? ncclInvalidUsage : comm->error.load();
+  *state = comm->shared->arrived < comm->ranks ? ncclInProgress : comm->SharesDevice() ? ncclInvalidUsage : comm->error.load();
   return ncclSuccess;
 }
 
@@ -237,6 +239,12 @@ ncclResult_t ncclCommAbort(ncclComm_t comm) {
 
   while (gpus[current].fault == StuckAbort) usleep(5000);
   return ncclSuccess;
+}
+
+ncclResult_t ncclCommDestroy(ncclComm_t comm) {
+  Require(!comm->launch && comm->error == ncclSuccess, "a busy or failed communicator was destroyed instead of aborted");
+  gpus[comm->device].destroyed++;
+  return ncclCommAbort(comm);
 }
 
 ncclResult_t ncclAllReduce(const void* from, void* to, size_t count, ncclDataType_t type, ncclRedOp_t operation, ncclComm_t comm,

@@ -90,6 +90,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     public bool HasNewcomers => job.HasNewcomers;
 
     /// <summary>This process's rank among the group's ranks on its host.</summary>
+    /// <remarks>It can change in an elastic job. Choose a GPU with <c>Skein.Training.RankDevice</c> instead.</remarks>
     public int LocalRank { get; }
 
     /// <summary>The number of the group's ranks on this host.</summary>

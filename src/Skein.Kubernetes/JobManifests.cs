@@ -109,8 +109,13 @@ internal sealed partial class JobManifests
             Annotations = new Dictionary<string, string> { ["linkerd.io/inject"] = "disabled" },
         };
         var template = new V1PodTemplateSpec { Metadata = metadata, Spec = CreatePod() };
-        return options.PodTemplate is { } text ? PodTemplate.Merge(template, text, CreateLabels().Keys) : template;
+        if (options.PodTemplate is { } text) template = PodTemplate.Merge(template, text, CreateLabels().Keys);
+        if (PodGpus.ReadFit(job, template.Spec).MayUseNccl) PodGpus.AddSharedMemory(template.Spec);
+        return template;
     }
+
+    /// <inheritdoc cref="GpuFit.Check"/>
+    public void CheckGpus() => PodGpus.ReadFit(job, CreateTemplate().Spec).Check();
 
     private V1PodSpec CreatePod()
     {

@@ -54,6 +54,7 @@ public sealed class KubernetesBackend(KubernetesOptions options) : IClusterBacke
     public string Describe(ClusterJob job)
     {
         var manifests = new JobManifests(job, options);
+        manifests.CheckGpus();
         return $"# skein submit also makes the Job the owner of the others, and sets the Secret's key '{JobManifests.SecretKey}' to "
             + "32 random bytes in hexadecimal.\n"
             + ManifestWriter.Write(manifests.CreateJob(), manifests.CreateService(), manifests.CreateSecret());
@@ -63,6 +64,7 @@ public sealed class KubernetesBackend(KubernetesOptions options) : IClusterBacke
     public async Task<SubmittedJob> SubmitAsync(ClusterJob job, CancellationToken cancellationToken = default)
     {
         var manifests = new JobManifests(job, options);
+        manifests.CheckGpus();
         (V1Job owner, V1Secret secret, V1Service service) = (manifests.CreateJob(), manifests.CreateSecret(), manifests.CreateService());
         await Preflight.CheckAsync(Cluster, manifests, cancellationToken).ConfigureAwait(false);
 

@@ -34,7 +34,7 @@ public sealed class OptionDeclarationTests : IDisposable
     {
         string hosts = Path.Combine(folder, "hosts");
         await File.WriteAllTextAsync(hosts, "a\n");
-        string[] backend = [.. arguments.Split(' ').Select(word => word == "HOSTS" ? hosts : word)];
+        string[] backend = [.. arguments.Split(' ').Select(word => word == "HOSTS" ? hosts : word), "--env", "SKEIN_ENCRYPTION=off"];
         string[] flags = [.. JobOption.All.SelectMany(FlagOf)];
 
         string script = await DryRunAsync(backend, flags);

@@ -8,22 +8,6 @@ namespace Skein.Cli.Doctor;
 /// <summary>Runs <c>skein doctor</c>: checks this machine and shows how to fix each problem.</summary>
 internal static class DoctorCommand
 {
-    private static readonly Func<Finding?>[] Checks =
-    [
-        MachineChecks.Runtime,
-        MachineChecks.Processor,
-        MachineChecks.HugePages,
-        LibraryChecks.LibTorch,
-        ProjectChecks.LibTorch,
-        LibraryChecks.Gpu,
-        ImageChecks.Images,
-        TransportChecks.Tcp,
-        TransportChecks.Ports,
-        TransportChecks.SharedMemory,
-        LibraryChecks.Mpi,
-        TransportChecks.Redis,
-    ];
-
     private static readonly JsonSerializerOptions Format = new()
     {
         PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
@@ -50,7 +34,8 @@ internal static class DoctorCommand
         var output = json ? Console.Error : Console.Out;
         var findings = new List<Finding>();
         var mesh = parsed.GetValue(MeshChecks.Mesh) is { } text ? Usage.Of(() => MeshChecks.Read(text)) : null;
-        var machine = mesh is null ? Checks : Checks.Append(() => MeshChecks.Try(mesh));
+        var machine = ListChecks(startsGpuWorkers: parsed.GetValue(GpuChecks.Device) == "cuda");
+        if (mesh is not null) machine = [.. machine, () => MeshChecks.Try(mesh)];
         foreach (var finding in machine.Select(check => check()).OfType<Finding>().Concat(gpus))
         {
             findings.Add(finding);
@@ -74,6 +59,23 @@ internal static class DoctorCommand
 
         return ok ? 0 : ExitCodes.Failed;
     }
+
+    private static Func<Finding?>[] ListChecks(bool startsGpuWorkers) =>
+    [
+        MachineChecks.Runtime,
+        MachineChecks.Processor,
+        MachineChecks.HugePages,
+        LibraryChecks.LibTorch,
+        ProjectChecks.LibTorch,
+        // Workers probe their own GPUs. A context of this process would lock them out of a GPU in exclusive mode.
+        () => LibraryChecks.Gpu(runsKernels: !startsGpuWorkers),
+        ImageChecks.Images,
+        TransportChecks.Tcp,
+        TransportChecks.Ports,
+        TransportChecks.SharedMemory,
+        LibraryChecks.Mpi,
+        TransportChecks.Redis,
+    ];
 
     private static string Label(FindingStatus status) => status switch
     {

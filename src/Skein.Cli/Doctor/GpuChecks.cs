@@ -59,6 +59,7 @@ internal sealed class GpuChecks(int workers, CancellationToken cancellationToken
         Func<string, GpuResult> host = Launch(GpuJob.Host);
         yield return Check("gpu-training", () => Compare(strategies, host, _ => host(GpuWorker.Cpu), "one CPU process"));
         yield return Check("gpu-memory", () => Flat(host(GpuWorker.Memory)));
+        foreach (GpuKernels kernels in GpuKernels.All) yield return Check(kernels.Name, () => Judge(host(kernels.Name), kernels.Tolerance));
         if ((workers == 1 ? "one GPU has no peer" : NcclBackend.Problem) is { } problem)
         {
             yield return Finding.Absent("nccl", problem, "--backend nccl needs Linux, NCCL and two or more GPUs");
@@ -104,6 +105,12 @@ internal sealed class GpuChecks(int workers, CancellationToken cancellationToken
             Array.TrueForAll(differences, static difference => difference <= Tolerance),
             $"relative difference from {reference} (limit {Tolerance}): "
             + string.Join(", ", names.Zip(differences, static (name, difference) => $"{name} {difference:G1}")));
+    }
+
+    private static string Judge(GpuResult kernels, double tolerance)
+    {
+        Require(kernels.Text.Length == 0, kernels.Text);
+        return Require(kernels.Values[0] <= tolerance, $"relative difference from the CPU (limit {tolerance}): {kernels.Values[0]:G1}");
     }
 
     private string SameBits(Func<string, GpuResult> results, params string[] variants)

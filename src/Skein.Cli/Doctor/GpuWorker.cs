@@ -35,7 +35,7 @@ internal sealed class GpuWorker
     private readonly GpuTraining training;
     private long lastStepTime;
 
-    public GpuWorker() => training = new(place.WorldSize, DeviceChoice.Find("cuda", place.LocalRank));
+    public GpuWorker() => training = new(place.WorldSize, RankDevice.Choose());
 
     /// <summary>Returns the result in a line of a worker's output; null for any other line.</summary>
     public static (string Name, GpuResult Result)? Parse(string line) =>
@@ -68,12 +68,23 @@ internal sealed class GpuWorker
 
         MeasureBandwidth(group);
         await MeasureMemoryAsync(group);
+        if (job == GpuJob.Host) TestKernels(group);
         return 0;
+    }
+
+    private void TestKernels(ProcessGroup group)
+    {
+        foreach (GpuKernels kernels in GpuKernels.All)
+        {
+            GpuResult own = kernels.Measure(training.Device);
+            IEnumerable<GpuResult> all = group.GatherObjects(own);
+            Report(kernels.Name, all.MaxBy(static result => result.Values[0])!);
+        }
     }
 
     private void TestCalls(ProcessGroup group)
     {
-        var backend = TensorBackend.Of(group, training.Device);
+        var backend = NcclBackend.Open(group, training.Device, []);
         foreach (TensorCallKind kind in Enum.GetValues<TensorCallKind>().Except([TensorCallKind.Receive]))
         {
             Array.ForEach([float32, float64, float16, bfloat16], type => NcclSelfTest.Run(backend, training.Device, kind, type));

@@ -30,9 +30,18 @@ internal static class LibraryChecks
         return Finding.Ok(Name, $"{status.Version}, {build}, {way} ({status.Directory})");
     }
 
-    public static Finding Gpu() => CudaProblem.Find() is { } problem
-        ? Finding.Absent("gpu", problem.Cause, $"needed by --device cuda: {problem.Remedy}")
-        : Finding.Ok("gpu", $"{CudaProblem.CountGpus()} visible to LibTorch; --device cuda gives each worker its own");
+    public static Finding Gpu(bool runsKernels)
+    {
+        CudaProblem? problem = CudaProblem.Find();
+        if (problem is null && runsKernels)
+        {
+            problem = Enumerable.Range(0, CudaProblem.CountGpus()).Select(CudaProblem.Probe).OfType<CudaProblem>().FirstOrDefault();
+        }
+
+        return problem is null
+            ? Finding.Ok("gpu", $"{CudaProblem.CountGpus()} visible to LibTorch; --device cuda gives each worker its own")
+            : Finding.Absent("gpu", problem.Cause, $"needed by --device cuda: {problem.Remedy}");
+    }
 
     public static Finding Mpi()
     {

@@ -1,5 +1,4 @@
 using System.CommandLine;
-using Skein.Collectives.Rendezvous;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.LibTorch;
@@ -22,7 +21,7 @@ internal static class DeviceOption
     {
         string name = NameIn(parsed);
         await LibTorchFetch.EnsureLoadedAsync();
-        return DeviceChoice.Find(name, LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalRank : 0);
+        return DeviceChoice.Find(name);
     }
 
     private static string NameIn(ParseResult parsed) => Usage.OneOf("device", parsed.GetValue(Option) ?? Cpu, [Cpu, "cuda"]);

@@ -12,7 +12,7 @@ internal static class ReplayCommand
     };
 
     public static Command Create() => NewCommand.Of(
-        "replay", "Replay an elastic run without its failures and reproduce its result bit for bit", [Run],
+        "replay", "Replay an elastic run without its failures and reproduce its result bit for bit; a GPU run needs --deterministic", [Run],
         static parsed => (Replay: Read(parsed), Runner: TrainCommand.CreateRunner(parsed)),
         static async (asked, cancellationToken) => (await asked.Replay.RunAsync(asked.Runner, cancellationToken)).ExitCode);
 

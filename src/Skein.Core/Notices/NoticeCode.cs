@@ -83,6 +83,8 @@ internal enum NoticeCode
 
     // Warnings about the running job.
     [Warning(IsOperational = true)] SharedGpu,
+    [Warning(IsOperational = true)] GpuRequest,
+    [Warning(IsOperational = true)] EmulatedPrecision,
     [Warning(IsOperational = true)] Storage,
     [Warning(IsOperational = true)] Checkpoint,
     [Warning(IsOperational = true)] NothingToResume,

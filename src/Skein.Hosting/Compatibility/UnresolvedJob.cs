@@ -6,12 +6,15 @@ namespace Skein.Hosting.Clusters;
 /// <summary>Supports C# programs that write the flags of <c>skein train</c> into <see cref="ClusterJob.Arguments"/> themselves.</summary>
 internal static class UnresolvedJob
 {
+    /// <summary>Returns the arguments with each <c>--option=value</c> as two words.</summary>
+    public static string[] SplitOptions(IEnumerable<string> arguments) =>
+        [.. arguments.SelectMany(static word => word.StartsWith("--", StringComparison.Ordinal) ? word.Split(['=', ':'], 2) : [word])];
+
     /// <summary>Returns the job with <see cref="ClusterJob.Resolution"/> set. A job that has one is returned unchanged.</summary>
     public static ClusterJob Resolved(this ClusterJob job)
     {
         if (job.Resolution is not null) return job;
-        string[] words = [.. (NodeCommand.SkeinArgumentsOf(job) ?? [])
-            .SelectMany(static word => word.StartsWith("--", StringComparison.Ordinal) ? word.Split(['=', ':'], 2) : [word])];
+        string[] words = SplitOptions(NodeCommand.SkeinArgumentsOf(job) ?? []);
         if (words.Where((word, i) => word is not ['-', ..] && (i == 0 || words[i - 1] is "--json" or "--verbose" or not ['-', ..]))
             .FirstOrDefault() != "train")
         {

@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using System.Runtime.InteropServices;
 using Skein.Collectives.Files;
 using Skein.Core;
 using Skein.Jobs.RemoteRuns;
@@ -24,6 +25,11 @@ public static class Messages
     public static string Describe(Exception error)
     {
         ArgumentNullException.ThrowIfNull(error);
+        if (error is ExternalException && error.Message.Split(" does not have a deterministic implementation") is [var kernel, _, ..])
+        {
+            return $"LibTorch has no deterministic kernel for {kernel}: replace that operator in the model, or remove --deterministic";
+        }
+
         return error is ArgumentException { ParamName: { } name }
             ? error.Message.Replace($" (Parameter '{name}')", "", StringComparison.Ordinal)
             : error.Message;

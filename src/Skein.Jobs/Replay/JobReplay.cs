@@ -12,6 +12,7 @@ namespace Skein.Jobs;
 /// <summary>
 /// Repeats a run with the world size that it had in each step, but without its failures. The replay ends with the same parameters, bit for
 /// bit, unless a step was lost or counted twice when workers left or joined.
+/// On GPUs, the run needs <see cref="JobSpec.Deterministic"/>.
 /// </summary>
 public sealed class JobReplay
 {
@@ -102,15 +103,24 @@ public sealed class JobReplay
         return Compare(result!);
     }
 
+    /// <summary>Returns the likeliest reason why a job's replay has other bits.</summary>
+    internal static string ExplainDifference(JobSpec job, bool spansHosts) => job switch
+    {
+        { Device: "cuda", Deterministic: false } => "GPU kernels differ from run to run, unless the run is trained with --deterministic",
+        { Backend: "nccl" } => "NCCL sums in an order that depends on the GPUs and their links, unless the run uses --backend host",
+        _ when spansHosts =>
+            "several hosts sum gradients in another order than one host, unless the run uses --transport tcp --algorithm ring",
+        { Device: "cuda" } => "another kind of GPU, driver or LibTorch build rounds differently; otherwise compare their metrics.jsonl",
+        _ => "another kind of processor rounds differently; otherwise compare their metrics.jsonl",
+    };
+
     private JobResult Compare(JobResult result)
     {
         string summary = Path.Combine(run, RunFiles.Summary);
         string? original = File.Exists(summary) ? (string?)JsonNode.Parse(BoundedFile.ReadAllBytes(summary))?["parameter_checksum"] : null;
         string? replayed = result.Summary?.ParameterChecksum;
         if (original is null || original == replayed) return result;
-        string advice = segments.Any(static segment => segment.Transport == "shm+tcp")
-            ? "several hosts sum gradients in another order than one host, unless the run uses --transport tcp --algorithm ring"
-            : "another kind of processor rounds differently; otherwise compare their metrics.jsonl";
+        string advice = ExplainDifference(jobs[0], spansHosts: segments.Any(static segment => segment.Transport == "shm+tcp"));
         if (jobs[0].LocalData) advice = $"the run used --local-data, so this machine needs all hosts' files, in their order; and {advice}";
         string failure = $"the replay's parameter checksum is {replayed}, but the run's is {original}: {advice}";
         Messages.Report(failure);

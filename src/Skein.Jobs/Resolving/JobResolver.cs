@@ -174,7 +174,7 @@ internal static class JobResolver
         }
     }
 
-    private static bool IsInLockstep(JobSpec spec, StrategyKind strategy) => spec.BackupWorkers is null or <= 0
+    internal static bool IsInLockstep(JobSpec spec, StrategyKind strategy) => spec.BackupWorkers is null or <= 0
         && (strategy == SingleTraining.Kind || strategy == DataParallelTraining.Kind || MeshTraining.Kinds.Contains(strategy));
 
     private static int WorldSizeOf(JobSpec spec)

@@ -28,17 +28,38 @@ internal static class PrecisionSettings
         return new OnDispose(static () => backends.cuda.matmul.allow_tf32 = false);
     }
 
-    /// <summary>Reports a GPU's unused tensor cores, or <c>--tf32</c> without a GPU. Call it after <see cref="AllowTf32"/>.</summary>
+    /// <summary>Reports a precision that does not suit the device. Call it after <see cref="AllowTf32"/>.</summary>
     public static void RaiseNotices(TrainOptions asked)
     {
         if (asked.Device == "cpu")
         {
             if (asked.Spec.Tf32) NoticeLog.Raise(NoticeCode.UnusedOption, "--tf32 has no effect without --device cuda");
+            return;
         }
-        else if (asked.Precision == "fp32" && !backends.cuda.matmul.allow_tf32)
+
+        GpuCard? card = DeviceChoice.FindCard(asked.Device);
+        bool canScaleLoss = FindObstacle(asked, JobResolver.IsInLockstep(asked.Spec, asked.StrategyKind)) is null;
+        foreach (Notice notice in Judge(asked.Precision, backends.cuda.matmul.allow_tf32, card, canScaleLoss)) NoticeLog.Raise(notice);
+    }
+
+    /// <summary>Returns the notices about a precision on a GPU. An unknown card counts as a recent one.</summary>
+    internal static IEnumerable<Notice> Judge(string precision, bool allowsTf32, GpuCard? card, bool canScaleLoss)
+    {
+        const string Unused = "matrix products run in float32, which leaves the GPU's tensor cores unused: pass --precision";
+        if (card is null or { HasBFloat16: true })
         {
-            NoticeLog.Raise(NoticeCode.UnusedTensorCores,
-                $"matrix products run in float32, which leaves the GPU's tensor cores unused: pass --precision {MixedBFloat16} or --tf32");
+            if (precision == "fp32" && !allowsTf32) yield return new(NoticeCode.UnusedTensorCores, $"{Unused} {MixedBFloat16} or --tf32");
+            yield break;
+        }
+
+        if (allowsTf32) yield return new(NoticeCode.UnusedOption, $"--tf32 has no effect on this GPU ({card}): it needs 8.0 or later");
+        bool gainsFromFloat16 = card.HasTensorCores && canScaleLoss;
+        if (precision == "fp32" && gainsFromFloat16) yield return new(NoticeCode.UnusedTensorCores, $"{Unused} {MixedFloat16}");
+        if (precision is "bf16" or MixedBFloat16)
+        {
+            string better = gainsFromFloat16 ? MixedFloat16 : "fp32";
+            yield return new(NoticeCode.EmulatedPrecision,
+                $"this GPU ({card}) only emulates bfloat16, which is slow and needs more memory for attention: pass --precision {better}");
         }
     }
 
@@ -47,11 +68,16 @@ internal static class PrecisionSettings
     public static void Check(TrainOptions asked, bool isInLockstep)
     {
         if (asked.Precision != MixedFloat16) return;
-        string? obstacle = !isInLockstep ? "workers that do not share one gradient in every step"
-            : asked.Compression is not null ? "--compression"
-            : asked.Spec.DetectAnomaly ? "--detect-anomaly"
-            : null;
+        string? obstacle = FindObstacle(asked, isInLockstep);
         if (obstacle is null) return;
         throw new UsageException($"--precision {MixedFloat16} scales the loss, which does not work with {obstacle}: use {MixedBFloat16}");
+    }
+
+    /// <summary>Returns the setting that rules out loss scaling; null if there is none.</summary>
+    private static string? FindObstacle(TrainOptions asked, bool isInLockstep)
+    {
+        if (!isInLockstep) return "workers that do not share one gradient in every step";
+        if (asked.Compression is not null) return "--compression";
+        return asked.Spec.DetectAnomaly ? "--detect-anomaly" : null;
     }
 }

@@ -62,7 +62,7 @@ internal static class SummaryText
     {
         string goal = run.Target is { Length: > 0 } target ? $" to predict '{target}'" : "";
         string workers = run is { Workers: > 1, Rounds: null } ? $" on {run.Workers} workers" : "";
-        return Notice.Printable($"Trained a model ({run.Model}){goal} in {run.WallSeconds:0.0} s{workers}.");
+        return Notice.Printable($"Trained a model ({run.Model}){goal} in {run.WallSeconds:0.0} s{workers}{DescribeGpu(run)}.");
     }
 
     private static string DescribeThroughput(TrainSummary run)
@@ -70,8 +70,15 @@ internal static class SummaryText
         string name = run.Workload == run.Model ? run.Model : $"{run.Workload} {run.Model}";
         string strategy = run.Strategy == "single" ? "" : $", {run.Strategy} on {Plural.Count(run.Workers, "worker")}";
         string speed = run.StepUnit is null ? $", {run.SamplesPerSecond:0} samples/s" : "";
-        return $"{name}{strategy}: {run.Steps} {run.StepUnit ?? "steps"} in {run.WallSeconds:0.00} s{speed}";
+        return $"{name}{strategy}{DescribeGpu(run)}: {run.Steps} {run.StepUnit ?? "steps"} in {run.WallSeconds:0.00} s{speed}";
     }
+
+    private static string DescribeGpu(TrainSummary run) => run switch
+    {
+        { Device: null or "cpu" } => "",
+        { DeviceName: null } => $", using {run.Device}",
+        _ => $", using {run.Device} ({run.DeviceName})",
+    };
 
     private static string? DescribeValidation(TrainSummary run)
     {

@@ -31,6 +31,7 @@ internal sealed record TrainConfiguration
     public double? MaxGradientNorm => asked.Strategy is ServerTraining ? null : asked.Defaults?.MaxGradientNorm;
     public string Precision => asked.Precision;
     public bool? Tf32 => asked.Spec.Tf32 ? true : null;
+    public bool? Deterministic => asked.Spec.Deterministic ? true : null;
     public int GradientAccumulation => asked.GradientAccumulation;
     public string? Mesh { get; init; }
     public ZeroStage? Zero { get; init; }

@@ -42,6 +42,12 @@ public sealed record TrainSummary
     /// <summary>The number of ranks that fitted one model; see <see cref="JobSpec.FitWorkers"/>. Null for a federation.</summary>
     public int? FitWorkers { get; init; }
 
+    /// <summary>The kind of device that trained the model: <c>cpu</c> or <c>cuda</c>. Null for a federation.</summary>
+    public string? Device { get; init; }
+
+    /// <summary>The product name of rank 0's GPU; null on CPUs, or if the CUDA runtime cannot be asked.</summary>
+    public string? DeviceName { get; init; }
+
     /// <summary>The random seed.</summary>
     public required long Seed { get; init; }
 
@@ -430,6 +436,8 @@ public sealed record TrainSummary
             Strategy = asked.Strategy.Name,
             Workers = group?.WorldSize ?? usage.Count,
             WorldSize = group?.WorldSize ?? usage.Count,
+            Device = asked.Device,
+            DeviceName = DeviceChoice.FindCard(asked.Device)?.Name,
             Seed = asked.Seed,
             Epochs = report.Epochs,
             Steps = report.Steps,

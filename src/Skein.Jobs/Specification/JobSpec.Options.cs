@@ -105,6 +105,13 @@ public sealed partial record JobSpec
     [JobOption(HelpGroup.Training, "--tf32", "Allow TensorFloat-32 in a GPU's float32 matrix products, which then use tensor cores")]
     public bool Tf32 { get; init; }
 
+    /// <summary>
+    /// Uses only deterministic kernels, which equal bits on GPUs need. An operator that has none fails the job. The switch covers each
+    /// worker's whole process.
+    /// </summary>
+    [JobOption(HelpGroup.Training, "--deterministic", "Use only deterministic kernels, so that a GPU run repeats bit for bit")]
+    public bool Deterministic { get; init; }
+
     /// <summary>Device to train on: cpu or cuda.</summary>
     [JobOption(HelpGroup.Training, "--device", "D", "Device to train on: cpu or cuda [default: cpu]", Choices = ["cpu", "cuda"])]
     public string? Device { get; init; }

@@ -21,6 +21,9 @@ public sealed class NcclCommandTests : IDisposable
     {
         JsonElement host = await TrainAsync("host"), nccl = await TrainAsync("nccl");
         Assert.Equal(host.GetProperty("test_loss").GetDouble(), nccl.GetProperty("test_loss").GetDouble(), 1e-4);
+        Assert.Equal("cuda", host.GetProperty("device").GetString());
+        string name = Assert.IsType<string>(host.GetProperty("device_name").GetString());
+        Assert.Contains($"on 2 workers, using cuda ({name}): 20 steps", Jobs.TrainSummary.Read(Path.Combine(folder, "host"))!.ForPeople());
         Assert.InRange(nccl.GetProperty("bytes_sent_per_worker").GetDouble(), 1, host.GetProperty("bytes_sent_per_worker").GetDouble() / 5);
 
         Task<JsonElement> TrainAsync(string backend) => JsonAsync(
@@ -33,13 +36,13 @@ public sealed class NcclCommandTests : IDisposable
     {
         string[] expected =
         [
-            "gpu-devices", "gpu-training", "gpu-memory", "nccl", "nccl-training", "nccl-repeat", "nccl-streams", "nccl-memory", "nccl-kill",
-            "nccl-freeze", "nccl-elastic", "gpu-speed",
+            "gpu-devices", "gpu-training", "gpu-memory", "gpu-adam", "gpu-attention", "gpu-autocast", "gpu-conv", "nccl", "nccl-training",
+            "nccl-repeat", "nccl-streams", "nccl-memory", "nccl-kill", "nccl-freeze", "nccl-elastic", "gpu-speed",
         ];
         JsonElement[] checks = [.. (await JsonAsync("doctor")).GetProperty("checks").EnumerateArray().TakeLast(expected.Length)];
         Assert.Equal(expected, checks.Select(static check => $"{check.GetProperty("name")}"));
         Assert.All(checks, static check => Assert.Equal("ok", check.GetProperty("status").GetString()));
-        Assert.All(checks[8..10], static check => Assert.Contains("rank 1", check.GetProperty("detail").GetString()));
+        Assert.All(checks[12..14], static check => Assert.Contains("rank 1", check.GetProperty("detail").GetString()));
     }
 
     private static async Task<JsonElement> JsonAsync(params string[] command)

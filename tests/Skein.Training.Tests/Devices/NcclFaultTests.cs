@@ -35,6 +35,30 @@ public sealed class NcclFaultTests : IDisposable
     }
 
     [Fact]
+    public async Task Hang_in_the_self_test_advises_turning_off_peer_access()
+    {
+        StandInNccl.FailNextCall(1, NcclFault.Stall);
+        DeviceTraining impatient = training with { Group = StandInNccl.Options with { Timeout = TimeSpan.FromSeconds(5) } };
+        await AssertAllFailAsync<CollectiveTimeoutException>(impatient, "self-test hangs.*NCCL_P2P_DISABLE=1");
+    }
+
+    [Theory]
+    [InlineData(false, 1)]
+    [InlineData(true, 0)]
+    public async Task Communicator_is_flushed_unless_its_rank_has_failed(bool fails, int expected)
+    {
+        long before = StandInNccl.Destroyed(1);
+        await RankThreads.Run(2, null, async group =>
+        {
+            _ = TensorBackend.Of(group, training.DeviceOf(group.Rank));
+            if (fails) group.ExplainLeaving(new InvalidOperationException("a full GPU"));
+            await group.DisposeAsync();
+            return 0;
+        }, training.Group);
+        Assert.Equal(expected, StandInNccl.Destroyed(1) - before);
+    }
+
+    [Fact]
     public Task Ranks_that_share_a_gpu_are_refused() =>
         AssertAllFailAsync<JobAbortedException>(training with { DeviceOf = _ => training.DeviceOf(0) }, "invalid usage.*own GPU");
 

@@ -35,6 +35,8 @@ internal static unsafe class StandInNccl
 
     public static long Calls(int device) => ((delegate* unmanaged<int, long>)Nccl.Library["standInCalls"])(device);
 
+    public static long Destroyed(int device) => ((delegate* unmanaged<int, long>)Nccl.Library["standInDestroyed"])(device);
+
     public static void FailNextCall(int device, NcclFault fault) =>
         ((delegate* unmanaged<int, int, void>)Nccl.Library["standInFault"])(device, (int)fault);
 

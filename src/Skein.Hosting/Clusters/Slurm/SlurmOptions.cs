@@ -1,3 +1,4 @@
+using System.Globalization;
 using System.Text.RegularExpressions;
 
 namespace Skein.Hosting.Clusters;
@@ -53,6 +54,21 @@ public sealed partial record SlurmOptions
         ];
     }
 
+    /// <summary>Returns the GPUs of each node; null if another sbatch option may decide that.</summary>
+    internal int? CountGpus()
+    {
+        if (SbatchOptions.Any(GpuOptionPattern().IsMatch)) return null;
+        if (Gpus is null) return 0;
+        int total = 0;
+        foreach (string request in Gpus.Split(','))
+        {
+            if (!ushort.TryParse(request.Split(':')[^1], CultureInfo.InvariantCulture, out ushort count)) return null;
+            total += count;
+        }
+
+        return total;
+    }
+
     private static string Checked(string option)
     {
         string[] parts = option.Split('=', 2);
@@ -80,4 +96,7 @@ public sealed partial record SlurmOptions
 
     [GeneratedRegex(@"^--[a-z][a-z0-9-]*\z")]
     private static partial Regex NamePattern();
+
+    [GeneratedRegex("^--(gpus|gres=.*gpu|tres-per-task=.*gpu|exclusive)")]
+    private static partial Regex GpuOptionPattern();
 }

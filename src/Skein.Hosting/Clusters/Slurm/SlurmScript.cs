@@ -35,6 +35,7 @@ internal static class SlurmScript
     public static string Write(ClusterJob job, SlurmOptions options)
     {
         job = job.Checked();
+        new GpuFit(job, options.CountGpus(), NodeCommand.Environment(job).GetValueOrDefault).Check();
         int grace = GraceOf(job);
         // The launchers end a failed job themselves, after the ranks have saved. --wait is for one that never saw the others.
         int wait = job.Elastic is null ? grace + 30 : 0;

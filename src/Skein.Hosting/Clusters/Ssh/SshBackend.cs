@@ -224,6 +224,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
     {
         ArgumentNullException.ThrowIfNull(job);
         job = job.Checked();
+        new GpuFit(job, gpus: null, NodeCommand.Environment(job).GetValueOrDefault).Check();
         ClusterJob.Require(job.Nodes <= hosts.Count, $"--nodes is {job.Nodes}, but only {hosts.Count} hosts are listed");
         ClusterJob.Require(ConnectionTimeout.TotalSeconds >= 2, $"{nameof(ConnectionTimeout)} must be at least 2 seconds");
         ClusterJob.Require(ConfigurationFile is null || File.Exists(ConfigurationFile), $"no such ssh configuration: {ConfigurationFile}");

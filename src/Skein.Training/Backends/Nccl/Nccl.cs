@@ -40,6 +40,9 @@ internal static unsafe class Nccl
         return get is not null && get(communicator, &state) is not Success and var error ? error : state;
     }
 
+    /// <summary>Completes a communicator's network operations, and frees it. It may wait for the host's other ranks.</summary>
+    public static void CommDestroy(nint communicator) => _ = ((delegate* unmanaged<nint, int>)Library["ncclCommDestroy"])(communicator);
+
     /// <summary>Frees communicators and ends their kernels: in one group, since each abort may wait for the others' kernels.</summary>
     public static void CommAbort(IReadOnlyList<nint> communicators)
     {

@@ -33,6 +33,9 @@ internal sealed class NcclBackend : TensorBackend
 
     public override bool MatchesByOrder => true;
 
+    /// <summary>Whether the present calls are those of <see cref="NcclSelfTest"/>.</summary>
+    public bool IsTesting { get; set; }
+
     /// <summary>Why this process cannot use NCCL; null if the libraries are there.</summary>
     public static string? Problem =>
         HostSystem.Refusal("NCCL", "run the job there") ?? CudaRuntime.Library.Problem ?? Nccl.Library.Problem;
@@ -80,7 +83,10 @@ internal sealed class NcclBackend : TensorBackend
         };
         // Dividing first, as PyTorch's DDP does, keeps a float16 sum from overflowing.
         if (call.Operation == ReduceOperation.Average) call.Input.div_(Group.WorldSize);
-        var transfer = new NcclTransfer(Group, queue.Device, call);
+        var transfer = new NcclTransfer(Group, queue.Device, call)
+        {
+            TimeoutRemedy = IsTesting ? NcclAdvice.ForHungSelfTest : NcclAdvice.ForTimeout,
+        };
         if (call.Peer is null)
         {
             history = unchecked((history * 1099511628211) + (count << 12) + ((int)kind << 8) + (type << 4) + (int)call.Operation);

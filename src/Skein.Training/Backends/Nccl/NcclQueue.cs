@@ -50,6 +50,8 @@ internal sealed class NcclQueue : IDisposable
 
     public int Device => stream.Device;
 
+    private bool EndsWell => !job.Failed.IsCancellationRequested && !job.IsLeavingAfterError;
+
     /// <summary>Returns the queue of a job, which lives until every caller has disposed it.</summary>
     public static NcclQueue Acquire(Job job, int device)
     {
@@ -61,7 +63,7 @@ internal sealed class NcclQueue : IDisposable
     /// <summary>Creates a communicator. Collective.</summary>
     public unsafe nint Connect(ProcessGroup group, Nccl.UniqueId id)
     {
-        Enqueue(new NcclTransfer(group, Device, null), _ =>
+        Enqueue(new NcclTransfer(group, Device, null) { TimeoutRemedy = NcclAdvice.ForHungStart }, _ =>
         {
             nint created = 0;
             int result = Nccl.CommInit(&created, group.WorldSize, id, group.Rank);
@@ -106,7 +108,7 @@ internal sealed class NcclQueue : IDisposable
         if (Call(_ => State()) is not Nccl.Success and var state) throw job.Fail(ErrorOf(last, state));
     }
 
-    /// <summary>Frees a communicator. Unlike <c>ncclCommDestroy</c>, an abort does not wait for unmatched calls.</summary>
+    /// <summary>Frees a communicator. After an error it is aborted, which does not wait for unmatched calls.</summary>
     public void Disconnect(nint communicator)
     {
         try
@@ -119,7 +121,10 @@ internal sealed class NcclQueue : IDisposable
                 lock (calling)
                 {
                     communicators = [.. communicators.Except([communicator])];
-                    if (!isAborted) Nccl.CommAbort([communicator]);
+                    if (isAborted) return;
+                    // A send may still be on its way when its kernel has ended, and an abort would drop it.
+                    if (EndsWell && Nccl.CommState(communicator) == Nccl.Success) Nccl.CommDestroy(communicator);
+                    else Nccl.CommAbort([communicator]);
                 }
             }));
         }
@@ -186,8 +191,7 @@ internal sealed class NcclQueue : IDisposable
     {
         string error = Nccl.Describe(result);
         return job.AwaitFailure(job.Rank) ?? Departure(transfer) ?? (SkeinException)new JobAbortedException(
-            $"{transfer} failed on rank {job.Rank} (cuda:{Device}) with {error}; give each rank its own GPU, set NCCL_DEBUG=WARN for "
-            + "details, or use the host backend");
+            $"{transfer} failed on rank {job.Rank} (cuda:{Device}) with {error}; {NcclAdvice.ForError(error, RankDevice.IsIsolated)}");
     }
 
     private PeerLostException? Departure(NcclTransfer transfer) => transfer.Peers
@@ -229,8 +233,8 @@ internal sealed class NcclQueue : IDisposable
         if (waited > Grace && Departure(transfer) is { } departure) throw departure;
         if (waited <= job.Options.Timeout) return;
         throw new CollectiveTimeoutException(
-            $"rank {job.Rank} waited {waited.TotalSeconds:F0} s for rank {string.Join(", ", transfer.Peers)} in {transfer}; see their "
-            + "logs, or raise SKEIN_TIMEOUT_SECONDS");
+            $"rank {job.Rank} waited {waited.TotalSeconds:F0} s for rank {string.Join(", ", transfer.Peers)} in {transfer}; "
+            + transfer.TimeoutRemedy);
     }
 
     // An abort ends its kernels at once, but may return only when the host's other ranks have aborted too. A frozen rank never does, and
@@ -240,8 +244,7 @@ internal sealed class NcclQueue : IDisposable
         long start = Stopwatch.GetTimestamp();
         while (!isStuck && !aborting.Wait(WatchInterval))
         {
-            bool endsWell = !job.Failed.IsCancellationRequested && !job.IsLeavingAfterError;
-            isStuck = Stopwatch.GetElapsedTime(start) > (endsWell ? job.Options.Timeout : 5 * Grace);
+            isStuck = Stopwatch.GetElapsedTime(start) > (EndsWell ? job.Options.Timeout : 5 * Grace);
         }
 
         return !isStuck;

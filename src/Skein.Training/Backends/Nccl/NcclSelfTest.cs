@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Core;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -12,9 +13,11 @@ internal static class NcclSelfTest
 
     /// <summary>Tests one kind of call. Messages pass around the ring of ranks. Collective.</summary>
     /// <exception cref="InvalidOperationException">The results differ on some rank. Thrown on all ranks.</exception>
-    public static void Run(TensorBackend nccl, Device device, TensorCallKind kind, ScalarType type)
+    public static void Run(NcclBackend nccl, Device device, TensorCallKind kind, ScalarType type)
     {
         ProcessGroup group = nccl.Group;
+        nccl.IsTesting = true;
+        using var testing = new OnDispose(() => nccl.IsTesting = false);
         double[] expected = Result(new HostBackend(group), CPU, kind, type), actual = Result(nccl, device, kind, type);
         int index = expected.AsSpan().CommonPrefixLength(actual);
         string? own = index == expected.Length ? null

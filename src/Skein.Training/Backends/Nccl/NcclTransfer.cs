@@ -19,6 +19,9 @@ internal sealed class NcclTransfer(ProcessGroup group, int device, TensorCall? c
     /// <summary>Recorded after the call; null until NCCL has enqueued it. An aborted call completes it too.</summary>
     public CudaEvent? Done { get; set; }
 
+    /// <summary>What to do if the call never ends.</summary>
+    public required string TimeoutRemedy { get; init; }
+
     public bool IsCompleted { get; private set; }
 
     /// <summary>The global ranks that the call needs.</summary>

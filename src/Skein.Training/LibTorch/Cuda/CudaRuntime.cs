@@ -6,6 +6,7 @@ namespace Skein.Training;
 internal static unsafe class CudaRuntime
 {
     public const int ErrorNotReady = 600;
+    public const int DevAttrComputeCapabilityMajor = 75, DevAttrComputeCapabilityMinor = 76;
     public const uint StreamNonBlocking = 1, EventDisableTiming = 2;
 
     public static NvidiaLibrary Library { get; } = new(
@@ -23,17 +24,32 @@ internal static unsafe class CudaRuntime
         return (long)(total - free);
     }
 
-    /// <summary>Returns a GPU's name, and the newest CUDA version that its driver supports.</summary>
+    /// <summary>Returns a GPU's name and compute capability, and the newest CUDA version that its driver supports.</summary>
     public static string Describe(int device)
+    {
+        var card = new GpuCard(ReadName(device), ReadCapability(device));
+        int version;
+        Check(((delegate* unmanaged<int*, int>)Library["cudaDriverGetVersion"])(&version), device);
+        return $"{card}, driver for CUDA {version / 1000}.{version % 1000 / 10}";
+    }
+
+    public static Version ReadCapability(int device)
+    {
+        var get = (delegate* unmanaged<int*, int, int, int>)Library["cudaDeviceGetAttribute"];
+        int major = 0, minor = 0;
+        Check(get(&major, DevAttrComputeCapabilityMajor, device), device);
+        Check(get(&minor, DevAttrComputeCapabilityMinor, device), device);
+        return new Version(major, minor);
+    }
+
+    public static string ReadName(int device)
     {
         // cudaDeviceProp starts with the name in every version, and has about 1 KiB. CUDA 13 dropped the suffix of the function.
         long* properties = stackalloc long[1024];
         var get = (delegate* unmanaged<nint, int, int>)Library.Find("cudaGetDeviceProperties_v2");
         if (get is null) get = (delegate* unmanaged<nint, int, int>)Library["cudaGetDeviceProperties"];
         Check(get((nint)properties, device), device);
-        int version;
-        Check(((delegate* unmanaged<int*, int>)Library["cudaDriverGetVersion"])(&version), device);
-        return $"{Marshal.PtrToStringUTF8((nint)properties)}, driver for CUDA {version / 1000}.{version % 1000 / 10}";
+        return Marshal.PtrToStringUTF8((nint)properties)!;
     }
 
     /// <exception cref="InvalidOperationException">The status is an error.</exception>

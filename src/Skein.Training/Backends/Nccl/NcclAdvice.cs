@@ -1,0 +1,24 @@
+namespace Skein.Training;
+
+/// <summary>The remedies for NCCL's hangs and errors.</summary>
+internal static class NcclAdvice
+{
+    public const string ForTimeout = "see their logs, or raise SKEIN_TIMEOUT_SECONDS";
+
+    // The ranks have just met over Skein's own connections in these two cases, so none of them is merely late.
+    public const string ForHungStart = "set NCCL_SOCKET_IFNAME to an interface on which the ranks reach each other's ports, or use the "
+        + "host backend";
+
+    public const string ForHungSelfTest = "the self-test hangs, as it does when peer access between GPUs is broken: set "
+        + "NCCL_P2P_DISABLE=1 or turn off PCI ACS, check NCCL_SOCKET_IFNAME between hosts, or use the host backend";
+
+    /// <param name="error">NCCL's message.</param>
+    /// <param name="isIsolated">Whether Slurm hides the other ranks' GPUs.</param>
+    public static string ForError(string error, bool isIsolated)
+    {
+        const string Otherwise = "set NCCL_DEBUG=WARN for details, or use the host backend";
+        if (error.Contains("/dev/shm", StringComparison.Ordinal)) return $"give /dev/shm at least 1 GB (Docker's --shm-size), {Otherwise}";
+        if (isIsolated) return $"replace Slurm's --gpus-per-task, which hides the peers' GPUs from NCCL, by --gpus-per-node, {Otherwise}";
+        return $"give each rank its own GPU, {Otherwise}";
+    }
+}

@@ -1,0 +1,28 @@
+namespace Skein.Training;
+
+/// <summary>The model of a GPU.</summary>
+/// <param name="Name">The product's name, such as <c>Tesla T4</c>.</param>
+/// <param name="Capability">The compute capability, such as 7.5.</param>
+internal sealed record GpuCard(string Name, Version Capability)
+{
+    /// <summary>Whether it is of Volta's generation or later, which multiply float16 fast.</summary>
+    public bool HasTensorCores => Capability.Major >= 7;
+
+    /// <summary>Whether it is of Ampere's generation or later, which also have bfloat16 and TensorFloat-32.</summary>
+    public bool HasBFloat16 => Capability.Major >= 8;
+
+    /// <summary>Returns a device's card; null if the CUDA runtime cannot be asked, which training does not need.</summary>
+    public static GpuCard? Find(int device)
+    {
+        try
+        {
+            return new(CudaRuntime.ReadName(device), CudaRuntime.ReadCapability(device));
+        }
+        catch (Exception error) when (error is DllNotFoundException or InvalidOperationException)
+        {
+            return null;
+        }
+    }
+
+    public override string ToString() => $"{Name}, compute capability {Capability}";
+}
