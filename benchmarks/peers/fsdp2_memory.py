@@ -3,6 +3,7 @@
 Usage: fsdp2_memory.py MODEL RANKS SCRATCH_FOLDER. Each rank initializes only its own shards.
 """
 
+import os
 import sys
 
 import torch
@@ -30,4 +31,6 @@ def train(rank: int, folder: str, ranks: int, scratch: str) -> None:
 
 
 if __name__ == "__main__":
+    # As in Skein's workers, freed tensors go back to the system. Otherwise the fragmented heap hides what sharding saves.
+    os.environ["MALLOC_MMAP_THRESHOLD_"] = str(1 << 17)
     torch.multiprocessing.spawn(train, (sys.argv[1], int(sys.argv[2]), sys.argv[3]), nprocs=int(sys.argv[2]))

@@ -99,7 +99,7 @@ public sealed class JobPlanner
         JobHost.Enter(runner);
         int workers = Spec.Workers!.Value;
         await runner.InstallLibTorch();
-        ModelProfile profile = await Measurements.ProfileAsync(runner, Spec);
+        ModelProfile profile = await Measurements.ProfileAsync(runner, Spec with { Device = null });
         // Tensor parallelism does not take adapters.
         if (options.Lora is not null) profile = profile with { TensorLimits = null };
         CollectiveCosts collectives = link is null

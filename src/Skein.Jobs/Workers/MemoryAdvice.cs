@@ -33,7 +33,8 @@ internal sealed class MemoryAdvice(TrainOptions job, Func<MemoryUse, double> est
         string need = $"the job needs about {Quantity.FormatBytes(needed)} on each GPU";
         if (capacity is not { } bytes) return $"{need}; {advice.DescribeLeast()}";
         string others = needed < UsableShare * bytes ? "stop other programs on it, or " : "";
-        return $"{need}, and this one has {Quantity.FormatBytes(bytes)}; {others}{advice.Advise(UsableShare * Math.Min(bytes, needed))}";
+        string room = $"about {Quantity.FormatBytes(UsableShare * bytes)} of this one are usable";
+        return $"{need}, and {room}; {others}{advice.Advise(UsableShare * Math.Min(bytes, needed))}";
     }
 
     /// <summary>Names the options that bring the job within so many bytes, or says that there are none.</summary>
@@ -90,7 +91,8 @@ internal sealed class MemoryAdvice(TrainOptions job, Func<MemoryUse, double> est
             yield return new($"--lora {lora.Rank}", use => use with { Lora = lora });
         }
 
-        yield return new("--precision bf16", static use => use with { IsBFloat16 = true, IsMixed = false });
+        bool lacksBFloat16 = asked.IsOnGpu && DeviceChoice.FindCard(job.Device) is { HasBFloat16: false };
+        if (!lacksBFloat16) yield return new("--precision bf16", static use => use with { IsBFloat16 = true, IsMixed = false });
         foreach (Saving saving in ListAccumulations()) yield return saving;
 
         static MemoryUse Shard(MemoryUse use) => use with { Zero = 3 };

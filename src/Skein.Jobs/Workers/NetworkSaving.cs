@@ -52,6 +52,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         bool isDivided = Options.Strategy.DividesModel;
         if (peers is null && !isDivided) return null;
         using nn.Module<Tensor, Tensor> model = isDivided ? LoadDeferred(initial) : TrainedModel.Load(initial.Folder).Module;
+        if (isDivided && !HasRoomFor(model)) return null;
         if (!isDivided) model.MoveToIfItFits(worker.Device);
         using Strategy strategy = isDivided ? CreateInitialStrategy() : new SingleProcess();
         int rowsPerRank = Math.Max(1, Options.BatchSize / (Options.WorldSize * Options.GradientAccumulation));
@@ -72,6 +73,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         if (Data.Options.Initial is not { } initial) return scored ?? saved;
 
         using nn.Module<Tensor, Tensor> model = LoadDeferred(initial);
+        if (!HasRoomFor(model)) return scored ?? saved;
         using Strategy strategy = CreateInitialStrategy();
         strategy.Attach(model);
         return new DividedScoring(worker, strategy, model).Run(whole => scored!.AddInitial(CreateContext(initial.Description, whole)))
@@ -92,6 +94,22 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         foreach (Tensor parameter in model.parameters()) parameter.requires_grad = false;
         DeferredWeights.Move(model, worker.Device);
         return model;
+    }
+
+    // The comparison is optional, so it must not fail a job whose model is saved.
+    private bool HasRoomFor(nn.Module initial)
+    {
+        long largest = UnitPlan.Of(initial, new()).Max(static unit => unit.Parameters.Sum(static entry => entry.Bytes));
+        // As much again is left for the activations.
+        bool fits = largest < int.MaxValue && ModelPlacement.HasRoom(worker.Device, 2 * largest);
+        if (Agreement.All(worker.Group!, fits)) return true;
+        if (folder is not null)
+        {
+            NoticeLog.Raise(NoticeCode.LowMemory,
+                "the model of --init-from is not scored, because its layers are too large beside the new model's: use skein evaluate");
+        }
+
+        return false;
     }
 
     // The trained model still fills the devices, so the shards stay on the hosts, and one layer at a time is gathered.

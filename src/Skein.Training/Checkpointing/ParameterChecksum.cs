@@ -69,7 +69,8 @@ public static class ParameterChecksum
         for (long start = 0; start < flat.numel(); start += PieceElements)
         {
             using DisposeScope scope = NewDisposeScope();
-            TensorStream.Write(flat.narrow(0, start, Math.Min(PieceElements, flat.numel() - start)).to(float32), hash.AppendData);
+            Tensor piece = flat.narrow(0, start, Math.Min(PieceElements, flat.numel() - start)).cpu();
+            TensorStream.Write(piece.to(float32), hash.AppendData);
         }
     }
 }

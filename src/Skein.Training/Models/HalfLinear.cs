@@ -15,7 +15,7 @@ namespace Skein.Training;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class HalfLinear
 {
-    private const long BlockElements = 4 << 20;
+    internal const long BlockElements = 4 << 20;
 
     private static readonly bool HasBFloat16 = Avx512F.IsSupported && (X86Base.CpuId(7, 1).Eax & (1 << 5)) != 0;
 

@@ -72,7 +72,7 @@ internal sealed class FrozenBase
         for (long start = 0; start < flat.numel(); start += PieceElements)
         {
             using DisposeScope scope = NewDisposeScope();
-            Tensor piece = HostStaging.ToHost(flat.narrow(0, start, Math.Min(PieceElements, flat.numel() - start)).to(float32));
+            Tensor piece = HostStaging.ToHost(flat.narrow(0, start, Math.Min(PieceElements, flat.numel() - start))).to(float32);
             foreach (uint bits in MemoryMarshal.Cast<byte, uint>(piece.bytes))
             {
                 ulong mixed = (position ^ bits) * Odd;

@@ -12,7 +12,10 @@ namespace Skein.Workloads.Pretrained;
 internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
 {
     // .NET with LibTorch, and the logits of one chunk of the loss in their three forms.
-    private const double Runtime = 400e6, LossChunk = 400e6;
+    private const double Runtime = 290e6, LossChunk = 400e6;
+
+    // The tokenizer's tables.
+    private const double BytesPerToken = 800;
 
     // A layer's backward pass holds temporaries and gradients beside its activations: this share of them in float32.
     private const double Temporaries = 0.6;
@@ -40,11 +43,12 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
             bool isLast = stage == stages.Length - 1;
             int blocks = stages[stage] - (stage == 0 ? 1 : 0) - (isLast ? 1 : 0);
             int inFlight = Math.Min(stages.Length - stage, use.MicroBatches);
-            var state = new WeightMemory(weights[first..(first + stages[stage])], use);
-            peak = Math.Max(peak, state.EstimatePeak(Math.Max(saving, EstimateActivations(use, blocks * inFlight, isLast))));
+            int end = first + stages[stage];
+            double working = EstimateActivations(use, blocks * inFlight, isLast) + EstimateWidening(layers[Math.Max(1, first)..end], use);
+            peak = Math.Max(peak, new WeightMemory(weights[first..end], use).EstimatePeak(Math.Max(saving, working)));
         }
 
-        return peak + (use.IsOnGpu ? 0 : Runtime);
+        return peak + (use.IsOnGpu ? 0 : Runtime + (BytesPerToken * shape.Vocabulary));
     }
 
     // As a pipeline does by default: by the multiplications, of which the embeddings have none.
@@ -77,6 +81,16 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
 
     private int BytesOfFrozen(MappedModule module, MemoryUse use) =>
         use.IsBFloat16 || (shape.Encoder is null && model.Weights.DtypeOf(module) != ScalarType.Float32) ? sizeof(ushort) : sizeof(float);
+
+    // Half-precision weights meet float32 activations one block at a time.
+    private double EstimateWidening(MappedModule[][] layers, MemoryUse use)
+    {
+        if (use.IsBFloat16 || use.IsMixed) return 0;
+        long largest = layers.SelectMany(static modules => modules)
+            .Where(module => !IsTrained(module, use.Lora) && BytesOfFrozen(module, use) < sizeof(float))
+            .Select(static module => module.Elements).DefaultIfEmpty().Max();
+        return sizeof(float) * Math.Min(largest, HalfLinear.BlockElements);
+    }
 
     private double EstimateActivations(MemoryUse use, int keptBlocks, bool hasHead)
     {

@@ -39,7 +39,9 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
         double buckets = replicas > 1 ? sizeof(float) * updated : 0;
         double lasting = frozenBytes + gradients + masters + buckets + (sizeof(float) * use.OptimizerStates * updated);
         // The gradients of a single pass grow as its activations are freed.
-        return lasting + (use.MicroBatches > 1 ? activations + gradients + masters : Math.Max(activations, gradients + masters));
+        if (use.MicroBatches == 1) return lasting + Math.Max(activations, gradients + masters);
+        double freshGradient = layers.Max(CountTrainedBytes);
+        return lasting + activations + gradients + masters + freshGradient;
     }
 
     private double EstimateShard(double activations)

@@ -29,6 +29,20 @@ internal static class ModelPlacement
         }
     }
 
+    /// <summary>Returns whether a device can allocate so many more bytes.</summary>
+    public static bool HasRoom(Device device, long bytes)
+    {
+        try
+        {
+            if (device.type != DeviceType.CPU) empty(bytes, uint8, device).Dispose();
+            return true;
+        }
+        catch (Exception error) when (DeviceOutOfMemoryException.IsCauseOf(error))
+        {
+            return false;
+        }
+    }
+
     /// <summary>Moves a model that is to be scored, unless the trained one leaves too little room for it.</summary>
     public static void MoveToIfItFits(this nn.Module model, Device device)
     {

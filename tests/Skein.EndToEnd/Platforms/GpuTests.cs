@@ -108,6 +108,21 @@ public sealed class GpuTests : IDisposable
     }
 
     [Fact]
+    public async Task The_plan_for_gpus_has_the_peak_of_its_run()
+    {
+        SkipUnlessSimulated();
+        const string Job = "{texts} --model {llama3} --lora 2 --device cuda --json";
+        await using var planning = SkeinProcess.Start(Expand($"plan {Job} --memory 1GiB"));
+        double planned = (await TrainingResult.OfAsync(planning)).GetProperty("plans")[0].GetProperty("memory_bytes").GetDouble();
+
+        await using var training = SkeinProcess.Start(
+            [("SIMULATED_GPU_PEAKS", PathOf("peaks"))], Expand($"train {Job} --epochs 1 --run-dir {{run}}"));
+        await TrainingResult.OfAsync(training);
+
+        Assert.InRange(planned / long.Parse(File.ReadLines(PathOf("peaks")).Last().Split()[1], provider: null), 0.8, 1.2);
+    }
+
+    [Fact]
     public async Task Predictions_are_those_of_the_cpu()
     {
         await JsonAsync("train {penguins} --target species --epochs 3 --run-dir {run}");

@@ -184,7 +184,9 @@ public sealed partial class PipelineParallel : IModelLayout
         while (own.MoveNext())
         {
             (string found, Tensor value) = own.Current;
-            Tensor copy = value.detach().clone().DetachFromDisposeScope();
+            // On the host, where it is broadcast: the device may have no room for a second embedding.
+            using Tensor detached = value.detach();
+            Tensor copy = detached.to(CPU, copy: true).DetachFromDisposeScope();
             if (found == name) return copy;
             passed.Add(found, copy);
         }
