@@ -12,7 +12,7 @@ namespace Skein.Workloads.Pretrained;
 internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
 {
     // .NET with LibTorch, and the logits of one chunk of the loss in their three forms.
-    private const double Runtime = 290e6, LossChunk = 400e6;
+    private const double Runtime = 310e6, LossChunk = 400e6;
 
     // The tokenizer's tables.
     private const double BytesPerToken = 800;
