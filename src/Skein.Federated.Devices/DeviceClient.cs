@@ -31,6 +31,7 @@ public sealed class DeviceClient : IDisposable
         state = new DeviceState(options.StateDirectory);
         try
         {
+            options.Sent?.Open();
             policy = new PolicyGuard(options, state);
             coordinator = new CoordinatorConnection(options, state);
         }
@@ -52,6 +53,9 @@ public sealed class DeviceClient : IDisposable
 
     /// <summary>The calibration that came with the final model; empty for none.</summary>
     internal double[] Settings { get; private set; } = [];
+
+    /// <summary>After a refit, the parameters that gave the score; otherwise null.</summary>
+    internal float[]? Scored { get; private set; }
 
     /// <summary>Enrols if necessary, and downloads the package that a device needs to train without LibTorch.</summary>
     /// <param name="known">The package that the device has, or an empty array. It is returned if it is still current.</param>
@@ -160,14 +164,23 @@ public sealed class DeviceClient : IDisposable
                 float[]? last = scoring?.Find(finished.Model)
                     ?? await coordinator.DownloadAsync(finished.Model, trainer.Length, null, cancellationToken).ConfigureAwait(false);
                 if (last is null) continue;
+                if (finished.HasScoredModel)
+                {
+                    Scored = await coordinator.DownloadAsync(finished.ScoredModel, trainer.Length, null, cancellationToken)
+                        .ConfigureAwait(false);
+                }
+
                 trainer.Finish(last);
                 Settings = [.. finished.Settings];
-                Evaluation? evaluation = isPrivate ? null : await EvaluateAsync(trainer, last, cancellationToken).ConfigureAwait(false);
+                Evaluation? evaluation =
+                    isPrivate ? null : await EvaluateAsync(trainer, Scored ?? last, cancellationToken).ConfigureAwait(false);
+                if (Scored is not null) trainer.Finish(last);
                 await coordinator.LeaveAsync(evaluation, cancellationToken).ConfigureAwait(false);
                 return accepted;
             }
 
             policy.Approve(task.Training);
+            if (task.Training.IsRefit) Scorer?.BeginRefit();
             isPrivate = task.Training.Protection is not null;
             using var training = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
             Task<bool> work = TakePartAsync(task.Training, trainer, training.Token, cancellationToken);
@@ -260,7 +273,8 @@ public sealed class DeviceClient : IDisposable
     {
         if (await DownloadRoundAsync(task, trainer.Length, cancellationToken).ConfigureAwait(false) is not { } round) return null;
         bool isPrivate = task.Protection is not null;
-        Evaluation? evaluation = isPrivate ? null : await EvaluateAsync(trainer, round.Parameters, cancellationToken).ConfigureAwait(false);
+        Evaluation? evaluation =
+            isPrivate || task.IsRefit ? null : await EvaluateAsync(trainer, round.Parameters, cancellationToken).ConfigureAwait(false);
         (ClientUpdate update, double loss) = await trainer.TrainAsync(round, cancellationToken).ConfigureAwait(false);
         options.Logger.LogInformation(
             "round {Round}: client {Client} has trained on {Samples} samples, loss {Loss:0.0000}", task.Round, Client, update.Samples,

@@ -75,4 +75,10 @@ public sealed record FederatedClientOptions
 
     /// <summary>The bytes of a reply that may arrive in one round trip. Null: 64 KB, so a coordinator sees a download's pace.</summary>
     internal int? ReceiveWindow { get; init; }
+
+    /// <summary>Records each message before it is sent; null for no record.</summary>
+    internal Devices.SentRecord? Sent { get; init; }
+
+    /// <summary>The <see cref="FederationInfo.Run"/> that the device has accepted; null for any.</summary>
+    internal int? Run { get; init; }
 }

@@ -8,6 +8,12 @@ namespace Skein.Federated;
 /// <param name="Columns">The order of the feature columns, which the first device to name any has set; empty if none has.</param>
 public sealed record FederationInfo(string? Description, IReadOnlyList<string> Columns)
 {
+    /// <summary>The number of earlier trainings with the same enrolment.</summary>
+    internal int Run { get; private init; }
+
+    /// <summary>Whether the training had ended before the coordinator started.</summary>
+    internal bool WasFinished { get; private init; }
+
     /// <summary>
     /// Asks the coordinator, with the device's credentials or the enrolment token. No file of the device is changed. A coordinator of an
     /// older release gives an empty result.
@@ -26,6 +32,10 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
         using var coordinator =
             new CoordinatorConnection(options with { MaxBytesPerDay = null }, DeviceState.Peek(options.StateDirectory));
         DescribeReply reply = await coordinator.DescribeAsync(model, columns ?? [], cancellationToken).ConfigureAwait(false);
-        return new FederationInfo(reply.HasDescription ? reply.Description : null, [.. reply.Columns]);
+        return new FederationInfo(reply.HasDescription ? reply.Description : null, [.. reply.Columns])
+        {
+            Run = reply.Run,
+            WasFinished = reply.WasFinished,
+        };
     }
 }

@@ -36,7 +36,8 @@ internal sealed class CoordinatorModel : IDisposable
 
 /// <summary>Holds this process's model, which does not exist while column statistics are being computed. Thread-safe.</summary>
 /// <param name="plan">The column statistics; null if the model does not depend on any.</param>
-internal sealed class ModelSlot(Statistics.StatisticsPlan? plan)
+/// <param name="run">See <see cref="FederatedServerOptions.Run"/>.</param>
+internal sealed class ModelSlot(Statistics.StatisticsPlan? plan, int run = 0)
 {
     private readonly TaskCompletionSource filled = new(TaskCreationOptions.RunContinuationsAsynchronously);
 
@@ -47,6 +48,9 @@ internal sealed class ModelSlot(Statistics.StatisticsPlan? plan)
 
     /// <summary>Completes when the model exists.</summary>
     public Task Filled => filled.Task;
+
+    /// <summary>Says, once this process has read the state, whether the training had already ended.</summary>
+    public TaskCompletionSource<bool> WasFinished { get; } = new(TaskCreationOptions.RunContinuationsAsynchronously);
 
     /// <exception cref="InvalidOperationException">The model does not exist yet.</exception>
     public CoordinatorModel Value =>
@@ -72,5 +76,5 @@ internal sealed class ModelSlot(Statistics.StatisticsPlan? plan)
 
     /// <summary>Returns the grain that devices are working for now.</summary>
     public IRoundsGrain CurrentGrain(IGrainFactory grains) =>
-        plan is null || Network is not null ? grains.GetGrain<ITrainingGrain>(0) : grains.GetGrain<IStatisticsGrain>(0);
+        plan is null || Network is not null ? grains.GetGrain<ITrainingGrain>(run) : grains.GetGrain<IStatisticsGrain>(run);
 }

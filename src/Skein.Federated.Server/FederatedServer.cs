@@ -35,7 +35,6 @@ public sealed class FederatedServer : IAsyncDisposable
     private readonly FederatedServerOptions options;
     private readonly CancellationTokenSource disposal = new();
     private Task training = Task.CompletedTask;
-    private bool startedFinished;
 
     private FederatedServer(
         CoordinatorHost host, CoordinatorStore store, ModelSlot model, FederatedServerOptions options, X509Certificate2 certificate)
@@ -77,6 +76,15 @@ public sealed class FederatedServer : IAsyncDisposable
 
     /// <summary>Completes when the model has been built from the column statistics.</summary>
     internal Task Prepared => training;
+
+    /// <summary>Whether the training had ended before this process started.</summary>
+    internal bool WasFinished { get; private set; }
+
+    /// <inheritdoc cref="FederatedServerOptions.Run"/>
+    internal int Run => options.Run;
+
+    /// <summary>The last round that a network may train, including any refit that has begun.</summary>
+    internal int LastRound => host.Watch.Current.Scoring?.RefitEnd ?? options.Rounds;
 
     /// <summary>Checks options as <see cref="StartAsync"/> does, without connecting to anything or writing a file.</summary>
     /// <exception cref="ArgumentException">An option is out of range, or two options conflict.</exception>
@@ -140,7 +148,7 @@ public sealed class FederatedServer : IAsyncDisposable
     public async IAsyncEnumerable<RoundRecord> RoundsAsync([EnumeratorCancellation] CancellationToken cancellationToken = default)
     {
         await this.training.WaitAsync(cancellationToken).ConfigureAwait(false);
-        ITrainingGrain training = host.Grains.GetGrain<ITrainingGrain>(0);
+        ITrainingGrain training = host.Grains.GetGrain<ITrainingGrain>(options.Run);
         using var ledger = new RoundLedger(Path.Combine(Folder, RoundLedger.FileName));
         HashSet<int> members = [];
         int seen = 0;
@@ -157,7 +165,7 @@ public sealed class FederatedServer : IAsyncDisposable
             foreach (RoundRecord round in await AskAsync(() => training.RoundsAsync(seen), cancellationToken).ConfigureAwait(false))
             {
                 seen++;
-                if (startedFinished) members.UnionWith(round.Round.Members);
+                if (WasFinished) members.UnionWith(round.Round.Members);
                 await WriteDownAsync(ledger, round, cancellationToken).ConfigureAwait(false);
                 yield return round;
             }
@@ -203,6 +211,7 @@ public sealed class FederatedServer : IAsyncDisposable
             foreach (SiteRecord record in records) yield return record;
         }
 
+        if (WasFinished) await DeliverFinalModelAsync([], cancellationToken).ConfigureAwait(false);
         while (await AskAsync(sites.IsAwaitedAsync, cancellationToken).ConfigureAwait(false))
         {
             await Task.Delay(5 * Glance, cancellationToken).ConfigureAwait(false);
@@ -244,6 +253,11 @@ public sealed class FederatedServer : IAsyncDisposable
         try
         {
             await store.CheckFormatAsync().ConfigureAwait(false);
+            RunStore run = await RunStore.FindLatestAsync(store).ConfigureAwait(false);
+            bool isReplaced = options.StartsNewRun && await store.ReadAsync(ServerCertificate.Name).ConfigureAwait(false) is not null;
+            if (isReplaced) run = await run.BeginNextAsync().ConfigureAwait(false);
+            store = run;
+            options = options with { Run = run.Run };
             if (options.EarlierDescription is { } earlier && await StartChecks.HasEarlierRulesAsync(store).ConfigureAwait(false))
             {
                 options = options with { Description = earlier };
@@ -258,7 +272,7 @@ public sealed class FederatedServer : IAsyncDisposable
 
             await StartChecks.ClaimStatisticsAsync(store, preparation is null ? null : TrainingOrigin.Of(preparation.Plan, options).Text)
                 .ConfigureAwait(false);
-            var model = new ModelSlot(preparation?.Plan);
+            var model = new ModelSlot(preparation?.Plan, options.Run);
             if (given is not null) await FillAsync(model, given, store).ConfigureAwait(false);
             X509Certificate2 certificate = await ServerCertificate.LoadAsync(store, options.Listen.Address).ConfigureAwait(false);
             chain ??= [certificate];
@@ -271,6 +285,7 @@ public sealed class FederatedServer : IAsyncDisposable
                 await server.training.ConfigureAwait(false);
             }
 
+            model.WasFinished.SetResult(server.WasFinished);
             await store.MarkFormatAsync().ConfigureAwait(false);
             // Scripts wait for one of the three files and then use the others, so the token is created before any is written.
             IPopulationGrain population = host.Grains.GetGrain<IPopulationGrain>(0);
@@ -295,7 +310,7 @@ public sealed class FederatedServer : IAsyncDisposable
     }
 
     private Task<PooledStatistics?> ReadStatisticsAsync(TimeSpan limit) =>
-        AskAsync(() => host.Grains.GetGrain<IStatisticsGrain>(0).ResultAsync(limit), disposal.Token);
+        AskAsync(() => host.Grains.GetGrain<IStatisticsGrain>(options.Run).ResultAsync(limit), disposal.Token);
 
     private async Task BeginTrainingAsync(FederatedPreparation? preparation, Func<Tensor, Tensor, Tensor> loss)
     {
@@ -309,7 +324,9 @@ public sealed class FederatedServer : IAsyncDisposable
             {
                 // The sites hold the model. The log is read to refuse a damaged state at the start.
                 module.Dispose();
-                await new SiteLog(store).LoadAsync().ConfigureAwait(false);
+                var log = new SiteLog(store);
+                await log.LoadAsync().ConfigureAwait(false);
+                WasFinished = log.Records is [.., { IsLast: true }];
                 model.Fill(preprocessing);
                 return;
             }
@@ -317,8 +334,8 @@ public sealed class FederatedServer : IAsyncDisposable
             await FillAsync(model, new CoordinatorModel(module, loss, preprocessing, options), store).ConfigureAwait(false);
         }
 
-        await host.BeginTrainingAsync(model.Value.Origin).ConfigureAwait(false);
-        startedFinished = host.Watch.Current.IsFinished;
+        await host.BeginTrainingAsync(model.Value.Origin, options.Run).ConfigureAwait(false);
+        WasFinished = host.Watch.Current.IsFinished;
         await StartChecks.RecordModelAsync(store, model.Value).ConfigureAwait(false);
     }
 
@@ -350,6 +367,12 @@ public sealed class FederatedServer : IAsyncDisposable
         DeviceRecord?[] devices = await AskAsync(() => host.Grains.DescribeAsync(members), cancellationToken).ConfigureAwait(false);
         FinalDelivery delivery = host.Delivery;
         delivery.Begin([.. members.Where((_, index) => devices[index] is { Session: not null, IsRevoked: false })]);
+        if (WasFinished && options.HasSchema)
+        {
+            List<DeviceStatus> enrolled = await AskAsync(host.Grains.ListAsync, cancellationToken).ConfigureAwait(false);
+            delivery.Invite(enrolled.Where(static site => !site.IsRevoked).Select(static site => site.Client));
+        }
+
         bool isReported = false;
         for (var clock = Stopwatch.StartNew(); !delivery.IsOver() && !host.Failure.IsCompleted;)
         {

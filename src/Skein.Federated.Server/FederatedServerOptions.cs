@@ -150,6 +150,21 @@ public sealed record FederatedServerOptions
     /// <summary>Whether the devices grow trees in lockstep after the column statistics, instead of training the model in rounds.</summary>
     internal bool GrowsTrees { get; init; }
 
+    /// <summary>Whether sites train on their own data, as a schema describes it.</summary>
+    internal bool HasSchema { get; init; }
+
+    /// <summary>Whether a scored network is trained again from the start, on all rows, up to its best round.</summary>
+    internal bool Refits { get; init; }
+
+    /// <summary>An option of this run that sites of release 331e1596 and earlier cannot follow; null for none.</summary>
+    internal string? OptionOfCurrentSites { get; init; }
+
+    /// <summary>Whether to start another training for the enrolled devices, instead of resuming the state's.</summary>
+    internal bool StartsNewRun { get; init; }
+
+    /// <summary>The number of earlier trainings in the state, and the key of this one's grains. It is set when the state opens.</summary>
+    internal int Run { get; init; }
+
     /// <summary>The address that devices connect to; port 0 picks a free port. Default: loopback, port 7443.</summary>
     public IPEndPoint Listen { get; init; } = new(IPAddress.Loopback, DefaultPort);
 

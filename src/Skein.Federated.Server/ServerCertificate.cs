@@ -13,7 +13,10 @@ internal static class ServerCertificate
     /// <summary>The file that devices are given.</summary>
     public const string File = "server.crt";
 
-    private const string Name = "identity.pem", ServerAuthentication = "1.3.6.1.5.5.7.3.1";
+    /// <summary>The name of the certificate and its key in the state.</summary>
+    public const string Name = "identity.pem";
+
+    private const string ServerAuthentication = "1.3.6.1.5.5.7.3.1";
 
     // Devices compare the certificate itself: to replace it means to visit them all.
     private static readonly TimeSpan Lifetime = TimeSpan.FromDays(3650);

@@ -50,6 +50,7 @@ public sealed class FederatedLateDeviceTests : IDisposable
         await Task.WhenAll(job.RunAsync(), server).WaitAsync(JobFederation.Timeout);
 
         // The state decides the scales of a resumed federation.
+        coordinator = coordinator with { RoundTime = TimeSpan.FromMilliseconds(1) };
         FederatedResult resumed = await await federation.StartAsync(coordinator with { LogScales = !logScales });
         var agreed = TablePreprocessor.FromJson(ModelFolder.Describe(resumed.Summary.RunDirectory).Preprocessing!);
         Assert.Equal(logScales && skewed == "x", agreed.Columns[0] is NumberEncoder { LogScale: not null });

@@ -12,7 +12,7 @@ internal sealed class JobFederation : IDisposable
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-federated-job-").FullName;
     private readonly CancellationTokenSource end = new();
-    private IPEndPoint? endpoint;
+    private IPEndPoint endpoint = new(IPAddress.Loopback, 0);
 
     public static string ChecksumOf(string run)
     {

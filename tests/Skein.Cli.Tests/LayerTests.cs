@@ -61,6 +61,19 @@ public sealed class LayerTests
     }
 
     [Fact]
+    public void Jobs_tests_no_federated_tasks_type()
+    {
+        string tasks = $"({nameof(SchemaFederation)}|{nameof(WorkloadTask)})";
+        var test = new Regex($@"\b(is|not|as) {tasks}\b|\({tasks}\)|^\s*{tasks}\b.*=>");
+
+        Assert.Empty(
+            from file in Directory.GetFiles(Repository.PathOf("src/Skein.Jobs"), "*.cs", SearchOption.AllDirectories)
+            from line in File.ReadLines(file)
+            where test.IsMatch(line)
+            select $"{Path.GetFileName(file)}: {line}");
+    }
+
+    [Fact]
     public void Folders_of_Jobs_use_only_lower_layers()
     {
         string[] upward = FolderLayers.Violations(

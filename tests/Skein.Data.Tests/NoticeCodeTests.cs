@@ -27,8 +27,9 @@ public sealed class NoticeCodeTests
     {
         string[] expected =
         [
-            "assumed-threshold", "budget-spent", "exact-sample-count", "large-delta", "large-noise", "outside-guarantee", "personal-models",
-            "seeded-noise", "slow-secure-sum", "understated-epsilon", "unfinished-run", "unused-option", "withheld-score",
+            "assumed-threshold", "budget-spent", "exact-sample-count", "finished-federation", "large-delta", "large-noise",
+            "outside-guarantee", "personal-models", "seeded-noise", "slow-secure-sum", "understated-epsilon", "unfinished-run",
+            "unused-option", "withheld-score",
         ];
         IEnumerable<Notice> known = Enum.GetValues<NoticeCode>().Select(static code => new Notice(code, ""));
         Notice[] all = [.. known, new("later-code", NoticeLevel.Warning, ""), new("1000", NoticeLevel.Warning, "")];

@@ -34,6 +34,9 @@ internal static class ClientCommand
         "This device's own data: a table in any format, images, or a folder with train and test [default: the workload's data]");
     private static readonly Option<string?> TestData = NewOption.Text(
         "--test-data", "FILE", "Held-out data for this device's metrics [default: with a schema, a fifth of --data]");
+    private static readonly Option<string?> Schema = NewOption.Text(
+        "--schema", "FILE", "Accept only jobs within this schema: its target, no further column, no lower min_count [default: any job]");
+
     private static readonly Option<bool> Compare = NewOption.Flag(
         "--compare", "Also train on this device's data alone, and score both models on its held-out rows; the comparison is not sent");
     private static readonly Option<string?> Members = NewOption.Text(
@@ -49,7 +52,8 @@ internal static class ClientCommand
         "client", "Join a federated run as a device and train until the last round",
         [
             Server, TokenFile, Certificate, Authority, FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members,
-            State, Name, Compare, .. JobFlags.Named("--group-column", "--time-column"), .. PrivacyPolicySyntax.Options, .. TableFlags.All,
+            State, Name, Compare, Schema, .. JobFlags.Named("--group-column", "--time-column", "--ignore"),
+            .. PrivacyPolicySyntax.Options, .. TableFlags.All,
         ],
         RunAsync);
 
@@ -100,6 +104,8 @@ internal static class ClientCommand
             TestData = parsed.GetValue(TestData),
             GroupColumn = split.GroupColumn,
             TimeColumn = split.TimeColumn,
+            Ignore = split.Ignore ?? [],
+            Schema = parsed.GetValue(Schema) is { } schema ? SchemaFiles.Load(schema) : null,
             Compare = parsed.GetValue(Compare),
             TableOptions = TableFlags.Read(parsed),
             Workload = parsed.GetValue(FederatedSyntax.WorkloadName) is { } name ? WorkloadChoice.Find(name) : null,

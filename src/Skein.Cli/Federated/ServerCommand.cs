@@ -34,6 +34,9 @@ internal static class ServerCommand
         "--certificate", "FILE", "TLS certificate (PEM), followed by any intermediate certificates [default: a self-signed one]");
     private static readonly Option<string?> CertificateKey = NewOption.Text(
         "--certificate-key", "FILE", "Unencrypted private key (PEM) of --certificate [default: in that file]");
+    private static readonly Option<bool> NewRun = NewOption.Flag(
+        "--new-run", "Start another training for the sites that are enrolled in --state, instead of resuming its latest one");
+
     private static readonly Option<bool> LogScales = NewOption.Flag(
         "--log-scales", "Give skewed amounts a logarithmic scale, which the oldest clients cannot apply");
     private static readonly Option<int> SiloPort = NewOption.WithDefault(
@@ -45,7 +48,7 @@ internal static class ServerCommand
         "server", "Run the coordinator that trains a model on remote devices",
         [
             .. FederatedSyntax.Flags(Strategies.Coordinator), MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates,
-            CheckpointPlace.Endpoint, Listen, Certificate, CertificateKey, LogScales, SiloPort, SiloAddress,
+            CheckpointPlace.Endpoint, Listen, Certificate, CertificateKey, NewRun, LogScales, SiloPort, SiloAddress,
         ],
         Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Json));
 
@@ -68,6 +71,7 @@ internal static class ServerCommand
             Certificate = parsed.GetValue(Certificate),
             CertificateKey = parsed.GetValue(CertificateKey),
             LogScales = parsed.GetValue(LogScales),
+            NewRun = parsed.GetValue(NewRun),
         };
         job.Validate();
         return (job, TelemetrySettings.Of(spec), parsed.GetValue(CommonOptions.Json));

@@ -16,14 +16,22 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
     private static readonly NoticeCode?[] OfOwnModel =
         [NoticeCode.UnusedColumn, NoticeCode.ChangedVocabulary, NoticeCode.ModelChoice, NoticeCode.RareClass, NoticeCode.BadRows];
 
+    /// <summary>Each row's combination of the group columns, which is empty if all are missing; null without such columns.</summary>
+    public string[]? Groups { get; private init; }
+
+    /// <summary>The inputs whose cells were replaced by missing values, so that nothing can be computed from them.</summary>
+    public string[] Withheld { get; private init; } = [];
+
     /// <summary>Reads a table that has the schema's columns in any order, and perhaps others.</summary>
     /// <exception cref="InvalidDataException">A column is missing, a label is unknown, or a row is bad.</exception>
-    public static SchemaRows Read(DataSchema schema, Table table, string? sourceColumn, Action<Notice> notice)
+    public static SchemaRows Read(DataSchema schema, Table table, string? sourceColumn, Action<Notice> notice, ColumnRoles? roles = null)
     {
         SchemaColumn[] inputs = [.. schema.Inputs];
         var reader = new TargetReader(schema.ToTarget());
         List<ColumnSpec> specs = [.. inputs.Select(static column => new ColumnSpec(column.Name, column.Type.ToKind()))];
         if (sourceColumn is not null) specs.Add(new ColumnSpec(sourceColumn, ColumnKind.Text));
+        string[] groups = table.GetColumns(roles?.Group);
+        specs.AddRange(groups.Select(static name => new ColumnSpec(name, ColumnKind.Text)));
         specs.Add(reader.Spec);
         List<Column[]> parts = [];
         List<double> targets = [];
@@ -47,7 +55,11 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
         foreach (Notice found in table.Findings) notice(found);
         if (skipped > 0) notice.Invoke(NoticeCode.BadRows, $"skipped {Plural.Count(skipped, "bad row")} of {table.Name}");
         Column[] all = [.. specs.Select((_, index) => Column.Concat(parts.ConvertAll(part => part[index])))];
-        return new(schema, table, all[..inputs.Length], [.. targets], sourceColumn is null ? null : all[inputs.Length]);
+        var rows = new SchemaRows(schema, table, all[..inputs.Length], [.. targets], sourceColumn is null ? null : all[inputs.Length])
+        {
+            Groups = groups is [] ? null : Combine(all[^(groups.Length + 1)..^1]),
+        };
+        return rows.Withhold([.. groups, .. ColumnRoles.SplitLists(roles?.Ignored ?? [], table).Select(table.GetColumn)], notice);
 
         string? ProblemOf(TableBatch batch, int row, double target)
         {
@@ -97,13 +109,41 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
                 : found);
         }
 
-        foreach (string group in Table.GetColumns(plan.Roles.Group))
+        foreach (string group in Table.GetColumns(plan.Roles.Group).Except(plan.Roles.Types.Keys))
         {
-            notice.Invoke(NoticeCode.UnusedColumn, plan.Roles.Types.ContainsKey(group)
-                ? $"'{group}' groups the rows, and stays an input because the coordinator's schema has it"
-                : $"'{group}' only groups the rows, and is not an input of the model");
+            notice.Invoke(NoticeCode.UnusedColumn, $"'{group}' only groups the rows, and is not an input of the model");
         }
 
         return draft;
+    }
+
+    private static string[] Combine(Column[] groups) =>
+        [.. Enumerable.Range(0, groups[0].Length).Select(row => string.Join('\0', groups.Select(one => one.Texts[row])).TrimEnd('\0'))];
+
+    private static Column Blank(Column column) => new(column.Name, column.Kind, column.Kind switch
+    {
+        ColumnKind.Text => new string?[column.Length],
+        ColumnKind.Vector => new double[]?[column.Length],
+        _ => Enumerable.Repeat(double.NaN, column.Length).ToArray(),
+    });
+
+    private SchemaRows Withhold(string[] columns, Action<Notice> notice)
+    {
+        if (Schema.HasTarget && columns.Contains(Table.GetColumn(Schema.Target.Name)))
+        {
+            throw new InvalidDataException($"the federation predicts '{Schema.Target.Name}': remove it from --group-column and --ignore");
+        }
+
+        string[] inputs = [.. Schema.Inputs.Select(static input => input.Name)];
+        string[] withheld = Array.FindAll(inputs, name => columns.Contains(Table.GetColumn(name)));
+        foreach (string name in withheld)
+        {
+            notice.Invoke(NoticeCode.WithheldColumn,
+                $"'{name}' is an input of the coordinator's schema, but a group or ignored column here, so this site trains as if it were "
+                + "empty: have it removed from the schema, or leave it empty when you predict");
+        }
+
+        Column[] cells = [.. inputs.Zip(Inputs, (name, own) => withheld.Contains(name) ? Blank(own) : own)];
+        return this with { Inputs = cells, Withheld = withheld };
     }
 }

@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using Google.Protobuf;
 using Grpc.Core;
+using Grpc.Core.Interceptors;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
@@ -13,6 +14,9 @@ namespace Skein.Federated.Devices;
 /// <summary>A device's calls to its coordinator.</summary>
 internal sealed class CoordinatorConnection : IDisposable
 {
+    /// <summary>Headers that <c>federation.proto</c> explains.</summary>
+    public const string RevisionHeader = "skein-revision", RunHeader = "skein-run";
+
     private const int PartBytes = 64 << 10;
 
     private static readonly TimeSpan WithdrawalTimeout = TimeSpan.FromSeconds(5);
@@ -35,7 +39,7 @@ internal sealed class CoordinatorConnection : IDisposable
     {
         (this.options, this.known) = (options, known);
         channel = new CoordinatorChannel(options);
-        calls = new Federation.FederationClient(channel.Grpc);
+        calls = new(options.Sent is { } record ? channel.Grpc.Intercept(record) : channel.Grpc.CreateCallInvoker());
     }
 
     /// <inheritdoc cref="FederationInfo.FetchAsync"/>
@@ -318,7 +322,13 @@ internal sealed class CoordinatorConnection : IDisposable
 
     private DeviceIdentity? Identity => state?.Identity ?? known;
 
-    private Metadata Headers => new() { { "authorization", $"Bearer {Identity?.Token}" }, { "skein-session", session } };
+    private Metadata Headers => new()
+    {
+        { "authorization", $"Bearer {Identity?.Token}" },
+        { "skein-session", session },
+        { RevisionHeader, "1" },
+        { RunHeader, $"{options.Run}" },
+    };
 
     private Task<TReply> AskAsync<TRequest, TReply>(
         Func<TRequest, CallOptions, AsyncUnaryCall<TReply>> call, TRequest request, CancellationToken cancellationToken) =>

@@ -137,6 +137,14 @@ internal sealed class DeviceState : IDisposable
     /// <summary>Forgets the update.</summary>
     public void Forget() => DeviceFiles.Delete(PathOf("update"));
 
+    /// <summary>Forgets the update, the answers and the compression errors of an earlier training.</summary>
+    public void ForgetRun()
+    {
+        Forget();
+        string[] files = [.. Directory.GetFiles(folder, $"{AnswerName}*"), .. Directory.GetFiles(folder, $"{RestName}*")];
+        Array.ForEach(files, DeviceFiles.Delete);
+    }
+
     public void Dispose() => held.Dispose();
 
     /// <summary>Writes what the others of a secure sum may be given, so that they know this device.</summary>

@@ -19,6 +19,7 @@ internal sealed partial class PolicyGuard
     private readonly RenyiAccountant accountant = new();
     private readonly string path;
     private readonly bool knowsMembers;
+    private readonly SentRecord? sent;
     private Account account;
 
     /// <summary>Loads the device's account, and discards an undelivered update that was made under another policy.</summary>
@@ -26,6 +27,7 @@ internal sealed partial class PolicyGuard
     public PolicyGuard(FederatedClientOptions options, DeviceState state)
     {
         (path, knowsMembers) = (Path.Combine(options.StateDirectory, "privacy.json"), options.Members is not null);
+        sent = options.Sent;
         account = Load();
         Measure();
         DevicePolicy asked = options.Policy, stored = account.Policy;
@@ -60,6 +62,7 @@ internal sealed partial class PolicyGuard
     /// <exception cref="FederatedException">The task offers less protection than the policy requires.</exception>
     public void Approve(TrainingTask task)
     {
+        sent?.Protection = task.Protection ?? new();
         DevicePolicy policy = account.Policy;
         if (policy.RequiresSecureAggregation) CheckSum(task, policy);
         if (policy is { Scope: null, MinimumNoiseMultiplier: null, MaximumEpsilon: null }) return;

@@ -8,6 +8,9 @@ internal sealed class ScoringMember(
     CoordinatorConnection coordinator, DeviceState state, PolicyGuard policy, FederatedClientOptions options, IHeldOutScorer scorer,
     int length)
 {
+    /// <summary>The number of the first query: far from those of the column statistics, which count down from -1.</summary>
+    public const int FirstQuery = -1_000_000;
+
     private const double LossUnit = 1 << 20, LargestMeanChange = 1000;
 
     // The losses of the last comparison's two models, one of which is the best in the next.
@@ -45,8 +48,8 @@ internal sealed class ScoringMember(
         if (task.Stage != ScoringStage.Comparison)
         {
             if (await DownloadAsync(task.Best, cancellationToken).ConfigureAwait(false) is not { } best) return null;
-            return await scorer.CountAsync(best, task.Stage == ScoringStage.Score ? [.. task.Settings] : null, cancellationToken)
-                .ConfigureAwait(false);
+            var query = new HeldOutQuery(task.Stage == ScoringStage.Score ? [.. task.Settings] : null, task.WithTrainingRows);
+            return await scorer.CountAsync(best, query, cancellationToken).ConfigureAwait(false);
         }
 
         string[] models = [task.Best, task.Latest];

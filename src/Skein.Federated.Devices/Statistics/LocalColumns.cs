@@ -51,6 +51,16 @@ public sealed class LocalColumns
         categories.Add(name, ([.. tokens.CountBy(static token => token)], mostPerRow));
     }
 
+    /// <summary>Like <see cref="AddTokens"/>, but a category counts once for each group. A row changes a count by at most 1.</summary>
+    internal void AddGroupedTokens(string name, IEnumerable<IEnumerable<string>> rows, int mostPerRow, string[] groups)
+    {
+        IEnumerable<(string Token, string Group)> pairs =
+            from row in Checked(name, rows).Index()
+            from token in row.Item.Distinct().Take(mostPerRow)
+            select (token, groups[row.Index]);
+        categories.Add(name, ([.. pairs.Distinct().CountBy(static pair => pair.Token)], mostPerRow));
+    }
+
     /// <summary>Returns the values that are not missing.</summary>
     internal double[] NumbersOf(string name)
     {

@@ -112,9 +112,9 @@ internal sealed class CoordinatorHost : IAsyncDisposable
 
     /// <summary>Starts or resumes the training, once the model exists.</summary>
     /// <exception cref="FederatedException">The state belongs to a run with other settings.</exception>
-    public async Task BeginTrainingAsync(TrainingOrigin origin)
+    public async Task BeginTrainingAsync(TrainingOrigin origin, int run)
     {
-        if (await Grains.GetGrain<ITrainingGrain>(0).BeginAsync(origin).ConfigureAwait(false) is { } problem)
+        if (await Grains.GetGrain<ITrainingGrain>(run).BeginAsync(origin).ConfigureAwait(false) is { } problem)
         {
             throw new FederatedException(problem);
         }

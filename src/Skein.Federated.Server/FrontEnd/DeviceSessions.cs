@@ -1,6 +1,8 @@
+using System.Collections.Concurrent;
 using Grpc.Core;
 using Microsoft.AspNetCore.Connections.Features;
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server.Grains;
 using static Skein.Federated.Devices.Protocol.JoinRequest.Types;
@@ -21,6 +23,7 @@ internal sealed class DeviceSessions(
     private static readonly TimeSpan StartTime = TimeSpan.FromSeconds(15);
 
     private readonly FederatedStrategy strategy = options.CreateStrategy();
+    private readonly ConcurrentDictionary<int, bool> earlierSites = new();
     private int hasReportedOldDevice;
 
     private string Optimizer => strategy.Configure(options.Local).Optimizer;
@@ -116,7 +119,14 @@ internal sealed class DeviceSessions(
         if (words is ["Bearer", var number, var secret] && int.TryParse(number, out int client) && client >= 0)
         {
             Credentials credentials = await grains.GetGrain<IDeviceGrain>(client).AuthenticateAsync(secret, session).ConfigureAwait(false);
-            if (credentials == Credentials.Valid) return client;
+            if (credentials == Credentials.Valid)
+            {
+                CheckRun(context);
+                CheckRevision(context);
+                await NameEarlierSiteAsync(client, context).ConfigureAwait(false);
+                return client;
+            }
+            
             if (credentials == Credentials.Superseded)
             {
                 await WarnAsync(client, "is a duplicate: two processes use the same identity, and the earlier one was refused")
@@ -131,6 +141,33 @@ internal sealed class DeviceSessions(
         throw new RpcException(new Status(
             StatusCode.Unauthenticated,
             "the device is not known here, or was revoked: enrol it again with the coordinator's enrolment.token and an empty folder"));
+    }
+
+    /// <exception cref="RpcException">The caller's release would ignore an option of this run.</exception>
+    public void CheckRevision(ServerCallContext context)
+    {
+        if (options.OptionOfCurrentSites is not { } option || !IsOfEarlierRelease(context)) return;
+        throw new RpcException(new Status(
+            StatusCode.FailedPrecondition, $"this site runs an older version of Skein, which cannot follow {option}: upgrade it"));
+    }
+
+    private static bool IsOfEarlierRelease(ServerCallContext context) =>
+        context.RequestHeaders.Get(CoordinatorConnection.RevisionHeader) is null;
+
+    private void CheckRun(ServerCallContext context)
+    {
+        if (!int.TryParse(context.RequestHeaders.GetValue(CoordinatorConnection.RunHeader), out int run) || run == options.Run) return;
+        throw new RpcException(new Status(StatusCode.FailedPrecondition, "another training has begun: start this site again to join it"));
+    }
+
+    private async Task NameEarlierSiteAsync(int client, ServerCallContext context)
+    {
+        if (!options.HasSchema || !IsOfEarlierRelease(context) || !earlierSites.TryAdd(client, true)) return;
+        await WarnAsync(
+            client,
+            "runs an older version of Skein. It can train, but a secure sum may show its own scores, it may send the values of its group "
+            + "column, it keeps no record of what it sends, and it does not notice changed rows: ask the site to upgrade")
+            .ConfigureAwait(false);
     }
 
     private async Task AwaitTrainingAsync(ServerCallContext context)

@@ -23,7 +23,7 @@ internal sealed class FederationService(
     private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(20);
     private static readonly TimeSpan TimeToReturn = TimeSpan.FromSeconds(10);
 
-    private ITrainingGrain Training => grains.GetGrain<ITrainingGrain>(0);
+    private ITrainingGrain Training => grains.GetGrain<ITrainingGrain>(options.Run);
 
     private ISitesGrain Sites => grains.GetGrain<ISitesGrain>(0);
 
@@ -38,6 +38,7 @@ internal sealed class FederationService(
             throw new RpcException(new Status(StatusCode.Unauthenticated, refusal));
         }
 
+        sessions.CheckRevision(context);
         return await preparation.DescribeAsync(request).ConfigureAwait(false);
     }
 
@@ -108,7 +109,9 @@ internal sealed class FederationService(
             {
                 if (view.IsFinished)
                 {
-                    return new TaskReply { Finished = new Finished { Model = view.Model, Settings = { view.Scoring?.Settings ?? [] } } };
+                    var finished = new Finished { Model = view.Model, Settings = { view.Scoring?.Settings ?? [] } };
+                    if (view.Scoring is { RefitEnd: not null }) finished.ScoredModel = view.Scoring.Model;
+                    return new TaskReply { Finished = finished };
                 }
 
                 if (view.Scoring is { Open: { } query } scoring && query.Round.Number != request.LeftQuery
@@ -122,7 +125,9 @@ internal sealed class FederationService(
                     && Array.BinarySearch(round.Clients, client) is >= 0 and var place
                     && await grains.GetGrain<IDeviceGrain>(client).UpdateOfAsync(round.Number).ConfigureAwait(false) is null)
                 {
-                    return new TaskReply { Training = TaskOf(round, place) };
+                    TrainingTask training = TaskOf(round, place);
+                    training.IsRefit = view.Scoring is { RefitEnd: not null };
+                    return new TaskReply { Training = training };
                 }
 
                 if (!isWaiting) await Training.CheckInAsync(client, LongestWait + TimeToReturn, visit).ConfigureAwait(false);
@@ -200,7 +205,9 @@ internal sealed class FederationService(
         const int SignedKeyBytes = 96;
         int client = await sessions.IdentifySiteAsync(context, request.IsFirst).ConfigureAwait(false);
         if (request.Key.Length != SignedKeyBytes) throw UpdateReceiver.Refusal($"a signed key has {SignedKeyBytes} bytes");
-        return GatherReply.Parser.ParseFrom(await Sites.GatherAsync(client, request.ToByteArray()).ConfigureAwait(false));
+        GatherReply reply = GatherReply.Parser.ParseFrom(await Sites.GatherAsync(client, request.ToByteArray()).ConfigureAwait(false));
+        if (reply.HasEnded) delivery.Release(client);
+        return reply;
     }
 
     public override async Task<StepReply> Step(SiteStep request, ServerCallContext context)
@@ -237,6 +244,7 @@ internal sealed class FederationService(
         Latest = query.Round.Model,
         Length = query.Length,
         Settings = { scoring.Settings },
+        WithTrainingRows = scoring.WithTrainingRows,
         Sum = SumExchange.Describe(query.Round, options),
     };
 

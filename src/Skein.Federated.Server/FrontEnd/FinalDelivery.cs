@@ -22,6 +22,7 @@ internal sealed class FinalDelivery(TimeSpan roundTime, Func<TimeSpan> now)
     private readonly Lock timing = new();
     private TimeSpan graceEnd;
     private TimeSpan limit;
+    private bool awaitsAbsent;
 
     /// <summary>The devices that still lack the final model, in ascending order.</summary>
     public int[] Pending => [.. connections.Where(static one => one.Value is not null).Select(static one => one.Key).Order()];
@@ -45,7 +46,16 @@ internal sealed class FinalDelivery(TimeSpan roundTime, Func<TimeSpan> now)
     public void Begin(IReadOnlyCollection<int> absent)
     {
         foreach (int client in absent) connections.TryAdd(client, new CancellationToken(canceled: true));
-        lock (timing) (graceEnd, limit) = (now() + (absent.Count > 0 ? LongestRetryPause : Grace), NextLimit());
+        awaitsAbsent = absent.Count > 0;
+        lock (timing) (graceEnd, limit) = (now() + (awaitsAbsent ? LongestRetryPause : Grace), NextLimit());
+    }
+
+    /// <summary>Keeps the wait that has begun open for devices that have had the model, in case they ask again.</summary>
+    public void Invite(IEnumerable<int> clients)
+    {
+        foreach (int client in clients) connections.TryAdd(client, new CancellationToken(canceled: true));
+        TimeSpan end = now() + (roundTime < LongestRetryPause ? roundTime : LongestRetryPause);
+        lock (timing) graceEnd = awaitsAbsent ? graceEnd : end;
     }
 
     /// <summary>Notes how much of the final model a device has. Only bytes that are new to it extend the wait.</summary>

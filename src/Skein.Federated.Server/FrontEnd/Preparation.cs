@@ -16,14 +16,15 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
     private static readonly TimeSpan BuildTime = TimeSpan.FromSeconds(10);
 
     private IStatisticsGrain Statistics => model.Plan is not null
-        ? grains.GetGrain<IStatisticsGrain>(0)
+        ? grains.GetGrain<IStatisticsGrain>(options.Run)
         : throw new RpcException(new Status(StatusCode.FailedPrecondition, "this run has no schema, and computes no column statistics"));
 
     /// <summary>Answers an authenticated device.</summary>
     public async Task<DescribeReply> DescribeAsync(DescribeRequest request)
     {
         if (options.GrowsTrees && !request.KnowsTrees) throw DeviceSessions.NeedsTrees();
-        var reply = new DescribeReply();
+        bool wasFinished = await model.WasFinished.Task.WaitAsync(BuildTime).ConfigureAwait(false);
+        var reply = new DescribeReply { Run = options.Run, WasFinished = wasFinished };
         if (options.Description is { } description) reply.Description = description;
         if (request.HasModel && model.Plan is null && request.Model != model.Value.Signature.Digest)
         {

@@ -5,7 +5,7 @@ using Skein.Federated.Server.Grains;
 namespace Skein.Federated.Server.FrontEnd;
 
 /// <summary>Follows the training, so that however many devices wait here cost its grain one call. Thread-safe.</summary>
-internal sealed class TrainingWatch(IGrainFactory grains) : IAsyncDisposable
+internal sealed class TrainingWatch(IGrainFactory grains, FederatedServerOptions options) : IAsyncDisposable
 {
     private static readonly TimeSpan Pause = TimeSpan.FromMilliseconds(200);
 
@@ -31,7 +31,7 @@ internal sealed class TrainingWatch(IGrainFactory grains) : IAsyncDisposable
     /// <summary>Begins to follow.</summary>
     public async Task StartAsync()
     {
-        Current = await grains.GetGrain<ITrainingGrain>(0).FollowAsync(-1).ConfigureAwait(false);
+        Current = await grains.GetGrain<ITrainingGrain>(options.Run).FollowAsync(-1).ConfigureAwait(false);
         following = FollowAsync();
         started.SetResult(Current);
     }
@@ -65,7 +65,7 @@ internal sealed class TrainingWatch(IGrainFactory grains) : IAsyncDisposable
             if (Current.IsFinished) finished.TrySetResult(Current);
             try
             {
-                Task<TrainingView> change = grains.GetGrain<ITrainingGrain>(0).FollowAsync(Current.Version);
+                Task<TrainingView> change = grains.GetGrain<ITrainingGrain>(options.Run).FollowAsync(Current.Version);
                 TrainingView view = await change.WaitAsync(end.Token).ConfigureAwait(false);
                 if (view.Version == Current.Version) continue;
                 Current = view;

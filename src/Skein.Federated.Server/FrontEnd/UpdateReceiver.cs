@@ -23,7 +23,7 @@ internal sealed class UpdateReceiver(
     // In memory only the sum has to last.
     private bool KeepsUpdates => store.OutlivesProcess || !aggregation.NeedsSumAlone;
 
-    private ITrainingGrain Training => grains.GetGrain<ITrainingGrain>(0);
+    private ITrainingGrain Training => grains.GetGrain<ITrainingGrain>(options.Run);
 
     /// <summary>Says whether an update counts already, how much of it is there, or that it comes too late.</summary>
     public async Task<UpdateReply> AnnounceAsync(int client, Update update)

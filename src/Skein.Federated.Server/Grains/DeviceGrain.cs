@@ -104,6 +104,9 @@ internal sealed record DeviceRecord
 
     public bool IsRevoked { get; init; }
 
+    /// <summary>The <see cref="FederatedServerOptions.Run"/> that the update and the session belong to.</summary>
+    public int Run { get; init; }
+
     /// <summary>The update that it has sent last.</summary>
     public DeviceUpdate? Update { get; init; }
 
@@ -154,8 +157,15 @@ internal static class DeviceLookup
 }
 
 /// <inheritdoc cref="IDeviceGrain"/>
-internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<DeviceRecord> stored) : Grain, IDeviceGrain
+internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<DeviceRecord> stored, FederatedServerOptions options)
+    : Grain, IDeviceGrain
 {
+    public override Task OnActivateAsync(CancellationToken cancellationToken)
+    {
+        if (stored.State.Run != options.Run) stored.State = stored.State with { Run = options.Run, Update = null, Session = null };
+        return Task.CompletedTask;
+    }
+
     public async Task<bool> EnrolAsync(string secret, string name, byte[] signingKey)
     {
         if (stored.RecordExists) return Knows(secret);
@@ -164,6 +174,7 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
             Name = name,
             Proof = ProofOf(secret),
             SigningKey = signingKey,
+            Run = options.Run,
             Enrolled = TimeProvider.System.GetUtcNow(),
         });
         return true;

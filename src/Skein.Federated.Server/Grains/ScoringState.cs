@@ -10,9 +10,6 @@ namespace Skein.Federated.Server.Grains;
 /// <param name="Model">The hash of the best model.</param>
 internal sealed record ScoringState(string Model)
 {
-    // Far from the queries of the column statistics, which count down from -1.
-    private const int FirstQuery = -1_000_000;
-
     public BestRound Best { get; init; } = new();
 
     /// <summary>The number of rounds that <see cref="Best"/> has taken into account.</summary>
@@ -26,6 +23,12 @@ internal sealed record ScoringState(string Model)
 
     public ScoringQuery? Open { get; init; }
 
+    /// <summary>The last round of the refit that follows the score; null before it, and without one.</summary>
+    public int? RefitEnd { get; init; }
+
+    /// <summary>Whether the calibration is being repeated with the training rows.</summary>
+    public bool WithTrainingRows { get; init; }
+
     /// <summary>The result of <see cref="ScoringPlan.Calibrate"/>; empty if there is none.</summary>
     public double[] Settings { get; init; } = [];
 
@@ -35,7 +38,7 @@ internal sealed record ScoringState(string Model)
     /// <summary>Returns the name under which the sum of a final stage is stored. It is empty if the query has failed.</summary>
     public static string SumName(ScoringStage stage) => $"statistics/held-out-{(int)stage}";
 
-    public int NextNumber() => FirstQuery - Queries;
+    public int NextNumber() => ScoringMember.FirstQuery - Queries;
 
     /// <summary>Returns the stage that must come next, after so many rounds; null for none.</summary>
     public ScoringStage? Due(int rounds, bool isTrained) => Open?.Stage
@@ -45,10 +48,17 @@ internal sealed record ScoringState(string Model)
     public ScoringState After(ScoringStage stage, long[]? total, TrainingState training, ScoringPlan plan)
     {
         ScoringState next = this with { Done = stage, Queries = Queries + 1, Open = null, Rounds = training.Rounds.Length };
-        if (stage == ScoringStage.Calibration) return next with { Settings = total is null ? [] : plan.Calibrate(total) };
+        if (stage == ScoringStage.Calibration) return next.AfterCalibration(total, plan);
         if (stage == ScoringStage.Score || !training.Rounds[^1].Round.IsApplied) return next;
         BestRound best = Best.After(next.Rounds, total is [var change, > 0] ? change < 0 : null);
         return next with { Best = best, Model = best.Round == next.Rounds ? training.Model : Model };
+    }
+
+    private ScoringState AfterCalibration(long[]? total, ScoringPlan plan)
+    {
+        if (total is null) return this with { Settings = WithTrainingRows ? Settings : [], WithTrainingRows = false };
+        bool repeats = !WithTrainingRows && plan.NeedsTrainingRows(total);
+        return this with { Settings = plan.Calibrate(total), WithTrainingRows = repeats, Done = repeats ? ScoringStage.Comparison : Done };
     }
 }
 
@@ -63,6 +73,9 @@ internal sealed record ScoringPlan(int CalibrationLength, Func<long[], double[]>
 {
     /// <summary>False to keep the last round.</summary>
     public bool ChoosesRound { get; init; }
+
+    /// <summary>Returns whether the sum over validation rows is too small to calibrate by.</summary>
+    public Func<long[], bool> NeedsTrainingRows { get; init; } = static _ => false;
 
     public int LengthOf(ScoringStage stage) => stage switch
     {

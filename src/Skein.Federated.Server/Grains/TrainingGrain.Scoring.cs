@@ -9,7 +9,9 @@ internal sealed partial class TrainingGrain
 {
     protected override (OpenRound Round, int Length)? Query => state.Scoring?.Open is { } open ? (open.Round, open.Length) : null;
 
-    private ScoringStage? DueStage => state.Scoring?.Due(state.Rounds.Length, IsTrained);
+    private bool IsRefitting => state.Scoring?.RefitEnd is not null;
+
+    private ScoringStage? DueStage => IsRefitting ? null : state.Scoring?.Due(state.Rounds.Length, IsTrained);
 
     private async Task RunQueryAsync(ScoringStage stage)
     {
@@ -25,13 +27,22 @@ internal sealed partial class TrainingGrain
         }
 
         ScoringState after = before.After(stage, total, state, plan) with { Answered = total is null ? [] : [.. answered.Order()] };
-        await ReplaceAsync(state with { Scoring = after });
+        if (total is null && before.WithTrainingRows) after = after with { Answered = before.Answered };
+        bool beginsRefit = stage == ScoringStage.Score && options.Refits;
+        await ReplaceAsync(beginsRefit ? await PlanRefitAsync(after) : state with { Scoring = after });
         change.Set();
         if (before.Open is { } query) await ForgetQueryAsync(query.Round, store);
         if (before.Model != after.Model && before.Model != state.ModelBefore)
         {
             await store.DeleteAsync(CoordinatorStore.VectorName(before.Model));
         }
+    }
+
+    private async Task<TrainingState> PlanRefitAsync(ScoringState scored)
+    {
+        string first = await store.WriteVectorAsync(aggregation.FirstModel);
+        int last = state.Rounds.Length + Math.Max(1, scored.Best.Round);
+        return state with { Model = first, Memory = null, Scoring = scored with { RefitEnd = last } };
     }
 
     /// <summary>Opens a query, unless it is not needed or too few devices could answer it.</summary>
@@ -45,13 +56,15 @@ internal sealed partial class TrainingGrain
         int[] asked = stage switch
         {
             ScoringStage.Comparison => delivered,
-            ScoringStage.Calibration => attendance.Available(delivered.Union(state.Working)),
+            ScoringStage.Calibration when !scoring.WithTrainingRows => attendance.Available(delivered.Union(state.Working)),
             _ => scoring.Answered,
         };
         DeviceRecord?[] devices = await GrainFactory.DescribeAsync(asked);
         int[] clients = [.. asked.Where((_, place) => devices[place] is { Scores: true, IsRevoked: false, Session: not null })];
         // A secure sum of fewer devices than a round's would hide less, and a device's policy might refuse it.
         int least = options.SecureAggregation ? Math.Max(FewestInSum(options), devices.Max(static one => one?.FewestInSum) ?? 0) : 1;
+        // Two sums over the same validation rows would differ by those of a site that is in only one.
+        if (scoring.WithTrainingRows && options.SecureAggregation) least = Math.Max(least, asked.Length);
         if (clients.Length < least) return;
         OpenRound round = await PlanQueryAsync(scoring.NextNumber(), clients, options.SecureAggregation ? least : 0, state.Model, options);
         deadline.Begin(state.Working);

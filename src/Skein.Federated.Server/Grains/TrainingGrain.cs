@@ -37,14 +37,16 @@ internal sealed partial class TrainingGrain(
 
     protected override OpenRound? Open => state.Open ?? Query?.Round;
 
-    private bool IsTrained => state.Rounds.Length >= options.Rounds || state.IsSpent || state.Scoring?.Best.Stops(options.Rounds) == true;
+    private bool IsTrained => state.Scoring?.RefitEnd is { } last
+        ? state.Rounds.Length >= last
+        : state.Rounds.Length >= options.Rounds || state.IsSpent || state.Scoring?.Best.Stops(options.Rounds) == true;
 
     private bool IsFinished => IsTrained && DueStage is null;
 
     private TrainingView View => new(
         (2L * (state.Rounds.Length + (state.Scoring?.Queries ?? 0))) + (Open is null && !state.IsSpent ? 0 : 1),
-        (IsFinished ? state.Scoring?.Model : null) ?? state.Model, state.Open, state.Rounds.Length, IsFinished)
-    { IsTrained = IsTrained, Scoring = state.Scoring };
+        (IsFinished && !IsRefitting ? state.Scoring?.Model : null) ?? state.Model, state.Open, state.Rounds.Length, IsFinished)
+    { IsTrained = IsTrained && IsRefitting == options.Refits, Scoring = state.Scoring };
 
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {

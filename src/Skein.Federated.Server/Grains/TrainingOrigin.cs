@@ -97,10 +97,10 @@ internal sealed record TrainingOrigin(string Text)
     public static string? Difference(string stored, string asked) => stored.Split('\n').Zip(asked.Split('\n'))
         .Where(static pair => pair.First != pair.Second)
         .Select(static pair => $"the state belongs to a run with {pair.First}, not {pair.Second}: "
-            + "pass the same options again, or use an empty state"
+            + "pass the same options again, or use an empty state or --new-run"
             + (pair.First.StartsWith(Schema, StringComparison.Ordinal)
-                ? ". That hash also covers --model, --trees, --tree-option, --privacy, --positive, --threshold, --group-column and "
-                    + "--time-column"
+                ? ". That hash also covers --model, --trees, --tree-option, --privacy, --positive, --threshold, --group-column, "
+                    + "--time-column, --refit and --init-from"
                 : ""))
         .FirstOrDefault();
 }

@@ -83,8 +83,11 @@ public sealed class FederatedClient : IDisposable
     /// <summary>The rows on which it helps to choose the best round, if it has <see cref="CountHeldOut"/>.</summary>
     internal Dataset<(Tensor Features, Tensor Labels)>? ValidationData { get; init; }
 
+    /// <summary>The rows of a refit, including the held-out ones; null if the coordinator has announced none.</summary>
+    internal Dataset<(Tensor Features, Tensor Labels)>? RefitData { get; init; }
+
     /// <summary>Implements <see cref="IHeldOutScorer.CountAsync"/> for <see cref="Model"/>; null if the device answers no query.</summary>
-    internal Func<double[]?, long[]>? CountHeldOut { get; init; }
+    internal Func<HeldOutQuery, long[]>? CountHeldOut { get; init; }
 
     /// <inheritdoc cref="DeviceClient.Settings"/>
     internal double[] Settings => device?.Settings ?? [];
@@ -108,6 +111,7 @@ public sealed class FederatedClient : IDisposable
             TestSamples = TestSamples,
             FinalMetrics = FinalMetrics is null ? null : () => FinalMetrics(Model),
             ValidationData = ValidationData,
+            RefitData = RefitData,
             CountHeldOut = CountHeldOut,
         };
         using var running = new DeviceClient(options) { Scorer = CountHeldOut is null ? null : trainer };
@@ -117,6 +121,9 @@ public sealed class FederatedClient : IDisposable
 
     /// <summary>Frees the model.</summary>
     public void Dispose() => thread.Dispose();
+
+    /// <summary>After a refit, gives <see cref="Model"/> the parameters that were scored.</summary>
+    internal void RestoreScored() => global.Write(device!.Scored);
 
     private void CheckData()
     {

@@ -22,7 +22,9 @@ internal sealed class TorchTrainer(
 
     public Dataset<(Tensor Features, Tensor Labels)>? ValidationData { get; init; }
 
-    public Func<double[]?, long[]>? CountHeldOut { get; init; }
+    public Func<HeldOutQuery, long[]>? CountHeldOut { get; init; }
+
+    public Dataset<(Tensor Features, Tensor Labels)>? RefitData { get; init; }
 
     public int Length => global.Length;
 
@@ -63,13 +65,20 @@ internal sealed class TorchTrainer(
             : (model.Measure(parameters, rows, [.. Enumerable.Range(0, rows.Count).Select(static row => (long)row)]).Loss, rows.Count),
         cancellationToken);
 
-    public Task<long[]> CountAsync(float[] parameters, double[]? settings, CancellationToken cancellationToken) => RunAsync(
+    public Task<long[]> CountAsync(float[] parameters, HeldOutQuery query, CancellationToken cancellationToken) => RunAsync(
         model =>
         {
             model.Write(parameters);
-            return CountHeldOut!(settings);
+            return CountHeldOut!(query);
         },
         cancellationToken);
+
+    public void BeginRefit()
+    {
+        if (RefitData is null) return;
+        data = RefitData;
+        samples = [.. Enumerable.Range(0, data.Count)];
+    }
 
     public void Finish(float[] parameters)
     {

@@ -4,6 +4,7 @@ using Skein.Federated;
 using Skein.Federated.Server;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -26,6 +27,18 @@ public sealed record CoordinatorJob : FederatedJob
 
     /// <inheritdoc cref="FederatedServerOptions.State"/>
     public string State { get; init; } = "federation";
+
+    /// <summary>
+    /// Whether to start another training for the devices that are enrolled in <see cref="State"/>. An unfinished one is abandoned. Default
+    /// false: the state's latest training resumes.
+    /// </summary>
+    public bool NewRun { get; init; }
+
+    /// <summary>
+    /// A run directory or model folder to start from. It supplies the weights or trees, and a table's preprocessing, and must have the
+    /// schema's columns and classes. Default null.
+    /// </summary>
+    public string? InitFrom { get => Spec.InitFrom; init => Spec = Spec with { InitFrom = value }; }
 
     /// <inheritdoc cref="FederatedServerOptions.Updates"/>
     public CheckpointStorage? Updates { get; init; }
@@ -65,19 +78,58 @@ public sealed record CoordinatorJob : FederatedJob
 
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without connecting to anything or loading LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
-    public void Validate() => Resolve();
+    public void Validate() => Inherit(OpenInitialModel()).Resolve();
 
     /// <inheritdoc/>
     public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
     {
         NoticeLog.Begin();
+        InitialModel? initial = OpenInitialModel();
+        return await Inherit(initial).CoordinateAsync(initial, cancellationToken);
+    }
+
+    private InitialModel? OpenInitialModel()
+    {
+        if (InitFrom is null) return null;
+        if (Lora is not null) throw new UsageException("--lora sends sites no base model, so it cannot be used with --init-from");
+        return Usage.OfData(() => InitialModel.Open(ModelFolder.Find(InitFrom)));
+    }
+
+    private CoordinatorJob Inherit(InitialModel? initial)
+    {
+        if (initial?.Table is not { } table) return this;
+        if (Schema is null) throw new UsageException($"--init-from {InitFrom} is the model of a table: pass its --schema too");
+        return this with { Model = Model ?? initial.Description.Architecture.Model, Schema = InitialSchema.Reorder(Schema, table) };
+    }
+
+    private async Task<FederatedResult> CoordinateAsync(InitialModel? initial, CancellationToken cancellationToken)
+    {
         (FederatedTask task, FederatedServerOptions options) = Resolve();
         await InstallLibTorch();
         using var claim = RunClaim.Take(RunDirectory, task.Name);
-        using var run = new CoordinatorRun(this, task);
+        using var rounds = new CoordinatorRun(this, task, initial);
         options = options with { Folder = claim.FullPath, Logger = LauncherEnvironment.CreateLogger() };
-        await using FederatedServer server = await run.StartAsync(options, cancellationToken);
-        using RunDirectory directory = claim.Begin();
+        await using FederatedServer server = await rounds.StartAsync(options, cancellationToken);
+        using var run = FederatedRun.Begin(this, claim, new
+        {
+            Workload = task.Name,
+            task.Model,
+            Strategy = task.Learner is null ? Strategy : null,
+            Training = server.Run + 1,
+            options.Clients,
+            MinimumClients,
+            options.Rounds,
+            Local = task.Learner is null ? options.Local : null,
+            TreeOptions,
+            Refit,
+            InitFrom,
+            GroupColumn,
+            TimeColumn,
+            Seed,
+            // A coordinator's noise is never seeded.
+            Protection = Privacy with { NoiseSeed = null },
+        });
+        ReportEarlierTraining(server);
         ReportUnused(task, options.Local);
         if (server.SiloEndpoint is { } silo) Messages.Inform($"other servers of this run connect to {silo}");
         Messages.Inform(
@@ -88,9 +140,26 @@ public sealed record CoordinatorJob : FederatedJob
             NoticeLog.Raise(warning);
         }
 
-        if (task.Plan is not null) Messages.Inform("the devices' column statistics come before the first round");
+        if (task.Plan is not null && !server.WasFinished) Messages.Inform("the sites' column statistics come before the first round");
         Started?.Invoke(server);
-        return await run.CoordinateAsync(server, options, directory, cancellationToken);
+        return await rounds.CoordinateAsync(server, options, run, cancellationToken);
+    }
+
+    private void ReportEarlierTraining(FederatedServer server)
+    {
+        if (NewRun) Messages.Inform($"training {server.Run + 1} of this federation begins; to resume it, restart without --new-run");
+        if (server.WasFinished)
+        {
+            NoticeLog.Raise(NoticeCode.FinishedFederation,
+                "the training in --state has already finished, so this is its earlier result, and sites that connect only fetch its "
+                + "model: pass --new-run to train again");
+        }
+
+        if (Privacy.Scope is not null && (server.Run > 0 || InitFrom is not null))
+        {
+            NoticeLog.Raise(NoticeCode.OutsideGuarantee,
+                "epsilon covers only this training, and adds to that of earlier ones: a site bounds its total with --max-epsilon");
+        }
     }
 
     private (FederatedTask Task, FederatedServerOptions Options) Resolve()
@@ -114,7 +183,7 @@ public sealed record CoordinatorJob : FederatedJob
         var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
         var options = new FederatedServerOptions
         {
-            Rounds = (task as SchemaFederation)?.Learner?.MostRounds(stopsEarly: true) ?? Rounds,
+            Rounds = task.Learner?.MostRounds(stopsEarly: true) ?? Rounds,
             GrowsTrees = GrowsTrees,
             MinimumClients = MinimumClients,
             Clients = clients,
@@ -132,8 +201,10 @@ public sealed record CoordinatorJob : FederatedJob
             SecureAggregation = Privacy.SecureAggregation,
             Seed = Seed,
             RoundTime = RoundTime,
-            Description = task.Description,
-            EarlierDescription = task.EarlierDescription,
+            HasSchema = Schema is not null,
+            StartsNewRun = NewRun,
+            Refits = Refit,
+            OptionOfCurrentSites = Refit ? "--refit" : GrowsTrees && InitFrom is not null ? "--init-from" : null,
             // Every release that has trees or anomaly detectors also has logarithmic scales.
             NeedsPlainScales = !LogScales && !GrowsTrees && Schema is { HasTarget: true },
             State = State,

@@ -1,34 +1,41 @@
 using System.Diagnostics;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
+using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Statistics;
 using Skein.Training;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Starts the server of a validated coordinator job, follows its rounds, and writes its run directory.</summary>
-internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : IDisposable
+/// <summary>Starts the server of a validated coordinator job, and follows its rounds.</summary>
+internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, InitialModel? initial) : IDisposable
 {
     private WorkloadData? data;
     private ModelDescription? agreed;
 
-    private PooledScoring Scoring => field ??= new((SchemaFederation)task, agreed!);
+    private PooledScoring Scoring => field ??= task.CreateScoring(agreed)!;
 
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
+        if (initial is not null) task.StartFrom(initial);
+        options = options with { Description = task.Description, EarlierDescription = task.EarlierDescription };
         if (job.CreateTrainingPackage is not null && task.SuitsEdgeDevices) options = options with { CreateTrainingPackage = Package };
         if (task.Plan is not null) options = options with { DescribeScales = () => ColumnPooling.DescribeScales(agreed!) };
-        if (task is SchemaFederation own && job.Privacy.Scope is null)
+        if (job.Schema is not null && job.Privacy.Scope is null)
         {
             options = options with
             {
-                CreateScoring = () =>
-                    new(Scoring.CalibrationLength, Scoring.Calibrate, Scoring.ScoreLength) { ChoosesRound = own.ChoosesRound },
+                CreateScoring = () => new(Scoring.CalibrationLength, Scoring.Calibrate, Scoring.ScoreLength)
+                {
+                    ChoosesRound = task.ChoosesRound,
+                    NeedsTrainingRows = Scoring.NeedsTrainingRows,
+                },
             };
         }
 
@@ -48,25 +55,24 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
     }
 
     public async Task<FederatedResult> CoordinateAsync(
-        FederatedServer server, FederatedServerOptions options, RunDirectory directory, CancellationToken cancellationToken)
+        FederatedServer server, FederatedServerOptions options, FederatedRun run, CancellationToken cancellationToken)
     {
-        if (job.GrowsTrees)
+        if (task.Learner is not null)
         {
             await server.Prepared.WaitAsync(cancellationToken);
-            return await new TreeCoordination(job, (SchemaFederation)task, agreed!, server).RunAsync(directory, cancellationToken);
+            return await new TreeCoordination(job, task, agreed!, server).RunAsync(run, cancellationToken);
         }
 
         var clock = Stopwatch.StartNew();
         var rounds = new List<RoundRecord>();
-        using var results = new PublishedResults(directory, configuration: null);
         await foreach (RoundRecord measured in server.RoundsAsync(cancellationToken))
         {
             // The workload's test data say nothing about a task that the devices bring.
             RoundRecord record = server.DevicesHaveOwnData ? measured with { Evaluation = null } : measured;
             rounds.Add(record);
-            results.AddRound(record.Round, record.Evaluation, clock.Elapsed, record.ClientsBefore, after: null);
+            run.Results.AddRound(record.Round, record.Evaluation, clock.Elapsed, record.ClientsBefore, after: null);
             Messages.Inform(
-                $"round {record.Round.Round}/{job.Rounds}  {record.Round.Arrived} of {record.Round.Selected} clients"
+                $"round {record.Round.Round}/{server.LastRound}  {record.Round.Arrived} of {record.Round.Selected} clients"
                 + (record.Round.IsApplied
                     ? record.Round.Loss is { } loss ? $"  loss {loss:0.0000}" : ""
                     : $", {record.Round.Minimum} are needed, so the model is unchanged")
@@ -83,36 +89,33 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
 
         server.Model.eval();
         HeldOutSums? heldOut = await server.ReadHeldOutAsync(cancellationToken);
+        FederatedRound[] all = [.. rounds.Select(static record => record.Round)];
+        if (job.Refit) rounds = rounds[..heldOut!.State.Rounds];
         int? best = heldOut?.State.Best.Chosen(rounds.Count);
         EvaluationReport?[] evaluations = DeviceResults.EvaluationsOf(server, rounds);
         // The devices' last report is about the saved model.
         if (best < rounds.Count) (evaluations[best.Value - 1], evaluations[^1]) = (evaluations[^1] ?? evaluations[best.Value - 1], null);
         ModelDescription description = Describe(server, heldOut, privacy is not null);
         TrainSummary summary = FederatedSummary.Of(
-            task.Name, task.Model, job.Strategy, job.Seed, options.Local, server.Model, [.. rounds.Select(static record => record.Round)],
-            evaluations, clock.Elapsed, directory.FullPath) with
+            task.Name, task.Model, job.Strategy, job.Seed, options.Local, server.Model, all, evaluations, clock.Elapsed, run.FullPath) with
         {
             // Under differential privacy, the number of clients that were sampled is not public.
             Clients = privacy is null
                 ? Math.Max(options.Clients, rounds.SelectMany(static record => record.Round.Members).Distinct().Count())
                 : options.Clients,
             BestRound = best,
+            Refitted = job.Refit,
             TestLoss = evaluations[(best ?? rounds.Count) - 1]?.Loss ?? double.NaN,
             TestAccuracy = evaluations[(best ?? rounds.Count) - 1]?.Accuracy,
-            Epsilon = privacy?.Epsilon,
-            Delta = privacy?.Delta,
-            NoiseMultiplier = privacy?.NoiseMultiplier,
-            Task = description.Task,
-            ModelDirectory = results.WriteModel(description, server.Model),
         };
-        if (task is SchemaFederation { ChoosesRound: true })
+        if (task.ChoosesRound)
         {
             summary = summary with { DecisionThreshold = description.ReadTarget().Threshold };
             if (privacy is null) summary = AddScore(summary, heldOut, rounds);
             else RoundNotices.Private(hasPublicTestData: false);
         }
 
-        if (server.DevicesHaveOwnData && task.Calibration is null) RoundNotices.Saved(best, evaluations, job.Rounds);
+        if (server.DevicesHaveOwnData && task.Calibration is null && !job.Refit) RoundNotices.Saved(best, evaluations, job.Rounds);
         summary = await DeviceResults.AddAsync(summary, server, cancellationToken);
         if (data is not null && !server.DevicesHaveOwnData)
         {
@@ -121,8 +124,15 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
 
         // An audit compares the ledger with the summary.
         byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RunFiles.Ledger), cancellationToken);
-        DurableFile.Write(Path.Combine(directory.FullPath, RunFiles.Ledger), file => file.Write(ledger));
-        return results.Finish(privacy, summary);
+        DurableFile.Write(Path.Combine(run.FullPath, RunFiles.Ledger), file => file.Write(ledger));
+        var outcome = new FederatedOutcome(summary, description, server.Model) { Privacy = privacy };
+        if (job.Schema is not null && privacy is null)
+        {
+            IEnumerable<int> members = rounds.SelectMany(static record => record.Round.Members).Distinct().Order();
+            outcome = outcome with { Sites = await DeviceResults.FindNamesAsync(server, members, cancellationToken) };
+        }
+
+        return await run.ConcludeAsync(outcome);
     }
 
     public void Dispose() => data?.Dispose();
@@ -167,5 +177,10 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
         return job.CreateTrainingPackage!(model, task.Loss, task.Describe(agreed, data, hasOwnData: true, isPrivate: false));
     }
 
-    private nn.Module<Tensor, Tensor> Prepare(PooledStatistics? statistics) => task.CreateModel(agreed = task.Agree(statistics), job.Seed);
+    private nn.Module<Tensor, Tensor> Prepare(PooledStatistics? statistics)
+    {
+        agreed = task.Agree(statistics);
+        nn.Module<Tensor, Tensor> model = task.CreateModel(agreed, job.Seed);
+        return initial is null || task.Learner is not null ? model : Usage.OfData(() => initial.LoadInto(model));
+    }
 }

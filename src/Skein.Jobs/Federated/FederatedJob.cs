@@ -80,6 +80,9 @@ public abstract record FederatedJob
     /// <inheritdoc cref="JobSpec.TreeOptions"/>
     public IReadOnlyList<string>? TreeOptions { get => Spec.TreeOptions; init => Spec = Spec with { TreeOptions = value }; }
 
+    /// <summary>Whether the saved model is trained again on all rows, after held-out rows have given the score. Default false.</summary>
+    public bool Refit { get => Spec.Refit; init => Spec = Spec with { Refit = value }; }
+
     /// <inheritdoc cref="JobSpec.GroupColumn"/>
     public string? GroupColumn { get => Spec.GroupColumn; init => Spec = Spec with { GroupColumn = value }; }
 
@@ -157,6 +160,8 @@ public abstract record FederatedJob
 
         if (GrowsTrees) TreeFederation.Check(this);
         Require(GrowsTrees, "--model trees", "--trees", "--tree-option");
+        Require(Schema is { Image: null, HasTarget: true }, "your own tables with a target", "--refit");
+        Require(Privacy.Scope is null, "a run without differential privacy, which pools no score", "--refit");
         Require(Schema is { Image: null }, "your own tables", "--group-column", "--time-column");
         Require(Schema is { HasTarget: true }, "your own data with two classes", "--positive", "--threshold");
         FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)
@@ -217,6 +222,11 @@ public abstract record FederatedJob
     {
         FederatedStrategy strategy = Usage.Of(() => AlgorithmChoice.Create(Strategy, clients));
         Privacy.Check(Strategy, strategy);
+        if (Refit && (strategy.BufferSize is not null || strategy.NeedsSimulation is not null))
+        {
+            throw new UsageException($"--refit repeats synchronous rounds of one shared model: remove it, or --strategy {Strategy}");
+        }
+        
         return Optimizer is not (null or LocalTraining.Sgd) && strategy.NeedsSgd is { } reason
             ? throw new UsageException(
                 $"--strategy {Strategy} cannot be used with --optimizer {Optimizer}, because {reason}: use sgd, or another strategy")

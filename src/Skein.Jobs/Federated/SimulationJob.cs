@@ -3,6 +3,7 @@ using Skein.Data;
 using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.Training;
+using Skein.Training.Data;
 
 namespace Skein.Jobs;
 
@@ -88,10 +89,18 @@ public sealed record SimulationJob : FederatedJob
         var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
         DifferentialPrivacy? privacy = Usage.Of(() => Privacy.CreateForSimulation(shape, clients, samples));
         data.Prepare(privacy, Privacy.SecureAggregation);
-        if (GrowsTrees) return await new TreeSimulation(this, (SchemaFederation)task, data).RunAsync(claim, cancellationToken);
-        using var simulation = new FederatedSimulation(() => data.CreateModel(Seed), task.Loss, data.Samples.Train, data.Clients)
+        if (task.Learner is not null) return await new TreeSimulation(this, task, data).RunAsync(claim, cancellationToken);
+        using FederatedSimulation simulation = Simulate(data.Samples.Train, data.Clients);
+        using FederatedSimulation? refit = data.All is null ? null : Simulate(data.All, data.RefitClients);
+        await CheckAsync(simulation, data, cancellationToken);
+        using var run = FederatedRun.BeginSimulation(this, claim, SimulateConfiguration.Of(this, task, simulation.Local, data));
+        ReportUnused(task, local);
+        return await new SimulationRun(this, task, data, simulation, run).RunAsync(refit, cancellationToken);
+
+        FederatedSimulation Simulate(InMemoryDataset rows, IReadOnlyList<IReadOnlyList<int>> divided) => new(
+            () => data.CreateModel(Seed), task.Loss, rows, divided)
         {
-            Strategy = strategy,
+            Strategy = StrategyFor(clients),
             Local = local,
             Fraction = Fraction,
             Dropout = Dropout,
@@ -107,10 +116,6 @@ public sealed record SimulationJob : FederatedJob
             Compression = UpdateCodec,
             ModelCompression = ModelCodec,
         };
-        await CheckAsync(simulation, data, cancellationToken);
-        using RunDirectory directory = claim.Begin();
-        ReportUnused(task, local);
-        return await new SimulationRun(this, task, data, simulation, directory).RunAsync(cancellationToken);
     }
 
     private (FederatedTask Task, ClientSplit Split, LocalTraining Local) Resolve()

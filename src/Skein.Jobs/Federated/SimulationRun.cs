@@ -1,51 +1,45 @@
 using System.Diagnostics;
-using System.Text.Json.Nodes;
 using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Federated.Devices;
 using Skein.Training;
 using Skein.Training.Compression;
-using Skein.Training.Recording;
 using Skein.Workloads;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Runs the rounds of a validated simulation, and writes its run directory. It owns none of its arguments.</summary>
+/// <summary>Runs the rounds of a validated simulation. It owns none of its arguments.</summary>
 internal sealed class SimulationRun(
-    SimulationJob job, FederatedTask task, SimulationData data, FederatedSimulation simulation, RunDirectory directory)
+    SimulationJob job, FederatedTask task, SimulationData data, FederatedSimulation simulation, FederatedRun run)
 {
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2);
 
     private BestRound best = new();
     private (double Loss, float[] Parameters)? kept;
 
-    public async Task<FederatedResult> RunAsync(CancellationToken cancellationToken)
+    /// <param name="refit">The same simulation on all rows; null without <c>--refit</c>.</param>
+    /// <param name="cancellationToken">Stops the rounds.</param>
+    public async Task<FederatedResult> RunAsync(FederatedSimulation? refit, CancellationToken cancellationToken)
     {
-        JsonObject configuration = RunJson.ConfigurationOf(SimulateConfiguration.Of(job, task, simulation.Local, data));
-        RunResults.WriteConfiguration(directory.Writer, configuration);
-        job.Specification?.Save(Path.Combine(directory.FullPath, RunFiles.Job));
-        using var results = new PublishedResults(directory, configuration) { Job = job.Spec with { Workload = job.Data } };
         foreach (Notice warning in PrivacyWarnings.OfSimulation(job, simulation, data.Clients.Count)) NoticeLog.Raise(warning);
-        TrainSummary summary = await TrainAsync(results, cancellationToken);
-        simulation.Model.eval();
-        using (no_grad()) summary = data.AddMetrics(summary, simulation.Model);
-        ModelDescription description = data.Describe(isPrivate: simulation.Privacy is not null);
-        summary = summary with { Task = description.Task, ModelDirectory = results.WriteModel(description, simulation.Model) };
-        if (simulation.HasPersonalModels) WritePersonalModels(results, description);
-        if (job.Compare && task is SchemaFederation own)
+        TrainSummary trained = await TrainAsync(refit, cancellationToken);
+        FederatedOutcome outcome = data.Score(trained, simulation.Model, simulation.Privacy?.Round);
+        Comparison? comparison = null;
+        FederatedResult result = await run.ConcludeAsync(outcome with { Model = (refit ?? simulation).Model, AfterSaving = ExtendAsync });
+        bool showsAccuracies = simulation.Privacy is null && (job.Schema is null || simulation.HasPersonalModels);
+        if (comparison is null || !showsAccuracies) return result;
+        return result with { Text = $"{result.Text}\n{comparison.ForPeople(data.Clients, trained.ClientAccuracies!)}" };
+
+        async Task<TrainSummary> ExtendAsync(TrainSummary summary)
         {
-            summary = await ClientComparisons.AddAsync(summary, own, data, description, simulation.Model, cancellationToken);
+            if (simulation.HasPersonalModels) WritePersonalModels(run.Results, outcome.Description);
+            if (!job.Compare) return summary;
+            summary = await data.CompareAsync(summary, simulation.Model, cancellationToken);
+            if (summary.ClientAccuracies is null) return summary;
+            comparison = await Comparison.TrainAsync(job, task, data, simulation.Local, cancellationToken);
+            return summary with { LocalAccuracies = comparison.Local, PooledAccuracies = comparison.Pooled };
         }
-
-        if (!job.Compare || summary.ClientAccuracies is null) return results.Finish(simulation.Privacy?.Round, summary);
-
-        Comparison comparison = await Comparison.TrainAsync(job, task, data, simulation.Local, cancellationToken);
-        FederatedResult result = results.Finish(
-            simulation.Privacy?.Round, summary with { LocalAccuracies = comparison.Local, PooledAccuracies = comparison.Pooled });
-        return simulation.Privacy is not null || (task is SchemaFederation && !simulation.HasPersonalModels)
-            ? result
-            : result with { Text = $"{result.Text}\n{comparison.ForPeople(data.Clients, summary.ClientAccuracies!)}" };
     }
 
     private void WritePersonalModels(PublishedResults results, ModelDescription description)
@@ -70,20 +64,20 @@ internal sealed class SimulationRun(
     // The global model says little about personal ones, which would also have to return to that round.
     private async Task ValidateAsync(int round, CancellationToken cancellationToken)
     {
-        if (task is not SchemaFederation { ChoosesRound: true } || simulation.HasPersonalModels || simulation.Privacy is not null) return;
+        if (!task.ChoosesRound || simulation.HasPersonalModels || simulation.Privacy is not null) return;
         if (data.Validation is not { Count: > 0 } rows) return;
         double loss = double.MinNumber(await simulation.ValidateAsync(rows, cancellationToken), double.MaxValue);
         best = best.After(round, !(loss >= kept?.Loss));
         if (best.Round == round) kept = (loss, simulation.Snapshot());
     }
 
-    private async Task<TrainSummary> TrainAsync(PublishedResults results, CancellationToken cancellationToken)
+    private async Task<TrainSummary> TrainAsync(FederatedSimulation? refit, CancellationToken cancellationToken)
     {
         var clock = Stopwatch.StartNew();
         TimeSpan training = default, due = ProgressInterval;
         var rounds = new List<FederatedRound>();
         var evaluations = new List<EvaluationReport>();
-        using var ledger = new RoundLedger(Path.Combine(directory.FullPath, RunFiles.Ledger));
+        using var ledger = new RoundLedger(Path.Combine(run.FullPath, RunFiles.Ledger));
         while (rounds.Count < job.Rounds && !best.Stops(job.Rounds))
         {
             if (!simulation.IsWithinBudget)
@@ -104,7 +98,7 @@ internal sealed class SimulationRun(
             evaluations.Add(evaluation);
             ClientEvaluation? served =
                 await simulation.EvaluateClientsAsync(round.Members, data.Samples.Test, data.TestClients, cancellationToken);
-            results.AddRound(round, evaluation, clock.Elapsed, before: null, served);
+            run.Results.AddRound(round, evaluation, clock.Elapsed, before: null, served);
             if (!round.IsApplied)
             {
                 NoticeLog.Raise(NoticeCode.SkippedRound,
@@ -121,7 +115,22 @@ internal sealed class SimulationRun(
 
         if (kept is { } chosen) simulation.Restore(chosen.Parameters);
         int? saved = best.Chosen(rounds.Count);
-        if (task is SchemaFederation { ChoosesRound: true })
+        int keptRounds = saved ?? rounds.Count;
+        if (refit is not null)
+        {
+            Messages.Inform("training again on all rows");
+            TimeSpan start = clock.Elapsed;
+            for (int done = 0; done < keptRounds; done++)
+            {
+                FederatedRound round = await refit.RunRoundAsync(cancellationToken) with { Round = rounds.Count + 1 };
+                ledger.Add(round.ForLedger(ParameterChecksum.Of(refit.Model), refit.SecureAggregation));
+                rounds.Add(round);
+                run.Results.AddRound(round, evaluation: null, clock.Elapsed, before: null, after: null);
+            }
+
+            training += clock.Elapsed - start;
+        }
+        else if (task.ChoosesRound)
         {
             if (simulation.Privacy is not null) RoundNotices.Private(hasPublicTestData: true);
             RoundNotices.Saved(saved, evaluations, job.Rounds);
@@ -129,20 +138,18 @@ internal sealed class SimulationRun(
 
         IReadOnlyList<double>? accuracies = await simulation.MeasureClientsAsync(data.Samples.Test, data.TestClients, cancellationToken);
         return FederatedSummary.Of(
-            task.Name, task.Model, job.Strategy, job.Seed, simulation.Local, simulation.Model, rounds, evaluations, training,
-            directory.FullPath) with
+            task.Name, task.Model, job.Strategy, job.Seed, simulation.Local, (refit ?? simulation).Model, rounds, evaluations, training,
+            run.FullPath) with
         {
             BestRound = saved,
-            TestLoss = evaluations[(saved ?? rounds.Count) - 1].Loss,
+            Refitted = refit is not null,
+            TestLoss = evaluations[keptRounds - 1].Loss,
             Workers = job.Workers,
             ComputeSeconds = training.TotalSeconds,
             Compression = $"{simulation.Compression ?? CompressionSpec.None}",
             VirtualSeconds = rounds[^1].Seconds,
             Clients = data.Clients.Count,
             ClientsPerRound = simulation.ClientsPerRound,
-            Epsilon = simulation.Privacy?.Epsilon,
-            Delta = simulation.Privacy?.Delta,
-            NoiseMultiplier = simulation.Privacy?.NoiseMultiplier,
             ClientIds = accuracies is null ? null : simulation.MeasuredClients,
             ClientAccuracies = accuracies,
             WorstDecileAccuracy = accuracies is null ? null : ClientEvaluation.WorstDecileOf(accuracies),

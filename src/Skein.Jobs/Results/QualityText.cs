@@ -18,6 +18,7 @@ internal static class QualityText
             $"{run.TestRows:N0} held-out {run.TestUnit ?? "rows"}", OmitLoss(run.TestMetrics!), run.BaselineMetrics, run.TestIntervals,
             run.InitialMetrics, run.Baseline),
         run.Validation?.ForPeople(),
+        run.Refitted && run.Validation?.Folds is null ? "the saved model was trained again on all rows" : null,
         "",
         Verdict.Describe(run),
         Verdict.ExplainAccuracy(run),

@@ -83,7 +83,8 @@ internal static class SummaryText
     private static string? DescribeValidation(TrainSummary run)
     {
         // Without test data, the table of metrics already shows the folds' results.
-        if (run.ValidationMetrics is not { } metrics || run.Validation is { Folds: not null, Kind: not "file" }) return null;
+        bool repeatsTest = run is { Validation.Kind: not "file" } and ({ Refitted: true } or { Validation.Folds: not null });
+        if (run.ValidationMetrics is not { } metrics || repeatsTest) return null;
         if (QualityText.IsMeasured(run)) metrics = QualityText.OmitLoss(metrics);
         return $"validation {string.Join(", ", metrics.Select(static metric => $"{metric.Key} {metric.Value:0.0000}"))}";
     }

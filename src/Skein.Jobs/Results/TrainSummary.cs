@@ -331,6 +331,9 @@ public sealed record TrainSummary
     /// <summary>For a coordinator of trees, the names of the enrolled sites that missed a round or the end of the training.</summary>
     public IReadOnlyList<string>? AbsentClients { get; init; }
 
+    /// <summary>Whether the saved model was trained again on all rows, as with <see cref="JobSpec.Refit"/> or folds.</summary>
+    public bool Refitted { get; init; }
+
     /// <summary>The simulated duration of a federation.</summary>
     public double? VirtualSeconds { get; init; }
 

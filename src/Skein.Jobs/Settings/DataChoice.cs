@@ -84,8 +84,8 @@ internal static class DataChoice
 
     private static void CheckFolds(JobSpec spec)
     {
-        if (spec.Folds is null) return;
-        if (spec.ValidationSplit is not null)
+        if (spec.CountFolds() is null) return;
+        if (spec is { Folds: not null, ValidationSplit: not null })
         {
             throw new UsageException("--folds and --validation-split both choose the rows to hold out: pass only one");
         }
@@ -93,7 +93,7 @@ internal static class DataChoice
         if (spec.Functions is not null || LaunchSettings.ReadElastic(spec, null) is not null)
         {
             throw new UsageException(
-                $"--folds divides the folds among a fixed set of workers: remove it, or "
+                $"{(spec.Folds is null ? "--refit needs" : "--folds divides the folds among")} a fixed set of workers: remove it, or "
                 + $"--{(spec.Functions is null ? "elastic" : "functions")}");
         }
     }

@@ -28,7 +28,7 @@ internal static class TaskOptionsOfJob
         SkipBadRows = spec.SkipBadRows,
         GroupColumn = spec.GroupColumn,
         TimeColumn = spec.TimeColumn,
-        Folds = spec.Folds,
+        Folds = spec.CountFolds(),
         Ignore = spec.Ignore ?? [],
         Column = spec.Columns ?? [],
         WeightColumn = spec.WeightColumn,
@@ -82,7 +82,6 @@ internal static class TaskOptionsOfJob
             Workers = (place?.LocalWorldSize ?? workers, Math.Max(workers, place?.WorldSize ?? 1)),
             NeedsFixedShapes = spec.SequenceParallel || spec.Strategy == MeshTraining.Pipeline
                 || (spec.Mesh is { } mesh && Training.MeshShape.Parse(mesh)[Training.MeshShape.Pipeline] > 1),
-            // Moving a model to another device needs its weights.
             DefersWeights = spec.Strategy is MeshTraining.Sharded or MeshTraining.Pipeline or MeshTraining.Tensor or MeshTraining.Mesh,
             Progress = new ReadingLines(spec.Workload!).Report,
         };

@@ -47,6 +47,15 @@ public sealed partial record JobSpec
         AtLeast = 2, AtMost = 100, For = Strategies.Single | Strategies.Grouped)]
     public int? Folds { get; init; }
 
+    /// <summary>Whether the saved model of a table is trained on all rows, after held-out rows have given the score.</summary>
+    [JobOption(
+        HelpGroup.Data, "--refit", "After scoring on held-out rows, train the saved model on all rows",
+        For = Strategies.Single | Strategies.Grouped | Strategies.Federated)]
+    public bool Refit { get; init; }
+
+    /// <summary>Returns the number of fits that precede the one on all rows; null for none. <see cref="Refit"/> is one fold.</summary>
+    internal int? CountFolds() => Folds ?? (Refit ? 1 : null);
+
     /// <summary>Column with each row's weight in training and in the metrics: 0 or more. The model does not see it.</summary>
     [JobOption(
         HelpGroup.Data, "--weight-column", "COLUMN", "Weight the rows of a table by this column, in training and in the metrics",
@@ -79,7 +88,8 @@ public sealed partial record JobSpec
 
     /// <summary>A run directory or model folder to start from. It supplies the weights, task, target, model and preprocessing.</summary>
     [JobOption(
-        HelpGroup.Data, "--init-from", "MODEL", "Start from a trained model, with its task, target and preprocessing", IsPath = true)]
+        HelpGroup.Data, "--init-from", "MODEL", "Start from a trained model, with its task, target and preprocessing", IsPath = true,
+        For = Strategies.Workers | Strategies.Coordinator)]
     public string? InitFrom { get; init; }
 
     /// <summary>Of two classes, the one that F1, average precision and the threshold refer to.</summary>

@@ -16,6 +16,7 @@ namespace Skein.Jobs;
 /// <summary>
 /// Implements <see cref="JobSpec.Folds"/>. Teams of workers train the folds side by side, and all receive the out-of-fold predictions.
 /// These give the run's metrics and threshold, and the folds' early stopping says how long to train on all rows.
+/// <see cref="JobSpec.Refit"/> is the case of one fold, whose test rows are those that a job without it holds out.
 /// </summary>
 internal static class CrossValidation
 {
@@ -27,10 +28,10 @@ internal static class CrossValidation
     public static OutOfFold? Run(Worker worker, CancellationToken cancellationToken)
     {
         TrainOptions options = worker.Options;
-        if (options.Spec.Folds is not { } count) return null;
+        if (options.Spec.CountFolds() is not { } count) return null;
         if ((worker.Group?.WorldSize ?? 1) != options.WorldSize)
         {
-            throw new UsageException("--folds needs workers that synchronize: remove it, or --gossip push");
+            throw new UsageException($"{(count == 1 ? "--refit" : "--folds")} needs workers that synchronize: remove it, or --gossip push");
         }
 
         using FitTeams? alone = worker.Group is null ? FitTeams.CreateAlone() : null;
@@ -44,7 +45,8 @@ internal static class CrossValidation
 
         using var teams = FitTeams.Split(group, ChooseTeamSize(worker, count));
         int busy = Math.Min(count, teams.Count) * teams.Size;
-        if (group.Rank == 0) Messages.Inform($"cross-validating {count} folds on {Plural.Count(busy, "worker")}");
+        string work = count == 1 ? "training the model to score" : $"cross-validating {count} folds";
+        if (group.Rank == 0) Messages.Inform($"{work} on {Plural.Count(busy, "worker")}");
         var scheduler = new FitScheduler();
         try
         {
@@ -80,7 +82,7 @@ internal static class CrossValidation
     private static void TrainFolds(
         Worker worker, FitTeams teams, FitScheduler scheduler, List<FoldResult> results, CancellationToken cancellationToken)
     {
-        int count = worker.Options.Spec.Folds!.Value;
+        int count = worker.Options.Spec.CountFolds()!.Value;
         IEnumerable<int> remaining = Enumerable.Range(results.Count, count - results.Count);
         ScheduledFit[] fits = [.. remaining.Select(fold => new ScheduledFit($"{fold}", slot => Train(worker, fold, slot)))];
         foreach (ScheduledFit fit in fits)
@@ -90,7 +92,7 @@ internal static class CrossValidation
             FoldOutcome outcome = JsonSerializer.Deserialize<FoldOutcome>(packed[0])!;
             FoldResult result = outcome.Result ?? throw new UsageException(outcome.Refusal!);
             results.Add(result);
-            if (teams.Everyone.Rank > 0) continue;
+            if (teams.Everyone.Rank > 0 || count == 1) continue;
             Messages.Inform($"fold {results.Count} of {count}: loss {result.Loss:0.0000} on {result.Rows:N0} rows");
         }
     }

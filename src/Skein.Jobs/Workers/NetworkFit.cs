@@ -102,7 +102,7 @@ internal sealed class NetworkFit : WorkerFit
     public static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(TrainOptions options, TrainingData data)
     {
         // After cross-validation no rows are held out.
-        if (options.Spec.Folds is not null && data.Validation is null) return null;
+        if (options.Spec.CountFolds() is not null && data.Validation is null) return null;
         Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.CanValidate ? data.Validation : null;
         if (validation is not null && options.Strategy is ServerTraining) validation = validation with { KeepBest = false };
         // An earlier model has not reached the final sparsity.
@@ -131,7 +131,7 @@ internal sealed class NetworkFit : WorkerFit
     protected override async Task<Func<TrainSummary, TrainSummary>> MeasureAsync(TrainingReport report, CancellationToken cancellationToken)
     {
         TrainingData? heldOut =
-            Options.Spec is { ValidationMetrics: true, Folds: null } ? Splits with { Test = Splits.Validation!.Data } : null;
+            Data.Options is { ValidationMetrics: true, Folds: null } ? Splits with { Test = Splits.Validation!.Data } : null;
         EvaluationReport? validation = heldOut is null ? null : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken), test = null;
         // Otherwise the folds give the test loss.
         if (Worker.Folds is null || Splits.Test != Splits.Train)

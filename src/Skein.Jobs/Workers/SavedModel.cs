@@ -79,6 +79,7 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
     public TrainSummary AddTo(TrainSummary summary, TaskData data)
     {
         summary = summary with { ModelDirectory = Folder, Task = Description.Task, InitialMetrics = Initial?.Metrics };
+        summary = summary with { Refitted = data.Options.Folds is not null };
         if (data.Options.Data.Length > 0) summary = summary with { Warnings = [], DataVersion = data.Options.DataVersion };
         if (Test is not null) summary = summary.With(Test) with { Validation = ValidationSummary.Of(data, Test) };
         if (Validation is not null)

@@ -27,7 +27,10 @@ internal sealed class ForecastTask : LearningTask
         + "--tree-option")
     {
         Goals = [ModelTasks.Forecast],
-        Options = [.. Trees.Traits.Options.Except(["--positive", "--folds", "--window"]), "--horizon", "--frequency", "--known-columns"],
+        Options =
+        [
+            .. Trees.Traits.Options.Except(["--positive", "--folds", "--refit", "--window"]), "--horizon", "--frequency", "--known-columns",
+        ],
         Metrics = [new("mae", false), new("rmse", false), new("mase", false)],
         Partition = "series",
         PreprocessingKind = ForecastPlan.Kind,

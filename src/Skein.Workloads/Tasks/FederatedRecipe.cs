@@ -69,7 +69,10 @@ internal sealed record FederatedCalibration(
 /// <param name="Notice">Takes notes for the user, such as the number of skipped rows.</param>
 internal sealed record PartyFile(string Path, TableOptions Options, string? SourceColumn, Action<Notice> Notice)
 {
-    public SchemaRows ReadTable(DataSchema schema) => SchemaRows.Read(schema, Table.Open(Path, Options), SourceColumn, Notice);
+    /// <summary>Names the group and ignored columns, which are withheld from the inputs; null for none.</summary>
+    public ColumnRoles? Roles { get; init; }
+
+    public SchemaRows ReadTable(DataSchema schema) => SchemaRows.Read(schema, Table.Open(Path, Options), SourceColumn, Notice, Roles);
 }
 
 /// <summary>One party's samples, checked against a schema but not yet preprocessed.</summary>

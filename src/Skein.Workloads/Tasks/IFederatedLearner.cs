@@ -23,6 +23,16 @@ internal interface IFederatedLearner
 
     /// <summary>Returns an action that takes all rounds in order, and keeps the best so far in the model.</summary>
     Action<LearnerRound> Follow(nn.Module model);
+
+    /// <summary>Returns a fitted model as the text that <see cref="StartFrom"/> takes.</summary>
+    /// <exception cref="ArgumentException">This learner's options cannot continue the model.</exception>
+    string Pack(nn.Module model);
+
+    /// <summary>Returns a learner whose rounds add to a packed model.</summary>
+    IFederatedLearner StartFrom(string packed);
+
+    /// <summary>Returns a learner that runs so many rounds if the sites have no validation rows.</summary>
+    IFederatedLearner WithRounds(int rounds);
 }
 
 /// <summary>One site of an <see cref="IFederatedLearner"/>. It owns nothing.</summary>

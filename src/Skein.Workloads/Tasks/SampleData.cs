@@ -40,9 +40,9 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
         }
     }
 
-    /// <summary>The rows behind the test metrics. Folds by time score only the later rows, which the ranks find together.</summary>
-    public Dataset<(Tensor Features, Tensor Labels)> Scored => Options is { Folds: { } folds, TimeColumn: not null } && IsCrossValidated
-        ? later ??= Splits!.Train.Keep(Splits.Split!.Of(RowRole.Training).ScoredRows(folds, Options.Seed), Options.Group)
+    /// <summary>The rows behind the test metrics. A single fold and folds by time score only some, which the ranks find together.</summary>
+    public Dataset<(Tensor Features, Tensor Labels)> Scored => IsCrossValidated && Options is { Folds: 1 } or { TimeColumn: not null }
+        ? later ??= Splits!.Train.Keep(FindScoredRows(), Options.Group)
         : Splits!.Test;
 
     /// <summary>Whether the test metrics come from the folds, because all rows are trained on.</summary>
@@ -98,6 +98,9 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
 
         if (Options is { ValidationMetrics: true, Folds: null } && data.Validation is null) Splits = WithValidation(Splits);
     }
+
+    private long[] FindScoredRows() =>
+        Splits!.Split!.TrainingKeys().ScoredRows(Options.Folds!.Value, Options.Seed, Options.ValidationSplit);
 
     private static TrainingData WithValidation(TrainingData data)
     {

@@ -21,7 +21,7 @@ internal sealed record TaskOptions
     public static IReadOnlyList<string> OfSplits { get; } = ["--group-column", "--time-column", "--folds"];
 
     /// <summary>The further options of a task that predicts a column of a table from the others.</summary>
-    public static IReadOnlyList<string> OfGoals { get; } = ["--weight-column", "--metric"];
+    public static IReadOnlyList<string> OfGoals { get; } = ["--weight-column", "--metric", "--refit"];
 
     /// <summary>The path of the training data; empty for a named workload.</summary>
     [JsonPropertyName("workload")]

@@ -93,6 +93,7 @@ internal sealed record DataRuleSet(int Version)
     // Federations
     public bool SplitsSitesLikeTraining => Since(3);
     public bool PoolsHistograms => Since(3);
+    public bool CountsGroupsOfCategories => Since(4);
 
     private bool Since(int version) => Version >= version;
 }

@@ -58,7 +58,7 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
         if (OpenLabeled(Validation) is not { } held) return (test, null);
         if (test is null) return (Noted(held, "gives the test metrics"), null);
         if (plan is { Folds: null, ValidationSplit: null }) return (test, Noted(held, "decides early stopping"));
-        string option = plan.Folds is null ? "--validation-split" : "--folds";
+        string option = plan.Folds switch { null => "--validation-split", 1 => "--refit", _ => "--folds" };
         notices.Add(NoticeCode.UnusedFile, $"left out {held.Name}, because {option} chooses the rows");
         return (test, null);
 

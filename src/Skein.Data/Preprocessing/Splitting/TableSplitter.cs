@@ -131,13 +131,13 @@ internal sealed class TableSplitter(TableDraft draft, ScannedTables scanned)
     {
         if (plan.Fold is { } fold)
         {
-            keys.Divide(roles, usable => usable.Fold(fold, folds, plan.Seed));
+            keys.Divide(roles, usable => usable.Fold(fold, folds, plan.Seed, plan.ValidationSplit));
         }
         else
         {
             // The fit on all rows plans the folds too, so that too few groups or times are refused before anything is trained.
             IEnumerable<int> planned = Enumerable.Range(0, keys.Times is null ? 1 : folds);
-            _ = keys.Of(roles, RowRole.Training).TestFolds(folds, plan.Seed, planned).ToList();
+            _ = keys.Of(roles, RowRole.Training).TestFolds(folds, plan.Seed, planned, plan.ValidationSplit).ToList();
         }
 
         if (keys is not { HasGroups: true, Times: not null }) return;

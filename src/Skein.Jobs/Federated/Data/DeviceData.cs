@@ -33,6 +33,9 @@ internal sealed record DeviceData(
     /// <summary>The rows that set an anomaly detector's threshold; null for other models.</summary>
     public InMemoryDataset? Calibration { get; init; }
 
+    /// <summary>The samples of <c>--refit</c>; null without it.</summary>
+    public InMemoryDataset? All { get; init; }
+
     public SiteRows Rows => new(Train, Validation, Test) { TestBlocks = TestBlocks };
 
     /// <summary>Reads the device's own files for a workload's model, or else its partition of the workload's data.</summary>
@@ -68,6 +71,7 @@ internal sealed record DeviceData(
     public void Dispose()
     {
         Train.Dispose();
+        All?.Dispose();
         Test?.Dispose();
         if (Validation != Test) Validation?.Dispose();
     }
@@ -77,6 +81,17 @@ internal sealed record DeviceData(
         DeviceJob job, SchemaFederation task, OwnFiles files, CancellationToken cancellationToken)
     {
         var split = SiteSplit.Read(job, task, files);
+        SiteHistory history = Usage.OfData(() => SiteHistory.Read(job.Options.StateDirectory));
+        int run = job.Options.Run ?? 0;
+        if (task.HasInitialModel) split = history.KeepFittedRowsInTraining(run, split);
+        bool isScored = !job.WasFinished || job.Compare;
+        if (isScored && history.Contradicts(run, split))
+        {
+            throw new UsageException(
+                $"the rows of {files.Train} or their split have changed since this site joined the training, so fitted rows would be "
+                + "scored: restore the data and the options, or ask the coordinator for a --new-run");
+        }
+        
         if (split.Train.Rows.Length < task.Learner?.FewestRows)
         {
             throw new UsageException(
@@ -96,13 +111,21 @@ internal sealed record DeviceData(
             "the coordinator's model description");
         task.Adopt(description, split.OwnTarget);
         InMemoryDataset train = split.Train.Encode(description);
-        if (columns is not null) ColumnPooling.CheckScales(columns, TablePreprocessor.FromJson(description.Preprocessing!));
+        if (columns is not null)
+        {
+            var agreed = TablePreprocessor.FromJson(description.Preprocessing!);
+            ColumnPooling.CheckScales(columns, agreed);
+            foreach (Notice difference in ColumnChecks.Compare(split.Train.Samples.Rows!, columns, agreed)) NoticeLog.Raise(difference);
+        }
+
+        if (!job.WasFinished) history.Save(job.Options.StateDirectory, run, split, task.Refits ? split.All : split.Train);
         InMemoryDataset? validation = split.Validation?.Encode(description), test = split.Test?.Encode(description) ?? validation;
         return new(Usage.OfData(() => task.CreateModel(description, job.Seed)), description, train, test)
         {
             Validation = validation,
             Calibration = task.Calibration is null ? null : validation,
             TestBlocks = split.TestBlocks,
+            All = task.Refits ? split.All.Encode(description) : null,
         };
     }
 

@@ -16,6 +16,8 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
     private readonly SiteSplit sides = sides;
     private bool isPrivate;
 
+    protected override bool HasTestData => sides.Test!.Samples != train.Samples;
+
     /// <summary>Reads the data, holds out the validation and test samples, and splits the others.</summary>
     /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
     public static OwnSimulationData Read(SimulationJob job, SchemaFederation task, ClientSplit split)
@@ -59,25 +61,42 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         task.Adopt(Agreed, sides.OwnTarget);
         Samples = new(train.Encode(Agreed), sides.Test!.Encode(Agreed));
         (Validation, TestBlocks) = (sides.Validation?.Encode(Agreed), sides.TestBlocks);
+        if (task.Refits) PrepareRefit(sides.All);
 
         LocalColumns ColumnsOf(IReadOnlyList<int> own) =>
             ColumnPooling.ColumnsOf(task.Schema, train.Samples.Rows!, [.. own.Select(place => train.Rows[place])]);
     }
 
-    public override TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model)
+    public override Task<TrainSummary> CompareAsync(TrainSummary summary, nn.Module<Tensor, Tensor> model, CancellationToken stopping) =>
+        ClientComparisons.AddAsync(summary, task, this, Agreed!, model, stopping);
+
+    protected override TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model)
     {
         if (names is not null) summary = summary with { ClientNames = summary.ClientIds?.Select(id => names[id]).ToArray() ?? names };
         // Without validation rows, as under differential privacy, a detector's threshold comes from the test rows.
         SiteRows rows = task.Calibration is null ? Rows : Rows with { Validation = Validation ?? Samples.Test };
         var scoring = new PooledScoring(task, Agreed!);
-        if (!isPrivate || task.Calibration is not null) Agreed = scoring.DescribeFrom(scoring.CountCalibration(model, rows));
+        if (!isPrivate || task.Calibration is not null) Agreed = scoring.DescribeFrom(scoring.SumCalibration(model, rows));
         TaskScore score = task.Score(Agreed!, model, rows);
-        var heldOut = HeldOutRows.Of(task.Options, sides.Test!.Samples != train.Samples);
-        summary = summary.With(score) with
-        {
-            Validation =
-                new() { Kind = heldOut.Kind, Rows = score.Rows, GroupColumn = heldOut.GroupColumn, TimeColumn = task.Options.TimeColumn },
-        };
+        summary = summary.With(score);
         return isPrivate ? summary with { BaselineMetrics = null } : summary;
+    }
+
+    // A client keeps its training rows. A held-out row goes to the client that it names, or else to each in turn.
+    private void PrepareRefit(Selection all)
+    {
+        ILookup<int, int> trained = Clients.SelectMany((own, client) => own.Select(place => (Row: train.Rows[place], Client: client)))
+            .ToLookup(static one => one.Row, static one => one.Client);
+        Dictionary<string, int>? named = names?.Index().ToDictionary(static one => one.Item, static one => one.Index);
+        List<int>[] clients = [.. Clients.Select(static _ => new List<int>())];
+        foreach ((int place, int row) in all.Rows.Index())
+        {
+            int inTurn = place % clients.Length;
+            int receiver = named?.GetValueOrDefault(all.Samples.Rows!.Sources!.Texts[row]!, inTurn) ?? inTurn;
+            foreach (int client in trained[row].DefaultIfEmpty(receiver)) clients[client].Add(place);
+        }
+
+        All = all.Encode(Agreed!);
+        RefitClients = clients;
     }
 }

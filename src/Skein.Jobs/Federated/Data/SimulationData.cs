@@ -27,6 +27,15 @@ internal class SimulationData(FederatedTask task) : IDisposable
     /// <inheritdoc cref="SiteSplit.TestBlocks"/>
     public byte[]? TestBlocks { get; protected set; }
 
+    /// <summary>The samples of <c>--refit</c>; null without it.</summary>
+    public InMemoryDataset? All { get; protected set; }
+
+    /// <summary>Like <see cref="Clients"/>, for <see cref="All"/>.</summary>
+    public IReadOnlyList<IReadOnlyList<int>> RefitClients { get; protected set; } = [];
+
+    /// <summary>Whether the user has named separate test data.</summary>
+    protected virtual bool HasTestData => false;
+
     /// <summary>All clients' rows together.</summary>
     public SiteRows Rows => new(Samples.Train, Validation, Samples.Test) { TestBlocks = TestBlocks };
 
@@ -43,13 +52,26 @@ internal class SimulationData(FederatedTask task) : IDisposable
     /// <summary>Returns the content of <c>model.json</c>.</summary>
     public ModelDescription Describe(bool isPrivate) => task.Describe(Agreed, Samples, hasOwnData: false, isPrivate);
 
+    /// <summary>Calibrates and scores the trained model.</summary>
+    public FederatedOutcome Score(TrainSummary summary, nn.Module<Tensor, Tensor> model, RoundPrivacy? privacy)
+    {
+        model.eval();
+        using (no_grad()) summary = AddMetrics(summary, model);
+        return new(summary, Describe(isPrivate: privacy is not null), model) { Privacy = privacy, HasTestData = HasTestData };
+    }
+
+    /// <summary>Adds the <see cref="ClientComparisons"/> of a user's own data, after <see cref="Score"/>.</summary>
+    public virtual Task<TrainSummary> CompareAsync(TrainSummary summary, nn.Module<Tensor, Tensor> model, CancellationToken stopping) =>
+        Task.FromResult(summary);
+
     /// <summary>Adds the metrics that only this kind of data has. The model is in evaluation mode.</summary>
-    public virtual TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model) =>
+    protected virtual TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model) =>
         task.AddMetrics(summary, model, Samples);
 
     public void Dispose()
     {
         Samples?.Dispose();
+        All?.Dispose();
         Validation?.Dispose();
     }
 }

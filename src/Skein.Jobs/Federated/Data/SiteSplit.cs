@@ -25,6 +25,11 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     /// <summary>The target with the limits of its extreme values in these samples; null if they were not checked.</summary>
     public Target? OwnTarget { get; private init; }
 
+    /// <summary>The samples of <c>--refit</c>: all but those of separate test data.</summary>
+    public Selection All => Test is null || Test.Samples == Train.Samples
+        ? new(Train.Samples)
+        : new(Train.Samples, [.. Train.Rows, .. Validation?.Rows ?? []]);
+
     /// <summary>Splits a simulation's data before the clients get it, so that nothing is on both sides at two clients either.</summary>
     /// <exception cref="UsageException">The data is bad, or too small.</exception>
     public static SiteSplit Read(SimulationJob job, SchemaFederation task, string? sourceColumn)
@@ -35,8 +40,10 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             throw new UsageException("epsilon does not cover results on rows held out from private data: pass public data as --test-data");
         }
 
-        SiteSplit whole = Read(task, job.ValidationSplit is null ? files : files with { Test = null }, job.TableOptions, sourceColumn);
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with { ValidationSplit = job.ValidationSplit };
+        ColumnRoles? roles = task.Rules.CountsGroupsOfCategories ? asked.Roles : null;
+        if (job.ValidationSplit is not null) files = files with { Test = null };
+        SiteSplit whole = Read(task, files, job.TableOptions, sourceColumn, roles);
         // The checks count private rows, which would be outside the guarantee.
         if (task.Privacy is not null) return whole.Undivided(asked, "under differential privacy");
         SiteSplit split = task.Rules.SplitsSitesLikeTraining
@@ -51,11 +58,11 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
     public static SiteSplit Read(DeviceJob job, SchemaFederation task, OwnFiles files)
     {
-        SiteSplit whole = Read(task, files, job.TableOptions, sourceColumn: null);
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with
         {
             ValidationSplit = task.Schema.HasTarget ? null : 1.0 / ThresholdRowsOneIn,
         };
+        SiteSplit whole = Read(task, files, job.TableOptions, sourceColumn: null, asked.Roles.Ignore(job.Ignore));
         if (!task.Rules.SplitsSitesLikeTraining) return Unchanged("in a federation that an earlier release began");
 
         // One more row can move others across the split, which the accounting for samples does not allow. A device that keeps its own
@@ -86,8 +93,29 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         UsageException TooFew() => new($"{files.Train} has too few rows to hold some out for the threshold: add rows");
     }
 
-    private static SiteSplit Read(SchemaFederation task, OwnFiles files, TableOptions options, string? sourceColumn) => new(
-        new(task.Read(files.Train, options, sourceColumn)), null, files.Test is null ? null : new(task.Read(files.Test, options)));
+    /// <summary>Returns the split in which some held-out samples train instead. Separate test data stays as it is.</summary>
+    public SiteSplit MoveToTraining(Func<int, bool> moves)
+    {
+        Selection? ownTest = Test?.Samples == Train.Samples ? Test : null;
+        int[] heldOut = [.. Validation?.Rows ?? [], .. ownTest?.Rows ?? []];
+        HashSet<int> moved = [.. heldOut.Where(moves)];
+        SiteSplit split = this with { Train = new(Train.Samples, [.. Train.Rows.Concat(moved).Order()]), Validation = Rest(Validation) };
+        if (ownTest is null) return split;
+        byte[]? blocks = TestBlocks?.Where((_, place) => !moved.Contains(ownTest.Rows[place])).ToArray();
+        return split with { Test = Rest(ownTest), TestBlocks = blocks };
+
+        Selection? Rest(Selection? side) => side?.Rows.Except(moved).ToArray() is [_, ..] rows ? new(Train.Samples, rows) : null;
+    }
+
+    private static SiteSplit Read(SchemaFederation task, OwnFiles files, TableOptions options, string? sourceColumn, ColumnRoles? roles)
+    {
+        PartySamples training = task.Read(files.Train, options, sourceColumn, roles);
+        if (files.Test is null) return new(new(training), null, null);
+
+        // Test data need have only the schema's columns.
+        ColumnRoles withheld = new ColumnRoles(task.Schema.Target.Name).Ignore(training.Rows?.Withheld ?? []);
+        return new(new(training), null, new(task.Read(files.Test, options, roles: withheld)));
+    }
 
     private static TablePlan PlanSplit(SchemaFederation task, string? group, string? time, long seed)
     {

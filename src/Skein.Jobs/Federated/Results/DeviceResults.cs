@@ -29,14 +29,19 @@ internal static class DeviceResults
         int[] clients = [.. server.ClientEvaluations.Keys.Order()];
         EvaluationReport[] reports = [.. clients.Select(client => server.ClientEvaluations[client])];
         if (ClientEvaluation.Of(reports) is not { } pooled) return summary;
-        DeviceStatus?[] devices = await Task.WhenAll(clients.Select(client => server.FindDeviceAsync(client, cancellationToken)));
         return summary with
         {
             ClientIds = clients,
-            ClientNames = [.. devices.Select(static device => device?.Name ?? "")],
+            ClientNames = await FindNamesAsync(server, clients, cancellationToken),
             ClientLosses = [.. reports.Select(static report => report.Loss)],
             ClientAccuracies = pooled.Accuracy is null ? null : [.. reports.Select(static report => report.Accuracy!.Value)],
             WorstDecileAccuracy = pooled.WorstDecile,
         };
+    }
+
+    public static async Task<string[]> FindNamesAsync(FederatedServer server, IEnumerable<int> clients, CancellationToken cancellationToken)
+    {
+        DeviceStatus?[] devices = await Task.WhenAll(clients.Select(client => server.FindDeviceAsync(client, cancellationToken)));
+        return Array.ConvertAll(devices, static device => device?.Name ?? "");
     }
 }

@@ -58,8 +58,10 @@ internal static class FederatedSummary
     /// <param name="elapsed">The time since this process began its rounds.</param>
     /// <param name="before">The clients' results with the round's starting model, which devices report.</param>
     /// <param name="after">Their results with the new model, which simulations measure.</param>
+    /// <param name="validationLoss">The loss that stops trees early.</param>
     public static object MetricsOf(
-        FederatedRound round, EvaluationReport? evaluation, TimeSpan elapsed, ClientEvaluation? before, ClientEvaluation? after)
+        FederatedRound round, EvaluationReport? evaluation, TimeSpan elapsed, ClientEvaluation? before, ClientEvaluation? after,
+        double? validationLoss)
     {
         return new
         {
@@ -83,6 +85,7 @@ internal static class FederatedSummary
             round.Privacy?.NoiseMultiplier,
             round.Privacy?.Clip,
             VirtualSeconds = round.Seconds > 0 ? round.Seconds : (double?)null,
+            ValidationLoss = validationLoss,
             TestLoss = evaluation?.Loss,
             TestAccuracy = evaluation?.Accuracy,
             ClientsBefore = before,

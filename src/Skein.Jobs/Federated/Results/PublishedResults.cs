@@ -54,7 +54,8 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
     /// <summary>Adds a round to <c>metrics.jsonl</c> and to TensorBoard, and reports it as progress.</summary>
     /// <inheritdoc cref="FederatedSummary.MetricsOf" path="/param"/>
     public void AddRound(
-        FederatedRound round, EvaluationReport? evaluation, TimeSpan elapsed, ClientEvaluation? before, ClientEvaluation? after)
+        FederatedRound round, EvaluationReport? evaluation, TimeSpan elapsed, ClientEvaluation? before, ClientEvaluation? after,
+        double? validationLoss = null)
     {
         if (round.Privacy?.Scope != PrivacyScope.Clients)
         {
@@ -66,7 +67,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         events.AddIfKnown(round.Round, "epsilon", round.Privacy?.Epsilon);
         if (evaluation is not null) events.Add(evaluation, round.Round);
         JobHost.Report(new JobProgress(round.Round, round.Privacy is null ? round.Loss ?? double.NaN : double.NaN));
-        object metrics = FederatedSummary.MetricsOf(round, evaluation, elapsed, before, after);
+        object metrics = FederatedSummary.MetricsOf(round, evaluation, elapsed, before, after, validationLoss);
         directory.AddMetrics(round.Privacy is { } privacy ? Withhold(privacy, metrics) : metrics);
     }
 

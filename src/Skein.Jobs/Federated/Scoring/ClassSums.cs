@@ -31,16 +31,28 @@ internal sealed record ClassSums(Target Target) : TargetSums(Target)
         foreach (long label in rows.Train.Labels.data<long>().ToArray()) sums[label]++;
         if (!MayTune || rows.Validation is not { } heldOut) return;
         predict(heldOut, (_, prediction, truth) => AddTest(sums.AsSpan(Classes), 0, prediction, truth));
-        if (CanTune(sums.AsSpan(Classes))) return;
-        // A threshold from training rows is cruder, but without one the rare class is hardly ever predicted. The score stays honest.
+    }
+
+    // Sites of release 331e1596 fill the second block unasked. A further sum would then differ by the rows of the others.
+    public override bool NeedsTrainingRows(long[] total)
+    {
+        if (!MayTune || !Evaluation.NeedsThreshold(WithShares(total))) return false;
+        ReadOnlySpan<long> validation = total.AsSpan(Classes, BlockLength);
+        bool hasTrainingRows = total.AsSpan(Classes + BlockLength).ContainsAnyExcept(0);
+        return validation.ContainsAnyExcept(0) && !CanTune(validation) && !hasTrainingRows;
+    }
+
+    // A threshold from training rows is cruder, but without one the rare class is hardly ever predicted. The score stays honest.
+    public override void AddTrainingRows(long[] sums, SiteRows rows, Action<InMemoryDataset, RowAction> predict)
+    {
+        if (!MayTune) return;
         sums.AsSpan(Classes, BlockLength).CopyTo(sums.AsSpan(Classes + BlockLength));
         predict(rows.Train, (_, prediction, truth) => AddTest(sums.AsSpan(Classes), 1, prediction, truth));
     }
 
     public override double[] Calibrate(long[] total)
     {
-        double rows = Math.Max(1, total.Take(Classes).Sum(static count => (double)count));
-        Target target = Target with { Shares = [.. total.Take(Classes).Select(count => count / rows)] };
+        Target target = WithShares(total);
         ReadOnlySpan<long> blocks = total.AsSpan(Classes);
         if (MayTune) target = new ClassSums(target).Evaluate(CanTune(blocks) ? blocks : blocks[BlockLength..]).TuneThreshold();
         return [target.Threshold ?? double.NaN, .. target.Shares];
@@ -84,6 +96,12 @@ internal sealed record ClassSums(Target Target) : TargetSums(Target)
 
         // A faulty site can send any number.
         static bool IsCount(long rows) => rows is > 0 and <= uint.MaxValue;
+    }
+
+    private Target WithShares(long[] total)
+    {
+        double rows = Math.Max(1, total.Take(Classes).Sum(static count => (double)count));
+        return Target with { Shares = [.. total.Take(Classes).Select(count => count / rows)] };
     }
 
     private bool CanTune(ReadOnlySpan<long> block) =>

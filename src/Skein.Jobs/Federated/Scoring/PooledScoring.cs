@@ -52,7 +52,7 @@ internal sealed class PooledScoring
     private int HeaderLength => (FirstColumn + columns.Length) * RealSum.Length;
 
     /// <summary>Returns a site's part of the first sum.</summary>
-    public long[] CountCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows)
+    public long[] CountCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows, bool withTrainingRows)
     {
         if (task.Calibration is { } own)
         {
@@ -62,7 +62,29 @@ internal sealed class PooledScoring
 
         var counts = new long[CalibrationLength];
         sums.AddCalibration(counts, rows, (some, add) => Predict(model, some, add));
+        if (withTrainingRows) sums.AddTrainingRows(counts, rows, (some, add) => Predict(model, some, add));
         return counts;
+    }
+
+    /// <inheritdoc cref="TargetSums.NeedsTrainingRows"/>
+    public bool NeedsTrainingRows(long[] total) => task.Calibration is null && sums.NeedsTrainingRows(total);
+
+    /// <summary>Returns the first sum, which is repeated with the training rows if its total calls for that.</summary>
+    /// <param name="model">The model.</param>
+    /// <param name="rows">This site's rows.</param>
+    /// <param name="pool">Replaces a vector by its sum over all sites; null if these are all rows.</param>
+    /// <param name="mayRepeat">Whether all sites would take part in a repetition.</param>
+    public long[] SumCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows, Action<Memory<long>>? pool = null, bool mayRepeat = true)
+    {
+        long[] total = Sum(withTrainingRows: false);
+        return mayRepeat && NeedsTrainingRows(total) ? Sum(withTrainingRows: true) : total;
+
+        long[] Sum(bool withTrainingRows)
+        {
+            long[] counts = CountCalibration(model, rows, withTrainingRows);
+            pool?.Invoke(counts);
+            return counts;
+        }
     }
 
     /// <summary>Returns the settings that follow from the first sum. Elsewhere, empty settings mean that this sum has failed.</summary>
@@ -135,7 +157,7 @@ internal sealed class PooledScoring
     }
 
     /// <summary>Passes on each row, and returns the mean loss.</summary>
-    private double Predict(nn.Module<Tensor, Tensor> model, InMemoryDataset rows, RowAction add)
+    public double Predict(nn.Module<Tensor, Tensor> model, InMemoryDataset rows, RowAction add)
     {
         var scorer = new BatchScorer(model, ReadingGroup.Alone, task.Loss) { BatchSize = BatchScorer.NetworkBatch };
         int width = sums.Target.Width;

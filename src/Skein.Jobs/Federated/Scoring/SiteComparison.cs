@@ -42,7 +42,7 @@ internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
                 : FoldFit.LearnAsync(data, null, model, null, cancellationToken));
             model.eval();
             var scoring = new PooledScoring(task, description);
-            return (model, scoring.DescribeFrom(scoring.CountCalibration(model, rows)));
+            return (model, scoring.DescribeFrom(scoring.SumCalibration(model, rows)));
         }
         catch
         {

@@ -26,6 +26,14 @@ internal abstract record TargetSums(Target Target)
     /// <summary>Adds a site's part of the calibration. <paramref name="predict"/> runs the model on some of its rows.</summary>
     public abstract void AddCalibration(long[] sums, SiteRows rows, Action<InMemoryDataset, RowAction> predict);
 
+    /// <summary>Returns whether all sites together have too few validation rows. No site may decide this by its own rows.</summary>
+    public virtual bool NeedsTrainingRows(long[] total) => false;
+
+    /// <summary>Adds a site's training rows to its part of the calibration.</summary>
+    public virtual void AddTrainingRows(long[] sums, SiteRows rows, Action<InMemoryDataset, RowAction> predict)
+    {
+    }
+
     /// <summary>Returns the settings that follow from all sites' validation rows.</summary>
     public abstract double[] Calibrate(long[] total);
 

@@ -31,10 +31,11 @@ internal static class ColumnPooling
         Histograms = [.. schema.Inputs.Append(schema.Target).Where(static one => one.Length <= LongestCountedVector).SelectMany(NumbersOf)],
     };
 
-    /// <summary>Returns the values of some of a party's rows.</summary>
+    /// <summary>Returns the values of some of a party's rows. A category counts once for each group, if there are any.</summary>
     public static LocalColumns ColumnsOf(DataSchema schema, SchemaRows table, int[] rows)
     {
         var columns = new LocalColumns(rows.Length);
+        string[]? groups = table.Groups is { } all ? Array.ConvertAll(rows, row => all[row]) : null;
         foreach (string name in NumbersOf(schema.Target)) columns.AddNumbers(name, rows.Select(row => table.Targets[row]));
         foreach ((SchemaColumn column, Column cells) in schema.Inputs.Zip(table.Inputs))
         {
@@ -44,9 +45,11 @@ internal static class ColumnPooling
                     : cells.Vectors[row] is { Length: > 0 } vector ? vector[element] : double.NaN));
             }
 
-            if (column.Type == ColumnType.Category) columns.AddCategories(column.Name, rows.Select(row => cells.Texts[row]));
-            if (column.Type is not (ColumnType.Text or ColumnType.Sequence)) continue;
-            columns.AddTokens(column.Name, rows.Select(row => column.TokensOf(cells.Texts[row])), column.Length);
+            if (column.Type is not (ColumnType.Category or ColumnType.Text or ColumnType.Sequence)) continue;
+            IEnumerable<IEnumerable<string>> tokens = rows.Select(row => TokensOf(column, cells.Texts[row]));
+            int mostPerRow = column.Type == ColumnType.Category ? 1 : column.Length;
+            if (groups is null) columns.AddTokens(column.Name, tokens, mostPerRow);
+            else columns.AddGroupedTokens(column.Name, tokens, mostPerRow, groups);
         }
 
         return columns;
@@ -111,6 +114,12 @@ internal static class ColumnPooling
     {
         var table = TablePreprocessor.FromJson(agreed.Preprocessing!);
         return (FindSkewed(table), table.Target.IsSkewed || table.Target.Low is not null);
+    }
+
+    private static IReadOnlyCollection<string> TokensOf(SchemaColumn column, string? text)
+    {
+        if (column.Type != ColumnType.Category) return column.TokensOf(text);
+        return string.IsNullOrEmpty(text) ? [] : [text];
     }
 
     private static string? FindSkewed(TablePreprocessor table) => table.Target.IsSkewed

@@ -3,6 +3,7 @@ using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Collectives;
 using Skein.Federated;
+using Skein.Federated.Privacy;
 using Skein.Federated.Statistics;
 using Skein.Training;
 using Skein.Workloads;
@@ -51,6 +52,15 @@ internal abstract class FederatedTask
 
     /// <summary>Whether edge devices can train it. They have no tokenizer, need labels, and cannot weight the loss by the batch.</summary>
     public abstract bool SuitsEdgeDevices { get; }
+
+    /// <inheritdoc cref="FederatedRecipe.Learner"/>
+    public virtual IFederatedLearner? Learner => null;
+
+    /// <summary>Whether validation rows choose the round. A detector's set its threshold, so they must not also choose its model.</summary>
+    public virtual bool ChoosesRound => false;
+
+    /// <summary>The unit that differential privacy protects, as the coordinator announces it with a schema; null for none.</summary>
+    public virtual PrivacyScope? Privacy => null;
 
     protected abstract PublishedTask Published { get; }
 
@@ -102,6 +112,23 @@ internal abstract class FederatedTask
 
     /// <summary>Adds the metrics on the public data. The model is in evaluation mode.</summary>
     public virtual TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model, WorkloadData data) => summary;
+
+    /// <summary>Returns the task as a device's options adapt it.</summary>
+    /// <exception cref="UsageException">An option does not suit the task.</exception>
+    public abstract FederatedTask ForDevice(DeviceJob job);
+
+    /// <summary>Prepares a coordinator's task to continue a trained model, before it is published.</summary>
+    /// <exception cref="UsageException">The model does not suit the task.</exception>
+    public virtual void StartFrom(InitialModel initial)
+    {
+    }
+
+    /// <summary>Returns the sums that calibrate and score the agreed model; null if the sites hold no rows out.</summary>
+    public virtual PooledScoring? CreateScoring(ModelDescription? agreed) => null;
+
+    /// <summary>Adds the shared model's score on a device's own rows, and any comparison, and raises the warnings about it.</summary>
+    public virtual Task<DeviceResult> JudgeAsync(DeviceResult result, DeviceJob job, DeviceData data, CancellationToken stopping) =>
+        Task.FromResult(result);
 
     /// <summary>Sets the adapters, before any model is created.</summary>
     public FederatedTask With(LoraOptions? lora)
@@ -164,6 +191,14 @@ internal sealed class WorkloadTask(Workload? workload, string? model) : Federate
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription? agreed, long seed) =>
         CreateAdapted(chosen => Workload.CreateModel(Model, chosen), seed);
+
+    public override FederatedTask ForDevice(DeviceJob job)
+    {
+        job.RefuseColumnOptions();
+        if (job.Compare) throw new UsageException("--compare needs --data, and a coordinator with a schema");
+        if (job.Schema is not null) throw new UsageException("this site accepts only jobs within its --schema, and this job has no schema");
+        return job.Model is null ? this : new WorkloadTask(Workload, job.Model).With(Lora);
+    }
 
     public override ClientSplit SplitOf(SimulationJob job) => ClientSplit.Of(Workload, job.Partition, job.Clients, job.Seed);
 

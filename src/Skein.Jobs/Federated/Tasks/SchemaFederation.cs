@@ -1,6 +1,7 @@
 using System.Text;
 using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Privacy;
@@ -19,7 +20,8 @@ internal sealed class SchemaFederation : FederatedTask
 
     private readonly LearningTask task;
     private readonly FederatedRecipe recipe;
-    private readonly SiteSettings? sites;
+    private SiteSettings? sites;
+    private ModelDescription? inherited;
     private Func<Tensor, Tensor, Tensor>? loss;
 
     private SchemaFederation(string json, string source, TaskOptions options, SiteSettings? sites)
@@ -40,8 +42,12 @@ internal sealed class SchemaFederation : FederatedTask
     /// <summary>The rules that the federation began with.</summary>
     public DataRuleSet Rules => sites is null ? DataRuleSet.OfUnmarkedFederation : Options.Rules;
 
-    /// <summary>The unit that the run's differential privacy protects; null for none.</summary>
-    public PrivacyScope? Privacy => sites?.Privacy;
+    public override PrivacyScope? Privacy => sites?.Privacy;
+
+    /// <inheritdoc cref="FederatedJob.Refit"/>
+    public bool Refits => sites is { Refit: true };
+
+    public bool HasInitialModel => sites?.Initial is not null;
 
     public override string Name => task.Name;
 
@@ -59,11 +65,9 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override FederatedCalibration? Calibration => recipe.Calibration;
 
-    /// <summary>Whether validation rows choose the round. A detector's set its threshold, so they must not also choose its model.</summary>
-    public bool ChoosesRound => Calibration is null;
+    public override bool ChoosesRound => Calibration is null;
 
-    /// <inheritdoc cref="FederatedRecipe.Learner"/>
-    public IFederatedLearner? Learner => recipe.Learner;
+    public override IFederatedLearner? Learner => sites?.Initial is { } packed ? recipe.Learner?.StartFrom(packed) : recipe.Learner;
 
     public override bool SuitsEdgeDevices => !IsPretrained && Schema.HasTarget;
 
@@ -113,14 +117,57 @@ internal sealed class SchemaFederation : FederatedTask
 
     /// <summary>Reads and checks labeled data; <see cref="PartyFile"/> describes the arguments.</summary>
     /// <exception cref="UsageException">A column is missing, a label is unknown, or a row is bad; names the file.</exception>
-    public PartySamples Read(string path, TableOptions options, string? sourceColumn = null) =>
-        Usage.OfData(() => recipe.Read(new(path, options, sourceColumn, NoticeLog.Raise)));
+    public PartySamples Read(string path, TableOptions options, string? sourceColumn = null, ColumnRoles? roles = null) =>
+        Usage.OfData(() => recipe.Read(new(path, options, sourceColumn, NoticeLog.Raise) { Roles = roles }));
 
     public override Task<SimulationData> LoadAsync(SimulationJob job, ClientSplit split, CancellationToken cancellationToken) =>
         Task.FromResult<SimulationData>(OwnSimulationData.Read(job, this, split));
 
     public override Task<DeviceData> LoadAsync(DeviceJob job, OwnFiles? files, CancellationToken cancellationToken) =>
         DeviceData.LoadAsync(job, this, files!, cancellationToken);
+
+    public override FederatedTask ForDevice(DeviceJob job)
+    {
+        if (job.Data is null) throw new UsageException("the coordinator trains on its sites' own data: pass --data");
+        if (Schema.Image is not null) job.RefuseColumnOptions();
+        if (!IsPretrained && job.Model is not null && job.Model != Model)
+        {
+            throw new UsageException($"the coordinator trains the model {Model}: omit --model");
+        }
+
+        if (job.Schema is null || SchemaLimits.FindExcess(Schema, job.Schema) is not { } excess) return this;
+        throw new UsageException(
+            $"the coordinator's job is not within this site's --schema, because {excess}: agree on one schema. No data was sent");
+    }
+
+    public override void StartFrom(InitialModel initial)
+    {
+        InitialSchema.Check(initial, Schema);
+        if (Plan is not null) inherited = InitialSchema.Inherit(initial, Model);
+        using TrainedModel trained = Usage.OfData(() => TrainedModel.Load(initial.Folder));
+        sites = sites! with { Initial = Usage.Of(() => recipe.Learner?.Pack(trained.Module)) ?? ParameterChecksum.Of(trained.Module) };
+    }
+
+    public override PooledScoring CreateScoring(ModelDescription? agreed) => new(this, agreed!);
+
+    public override async Task<DeviceResult> JudgeAsync(DeviceResult result, DeviceJob job, DeviceData data, CancellationToken stopping)
+    {
+        ModelDescription final = data.Description;
+
+        // After a finished training, today's held-out rows may have been fitted.
+        if (Schema.HasTarget && !job.WasFinished)
+        {
+            foreach (Notice doubt in ModelChecks.Run(CreateScoring(final), final.ReadTarget(), data.Model, data.Rows))
+            {
+                NoticeLog.Raise(doubt);
+            }
+
+            if (data.Test is not null && !job.Compare) return result.With(Score(final, data.Model, data.Rows));
+        }
+
+        if (!job.Compare) return result;
+        return result.With(await SiteComparison.RunAsync(this, final, data.Model, data.Rows, Options with { Seed = job.Seed }, stopping));
+    }
 
     /// <summary>Scores a model on rows of this process, as <c>skein train</c> would.</summary>
     public TaskScore Score(ModelDescription description, nn.Module<Tensor, Tensor> model, SiteRows rows) =>
@@ -134,7 +181,11 @@ internal sealed class SchemaFederation : FederatedTask
             Validation = (rows.Validation ?? (Schema.HasTarget ? null : rows.Test)) is { } heldOut ? new(heldOut) : null,
             Target = Schema.HasTarget ? description.ReadTarget() : null,
         };
-        var data = new DescribedData(task, options ?? new(), description, _ => splits) { Splits = splits };
+        var data = new DescribedData(task, options ?? new(), description, _ => splits)
+        {
+            Splits = splits,
+            Loss = recipe.Learner is null ? null : Loss,
+        };
         return new(data, description, model, ReadingGroup.Alone) { Blocks = rows.TestBlocks };
     }
 
@@ -149,7 +200,7 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override ModelDescription Agree(PooledStatistics? statistics)
     {
-        ModelDescription agreed = recipe.Describe(
+        ModelDescription agreed = inherited ?? recipe.Describe(
             statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear, growsTrees: Learner is not null));
         Adopt(agreed, own: null);
         return Options.Threshold is null ? agreed : agreed.WithTarget(agreed.ReadTarget().DecidingAt(Options.Threshold));

@@ -1,3 +1,4 @@
+using System.Text.Json.Serialization;
 using Skein.Federated.Privacy;
 using Skein.Workloads.Tasks;
 
@@ -8,8 +9,19 @@ internal sealed record SiteSettings(
     PrivacyScope? Privacy = null, string? GroupColumn = null, string? TimeColumn = null, float? Threshold = null, int? Trees = null,
     IReadOnlyList<string>? TreeOptions = null, long TreeSeed = 0)
 {
+    // A stored federation pins the text of its settings, so later ones appear only when they are used.
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool Refit { get; init; }
+
+    /// <summary>With <c>--init-from</c>, a learner's packed model, or the checksum of a network; otherwise null.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? Initial { get; init; }
+
     public static SiteSettings Of(FederatedJob job) =>
-        new(job.Privacy.Scope, job.GroupColumn, job.TimeColumn, job.Threshold, job.Trees, job.TreeOptions, job.GrowsTrees ? job.Seed : 0);
+        new(job.Privacy.Scope, job.GroupColumn, job.TimeColumn, job.Threshold, job.Trees, job.TreeOptions, job.GrowsTrees ? job.Seed : 0)
+        {
+            Refit = job.Refit,
+        };
 
     public TaskOptions ApplyTo(TaskOptions options) => options with
     {

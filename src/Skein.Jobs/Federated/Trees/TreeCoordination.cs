@@ -2,43 +2,44 @@ using Skein.Federated;
 using Skein.Federated.Server;
 using Skein.Federated.Server.Sites;
 using Skein.Workloads;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Follows the trees that a coordinator's sites grow, and writes its run directory. It owns none of its arguments.</summary>
-internal sealed class TreeCoordination(CoordinatorJob job, SchemaFederation task, ModelDescription agreed, FederatedServer server)
+/// <summary>Follows the trees that a coordinator's sites grow. It owns none of its arguments.</summary>
+internal sealed class TreeCoordination(CoordinatorJob job, FederatedTask task, ModelDescription agreed, FederatedServer server)
 {
     /// <exception cref="FederatedException">Too few sites remained to grow the first tree.</exception>
-    public async Task<FederatedResult> RunAsync(RunDirectory directory, CancellationToken cancellationToken)
+    public async Task<FederatedResult> RunAsync(FederatedRun run, CancellationToken cancellationToken)
     {
-        using nn.Module<Tensor, Tensor> model = task.CreateModel(agreed, job.Seed);
-        using var results = new PublishedResults(directory, configuration: null);
-        using var rounds = new TreeResults(job, task, model, directory, results);
-        (TreeRecord? last, int[] members) = (null, []);
+        using var rounds = new TreeResults(job, task, () => task.CreateModel(agreed, job.Seed), run);
+        var history = new TreeHistory();
+        int[] members = [];
         await foreach (SiteRecord record in server.RecordsAsync(cancellationToken))
         {
-            (last, members) = (TreeFederation.Parse(record.Content), record.Members);
+            TreeRecord last = TreeFederation.Parse(record.Content);
+            history.Add(last);
+            members = record.Members;
+            if (last.Score is not null && job.Refit) rounds.BeginRefit();
             if (last.Round is not { } round) continue;
             rounds.Add(round, members, record.RoundTrips, record.SumBytes + record.Content.Length, record.SumBytes);
         }
 
         (List<DeviceStatus> devices, int[] lost) = await server.ListSitesAsync(cancellationToken);
         string without = $"without {string.Join(", ", devices.Where(device => lost.Contains(device.Client)).Select(Label))}";
-        if (last is null) throw new FederatedException($"no tree was grown, because too few sites remained {without}: see their logs");
-        int[] stayed = last.Score is null ? [.. members.Except(lost)] : members;
-        TrainSummary summary = rounds.Summarize() with
+        if (members is []) throw new FederatedException($"no tree was grown, because too few sites remained {without}: see their logs");
+        bool isComplete = job.Refit ? history.IsRefitted : history.Scored is not null;
+        int[] stayed = isComplete ? members : [.. members.Except(lost)];
+        TrainSummary summary = rounds.Summarize(history.IsRefitted) with
         {
-            Task = agreed.Task,
             Clients = devices.Count,
             ClientIds = [.. devices.Select(static device => device.Client)],
             ClientNames = [.. devices.Select(static device => device.Name)],
             AbsentClients = [.. devices.Where(device => ReportAbsence(device, rounds.Rounds, stayed)).Select(static device => device.Name)],
         };
         ModelDescription description = agreed;
-        if (last is { Calibration: { } calibration, Score: { } score })
+        if (history.Scored is { Calibration: { } calibration, Score: { } score })
         {
-            var scoring = new PooledScoring(task, agreed);
+            PooledScoring scoring = task.CreateScoring(agreed)!;
             description = scoring.DescribeFrom(calibration);
             summary = scoring.AddTo(summary, scoring.Calibrate(calibration), score) with { TestData = "devices" };
             if (summary.TestMetrics is null)
@@ -46,15 +47,18 @@ internal sealed class TreeCoordination(CoordinatorJob job, SchemaFederation task
                 NoticeLog.Raise(NoticeCode.ScoreCaveat, $"test metrics need held-out rows and at most {PooledScoring.MostClasses} classes");
             }
         }
-        else
+
+        if (!isComplete)
         {
+            string loss = history.Scored is null ? "has no score" : "is not refitted";
             NoticeLog.Raise(NoticeCode.AbsentSite,
-                $"training ended early and has no score, because too few sites remained {without}: restart the server and the sites to "
+                $"training ended early and {loss}, because too few sites remained {without}: restart the server and the sites to "
                 + "resume. To continue with fewer sites, set --min-clients to their number"
                 + (job.Privacy.SecureAggregation ? ", which must be 3 or more" : ""));
         }
 
-        return results.Finish(privacy: null, summary with { ModelDirectory = results.WriteModel(description, model) });
+        var model = history.IsRefitted ? rounds.Refitted! : rounds.Model;
+        return await run.ConcludeAsync(new(summary, description, model) { Sites = summary.ClientNames });
     }
 
     private static string Label(DeviceStatus device) => $"client {device.Client} ({device.Name})";

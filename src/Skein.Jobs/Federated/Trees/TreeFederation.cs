@@ -9,6 +9,9 @@ internal static class TreeFederation
 {
     public const string Model = "trees";
 
+    // The usual share of the rows that the scored model has fitted. More rows support more rounds.
+    private const double FittedShare = 0.72;
+
     private static readonly JsonSerializerOptions Json = new(JsonSerializerDefaults.Web)
     {
         RespectNullableAnnotations = true,
@@ -48,6 +51,13 @@ internal static class TreeFederation
         {
             if (option is not null) throw new UsageException($"{option} cannot be used with --model trees: {reason}");
         }
+    }
+
+    /// <summary>Returns the learner of <c>--refit</c>, given the scored model's last round.</summary>
+    public static IFederatedLearner PlanRefit(IFederatedLearner learner, LearnerRound last)
+    {
+        int rounds = (int)Math.Round(last.Best / FittedShare);
+        return learner.WithRounds(Math.Clamp(rounds, 1, learner.MostRounds(stopsEarly: last.StoppingLoss is not null)));
     }
 
     public static byte[] Serialize(TreeRecord record) => JsonSerializer.SerializeToUtf8Bytes(record, Json);

@@ -8,23 +8,43 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Follows the rounds of federated trees: keeps the best in a model, and writes the metrics and the ledger.</summary>
-internal sealed class TreeResults(
-    FederatedJob job, SchemaFederation task, nn.Module<Tensor, Tensor> model, RunDirectory directory, PublishedResults results)
+internal sealed class TreeResults(FederatedJob job, FederatedTask task, Func<nn.Module<Tensor, Tensor>> createModel, FederatedRun run)
     : IDisposable
 {
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2);
 
-    private readonly RoundLedger ledger = new(Path.Combine(directory.FullPath, RunFiles.Ledger));
+    private readonly RoundLedger ledger = new(Path.Combine(run.FullPath, RunFiles.Ledger));
     private readonly IFederatedLearner learner = task.Learner!;
     private readonly Stopwatch clock = Stopwatch.StartNew();
     private readonly List<FederatedRound> rounds = [];
-    private readonly Action<LearnerRound> follow = task.Learner!.Follow(model);
     private readonly SortedSet<int> sites = [];
     private TimeSpan due = job is SimulationJob { Verbose: false } ? ProgressInterval : default;
     private long roundTrips;
-    private int? best;
+    private Action<LearnerRound>? follow;
+    private int? lastRefitRound;
+    private int scoredRounds;
 
     public IReadOnlyList<FederatedRound> Rounds => rounds;
+
+    /// <summary>The model that is scored.</summary>
+    public nn.Module<Tensor, Tensor> Model { get; } = createModel();
+
+    /// <summary>The latest round of <see cref="Model"/>.</summary>
+    public LearnerRound? Last { get; private set; }
+
+    /// <summary>The model of all rows; null before <see cref="BeginRefit"/>.</summary>
+    public nn.Module<Tensor, Tensor>? Refitted { get; private set; }
+
+    /// <summary>Lets further rounds grow <see cref="Refitted"/>, and returns their learner.</summary>
+    public IFederatedLearner BeginRefit()
+    {
+        IFederatedLearner refit = TreeFederation.PlanRefit(learner, Last!);
+        Refitted = createModel();
+        follow = refit.Follow(Refitted);
+        lastRefitRound = rounds.Count + refit.MostRounds(stopsEarly: false);
+        Messages.Inform("training again on all rows");
+        return refit;
+    }
 
     /// <param name="grown">The next round.</param>
     /// <param name="members">The sites that have grown it.</param>
@@ -33,6 +53,7 @@ internal sealed class TreeResults(
     /// <param name="bytesDown">The bytes that each site has received.</param>
     public void Add(LearnerRound grown, int[] members, long trips, long bytesUp, long bytesDown)
     {
+        follow ??= learner.Follow(Model);
         follow(grown);
         sites.UnionWith(members);
         var round = new FederatedRound(
@@ -41,26 +62,35 @@ internal sealed class TreeResults(
         { Members = [.. sites], Dropped = [.. sites.Except(members)], Minimum = members.Length };
         rounds.Add(round);
         roundTrips += trips;
-        best = grown.StoppingLoss is null ? null : grown.Best;
-        ledger.Add(round.ForLedger(ParameterChecksum.Of(model), job.Privacy.SecureAggregation));
-        results.AddRound(round, evaluation: null, clock.Elapsed, before: null, after: null);
+        if (Refitted is null)
+        {
+            Last = grown;
+            scoredRounds++;
+        }
+        
+        ledger.Add(round.ForLedger(ParameterChecksum.Of(Refitted ?? Model), job.Privacy.SecureAggregation));
+        run.Results.AddRound(round, evaluation: null, clock.Elapsed, before: null, after: null, grown.StoppingLoss);
         if (clock.Elapsed < due) return;
         if (due > TimeSpan.Zero) due = clock.Elapsed + ProgressInterval;
+        int most = lastRefitRound ?? learner.MostRounds(grown.StoppingLoss is not null);
         Messages.Inform(
-            $"round {round.Round}/{learner.MostRounds(grown.StoppingLoss is not null)}  {round.Arrived} of {round.Selected} clients"
+            $"round {round.Round}/{most}  {round.Arrived} of {round.Selected} clients"
             + $"  loss {grown.Loss:0.0000}" + (grown.StoppingLoss is { } loss ? $"  validation loss {loss:0.0000}" : ""));
     }
 
     /// <summary>Returns the summary without a score.</summary>
-    public TrainSummary Summarize()
+    public TrainSummary Summarize(bool isRefitted)
     {
+        nn.Module<Tensor, Tensor> model = isRefitted ? Refitted! : Model;
+        bool savesLastRound = isRefitted || (Last!.StoppingLoss is null && scoredRounds == rounds.Count);
+        int? best = savesLastRound ? null : Last!.Best;
         (long values, IEnumerable<Notice> notes) = learner.Describe(model);
         foreach (Notice note in notes) NoticeLog.Raise(note);
         var untested = new EvaluationReport?[rounds.Count];
         RoundNotices.Saved(best, untested, learner.MostRounds(stopsEarly: true));
         return FederatedSummary.Of(
             task.Name, task.Model, "federated", job.Seed, new LocalTraining(Epochs: 1, (int)rounds[^1].Samples, LearningRate: 1), model,
-            rounds, untested, clock.Elapsed, directory.FullPath) with
+            rounds, untested, clock.Elapsed, run.FullPath) with
         {
             StepUnit = "boosting rounds",
             ParameterCount = values,
@@ -70,8 +100,14 @@ internal sealed class TreeResults(
             ClientsPerRound = rounds[^1].Arrived,
             BestRound = best,
             RoundTrips = roundTrips,
+            Refitted = isRefitted,
         };
     }
 
-    public void Dispose() => ledger.Dispose();
+    public void Dispose()
+    {
+        ledger.Dispose();
+        Model.Dispose();
+        Refitted?.Dispose();
+    }
 }

@@ -5,7 +5,10 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Trees;
 
 /// <summary>Gradient-boosted trees as a federation's learner.</summary>
-internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings) : IFederatedLearner
+/// <param name="options">The options that all parties share.</param>
+/// <param name="settings">The checked options of the trees.</param>
+/// <param name="inherited">The trees of an initial model, as a round before the first; or nothing.</param>
+internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings, params SharedRound[] inherited) : IFederatedLearner
 {
     // A site runs two ranks of LightGBM, and each needs a row, also in its sample.
     public int FewestRows => (int)(2 * Math.Ceiling(1 / settings.DrawnShare));
@@ -27,16 +30,40 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings)
         if (trees.Target.Metric is not null) throw new InvalidDataException("the coordinator asks for a metric, which trees cannot sum");
         var own = TreeSettings.Parse(options.Trees, [$"num_threads={site.Threads}", .. options.TreeOption], options.Seed);
         TreeRows stopping = site.Validation is { } heldOut ? new(heldOut, site.ValidationRows) : new(site.Train, []);
-        return SharedRound.Grow(trees, new(site.Train, site.TrainRows), stopping, own, new(site.Sum), [.. earlier.Select(Read)])
-            .Select(static round => new LearnerRound(
-                round.Rows, round.Loss, round.StoppingLoss, round.Progress.Best, JsonSerializer.SerializeToElement(round)));
+        SharedRound[] before = [.. inherited, .. earlier.Select(Read)];
+        return SharedRound.Grow(trees, new(site.Train, site.TrainRows), stopping, own, new(site.Sum), before).Select(Write);
     }
 
     public Action<LearnerRound> Follow(nn.Module model)
     {
         List<Tree> trees = [];
+        foreach (SharedRound round in inherited) round.AddTo(trees, (TreeModel)model);
         return round => Read(round).AddTo(trees, (TreeModel)model);
     }
+
+    public string Pack(nn.Module model)
+    {
+        var initial = (TreeModel)model;
+        TreeText content = initial.Content;
+        if (content.Objective != settings.ObjectiveOf(initial.Target))
+        {
+            throw new ArgumentException($"the initial trees have another objective: pass --tree-option objective={content.Objective}");
+        }
+
+        string[] trees = [.. content.Trees.Select(static tree => tree.Text)];
+        var progress = new TreeLearner.Progress(initial.Rounds, initial.Rounds, BestLoss: null, IsExhausted: false);
+        return JsonSerializer.Serialize(new SharedRound(trees, content with { Trees = [] }, progress, 0, 0, 0, null));
+    }
+
+    public IFederatedLearner StartFrom(string packed) =>
+        new FederatedTrees(options, settings, JsonSerializer.Deserialize<SharedRound>(packed)!);
+
+    public IFederatedLearner WithRounds(int rounds) =>
+        new FederatedTrees(options with { Trees = rounds }, settings.WithRounds(rounds), inherited);
+
+    private static LearnerRound Write(SharedRound round) => new(
+        round.Rows, round.Loss, round.StoppingLoss, round.Progress.Best - round.Progress.Inherited,
+        JsonSerializer.SerializeToElement(round));
 
     private static SharedRound Read(LearnerRound round) => round.State.Deserialize<SharedRound>()!;
 }

@@ -1,5 +1,6 @@
 const names = {
-  loss: 'Loss', test_loss: 'Test loss', test_accuracy: 'Test accuracy', samples_per_second: 'Samples per second', learning_rate: 'Learning rate',
+  loss: 'Loss', validation_loss: 'Validation loss',
+  test_loss: 'Test loss', test_accuracy: 'Test accuracy', samples_per_second: 'Samples per second', learning_rate: 'Learning rate',
   update_staleness: 'Staleness, in updates', consensus_distance: 'Consensus distance',
   gradient_norm: 'Gradient norm', epsilon: 'Privacy spent (ε)', arrived: 'Clients that responded', selected: 'Clients selected',
   step_seconds: 'Time per step', data_seconds: 'Waiting for data', forward_seconds: 'Forward', backward_seconds: 'Backward',

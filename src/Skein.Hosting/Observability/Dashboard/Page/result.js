@@ -12,6 +12,7 @@ import { classifierCards, forecastCard, residualCards } from './quality.js';
  *   test_metrics?: Metrics, baseline_metrics?: Metrics, initial_metrics?: Metrics, test_intervals?: Record<string, number[]>,
  *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
  *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
+ *   own_metrics?: Metrics | Metrics[], refitted?: boolean,
  *   test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
  *   forecast?: import('./quality.js').ForecastChart },
  *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }} Summary
@@ -67,7 +68,10 @@ export function resultView(app) {
 /** @param {ShownRun} run */
 function resultCards({ detail }) {
   const result = detail.result ?? {}, metrics = metricsOf(result), warnings = result.warnings ?? [];
-  if (Object.keys(metrics).length === 0) return [cardNode('No test results', 'They appear when a run has finished. Curves shows its progress.')];
+  if (Object.keys(metrics).length === 0) {
+    const reason = detail.result ? 'This run has scored no held-out rows.' : 'They appear when a run has finished. Curves shows its progress.';
+    return [cardNode('No test results', reason, ...warnings.map(warning => htmlNode('p', '', warning)))];
+  }
   const main = mainMetric(result), { test_charts: charts, test_residuals: residuals, column_importance: importance, candidates } = result;
   const warned = htmlNode('section', 'card warnings', htmlNode('h2', '', warnings.length === 1 ? 'Warning' : 'Warnings'),
     ...warnings.map(warning => htmlNode('p', '', warning)));
@@ -154,7 +158,7 @@ function verdictLine(metric, [low, high], baseline) {
  * @param {ShownRun['detail']} detail
  * @param {Summary} result
  */
-function heldOutText(detail, { validation, test_rows: count, test_unit: unit }) {
+function heldOutText(detail, { validation, refitted, test_rows: count, test_unit: unit }) {
   if (count == null) return '';
   const rows = `${numberText(count)} ${unit ?? 'rows'}`, folds = validation?.kind === 'file' ? 0 : validation?.folds;
   const how = {
@@ -162,17 +166,20 @@ function heldOutText(detail, { validation, test_rows: count, test_unit: unit }) 
     group: `held out by ${validation?.group_column ?? 'group'}, so that no group was also trained on`,
     time: `that are later by ${validation?.time_column ?? 'time'} than the training rows`,
   }[validation?.kind ?? (detail.has_test_data ? 'file' : '')] ?? 'that were held out';
-  const refit = folds ? `, in ${folds} folds of cross-validation. The saved model was then trained on all rows` : '';
+  const refit = folds ? `, in ${folds} folds of cross-validation. The saved model was then trained on all rows`
+    : refitted ? '. The saved model was trained again on all rows' : '';
   return `Measured on ${rows} ${how}${refit}.${validation?.note ? ` Note: ${validation.note}.` : ''}`;
 }
 
 /** @param {Summary} result */
 function metricsCard(result) {
   const metrics = metricsOf(result), { test_intervals: intervals, baseline_metrics: baseline, initial_metrics: initial } = result;
+  const own = Array.isArray(result.own_metrics) ? undefined : result.own_metrics;
   /** @type {[string, unknown, (name: string) => string][]} */
   const all = [
     ['Model', metrics, name => numberText(metrics[name])], ['95 % interval', intervals, name => intervalText(intervals?.[name])],
     ['Baseline', baseline, name => numberText(baseline?.[name])], ['Previous', initial, name => numberText(initial?.[name])],
+    ['This site alone', own, name => numberText(own?.[name])],
   ];
   const columns = all.filter(([, source]) => source);
   return cardNode('All metrics', '', tableNode(

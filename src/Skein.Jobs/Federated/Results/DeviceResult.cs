@@ -1,0 +1,65 @@
+using System.Text.Json.Serialization;
+using Skein.Data.Prediction;
+
+namespace Skein.Jobs;
+
+/// <summary>The outcome of a <see cref="DeviceJob"/>, as in its <c>summary.json</c>. It is meant for the owner of the data only.</summary>
+/// <param name="Client">The device's number.</param>
+/// <param name="Samples">The number of its training samples.</param>
+/// <param name="Rounds">The number of rounds that accepted its update.</param>
+/// <param name="ParameterChecksum">The checksum of the final global model.</param>
+/// <param name="Epsilon">The ε that the device has spent; null unless its policy has a maximum.</param>
+/// <param name="RunDirectory">The absolute path of the run directory.</param>
+/// <param name="ModelDirectory">The absolute path of the model folder.</param>
+public sealed record DeviceResult(
+    int Client, int Samples, int Rounds, string ParameterChecksum, double? Epsilon, string RunDirectory, string ModelDirectory)
+{
+    /// <summary>The device's notes and warnings.</summary>
+    public IReadOnlyList<Notice> Notices { get; init; } = [];
+
+    /// <summary>With <see cref="DeviceJob.Compare"/>, the held-out metrics of a model trained on this device alone, or null.</summary>
+    public IReadOnlyDictionary<string, double>? OwnMetrics { get; init; }
+
+    /// <summary>The metrics of the federation's model on the same rows.</summary>
+    public IReadOnlyDictionary<string, double>? SharedMetrics { get; init; }
+
+    /// <summary>With a schema, the metrics of the federation's model on this device's held-out rows; null if none were scored.</summary>
+    public IReadOnlyDictionary<string, double>? TestMetrics { get; init; }
+
+    /// <summary>Whether the saved model was trained again on all rows, after the metrics were measured.</summary>
+    public bool Refitted { get; init; }
+
+    /// <summary>The table of both for a terminal, or null.</summary>
+    internal string? ComparisonText { get; private init; }
+
+    // The further fields of a TrainSummary that the report shows.
+    [JsonInclude]
+    internal string? Target => Score?.Target;
+
+    [JsonInclude]
+    internal long? TestRows => Score?.Rows;
+
+    [JsonInclude]
+    internal IReadOnlyDictionary<string, double[]>? TestIntervals => Score?.Intervals;
+
+    [JsonInclude]
+    internal IReadOnlyDictionary<string, double>? BaselineMetrics => Score?.BaselineMetrics;
+
+    [JsonInclude]
+    internal IReadOnlyList<string> Warnings => Notices.Texts(NoticeLevel.Warning);
+
+    private TaskScore? Score { get; init; }
+
+    internal DeviceResult With(TaskScore score) => this with { Score = score, TestMetrics = score.Metrics };
+
+    internal DeviceResult With(SiteComparison comparison)
+    {
+        foreach (Notice doubt in comparison.Shared.Doubts) NoticeLog.Raise(doubt);
+        return With(comparison.Shared) with
+        {
+            OwnMetrics = comparison.Own.Metrics,
+            SharedMetrics = comparison.Shared.Metrics,
+            ComparisonText = comparison.ForPeople(),
+        };
+    }
+}

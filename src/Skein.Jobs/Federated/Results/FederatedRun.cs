@@ -1,0 +1,108 @@
+using System.Text.Json.Nodes;
+using Skein.Core.Runs;
+using Skein.Federated.Privacy;
+using Skein.Training.Recording;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Begins and concludes every federated run: a simulation or a coordinator, of a network or of trees.</summary>
+internal sealed class FederatedRun : IDisposable
+{
+    private readonly FederatedJob job;
+    private readonly RunDirectory directory;
+    private readonly JsonObject configuration;
+
+    private FederatedRun(FederatedJob job, RunDirectory directory, JsonObject configuration, JobSpec? shown)
+    {
+        this.job = job;
+        this.directory = directory;
+        this.configuration = configuration;
+        Results = new(directory, configuration) { Job = shown };
+    }
+
+    public string FullPath => directory.FullPath;
+
+    public PublishedResults Results { get; }
+
+    /// <summary>Takes the run directory over, and writes the settings to <c>config.json</c>.</summary>
+    public static FederatedRun Begin(FederatedJob job, RunClaim claim, object settings, JobSpec? shown = null)
+    {
+        var run = new FederatedRun(job, claim.Begin(), RunJson.ConfigurationOf(settings), shown);
+        RunResults.WriteConfiguration(run.directory.Writer, run.configuration);
+        return run;
+    }
+
+    /// <summary>Also writes the <c>job.json</c> that repeats a simulation.</summary>
+    public static FederatedRun BeginSimulation(SimulationJob job, RunClaim claim, object settings)
+    {
+        FederatedRun run = Begin(job, claim, settings, job.Spec with { Workload = job.Data });
+        job.Specification?.Save(Path.Combine(run.FullPath, RunFiles.Job));
+        return run;
+    }
+
+    /// <summary>Saves the model, completes the summary, and writes it.</summary>
+    public async Task<FederatedResult> ConcludeAsync(FederatedOutcome outcome)
+    {
+        TrainSummary summary = outcome.Summary with
+        {
+            Task = outcome.Description.Task,
+            // It names the saved model in the ledger.
+            BestRound = outcome.Summary.Refitted ? null : outcome.Summary.BestRound,
+            Validation = DescribeHeldOutRows(outcome),
+            Epsilon = outcome.Privacy?.Epsilon,
+            Delta = outcome.Privacy?.Delta,
+            NoiseMultiplier = outcome.Privacy?.NoiseMultiplier,
+            ModelDirectory = Results.WriteModel(outcome.Description, outcome.Model),
+        };
+        if (outcome.Sites is { } sites)
+        {
+            configuration["sites"] = new JsonArray([.. sites.Select(static name => JsonValue.Create(name))]);
+            RunResults.WriteConfiguration(directory.Writer, configuration);
+        }
+
+        if (outcome.AfterSaving is { } extend) summary = await extend(summary);
+        return Results.Finish(outcome.Privacy, summary);
+    }
+
+    public void Dispose()
+    {
+        Results.Dispose();
+        directory.Dispose();
+    }
+
+    private ValidationSummary? DescribeHeldOutRows(FederatedOutcome outcome)
+    {
+        if (outcome.Summary.TestRows is not { } rows) return null;
+        var heldOut = HeldOutRows.Of(new() { GroupColumn = job.GroupColumn, TimeColumn = job.TimeColumn }, outcome.HasTestData);
+        return new()
+        {
+            Kind = heldOut.Kind,
+            Rows = rows,
+            GroupColumn = job.GroupColumn,
+            TimeColumn = job.TimeColumn,
+            Note = outcome.Sites is null ? null : "a site may have chosen its own test data, groups or times instead",
+        };
+    }
+}
+
+/// <summary>What the rounds of a federation have produced. It owns nothing.</summary>
+/// <param name="Summary">The rounds and the score.</param>
+/// <param name="Description">The calibrated description.</param>
+/// <param name="Model">The model to save.</param>
+internal sealed record FederatedOutcome(TrainSummary Summary, ModelDescription Description, nn.Module Model)
+{
+    /// <summary>The differential privacy after the last round; null for none.</summary>
+    public RoundPrivacy? Privacy { get; init; }
+
+    /// <summary>Whether the score is known to come from separate test data.</summary>
+    public bool HasTestData { get; init; }
+
+    /// <summary>The names of the sites of a coordinator with a schema; otherwise null, and under differential privacy.</summary>
+    public IEnumerable<string>? Sites { get; init; }
+
+    /// <summary>Extends the summary by work that must not cost the model if it fails, such as <c>--compare</c>.</summary>
+    public Func<TrainSummary, Task<TrainSummary>>? AfterSaving { get; init; }
+}

@@ -1,0 +1,98 @@
+using Skein.Federated;
+using Skein.Federated.Devices;
+using Skein.Training;
+using Skein.Training.Recording;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>Trains as one site, judges the shared model, and writes the run directory. It takes over the data's model.</summary>
+internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData data, RunClaim claim)
+{
+    public async Task<DeviceResult> RunAsync(CancellationToken cancellationToken)
+    {
+        if (task.Learner is null) return await TrainNetworkAsync(cancellationToken);
+        using IDisposable model = data.Model;
+        SiteOutcome outcome = await new TreeDevice(job.Options, task, data).RunAsync(cancellationToken);
+        using IDisposable? refitted = outcome.Refitted;
+        return await ConcludeAsync(outcome, cancellationToken);
+    }
+
+    private async Task<DeviceResult> TrainNetworkAsync(CancellationToken cancellationToken)
+    {
+        // Whatever the coordinator asks later, a run that it has announced as private gets no exact sums.
+        PooledScoring? scoring = task.Privacy is null ? task.CreateScoring(data.Description) : null;
+        using var client = new FederatedClient(data.Model, task.Loss, data.Train, job.Options, data.Samples)
+        {
+            TestData = data.Test,
+            TestSamples = data.TestSamples,
+            FinalMetrics = data.Calibration is { } heldOut ? model => task.Calibration!.Count(model, heldOut) : null,
+            ValidationData = data.Validation,
+            RefitData = data.All,
+            CountHeldOut = scoring is null ? null : Count,
+        };
+        int rounds = await client.RunAsync(cancellationToken);
+        client.Model.eval();
+        ModelDescription description = data.Calibration is null
+            ? scoring?.Describe(client.Settings) ?? data.Description
+            : task.Calibration!.Apply(data.Description, [task.Calibration.Count(client.Model, data.Calibration)], true);
+        var outcome = new SiteOutcome(client.Client!.Value, rounds, description) { Epsilon = client.Epsilon };
+        if (data.All is null) return await ConcludeAsync(outcome, cancellationToken);
+
+        using var refitted = task.CreateModel(data.Description, job.Seed);
+        refitted.load_state_dict(client.Model.state_dict());
+        client.RestoreScored();
+        return await ConcludeAsync(outcome with { Refitted = refitted }, cancellationToken);
+
+        long[] Count(HeldOutQuery query)
+        {
+            data.Model.eval();
+            return query.Settings is { } settings
+                ? scoring.CountScore(data.Model, data.Rows, settings)
+                : scoring.CountCalibration(data.Model, data.Rows, query.WithTrainingRows);
+        }
+    }
+
+    private async Task<DeviceResult> ConcludeAsync(SiteOutcome outcome, CancellationToken cancellationToken)
+    {
+        // An earlier run's model stays until this one exists.
+        using RunDirectory directory = claim.Begin();
+        string folder = Path.Combine(directory.FullPath, ModelFolder.Name);
+        var saved = outcome.Refitted ?? data.Model;
+        ModelFolder.Write(folder, outcome.Description, saved);
+        PublishedResults.RemovePersonalModels(directory.FullPath);
+        RunResults.WriteConfiguration(directory.Writer, RunJson.ConfigurationOf(new
+        {
+            Workload = task.Name,
+            task.Model,
+            Coordinator = job.Options.Server,
+            Site = job.Options.Name,
+            job.Data,
+            job.GroupColumn,
+            job.TimeColumn,
+            job.Ignore,
+            PinsSchema = job.Schema is not null,
+            job.Options.Policy,
+        }));
+
+        int samples = data.Samples?.Count ?? data.Train.Count;
+        var result = new DeviceResult(
+            outcome.Client, samples, outcome.Rounds, ParameterChecksum.Of(saved), outcome.Epsilon, directory.FullPath, folder);
+        result = await task.JudgeAsync(result, job, data with { Description = outcome.Description }, cancellationToken);
+        result = result with { Refitted = outcome.Refitted is not null, Notices = NoticeLog.All };
+        RunResults.WriteSummary(directory.Writer, result);
+        return result;
+    }
+}
+
+/// <summary>The end of a site's rounds. The scored model is that of its <see cref="DeviceData"/>.</summary>
+/// <param name="Client">The site's number.</param>
+/// <param name="Rounds">The rounds that this process took part in.</param>
+/// <param name="Description">The calibrated description.</param>
+internal sealed record SiteOutcome(int Client, int Rounds, ModelDescription Description)
+{
+    public double? Epsilon { get; init; }
+
+    /// <summary>The model of all rows, which the receiver disposes; null without one.</summary>
+    public TorchSharp.torch.nn.Module? Refitted { get; init; }
+}

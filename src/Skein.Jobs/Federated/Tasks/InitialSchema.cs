@@ -1,0 +1,58 @@
+using Skein.Data;
+using Skein.Data.Csv;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>Matches the model of a coordinator's <c>--init-from</c> with its schema.</summary>
+internal static class InitialSchema
+{
+    /// <summary>Returns the schema with its columns in the order of a model's features.</summary>
+    public static DataSchema Reorder(DataSchema schema, TablePreprocessor model)
+    {
+        string[] names = [.. model.Columns.Select(static column => column.Name)];
+        return schema with { Columns = [.. schema.Columns.OrderBy(column => Array.IndexOf(names, column.Name))] };
+    }
+
+    /// <exception cref="UsageException">The model has another target, other classes or other columns.</exception>
+    public static void Check(InitialModel initial, DataSchema schema)
+    {
+        if (!schema.HasTarget) throw new UsageException("a federated anomaly detector cannot start from a model: remove --init-from");
+        Compare("classes", initial.Description.Labels, schema.ToTarget().Labels);
+        if (initial.Table is not { } table) return;
+        Compare("target", [table.Target.Name], [schema.Target.Name]);
+        if (table.Target.Labels is [_, _] labels)
+        {
+            Compare("positive class", [labels[table.Target.PositiveClass]], [labels[schema.ToTarget().PositiveClass]]);
+        }
+
+        string[] read = [.. table.Columns.Select(static column => $"{column.Name}:{column.Type.ToName()}")];
+        string[] listed = [.. schema.Inputs.Select(static column => $"{column.Name}:{column.Type.ToName()}")];
+        Compare("columns", [.. read.Except(listed)], [.. listed.Except(read)]);
+
+        void Compare(string part, IReadOnlyList<string> ofModel, IReadOnlyList<string> ofSchema)
+        {
+            if (ofModel.SequenceEqual(ofSchema)) return;
+            throw new UsageException(
+                $"--init-from {initial.Folder} has the {part} [{NameLookup.List(ofModel)}] where the schema has "
+                + $"[{NameLookup.List(ofSchema)}]: use the model's schema, or remove --init-from");
+        }
+    }
+
+    /// <summary>Returns a table model's description without its calibration, which the sites renew.</summary>
+    /// <exception cref="UsageException">It is another kind of model.</exception>
+    public static ModelDescription Inherit(InitialModel initial, string model)
+    {
+        if (initial.Table is null || initial.Description.Architecture.Model != model)
+        {
+            throw new UsageException($"--init-from {initial.Folder} is not a table's {model} model: remove --model, or --init-from");
+        }
+
+        Target target = initial.Table.Target with { Threshold = null, Metric = null, WeightColumn = null };
+        return initial.Description.WithTarget(target) with { IntervalCalibration = null, WeightsSha256 = null };
+    }
+}

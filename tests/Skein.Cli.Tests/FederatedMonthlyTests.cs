@@ -1,0 +1,67 @@
+using static Skein.Cli.Tests.HospitalFederation;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Several trainings on one enrolment.</summary>
+[Trait("Tier", "Full")]
+public sealed class FederatedMonthlyTests : IDisposable
+{
+    private readonly JobFederation federation = new();
+
+    public void Dispose() => federation.Dispose();
+
+    [Theory]
+    [InlineData("trees")]
+    [InlineData("linear")]
+    public async Task A_finished_training_says_so_and_a_new_one_equals_a_new_federation(string model)
+    {
+        using var fresh = new JobFederation();
+        CoordinatorJob job = JobOf(model, 1);
+        (TrainSummary first, _) = await RunAsync(job, ListVisits(0, 20));
+
+        (TrainSummary repeated, DeviceResult[] fetched) = await RunAsync(job, ListVisits(1, 20));
+        (TrainSummary second, DeviceResult[] sites) = await RunAsync(job with { NewRun = true }, ListVisits(1, 20));
+        (TrainSummary expected, _) = await fresh.RunAsync(job, _ => fresh.Site("site", ListVisits(1, 20)));
+
+        Assert.All([repeated.Notices, fetched[0].Notices], static all => Assert.Contains(all, one => one.Code == "finished-federation"));
+        Assert.Equal(first.ParameterChecksum, fetched[0].ParameterChecksum);
+        Assert.NotEqual(first.ParameterChecksum, second.ParameterChecksum);
+        Assert.Equal((0, expected.ParameterChecksum), (sites[0].Client, sites[0].ParameterChecksum));
+        Assert.Equal(32, second.Validation!.Rows);
+        await NewTaskTests.JsonAsync("federated", "audit", second.RunDirectory);
+    }
+
+    [Theory]
+    [InlineData("trees")]
+    [InlineData("linear")]
+    public async Task An_initial_model_is_continued_and_its_rows_are_not_scored(string model)
+    {
+        CoordinatorJob job = JobOf(model, 1);
+        (TrainSummary first, DeviceResult[] before) = await RunAsync(job, ListVisits(0, 50));
+        job = model == "trees" ? job with { TreeOptions = ["learning_rate=1e-9"] } : job with { LearningRate = 1e-9 };
+        job = job with { NewRun = true, InitFrom = first.RunDirectory, Model = null, Seed = 1 };
+
+        (TrainSummary same, _) = await RunAsync(job, ListVisits(0, 50));
+        (TrainSummary reversed, _) = await RunAsync(job, ListVisits(0, 50).Reverse());
+
+        Assert.Equal(first.TestLoss, same.TestLoss, 1e-5);
+        // About a fifth of the rows that were not fitted, instead of a fifth of all.
+        Assert.InRange(reversed.TestRows!.Value, 1, (400 - before[0].Samples) / 3);
+    }
+
+    [Fact]
+    public async Task A_site_resumes_only_with_the_same_split()
+    {
+        CoordinatorJob job = JobOf("linear", 1);
+        await RunAsync(job, ListVisits(0, 20));
+        Task server = await federation.StartAsync(job with { Rounds = 3 });
+
+        var error = await Assert.ThrowsAsync<UsageException>(() => federation.Site("site", ListVisits(0, 20).Reverse()).RunAsync());
+
+        Assert.Contains("have changed", error.Message);
+        await Task.WhenAll(server, federation.Site("site", ListVisits(0, 20)).RunAsync());
+    }
+
+    private Task<(TrainSummary Summary, DeviceResult[] Sites)> RunAsync(CoordinatorJob job, IEnumerable<string> visits) =>
+        federation.RunAsync(job, _ => federation.Site("site", visits));
+}
