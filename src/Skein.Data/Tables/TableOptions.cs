@@ -50,6 +50,9 @@ public sealed record TableOptions
     /// <summary>The columns that a program declares as strings, whose digits are therefore not numbers.</summary>
     internal IReadOnlyList<string> Strings { get; init; } = [];
 
+    /// <summary>Whether the strings that a file's schema declares are not read as numbers if that would merge some of them.</summary>
+    internal bool KeepsStringsApart { get; init; }
+
     /// <inheritdoc cref="CsvSettings.DropsOpeningQuotes"/>
     internal bool DropsOpeningQuotes { get; init; }
 

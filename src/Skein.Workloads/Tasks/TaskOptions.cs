@@ -140,6 +140,7 @@ internal sealed record TaskOptions
     {
         SkipBadRows = SkipBadRows,
         Strings = Rules.KeepsDeclaredStrings ? RecordsFile.ReadStrings(Data) : [],
+        KeepsStringsApart = Rules.KeepsStringsApart,
         DropsOpeningQuotes = !Rules.KeepsOpeningQuotes && !RecordsFile.Is(Data),
     };
 

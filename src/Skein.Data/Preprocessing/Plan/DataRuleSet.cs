@@ -31,6 +31,7 @@ internal sealed record DataRuleSet(int Version)
     public bool HoldsOutFilesByName => Since(2);
     public bool KeepsDeclaredStrings => Since(3);
     public bool KeepsOpeningQuotes => Since(3);
+    public bool KeepsStringsApart => Since(4);
     public bool AllowsLocalData => Since(3);
 
     // The split of a table
