@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Schemas;
 

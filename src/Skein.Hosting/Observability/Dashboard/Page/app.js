@@ -133,7 +133,7 @@ function describe() {
   tabs.querySelector('[data-view=ranks]').textContent = members;
   const fact = (name, value, more) => value !== '–' && make('div', make('dt', name), make('dd', value, more && make('small', more)));
   facts.replaceChildren(...[
-    fact(isFederation ? 'Round' : 'Step', format(run.step), run.steps && ` of ${format(run.steps)}`),
+    fact(isFederation ? 'Round' : 'Step', format(run.step), run.steps > 0 && run.steps >= run.step && ` of ${format(run.steps)}`),
     fact(run.phase === 'finished' ? 'Test loss' : 'Loss', format(run.loss)), fact('Accuracy', format(run.accuracy, 'share')),
     fact('Samples/s', format(run.samples_per_second && Math.round(run.samples_per_second))), fact('Elapsed', duration(run.elapsed_seconds)),
     fact('Remaining', duration(run.remaining_seconds)), fact(members, run.workers ?? '–', run.strategy && ` ${run.strategy}`),
@@ -189,10 +189,13 @@ async function open() {
   if (chosen !== app.state.runs.join()) return;
   app.selected = known.map((name, at) => ({ name, color: lineColor(at), detail: details[at] }));
   // Until a view is chosen, a finished model of the user's data opens with its result, and any other run with its curves.
-  const hasResults = details.every(detail => detail.result?.test_metrics), view = app.state.view ?? (hasResults ? 'result' : 'curves');
+  const isSite = details.every(detail => detail.result?.client != null);
+  const hasResults = isSite || details.every(detail => detail.result?.test_metrics), view = app.state.view ?? (hasResults ? 'result' : 'curves');
   const [, , create] = views.find(([name]) => name === view);
   for (const tab of tabs.children) tab.setAttribute('aria-current', String(tab.dataset.view === view));
-  document.body.classList.toggle('outcome', hasResults && view === 'result');
+  // A site records no steps; its coordinator has the curves.
+  for (const tab of tabs.children) tab.hidden = isSite && !['result', 'settings'].includes(tab.dataset.view);
+  document.body.classList.toggle('outcome', isSite || (hasResults && view === 'result'));
   app.view?.close();
   app.view = create(app);
   content.replaceChildren(app.view.element);
