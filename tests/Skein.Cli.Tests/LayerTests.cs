@@ -23,6 +23,7 @@ public sealed class LayerTests
         "Fetching Models Transformers",
         // Workload lists the built-in workloads.
         ".+Tasks+Scheduling+Language+Ratings",
+        "Recovery",
         "Pretrained Recommending Tables",
         "Anomalies Images FineTuning+Texts Trees",
         "Blending Detection Forecasting",
