@@ -14,8 +14,10 @@ internal sealed class FileListing
 
     public FileListing(string path)
     {
-        (Path, store, remote) = (path, ObjectStore.Of(path), new(() => RemoteFiles.Of(path)));
-        (Root, pattern) = LocalFiles.SplitPattern(store is null ? LocalPath.Checked(path, "the data") : path);
+        store = ObjectStore.Of(path);
+        Path = store?.Normalize(path) ?? path;
+        remote = new(() => RemoteFiles.Of(path));
+        (Root, pattern) = LocalFiles.SplitPattern(store is null ? LocalPath.Checked(path, "the data") : Path);
     }
 
     public string Path { get; }
@@ -68,6 +70,15 @@ internal sealed class FileListing
         bool IsMarked(StoredObject file) => !file.Url.EndsWith('/') && Fits(file.Url);
 
         bool Fits(string file) => fits?.Invoke(file[folder.Length..]) != false;
+    }
+
+    /// <summary>Returns the file names that start with an underscore in a folder, which is relative to the root.</summary>
+    public IEnumerable<string> ListMarkers(string folder)
+    {
+        string place = $"{PlaceOf(folder)}/";
+        if (store is null) return new DirectoryInfo(place).EnumerateFiles("_*").Select(static file => file.Name);
+        IEnumerable<StoredObject> files = Covers(place) ? remote.Value!.In(place) : store.List($"{place}_");
+        return files.Select(file => file.Url[place.Length..]).Where(static name => name.StartsWith('_') && !name.Contains('/'));
     }
 
     /// <exception cref="FileNotFoundException">There is no such file.</exception>

@@ -31,6 +31,9 @@ public abstract class ObjectStore
     /// <exception cref="IOException">The download failed, or the object is no longer the listed version.</exception>
     public abstract void Read(StoredObject source, long offset, Span<byte> buffer);
 
+    /// <summary>Returns a URL in the form SCHEME://BUCKET/KEY, with the key as it is stored.</summary>
+    internal virtual string Normalize(string url) => url;
+
     /// <summary>Returns the store of a URL; null for a local path or an unregistered scheme.</summary>
     internal static ObjectStore? Of(string path) => LocalPath.SchemeOf(path) is { } scheme ? Registered.GetValueOrDefault(scheme) : null;
 }

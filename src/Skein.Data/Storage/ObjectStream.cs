@@ -21,6 +21,14 @@ internal sealed class ObjectStream(ObjectStore store, StoredObject source) : Rea
 
     public override long Position { get; set; }
 
+    /// <summary>Downloads an object's first piece unless the cache has it, and returns whether it is there now.</summary>
+    public static bool TryCache(ObjectStore store, StoredObject source)
+    {
+        using var stream = new ObjectStream(store, source);
+        using Stream first = stream.Fetch(0);
+        return first is FileStream;
+    }
+
     // Fills the buffer across pieces, because Parquet's reader takes a short read for the end of the file.
     public override int Read(Span<byte> buffer)
     {

@@ -38,7 +38,7 @@ internal sealed class RemoteFiles
 
     /// <summary>Lists a URL; returns null for a local path.</summary>
     /// <exception cref="FileNotFoundException">There is no such object or prefix.</exception>
-    public static RemoteFiles? Of(string path) => ObjectStore.Of(path) is { } store ? new(store, path) : null;
+    public static RemoteFiles? Of(string path) => ObjectStore.Of(path) is { } store ? new(store, store.Normalize(path)) : null;
 
     /// <summary>Returns the matching names in natural order, without hidden files and the contents of hidden folders.</summary>
     public (string Root, string[] Names) List(Func<string, bool> isHidden) => (Root, IsSingle ? [""] : LocalFiles.InNaturalOrder(
@@ -58,6 +58,7 @@ internal sealed class RemoteFiles
         return new(source.Url, source.Length, () => new ObjectStream(store, source), FileListing.FolderOf(name))
         {
             Version = source.Version,
+            TryCache = source.Length is > 0 and <= ObjectStream.PieceBytes ? () => ObjectStream.TryCache(store, source) : null,
         };
     }
 

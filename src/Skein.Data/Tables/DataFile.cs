@@ -15,8 +15,11 @@ public sealed record DataFile(string Name, long Length, Func<Stream> Open, strin
     /// <summary>Changes whenever the content does; empty if unknown.</summary>
     internal string Version { get; init; } = "";
 
-    /// <summary>The columns that a lake table declares, which replace those of <see cref="Folder"/>; or null.</summary>
-    internal LakeColumns? Lake { get; init; }
+    /// <summary>The file's entry in a lake table, whose columns replace those of the file and of <see cref="Folder"/>; or null.</summary>
+    internal LakeFile? Lake { get; init; }
+
+    /// <summary>Downloads a small remote file, and returns whether the cache had room for it. Null for other files.</summary>
+    internal Func<bool>? TryCache { get; init; }
 }
 
 /// <summary>Expands a path, folder or pattern to table files, in natural order (part-2 before part-10).</summary>
@@ -30,15 +33,16 @@ internal static partial class LocalFiles
         var listing = new FileListing(path) { IsPinned = true };
         if (LakeTables.Find(listing, notices) is { } live) return live;
         if (listing.IsSingle) return [listing.Describe("")];
+        string[] names = DatabricksCommits.Filter(listing, notices);
 
         // Hive and Athena write Parquet without an extension. One numbered part stands for all, since each look may be a download.
-        HashSet<string> parquet = [.. listing.Names.Where(static name => FileFormats.ExtensionOf(name) is "" or ['.', 'c', '0', _, _])
+        HashSet<string> parquet = [.. names.Where(static name => FileFormats.ExtensionOf(name) is "" or ['.', 'c', '0', _, _])
             .GroupBy(static name => PartName().IsMatch(Path.GetFileName(name)) ? "" : name)
             .Where(parts => parts.Select(listing.IsParquet).OfType<bool>().FirstOrDefault()).SelectMany(static parts => parts)];
 
         // Beside real tables, .txt and .json files are notes and metadata.
-        int best = listing.Names.Select(Likelihood).Append(listing.Root == path ? 1 : 0).Max();
-        ILookup<bool, string> isTable = listing.Names.ToLookup(name => Likelihood(name) == best);
+        int best = names.Select(Likelihood).Append(listing.Root == listing.Path ? 1 : 0).Max();
+        ILookup<bool, string> isTable = names.ToLookup(name => Likelihood(name) == best);
         if (!isTable[true].Any())
         {
             throw new FileNotFoundException($"{path} has no CSV, TSV, Parquet, Arrow, JSON Lines or xlsx files", path);

@@ -33,7 +33,7 @@ public sealed class Table
     {
         (this.source, Options, Group, Whole, DateOrders) = (source, options, group ?? ReadingGroup.Alone, this, new(this));
         (Files, missing) = ([.. source.Files.Select(static file => file.Name)], MissingValues.Of(options.AllMissing));
-        content = new(() => Match(share ?? [.. source.OpenEach(options)]));
+        content = new(() => Match(share ?? [.. source.OpenEach(options, downloadsAhead: true)]));
         if (share is not null || !options.DefersOpening) _ = content.Value;
         if (Window is { } window) windows = new(this, window, notice => conversionNotices.TryAdd(notice, true));
     }
@@ -250,6 +250,9 @@ public sealed class Table
     /// <summary>Whether a format with typed columns stores this one as strings.</summary>
     internal bool IsStoredAsText(int column) => Schema.StoresText(column);
 
+    /// <summary>Whether the schema of a Parquet, Arrow or Delta Lake table declares a column as strings.</summary>
+    internal bool IsDeclaredAsText(int column) => Schema.First is { Kinds: [_, ..] } or { Declared: not null } && IsStoredAsText(column);
+
     /// <summary>Returns how this table is read, for a model to record. A table that was opened for a model keeps its record.</summary>
     internal TableReading RecordReading(IReadOnlyList<ColumnReading> columns)
     {
@@ -257,6 +260,8 @@ public sealed class Table
         {
             Encoding = Options.Encoding,
             Separator = Options.Separator,
+            Quote = Options.Quote,
+            Escape = Options.Escape,
             Sheet = Options.Sheet,
             UnnamedFields = Schema.First.UnnamedFields,
             Columns = columns,
@@ -391,7 +396,7 @@ public sealed class Table
         public static Source InMemory(string name, Func<TableOptions, FileReader> open) =>
             new(name, [new(name, int.MaxValue, static () => Stream.Null)], (_, options) => open(options), [], IsStored: false);
 
-        public IEnumerable<FileSlice> OpenEach(TableOptions options) =>
-            Files.Select(file => new FileSlice(Open(file, options), RowRange.All));
+        public IEnumerable<FileSlice> OpenEach(TableOptions options, bool downloadsAhead = false) =>
+            (downloadsAhead ? Files.DownloadAhead() : Files).Select(file => new FileSlice(Open(file, options), RowRange.All));
     }
 }

@@ -74,10 +74,10 @@ public sealed class LakeTableTests : TableTest
 
     [Theory]
     [InlineData(Protocol + """["timestampNtz","deletionVectors"]}}""", null)]
-    [InlineData(Protocol + """["v2Checkpoint"]}}""", "v2Checkpoint")]
+    [InlineData(Protocol + """["catalogManaged"]}}""", "catalogManaged")]
     [InlineData("""{"protocol":{"minReaderVersion":4}}""", "minReaderVersion 4")]
-    [InlineData("""{"metaData":{"schemaString":"{\"fields\":[]}","configuration":{"delta.columnMapping.mode":"id"}}}""", "columnMapping")]
-    [InlineData("""{"add":{"path":"a","deletionVector":{}}}""" + "\n" + """{"remove":{"path":"a"}}""", "deletionVectors")]
+    [InlineData("""{"metaData":{"schemaString":"{\"fields\":[{\"name\":\"v\",\"type\":\"variant\"}]}"}}""", "variantType")]
+    [InlineData("""{"add":{"path":"a","deletionVector":{}}}""", "storageType")]
     [InlineData("""{"add":{"path":"../0.parquet"}}""", "../0.parquet")]
     [InlineData("""{"remove":{"pa""", "04.json")]
     public void A_commit_that_cannot_be_followed_is_refused_by_name(string commit, string? named)

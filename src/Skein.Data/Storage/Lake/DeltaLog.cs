@@ -15,8 +15,8 @@ internal sealed partial class DeltaLog
     // The fields that a snapshot needs. Most of a checkpoint is statistics.
     private static readonly string[] Fields =
     [
-        "add.path", "add.partitionValues.", "add.deletionVector.storageType", "protocol.", "metaData.schemaString",
-        "metaData.configuration.",
+        "add.path", "add.partitionValues.", "add.deletionVector.", "protocol.", "metaData.schemaString", "metaData.configuration.",
+        "sidecar.path",
     ];
 
     private readonly string table;
@@ -52,13 +52,35 @@ internal sealed partial class DeltaLog
     public void Replay(long version, Action<string, JsonElement> apply)
     {
         long start = checkpoints.Keys.Where(saved => saved <= version).Append(-1).Max();
-        foreach (string part in checkpoints.GetValueOrDefault(start, [])) Apply(describe(part), apply);
-        for (long next = start + 1; next <= version; next++)
+        List<string> later = [];
+        ApplyAll(checkpoints.GetValueOrDefault(start, []), (kind, action) =>
         {
-            string name = commits.GetValueOrDefault(next) ?? throw new InvalidDataException(
-                $"version {version} of the Delta Lake table {table} needs {Folder}/{next:D20}.json, which is missing: restore the log");
-            Apply(describe(name), apply);
+            // A V2 checkpoint may list its files in sidecars, which are always in this folder.
+            if (kind == "sidecar") later.Add($"_sidecars/{Path.GetFileName(Uri.UnescapeDataString(action.RequireText("path")))}");
+            else apply(kind, action);
+        });
+        for (long next = start + 1; next <= version; next++) later.Add(commits.GetValueOrDefault(next) ?? throw Needs($"{next:D20}.json"));
+        ApplyAll([.. later], apply);
+
+        void ApplyAll(string[] names, Action<string, JsonElement> take)
+        {
+            foreach (DataFile file in names.Select(Find).ToArray().DownloadAhead()) Apply(file, take);
         }
+
+        DataFile Find(string name)
+        {
+            try
+            {
+                return describe(name);
+            }
+            catch (IOException error) when (error is FileNotFoundException or DirectoryNotFoundException)
+            {
+                throw Needs(name);
+            }
+        }
+
+        InvalidDataException Needs(string name) =>
+            new($"version {version} of the Delta Lake table {table} needs {Folder}/{name}, which is missing: restore the log");
     }
 
     private static void Apply(DataFile file, Action<string, JsonElement> apply)
@@ -103,6 +125,7 @@ internal sealed partial class DeltaLog
         using ParquetFileReader parquet = reader.ParquetReader;
         SchemaDescriptor schema = parquet.FileMetaData.Schema;
         int[] leaves = [.. Enumerable.Range(0, schema.NumColumns).Where(IsNeeded)];
+        if (leaves is []) yield break;
         using IArrowArrayStream batches = reader.GetRecordBatchReader(null, leaves);
         while (true)
         {
@@ -125,7 +148,6 @@ internal sealed partial class DeltaLog
         }
     }
 
-    // A checkpoint with a UUID is read only to find the feature that it needs.
     [GeneratedRegex(
         @"^00(?<version>[0-9]{18})\.(json|(?<kind>checkpoint)\.parquet|checkpoint\.[0-9]{10}\.(?<kind>(?<parts>[0-9]{10}))\.parquet"
         + @"|checkpoint\.(?<kind>[0-9a-f-]{36})\.(json|parquet))$")]

@@ -79,6 +79,7 @@ internal static partial class LakeTables
             if (live.Length == 0 && listing.Names.Length > 0 && !listing.Names.Any(MayBePart)) return null;
             if (live.Length == 0) throw new InvalidDataException($"{listing.Path} has no rows in {version}");
             notices.Add(NoticeCode.TableLayout, $"reading {Plural.Count(live.Length, "file")} of {version}");
+            notices.AddRange(snapshot.Notices);
             return live;
         }
 

@@ -22,7 +22,8 @@ internal static class ArrowColumns
         IntegerType and not UInt64Type => ColumnKind.WholeNumber,
         NumberType or Decimal32Type or Decimal64Type or Decimal128Type or Decimal256Type or DurationType or TimeType => ColumnKind.Number,
         TimestampType or DateType => ColumnKind.DateTime,
-        ListType or LargeListType or FixedSizeListType when ((NestedType)type).Fields[0].DataType is NumberType => ColumnKind.Vector,
+        ListType or LargeListType or FixedSizeListType when ((NestedType)type).Fields[0].DataType is NumberType and not BooleanType =>
+            ColumnKind.Vector,
         StructType fields when SparkVectors.Is(fields) => ColumnKind.Vector,
         _ => ColumnKind.Text,
     };
@@ -54,8 +55,9 @@ internal static class ArrowColumns
         return (fields, names, index, notices);
     }
 
+    /// <summary>Converts an array. Its structs get the <paramref name="members"/> that a lake table declares, if any.</summary>
     /// <exception cref="NotSupportedException">The array has a type or value that a table cannot hold.</exception>
-    public static Column ToColumn(string name, IArrowArray array) => array switch
+    public static Column ToColumn(string name, IArrowArray array, DeltaField[]? members = null) => array switch
     {
         NullArray => Column.FromTexts(name, new string?[array.Length]),
         DoubleArray values => Floats(name, values),
@@ -88,12 +90,12 @@ internal static class ArrowColumns
         BinaryViewArray values => Column.FromTexts(name, Map(array, row => Text(values.GetBytes(row)))),
         FixedSizeBinaryArray values => Column.FromTexts(name, Map(array, row => Convert.ToHexStringLower(values.GetBytes(row)))),
         DictionaryArray values => Lookup(ToColumn(name, values.Dictionary), ToColumn(name, values.Indices)),
-        ListArray values => Lists(name, array, values.Values, row => (values.ValueOffsets[row], values.GetValueLength(row))),
+        ListArray values => Lists(name, array, values.Values, members, row => (values.ValueOffsets[row], values.GetValueLength(row))),
         LargeListArray values =>
-            Lists(name, array, values.Values, row => (checked((int)values.ValueOffsets[row]), values.GetValueLength(row))),
+            Lists(name, array, values.Values, members, row => (checked((int)values.ValueOffsets[row]), values.GetValueLength(row))),
         FixedSizeListArray values when ((FixedSizeListType)array.Data.DataType).ListSize is var size =>
-            Lists(name, array, values.Values, row => ((array.Offset + row) * size, size)),
-        StructArray values => Structs(name, values),
+            Lists(name, array, values.Values, members, row => ((array.Offset + row) * size, size)),
+        StructArray values => Structs(name, values, members),
         _ => throw new NotSupportedException(
             $"column '{name}' has the unsupported type {array.Data.DataType.Name}; leave it out (--ignore)"),
     };
@@ -170,9 +172,10 @@ internal static class ArrowColumns
     private static Column Lookup(Column dictionary, Column indices) =>
         dictionary.Take([.. indices.Numbers.ToArray().Select(static index => double.IsNaN(index) ? -1 : checked((int)index))]);
 
-    private static Column Lists(string name, IArrowArray array, IArrowArray flat, Func<int, (int Start, int Length)> range)
+    private static Column Lists(
+        string name, IArrowArray array, IArrowArray flat, DeltaField[]? members, Func<int, (int Start, int Length)> range)
     {
-        Column elements = ToColumn(name, flat);
+        Column elements = ToColumn(name, flat, members);
         if (KindOf(array.Data.DataType) == ColumnKind.Vector && elements.Kind != ColumnKind.Text)
         {
             return Column.FromVectors(name, Map(array, row => elements.Kind == ColumnKind.Number
@@ -185,16 +188,23 @@ internal static class ArrowColumns
         IEnumerable<int> Rows(int row) => Enumerable.Range(range(row).Start, range(row).Length);
     }
 
-    private static Column Structs(string name, StructArray array)
+    private static Column Structs(string name, StructArray array, DeltaField[]? members)
     {
-        Column[] fields = [.. array.Fields.Select((field, at) => ToColumn(((StructType)array.Data.DataType).Fields[at].Name, field))];
-        if (SparkVectors.Is((StructType)array.Data.DataType))
+        var type = (StructType)array.Data.DataType;
+        bool isVector = SparkVectors.Is(type);
+        if (isVector) members = null;
+        IReadOnlyList<IArrowArray> arrays = members is null
+            ? array.Fields
+            : [.. DeltaField.Locate(members, type.Fields).Select(at => at < 0 ? new NullArray(array.Length) : array.Fields[at])];
+        Column[] fields =
+            [.. arrays.Select((field, at) => ToColumn(members?[at].Name ?? type.Fields[at].Name, field, members?[at].Members))];
+        if (isVector)
         {
             return Column.FromVectors(name, Map(array, row => SparkVectors.Read(name, fields, row)));
         }
 
         return Column.FromTexts(name, Map(array, row =>
-            $"{{{string.Join(", ", fields.Select((field, at) => Member(field, array.Fields[at], row)))}}}"));
+            $"{{{string.Join(", ", fields.Select((field, at) => Member(field, arrays[at], row)))}}}"));
 
         static string Member(Column field, IArrowArray source, int row) =>
             $"\"{JsonEncodedText.Encode(field.Name)}\": {Json(field, source, row)}";

@@ -16,7 +16,7 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     public string Folder => folder;
 
     /// <inheritdoc cref="DataFile.Lake"/>
-    public LakeColumns? Lake { get; init; }
+    public LakeFile? Lake { get; init; }
 
     public IReadOnlyList<string> Names { get; protected set; } = [];
 

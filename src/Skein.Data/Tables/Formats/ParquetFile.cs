@@ -7,7 +7,7 @@ using ParquetSharp.Arrow;
 
 namespace Skein.Data;
 
-/// <summary>Parquet files, with page checksums verified. Each row group is a part.</summary>
+/// <summary>Parquet files, with page checksums verified. Each row group is a part. Deleted rows keep their numbers.</summary>
 internal sealed class ParquetFile : FileReader
 {
     private const string Format = "a Parquet file";
@@ -17,6 +17,8 @@ internal sealed class ParquetFile : FileReader
     private readonly int[][] leaves;
     private readonly int batchRows = BatchRows;
     private readonly ParquetDictionaries dictionaries;
+    private readonly DeltaField[]? declared;
+    private readonly RoaringBitmap? deleted;
 
     public ParquetFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
@@ -30,7 +32,13 @@ internal sealed class ParquetFile : FileReader
         // Columns are selected by their leaves, of which a struct or map has several.
         int[][] leavesOfAll = [.. all.Select(field => LeavesOf(field).Select(_ => next++).ToArray())];
         int[] kept;
-        (kept, Names, IndexColumn, Notices) = ArrowColumns.ColumnsOf(all, Name);
+        if (file.Lake is null) (kept, Names, IndexColumn, Notices) = ArrowColumns.ColumnsOf(all, Name);
+        else
+        {
+            (kept, declared) = file.Lake.Match(all, Name);
+            Names = [.. declared.Select(static column => column.Name)];
+        }
+
         leaves = [.. kept.Select(at => leavesOfAll[at])];
         NestedColumns = [.. Names.Where((_, at) => all[kept[at]].DataType is NestedType)];
         Zones = [.. kept.Select(at => ArrowColumns.ZoneOf(all[at].DataType))];
@@ -54,12 +62,15 @@ internal sealed class ParquetFile : FileReader
             first += count;
         }
 
+        KnownParts = parts;
+        if (file.Lake?.Deleted is { } vector) (deleted, KnownParts) = vector.Load(Name, parts);
+
         // Writers choose an arbitrary type for a column without values, so it need not match that of other files.
         Kinds = [.. kept.Select((field, column) => all[field].DataType is not NestedType
             && parts.TrueForAll(group => IsAllNull(parquet, group, column)) ? null : ArrowColumns.KindOf(all[field].DataType))];
     }
 
-    public override IReadOnlyList<TablePart> KnownParts => parts;
+    public override IReadOnlyList<TablePart> KnownParts { get; }
 
     public override IEnumerable<RawBatch> Read(int[] columns, RowRange range) =>
         Options.Prefetches ? Decode(columns, range).Prefetch() : Decode(columns, range);
@@ -131,9 +142,9 @@ internal sealed class ParquetFile : FileReader
     private int BatchRowsOf(ParquetSharp.Arrow.FileReader reader, TablePart group, int[] columns)
     {
         long rowBytes = 1;
-        foreach ((int column, int leaf) in columns.DefaultIfEmpty().SelectMany(column => leaves[column].Select(leaf => (column, leaf))))
+        foreach ((string column, int leaf) in ListLeaves(columns))
         {
-            string place = $", rows {group.Line} to {group.Line + group.Rows - 1}, column '{Names[column]}'";
+            string place = $", rows {group.Line} to {group.Line + group.Rows - 1}, column '{column}'";
             (long longest, long perRow) = Guard(Format, () => dictionaries.Measure(reader, (int)group.Position, leaf), $"{place},");
             if (longest > Csv.TextBlocks.MaxRowBytes)
             {
@@ -164,17 +175,38 @@ internal sealed class ParquetFile : FileReader
     });
 
     private IArrowArrayStream Select(ParquetSharp.Arrow.FileReader reader, TablePart group, int[] columns) =>
-        reader.GetRecordBatchReader([(int)group.Position], [.. columns.DefaultIfEmpty().SelectMany(column => leaves[column])]);
+        reader.GetRecordBatchReader([(int)group.Position], [.. ListLeaves(columns).Select(static one => one.Leaf)]);
+
+    // Counting rows takes a leaf, even if a lake table has dropped all columns of the file.
+    private IEnumerable<(string Column, int Leaf)> ListLeaves(int[] columns) => leaves is []
+        ? [("", 0)]
+        : columns.DefaultIfEmpty().SelectMany(column => leaves[column], (column, leaf) => (Names[column], leaf));
 
     private (RawBatch Batch, int Decoded) Next(IArrowArrayStream batches, int[] columns, TablePart group, long row, RowRange range)
     {
         // The native reader is synchronous.
         using RecordBatch batch = batches.ReadNextRecordBatchAsync().AsTask().Result ?? throw new EndOfStreamException("rows are missing");
         (int start, int end) = range.Within(row, batch.Length);
-        Cells[] cells = start == end ? [] : [.. columns.Select((column, at) => AsciiOf(batch.Column(at), start) is { } text
-            ? CellsOf(column, end - start, text)
-            : CellsOf(column, ArrowColumns.ToColumn(Names[column], batch.Column(at)).Slice(start, end - start)))];
-        return (new(cells, end - start, new(Name, "row", row + start), group), batch.Length);
+        var places = new RowPlaces(Name, "row", row + start);
+        int[]? live = FindLiveRows(places.First, end - start);
+        int count = live?.Length ?? end - start;
+        Cells[] cells = count == 0 ? [] : [.. columns.Select((column, at) => Convert(column, batch.Column(at)))];
+        return (new(cells, count, live is null ? places : places.Take(live), group), batch.Length);
+
+        Cells Convert(int column, IArrowArray array)
+        {
+            if (AsciiOf(array, start) is { } text) return CellsOf(column, count, live is null ? text : at => text(live[at]));
+            Column values = ArrowColumns.ToColumn(Names[column], array, declared?[column].Members).Slice(start, end - start);
+            return CellsOf(column, live is null ? values : values.Take(live));
+        }
+    }
+
+    /// <summary>Returns the indices of the live rows among consecutive ones that start with a number; null if all are live.</summary>
+    private int[]? FindLiveRows(long first, int count)
+    {
+        if (deleted is null) return null;
+        int[] live = [.. Enumerable.Range(0, count).Where(at => !deleted.Contains(first - 1 + at))];
+        return live.Length < count ? live : null;
     }
 
     private bool IsDamaged(ParquetSharp.Arrow.FileReader reader, TablePart group, int column)

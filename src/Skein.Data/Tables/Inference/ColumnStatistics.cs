@@ -7,7 +7,7 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>Counts what a column's cells could be read as, in constant memory. The statistics of shares merge exactly.</summary>
-internal sealed partial class ColumnStatistics(string name, int columns, bool? dayFirst) : IMergeable
+internal sealed partial class ColumnStatistics(string name, int columns, bool? dayFirst, bool isString = false) : IMergeable
 {
     private const string Currency =
         @"(?:[A-Z]{0,2}\p{Sc}|USD|EUR|GBP|JPY|CHF|CAD|AUD|NZD|CNY|HKD|SGD|INR|KRW|BRL|MXN|SEK|NOK|DKK|PLN|CZK|HUF|RUB|TRY|ZAR|kr\.?|zł)";
@@ -40,6 +40,9 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
     public double Max { get; private set; } = double.NegativeInfinity;
     public Spellings Spellings { get; } = new(CapacityFor(columns) / 16);
     public NotationStatistics Notation { get; } = new();
+
+    /// <summary>Null unless a schema declares the column as strings.</summary>
+    public NumberSpellings? NumberSpellings { get; } = isString ? new(Math.Clamp((2 << 20) / columns, 64, 1 << 16)) : null;
 
     /// <summary>The place and text of the first cell that is not a number, date, boolean or vector, and the numbers before it.</summary>
     public (string Description, long NumbersBefore)? FirstOther { get; private set; }
@@ -77,6 +80,13 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
     public static bool IsMolecule(ReadOnlySpan<char> text) => text.ContainsAny(Bonds) && Smiles().IsMatch(text);
 
     public void Add(Cells cells, RawBatch batch, bool[]? isSkipped)
+    {
+        long before = Numbers;
+        AddCells(cells, batch, isSkipped);
+        if (Numbers > before && cells.Typed is null) NumberSpellings?.Add(cells, batch.Count);
+    }
+
+    private void AddCells(Cells cells, RawBatch batch, bool[]? isSkipped)
     {
         if (isSkipped is null && cells.Typed is { Kind: ColumnKind.Number } stored)
         {
@@ -126,6 +136,7 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
         distinct.Write(writer);
         Spellings.Write(writer);
         Notation.Write(writer);
+        NumberSpellings?.Write(writer);
     }
 
     /// <summary>Adds the statistics that <see cref="Write"/> wrote. Only the examples depend on their being those of later rows.</summary>
@@ -144,6 +155,7 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
         distinct.Merge(reader);
         Spellings.Merge(reader);
         Notation.Merge(reader);
+        NumberSpellings?.Merge(reader);
 
         void Widen(ref int min, ref int max) => (min, max) = (Math.Min(min, reader.ReadInt32()), Math.Max(max, reader.ReadInt32()));
     }
@@ -260,9 +272,7 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
 
     private void AddWords(ReadOnlySpan<char> text, long times, RowPlaces places, int row)
     {
-        ulong hash = 14695981039346656037;
-        foreach (char next in text) hash = (hash ^ next) * 1099511628211;
-        distinct.Add(hash, times > 1);
+        distinct.Add(DistinctSample.HashText(text), times > 1);
         if (CellText.IsMissingNumber(text)) seen.Placeholders += times;
         else
         {

@@ -19,6 +19,14 @@ internal sealed class DistinctSample(int capacity)
 
     public bool IsUnique => leastRepeat == ulong.MaxValue || !IsSampled(leastRepeat);
 
+    /// <summary>Returns the FNV-1a hash of a text, which is the same in every process.</summary>
+    public static ulong HashText(ReadOnlySpan<char> text)
+    {
+        ulong hash = 14695981039346656037;
+        foreach (char next in text) hash = (hash ^ next) * 1099511628211;
+        return hash;
+    }
+
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public void Add(ulong value, bool isRepeated)
     {

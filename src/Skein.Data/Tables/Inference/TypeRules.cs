@@ -75,6 +75,25 @@ internal static partial class TypeRules
         return type;
     }
 
+    /// <summary>
+    /// Chooses the type of a column that a file's schema declares as strings. Raw exports store amounts that way too, so it is a number
+    /// unless that would merge two strings, or refuse a word among repeated codes.
+    /// </summary>
+    public static ColumnType ChooseForStoredString(ColumnStatistics column, bool skipsBadRows, List<Notice> notices)
+    {
+        ColumnType type = Choose(column, notices);
+        if (type != ColumnType.Number) return type;
+        bool mayBeCodes = !skipsBadRows && column.Distinct * 2 <= column.Values;
+        string? reason = mayBeCodes ? column.FirstOther?.Description : null;
+        if (column.NumberSpellings!.FindShared() is { } number) reason = FormattableString.Invariant($"several of them would be {number}");
+        if (reason is null) return type;
+        type = ChooseForText(column, isNamedAsKey: false, isNearlyUnique: column.Distinct >= 0.9 * column.Values);
+        notices.Add(NoticeCode.ColumnType,
+            $"column '{column.Name}' holds strings and is read as {type.ToName()}, since {reason}: if they are amounts, pass --column "
+            + ShellWord.Quote($"{column.Name}:number"));
+        return type;
+    }
+
     private static ColumnType ChooseForText(ColumnStatistics column, bool isNamedAsKey, bool isNearlyUnique)
     {
         if ((column.IsSequence && column.Words == column.Values) || column.HasMolecules) return ColumnType.Sequence;

@@ -60,6 +60,7 @@ internal sealed class TypeSurvey(Table table)
         ColumnStatistics statistics = scanned[column];
         if (statistics.Name == table.IndexColumn) return TypeRules.ChooseForIndex(statistics, notices);
         if (table.Options.Strings.Contains(statistics.Name)) return TypeRules.ChooseForString(statistics, notices);
+        if (statistics.NumberSpellings is not null) return TypeRules.ChooseForStoredString(statistics, table.Options.SkipBadRows, notices);
         return TypeRules.Choose(statistics, notices);
     }
 
@@ -114,8 +115,9 @@ internal sealed class TypeSurvey(Table table)
         }
     }
 
-    private ColumnStatistics CreateStatistics(int column) =>
-        new(table.ColumnNames[column], table.ColumnNames.Count, table.Options.DayFirst);
+    private ColumnStatistics CreateStatistics(int column) => new(
+        table.ColumnNames[column], table.ColumnNames.Count, table.Options.DayFirst,
+        isString: table.Options.KeepsStringsApart && table.IsDeclaredAsText(column));
 }
 
 /// <summary>The statistics of some columns, with the number of rows that they cover and the number that were skipped.</summary>

@@ -32,7 +32,8 @@ internal static class DataCopies
     {
         if (group.Size == 1) return (0, 1);
         var own = new Listing(
-            files.Count, files.Sum(static file => file.Length), Hash(files.Select(static file => $"{file.Folder} {file.Length}")),
+            files.Count, files.Sum(static file => file.Length),
+            Hash(files.Select(static file => $"{file.Folder} {file.Length}{file.Lake?.Deleted?.Id}")),
             files.Any(static file => file.Version == "") ? group.Rank : Hash(files.Select(static file => $"{file.Name} {file.Version}")),
             group.HasLocalData ? group.Rank - group.Peers.Rank : 0);
         Listing[] all = group.Concat(own);

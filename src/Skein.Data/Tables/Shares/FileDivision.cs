@@ -17,7 +17,8 @@ internal static class FileDivision
     public static FileSlice[] Divide(ReadingGroup group, (int Rank, int Count) peers, DataFile[] files, Func<ByteRange, FileReader> open)
     {
         ByteRange[] own = BytesOf(peers, files);
-        FileReader[] readers = group.Together(() => own.Select(open).ToArray());
+        DataFile[] ownFiles = Array.ConvertAll(own, bytes => files[bytes.File]);
+        FileReader[] readers = group.Together(() => ownFiles.DownloadAhead().Select((_, at) => open(own[at])).ToArray());
         Piece[] pieces = [.. group.Run(() => own.Index().Where(static one => !one.Item.IsWhole)
             .Select(one => Survey(new(group.Rank, one.Index, one.Item, null), null, false)).ToArray()).SelectMany(static some => some)];
         Link[] links;

@@ -5,18 +5,15 @@ namespace Skein.Data;
 /// <summary>Some or all rows of a file, with its columns by name, including those of <c>key=value</c> folders.</summary>
 internal sealed class FileSlice
 {
-    private readonly NameLookup stored;
-    private readonly (string Name, string? Value)[] constants;
+    private readonly Func<string, int> findStored;
+    private readonly Constant[] constants;
 
     public FileSlice(FileReader reader, RowRange rows)
     {
-        (Reader, Rows, stored) = (reader, rows, new(reader.Names));
-        IEnumerable<(string Name, string? Value)> declared = reader.Lake is { } lake
-            ? lake.Names.Select(name => (name, lake.Partition.GetValueOrDefault(name)))
-            : reader.Folder.Split('/').Select(static folder => Array.ConvertAll(folder.Split('=', 2), Uri.UnescapeDataString))
-                .Where(static pair => pair is [not "", _])
-                .Select(static pair => (pair[0], pair[1] is "__HIVE_DEFAULT_PARTITION__" or "NULL" ? null : pair[1]));
-        constants = [.. declared.Where(column => stored.IndexOf(column.Name) < 0)];
+        (Reader, Rows) = (reader, rows);
+        findStored = IndexNames(reader.Names);
+        IEnumerable<Constant> declared = reader.Lake is { } lake ? ListDeclared(lake) : ParseFolders(reader.Folder);
+        constants = [.. declared.Where(column => findStored(column.Name) < 0)];
     }
 
     public FileReader Reader { get; }
@@ -26,26 +23,44 @@ internal sealed class FileSlice
     /// <summary>Describes the columns, with <paramref name="place"/> after the file's name.</summary>
     public FileLayout Describe(string place) => new(
         Reader.Name + place, Reader.Names, [.. constants.Select(static constant => constant.Name)], Reader.Kinds,
-        [.. Reader.Names.Select((_, column) => Reader.StoresText(column)), .. constants.Select(IsAddedLater)],
-        Reader.NestedColumns, Reader.IndexColumn, Reader.UnnamedFields, Reader.Notices, Reader.Lake?.Names);
+        [.. Reader.Names.Select((_, column) => Reader.StoresText(column)), .. constants.Select(static constant => constant.IsText)],
+        Reader.NestedColumns, Reader.IndexColumn, Reader.UnnamedFields, Reader.Notices,
+        Reader.Lake?.Columns.Select(static column => column.Name).ToArray());
 
     /// <summary>Reads columns, of which those that the file lacks have only missing values.</summary>
     public IEnumerable<RawBatch> Read(string[] columns, MissingValues? missing, RowRange rows)
     {
         if (rows.First >= rows.End) return [];
-        var keys = new NameLookup(constants.Select(static constant => constant.Name));
-        int[] own = Array.ConvertAll(columns, stored.IndexOf), needed = [.. own.Where(static at => at >= 0).Distinct().Order()];
+        Func<string, int> findConstant = IndexNames([.. constants.Select(static constant => constant.Name)]);
+        int[] own = Array.ConvertAll(columns, findStored.Invoke), needed = [.. own.Where(static at => at >= 0).Distinct().Order()];
         return Reader.Read(needed, rows).Select(batch => batch with
         {
             Columns = [.. own.Select((at, index) => at >= 0
                 ? batch.Columns[Array.BinarySearch(needed, at)]
-                : Cells.Constant(constants.ElementAtOrDefault(keys.IndexOf(columns[index])).Value))
+                : Cells.Constant(constants.ElementAtOrDefault(findConstant(columns[index])).Value))
                 .Select(cells => missing is null ? cells : cells.Without(missing, batch.Count))],
         });
     }
 
-    // The files that have such a column decide whether it is stored as text.
-    private bool IsAddedLater((string Name, string? Value) column) => Reader.Lake?.Partition.ContainsKey(column.Name) == false;
+    // For a column that was added later, the files that have it decide whether it is stored as text.
+    private static IEnumerable<Constant> ListDeclared(LakeFile lake) => lake.Columns.Select(column => new Constant(
+        column.Name, lake.Partition.GetValueOrDefault(column.PhysicalName),
+        IsText: column.Type == "string" || !lake.Partition.ContainsKey(column.PhysicalName)));
+
+    private static IEnumerable<Constant> ParseFolders(string folders) => folders.Split('/')
+        .Select(static folder => Array.ConvertAll(folder.Split('=', 2), Uri.UnescapeDataString))
+        .Where(static pair => pair is [not "", _])
+        .Select(static pair => new Constant(pair[0], pair[1] is "__HIVE_DEFAULT_PARTITION__" or "NULL" ? null : pair[1], IsText: false));
+
+    // Plain files may spell a column differently, but a lake table may have both UnitPrice and unit_price.
+    private Func<string, int> IndexNames(IReadOnlyList<string> names)
+    {
+        if (Reader.Lake is null) return new NameLookup(names).IndexOf;
+        Dictionary<string, int> exact = Enumerable.Range(0, names.Count).ToDictionary(at => names[at]);
+        return name => exact.GetValueOrDefault(name, -1);
+    }
+
+    private readonly record struct Constant(string Name, string? Value, bool IsText);
 }
 
 /// <summary>The columns of a <see cref="FileReader"/> and its folders, for ranks that do not open the file.</summary>
