@@ -14,7 +14,9 @@ internal sealed class AzureContainer(BlobContainerClient client, string url, str
     : Bucket(url, prefix, timeouts, logger)
 {
     public override string AccessSettings =>
-        $"{AzureStorage.ConnectionVariable}, or that you are signed in to Azure with the role Storage Blob Data Reader or Contributor";
+        $"that {AzureSettings.ConnectionVariable}, {AzureSettings.KeyVariable} or {AzureSettings.SignatureVariable} is for this account "
+        + "and allows listing, or that you are signed in to Azure with the role Storage Blob Data Reader or Contributor (in OneLake, a "
+        + "role in the workspace)";
 
     protected override (string Code, string Message) MissingBucket =>
         ("ContainerNotFound", $"the container of {Name} does not exist in the account '{client.AccountName}': check both names");

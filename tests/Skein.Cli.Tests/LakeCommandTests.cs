@@ -45,6 +45,9 @@ public sealed class LakeCommandTests : IDisposable
         Assert.Equal((0, 4), Versioned(resumed, "resumed_from_step"));
         Assert.Equal((1, 60), Versioned(await NewTaskTests.JsonAsync("evaluate", Run, Data), "rows"));
         Assert.Equal((1, 60), Versioned(await NewTaskTests.JsonAsync("data", "inspect", Data), "rows"));
+        const string Web = $"https://{AzuriteServer.Account}.blob.core.windows.net/lake";
+        Assert.Equal((1, 60), Versioned(await NewTaskTests.JsonAsync("evaluate", $"{Web}/run", $"{Web}/s%61les"), "rows"));
+        await InProcess.RefusesAsync("…AZURE_STORAGE_SAS_TOKEN…", "data", "inspect", $"{Web}/sales?sv=1&sig=secret");
         // A fifth of the 100 rows of the run's version.
         Assert.Equal(20, (await NewTaskTests.JsonAsync("export", Run, "--output", $"{folder}/m.onnx")).GetProperty("rows").GetInt32());
 

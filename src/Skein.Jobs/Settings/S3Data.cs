@@ -15,7 +15,7 @@ public sealed class S3Data : ObjectStore
 
     /// <summary>
     /// Makes <see cref="Table.Open(string, TableOptions?)"/>, image sets and predictors accept <c>s3://</c>, <c>az://</c> and
-    /// <c>abfss://</c> URLs. Reading one needs the package <c>Skein.Training.S3</c> or <c>Skein.Training.Azure</c>.
+    /// other Azure URLs. Reading one needs the package <c>Skein.Training.S3</c> or <c>Skein.Training.Azure</c>.
     /// </summary>
     /// <param name="endpoint">The URL of an S3-compatible service; null for <c>AWS_ENDPOINT_URL</c>, or else Amazon S3.</param>
     public static void Register(string? endpoint = null)
@@ -29,6 +29,8 @@ public sealed class S3Data : ObjectStore
                 Register(scheme, store);
             }
         }
+
+        if (Of("https://") is null) Register("https", store);
     }
 
     /// <summary>Returns the endpoint from which the run that trained a model read its data; null if it recorded none.</summary>
@@ -49,6 +51,7 @@ public sealed class S3Data : ObjectStore
     public override IEnumerable<StoredObject> List(string prefix)
     {
         ArgumentNullException.ThrowIfNull(prefix);
+        prefix = Normalize(prefix);
         (Bucket bucket, string key) = Locate(prefix);
         string root = $"{prefix[..^key.Length].TrimEnd('/')}/";
         return bucket.ListObjects(key).Select(found => new StoredObject(root + found.Key, found.Length, found.Version));
@@ -61,6 +64,17 @@ public sealed class S3Data : ObjectStore
         (Bucket bucket, string key) = Locate(source.Url);
         using var content = new BucketDownload(bucket, key, offset, buffer.Length, source.Version);
         content.ReadExactly(buffer);
+    }
+
+    internal override string Normalize(string url)
+    {
+        // Its question mark would be taken for a wildcard.
+        if (url.Contains("?sig=", StringComparison.Ordinal) || url.Contains("&sig=", StringComparison.Ordinal))
+        {
+            throw new UsageException("a URL cannot carry a signature: move the part after its question mark to AZURE_STORAGE_SAS_TOKEN");
+        }
+
+        return BucketService.Normalize(url);
     }
 
     private (Bucket Bucket, string Key) Locate(string url)

@@ -13,6 +13,8 @@ public sealed class AzureCredentialTests
     private const string Lake = "abfss://data@lake.dfs.core.windows.net/a", Keyed = "AccountName=lake;AccountKey=hunter22";
 
     private readonly List<(Uri Url, string Authorization, string Agent)> requests = [];
+    private readonly Dictionary<string, string?> variables = [];
+    private Uri? authority;
 
     [Theory]
     [InlineData("az://data/a", null, "lake", "Bearer token")]
@@ -40,12 +42,59 @@ public sealed class AzureCredentialTests
     [InlineData("az://data/a?sig=hunter22", Keyed, null, "az://CONTAINER")]
     [InlineData("az://me:hunter22@data/a", Keyed, null, "az://CONTAINER")]
     [InlineData("abfss://data@lake.dfs.core.windows.net.example/a", null, "lake", "abfss://CONTAINER")]
-    [InlineData("abfss://data@other.dfs.core.windows.net/a", Keyed, null, "'other'")]
+    [InlineData("https://lake.blob.example/data/a", null, "lake", "abfss://CONTAINER")]
+    [InlineData("https://lake.blob.core.windows.net/data?sig=hunter22", null, null, "AZURE_STORAGE_SAS_TOKEN")]
     public void Bad_settings_are_named_without_their_secrets(string url, string? connection, string? account, string named)
     {
         var error = Assert.Throws<ArgumentException>(() => Open(url, connection, account, "token"));
         Assert.Contains(named, error.Message);
         Assert.DoesNotContain("hunter22", error.ToString());
+    }
+
+    [Theory]
+    [InlineData("abfs://data/a b", "lake.blob.core.windows.net/data", null)]
+    [InlineData("wasb://data@two.blob.core.windows.net/a b", "two.blob.core.windows.net/data", null)]
+    [InlineData("https://two.z12.dfs.storage.azure.net/data/a%20b", "two.z12.blob.storage.azure.net/data", null)]
+    [InlineData("abfs://data@two.dfs.core.usgovcloudapi.net/a b", "two.blob.core.usgovcloudapi.net/data", "login.microsoftonline.us")]
+    [InlineData("wasbs://data@two.blob.core.chinacloudapi.cn/a b", "two.blob.core.chinacloudapi.cn/data", "login.chinacloudapi.cn")]
+    [InlineData("abfss://My_Sales@onelake.dfs.fabric.microsoft.com/a b", "onelake.blob.fabric.microsoft.com/My_Sales", null)]
+    [InlineData("https://westus-onelake.dfs.fabric.microsoft.com/A%20B/a%20b", "westus-onelake.blob.fabric.microsoft.com/A%20B", null)]
+    public void Each_form_names_its_Blob_endpoint_and_cloud(string url, string container, string? login)
+    {
+        var address = AzureAddress.Parse(url);
+        Assert.Equal("Skein.Training.Azure", BucketService.Of(url)?.Package);
+        Assert.Equal($"https://{container}", Connect(address, null, "lake", "token").Uri.AbsoluteUri);
+        Assert.Equal(("a b", login), (address.Prefix, authority?.Host));
+    }
+
+    [Theory]
+    [InlineData("KEY=hunter22", null, "SharedKey lake:")]
+    [InlineData("ACCOUNT_NAME=lake ACCOUNT_KEY=hunter22", null, "SharedKey lake:")]
+    [InlineData("SAS_TOKEN=?sig=one", null, "&sig=one")]
+    [InlineData("ACCOUNT_NAME=other KEY=hunter22 SAS_TOKEN=sig=one", "AccountName=other;AccountKey=hunter22", "Bearer token")]
+    [InlineData("CONNECTION_STRING_LAKE=" + Keyed, "AccountName=other;AccountKey=hunter22", "SharedKey lake:")]
+    [InlineData("SAS_TOKEN_LAKE=sig=one SAS_TOKEN_LAKE_RUNS=sig=two", Keyed, "&sig=one")]
+    [InlineData("KEY_LAKE=hunter22 SAS_TOKEN_LAKE_DATA=sig=two", null, "&sig=two")]
+    [InlineData("ACCOUNT_NAME=lake KEY=hunter22 SERVICE_ENDPOINT=http://127.0.0.1:1/lake", null, "http://127.0.0.1:1/lake/data?")]
+    public void The_most_specific_variable_of_the_account_applies(string settings, string? connection, string sent)
+    {
+        foreach (string[] pair in settings.Split(' ').Select(static one => one.Split('=', 2)))
+        {
+            variables[$"AZURE_STORAGE_{pair[0]}"] = pair[1];
+        }
+
+        Assert.Equal(["1", "2"], Open(Lake, connection, null, "token").Folders());
+        Assert.Contains(sent, $"{requests[0].Url} {requests[0].Authorization}");
+    }
+
+    [Theory]
+    [InlineData("AZURE_STORAGE_KEY", "hunter22!")]
+    [InlineData("AZURE_STORAGE_CONNECTION_STRING_LAKE", "AccountName=other;AccountKey=hunter22")]
+    [InlineData("AZURE_STORAGE_SERVICE_ENDPOINT", "hunter22")]
+    public void A_bad_variable_is_named(string variable, string value)
+    {
+        variables[variable] = value;
+        Bad_settings_are_named_without_their_secrets(Lake, null, "lake", variable);
     }
 
     [Fact]
@@ -57,20 +106,33 @@ public sealed class AzureCredentialTests
 
     private AzureContainer Open(string address, string? connection, string? account, string? token)
     {
+        var parts = AzureAddress.Parse(address);
+        return new(Connect(parts, connection, account, token), parts.Url, parts.Prefix, new(TimeSpan.FromMinutes(2)), NullLogger.Instance);
+    }
+
+    private BlobContainerClient Connect(AzureAddress address, string? connection, string? account, string? token)
+    {
+        variables["AZURE_STORAGE_CONNECTION_STRING"] = connection;
+        variables["AZURE_STORAGE_ACCOUNT"] = account;
         BlobClientOptions options = AzureStorage.ClientOptions();
         options.Transport = new HttpClientTransport(new TwoPages(requests));
         TokenCredential credential = DelegatedTokenCredential.Create((_, _) =>
             new(token ?? throw new CredentialUnavailableException("nobody is signed in"), DateTimeOffset.MaxValue));
-        (BlobContainerClient client, string url, string prefix) =
-            AzureStorage.Locate(address, connection, account, new(credential), options);
-        return new(client, url, prefix, new(TimeSpan.FromMinutes(2)), NullLogger.Instance);
+        return new AzureSettings(variables.GetValueOrDefault, SignIn, options).Connect(address);
+
+        TokenCredential SignIn(Uri? cloud)
+        {
+            authority = cloud;
+            return credential;
+        }
     }
 
     private sealed class TwoPages(List<(Uri, string, string)> seen) : HttpMessageHandler
     {
         protected override Task<HttpResponseMessage> SendAsync(HttpRequestMessage request, CancellationToken cancellationToken)
         {
-            seen.Add((request.RequestUri!, request.Headers.GetValues("Authorization").Single(), $"{request.Headers.UserAgent}"));
+            request.Headers.TryGetValues("Authorization", out IEnumerable<string>? authorization);
+            seen.Add((request.RequestUri!, authorization?.Single() ?? "", $"{request.Headers.UserAgent}"));
             string page = $"<EnumerationResults><Blobs><BlobPrefix><Name>a/{seen.Count}/</Name></BlobPrefix></Blobs>"
                 + $"<NextMarker>{(seen.Count == 1 ? "next" : "")}</NextMarker></EnumerationResults>";
             return Task.FromResult(new HttpResponseMessage { Content = new StringContent(page, null, "application/xml") });

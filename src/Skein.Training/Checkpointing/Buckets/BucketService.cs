@@ -1,4 +1,5 @@
 using System.Reflection;
+using System.Text.RegularExpressions;
 using Skein.Collectives.Files;
 
 namespace Skein.Training.Checkpointing;
@@ -9,7 +10,8 @@ namespace Skein.Training.Checkpointing;
 /// <param name="TypeName">The class with a static method <c>Open</c>.</param>
 /// <param name="AssemblyVariable">The variable in which a launcher lends its assembly to a program that does not reference it.</param>
 /// <param name="HasEndpoint">Whether <c>--s3-endpoint</c> applies, which <c>Open</c> then takes between the URL and the timeout.</param>
-internal sealed record BucketService(string[] Schemes, string Package, string TypeName, string AssemblyVariable, bool HasEndpoint)
+internal sealed partial record BucketService(
+    string[] Schemes, string Package, string TypeName, string AssemblyVariable, bool HasEndpoint)
 {
     /// <summary>The forms of all URLs, for messages.</summary>
     public const string Forms = "s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PATH";
@@ -17,12 +19,17 @@ internal sealed record BucketService(string[] Schemes, string Package, string Ty
     public static IReadOnlyList<BucketService> All { get; } =
     [
         new(["s3"], "Skein.Training.S3", "S3Storage", "SKEIN_S3_ASSEMBLY", HasEndpoint: true),
-        new(["az", "abfss"], "Skein.Training.Azure", "AzureStorage", "SKEIN_AZURE_ASSEMBLY", HasEndpoint: false),
+        new(["az", "abfss", "abfs", "wasbs", "wasb"], "Skein.Training.Azure", "AzureStorage", "SKEIN_AZURE_ASSEMBLY", HasEndpoint: false),
     ];
 
     /// <summary>Returns the service of a URL; null for a local path or another scheme.</summary>
     public static BucketService? Of(string? place) =>
-        LocalPath.SchemeOf(place ?? "") is { } scheme ? All.FirstOrDefault(service => service.Schemes.Contains(scheme)) : null;
+        LocalPath.SchemeOf(Normalize(place ?? "")) is { } scheme ? All.FirstOrDefault(service => service.Schemes.Contains(scheme)) : null;
+
+    /// <summary>Rewrites Azure's <c>https://HOST/CONTAINER/PATH</c> so that, as in all other URLs, its path is an unescaped key.</summary>
+    public static string Normalize(string place) => AzureWebAddress().Match(place) is { Success: true, Groups: var parts }
+        ? $"wasbs://{parts["container"].Value}@{parts["host"].Value}{Uri.UnescapeDataString(parts["path"].Value)}"
+        : place;
 
     public static bool UsesEndpoint(string? place) => Of(place)?.HasEndpoint == true;
 
@@ -38,4 +45,8 @@ internal sealed record BucketService(string[] Schemes, string Package, string Ty
         object?[] arguments = HasEndpoint ? [url, endpoint, timeout] : [url, timeout];
         return (CheckpointStorage)storage.GetMethod("Open")!.Invoke(null, BindingFlags.DoNotWrapExceptions, null, arguments, null)!;
     }
+
+    // The Azure package checks the domain.
+    [GeneratedRegex(@"^https://(?<host>[\w.-]+\.(blob|dfs)\.[\w.-]+)/(?<container>[^/?@]+)(?<path>[/?].*)?$", RegexOptions.IgnoreCase)]
+    private static partial Regex AzureWebAddress();
 }

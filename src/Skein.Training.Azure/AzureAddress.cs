@@ -1,0 +1,43 @@
+using System.Text.RegularExpressions;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>The parts of an Azure Storage or OneLake URL.</summary>
+/// <param name="Url">The URL of the container.</param>
+/// <param name="Container">The container, or OneLake's workspace.</param>
+/// <param name="Prefix">The path inside it.</param>
+/// <param name="Account">The account in lower case; null if the URL names none.</param>
+/// <param name="Endpoint">That account's Blob endpoint, which Data Lake and OneLake have too.</param>
+internal sealed partial record AzureAddress(string Url, string Container, string Prefix, string? Account, Uri? Endpoint)
+{
+    public bool IsOneLake => Endpoint?.Host.EndsWith(".fabric.microsoft.com", StringComparison.Ordinal) == true;
+
+    /// <exception cref="ArgumentException">The address is invalid. The message does not quote it, since it may contain a key.</exception>
+    public static AzureAddress Parse(string address)
+    {
+        if (Form().Match(BucketService.Normalize(address)) is not { Success: true, Groups: var parts })
+        {
+            throw new ArgumentException(
+                "an Azure address must have the form az://CONTAINER/PREFIX, abfss://CONTAINER@HOST/PATH or https://HOST/CONTAINER/PATH, "
+                + "with a HOST of Azure such as ACCOUNT.dfs.core.windows.net or onelake.dfs.fabric.microsoft.com; keys and signatures "
+                + $"belong in {AzureSettings.KeyVariable} and {AzureSettings.SignatureVariable}");
+        }
+
+        string? account = parts["account"].Success ? parts["account"].Value.ToLowerInvariant() : null;
+        Uri? endpoint = account is null ? null : new($"https://{account}{parts["zone"].Value}.blob.{parts["domain"].Value}");
+        return new(parts["url"].Value, Uri.UnescapeDataString(parts["container"].Value), parts["prefix"].Value, account, endpoint);
+    }
+
+    // Only Azure's own domains, since the host receives the user's credentials.
+    [GeneratedRegex(
+        """
+        ^(?<url>(az|abfss?|wasbs?)://(
+            (?<container>[$a-z0-9-]+)(@(?<account>[a-z0-9]{3,24})(
+                \.(dfs|blob)\.(?<domain>core\.(windows\.net|usgovcloudapi\.net|chinacloudapi\.cn))
+                | (?<zone>\.z[0-9]{1,2})\.(dfs|blob)\.(?<domain>storage\.azure\.net)))?
+            | (?<container>\w[\w%.\x20-]*)@(?<account>([a-z0-9]{1,40}-)?onelake)\.(dfs|blob)\.(?<domain>fabric\.microsoft\.com)))
+        (/(?<prefix>[^?]*))?\z
+        """,
+        RegexOptions.IgnoreCase | RegexOptions.IgnorePatternWhitespace)]
+    private static partial Regex Form();
+}

@@ -1,0 +1,117 @@
+using System.Buffers.Text;
+using System.Text.RegularExpressions;
+using Azure;
+using Azure.Core;
+using Azure.Identity;
+using Azure.Storage;
+using Azure.Storage.Blobs;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>Chooses the account and the credentials of an address from environment variables. No message quotes their values.</summary>
+/// <param name="variables">Returns a variable, or null.</param>
+/// <param name="identity">Returns the user's identity at a cloud's authority; for null, at the one that the SDK chooses.</param>
+/// <param name="options">The options of the clients.</param>
+internal sealed partial class AzureSettings(
+    Func<string, string?> variables, Func<Uri?, TokenCredential> identity, BlobClientOptions options)
+{
+    public const string ConnectionVariable = "AZURE_STORAGE_CONNECTION_STRING";
+    public const string KeyVariable = "AZURE_STORAGE_KEY", SignatureVariable = "AZURE_STORAGE_SAS_TOKEN";
+    private const string AccountVariable = "AZURE_STORAGE_ACCOUNT", EndpointVariable = "AZURE_STORAGE_SERVICE_ENDPOINT";
+
+    private string? DefaultAccount => (Read(AccountVariable) ?? Read("AZURE_STORAGE_ACCOUNT_NAME"))?.ToLowerInvariant();
+
+    /// <exception cref="ArgumentException">A variable is invalid, or no account is configured.</exception>
+    public BlobContainerClient Connect(AzureAddress address)
+    {
+        if (address.IsOneLake) return SignIn(Join(address.Endpoint!, address.Container));
+        BlobContainerClient? general = ParseConnection(ConnectionVariable, address.Container);
+        string account = address.Account ?? general?.AccountName?.ToLowerInvariant() ?? DefaultAccount ?? "";
+        if (address.Account is not null && !account.Equals(general?.AccountName, StringComparison.OrdinalIgnoreCase)) general = null;
+        Uri container = general is null ? Join(FindEndpoint(address, account), address.Container) : WithoutQuery(general.Uri);
+
+        string ofAccount = $"_{account.ToUpperInvariant()}";
+        string ofContainer = $"{ofAccount}_{address.Container.ToUpperInvariant().Replace('-', '_')}";
+        BlobContainerClient? client = UseVariables(ofContainer) ?? UseVariables(ofAccount) ?? general;
+        // The secrets of one account never go to another.
+        if (account == (DefaultAccount ?? account)) client ??= UseSecret(container, account, suffix: "");
+        return client ?? SignIn(container);
+
+        BlobContainerClient? UseVariables(string suffix) =>
+            ParseConnection(ConnectionVariable + suffix, address.Container, account) ?? UseSecret(container, account, suffix);
+    }
+
+    private static Uri Join(Uri endpoint, string container) =>
+        new($"{endpoint.AbsoluteUri.TrimEnd('/')}/{Uri.EscapeDataString(container)}");
+
+    private static Uri WithoutQuery(Uri url) => new(url.GetLeftPart(UriPartial.Path));
+
+    private string? Read(string variable) => variables(variable)?.Trim() is { Length: > 0 } value ? value : null;
+
+    private Uri FindEndpoint(AzureAddress address, string account)
+    {
+        if (!AccountName().IsMatch(account))
+        {
+            throw new ArgumentException(
+                $"{address.Url} needs a storage account: set {ConnectionVariable}, or set {AccountVariable} to the account's name "
+                + "(3 to 24 letters and digits)");
+        }
+
+        string? configured = account == DefaultAccount ? Read(EndpointVariable) : null;
+        if (configured is null) return address.Endpoint ?? new($"https://{account}.blob.core.windows.net");
+        if (Uri.TryCreate(configured, UriKind.Absolute, out Uri? url) && url is { Scheme: "http" or "https", Query: "" }) return url;
+        throw new ArgumentException($"{EndpointVariable} must be a URL such as https://ACCOUNT.blob.core.usgovcloudapi.net");
+    }
+
+    private BlobContainerClient? ParseConnection(string variable, string container, string? account = null)
+    {
+        if (Read(variable) is not { } connection) return null;
+        BlobContainerClient client;
+        try
+        {
+            client = new(connection, container, options);
+        }
+        catch (Exception error) when (error is FormatException or ArgumentException or InvalidOperationException)
+        {
+            throw new ArgumentException($"{variable} is not a valid connection string: copy it from the storage account again");
+        }
+
+        // A signature for a custom domain names no account.
+        bool isForOther = client.AccountName is [_, ..] && account?.Equals(client.AccountName, StringComparison.OrdinalIgnoreCase) == false;
+        if (isForOther) throw new ArgumentException($"{variable} is for the account '{client.AccountName}': copy that of '{account}'");
+        return client;
+    }
+
+    private BlobContainerClient? UseSecret(Uri container, string account, string suffix)
+    {
+        string[] keyVariables = [KeyVariable + suffix, $"AZURE_STORAGE_ACCOUNT_KEY{suffix}"];
+        foreach (string variable in keyVariables)
+        {
+            if (Read(variable) is not { } key) continue;
+            if (!Base64.IsValid(key)) throw new ArgumentException($"{variable} is not a valid key: copy it from the storage account again");
+            return new(container, new StorageSharedKeyCredential(account, key), options);
+        }
+
+        return Read(SignatureVariable + suffix) is { } signature ? new(container, new AzureSasCredential(signature), options) : null;
+    }
+
+    private BlobContainerClient SignIn(Uri container)
+    {
+        if (container.Scheme != Uri.UriSchemeHttps)
+        {
+            throw new ArgumentException($"an identity needs an https:// URL in {EndpointVariable}: correct it, or set {KeyVariable}");
+        }
+
+        return new(container, identity(ChooseAuthority(container.Host)), options);
+    }
+
+    private Uri? ChooseAuthority(string host)
+    {
+        if (Read("AZURE_AUTHORITY_HOST") is not null) return null;
+        if (host.EndsWith(".usgovcloudapi.net", StringComparison.Ordinal)) return AzureAuthorityHosts.AzureGovernment;
+        return host.EndsWith(".chinacloudapi.cn", StringComparison.Ordinal) ? AzureAuthorityHosts.AzureChina : null;
+    }
+
+    [GeneratedRegex(@"^[a-z0-9]{3,24}\z")]
+    private static partial Regex AccountName();
+}
