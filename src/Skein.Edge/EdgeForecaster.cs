@@ -46,7 +46,7 @@ public sealed class EdgeForecaster : IDisposable
             : column.IdsOf(rows.Select(row => row.Text(column.Name, typed))))];
         var read = new History(
             Array.ConvertAll(rows, row => row.Series(plan.Groups())), Array.ConvertAll(rows, row => row.Time(plan.Time)),
-            Array.ConvertAll(rows, row => row.Number(plan.Target)), columns, Locate);
+            Array.ConvertAll(rows, ReadTarget), columns, Locate);
         TimeSeries[] all = TimeSeries.Of(plan, read, found => notice?.Invoke(found.Text));
         foreach (Notice found in notice is null ? [] : forecaster.Notices(all)) notice!(found.Text);
         return
@@ -55,6 +55,12 @@ public sealed class EdgeForecaster : IDisposable
                from one in forecaster.PredictFuture(series)
                select new Forecast(SeriesName.Split(series.Name, plan.Groups().Count), plan.Time.Format(one.Time), one.Value),
         ];
+
+        double ReadTarget(SeriesRecord row)
+        {
+            if (plan.PerPeriod != PeriodSums.Count) return row.Number(plan.Target);
+            return plan.TargetColumn is { } counted && row.Text(counted) is null ? double.NaN : 1;
+        }
 
         static string Locate(int row) => $"row {row + 1}";
     }

@@ -33,7 +33,7 @@ internal static class PlanSyntax
     [
         "--model", "--workers", "--batch-size", "--optimizer", "--text", "--tokenizer", "--context", "--target", "--task", "--ignore",
         "--column", "--skip-bad-rows", "--set", .. Skein.Data.TableOptions.Flags, "--epochs", "--trees", "--tree-option", "--test-data",
-        "--validation-split", "--group-column", "--time-column", "--weight-column", "--window", "--horizon", "--frequency",
+        "--validation-split", "--group-column", "--time-column", "--weight-column", "--window", "--horizon", "--frequency", "--per-period",
         "--known-columns", "--user-column", "--item-column", "--factors", "--iterations", .. OfMemory,
     ];
 

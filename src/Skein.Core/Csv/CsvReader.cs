@@ -20,17 +20,18 @@ public sealed class CsvReader : IDisposable
 
     /// <summary>Takes ownership of <paramref name="stream"/>, and detects the separator and encoding unless they are given.</summary>
     public CsvReader(Stream stream, string name, char? separator = null, string? encoding = null)
-        : this(stream, name, separator, encoding, null)
+        : this(stream, name, new CsvSettings { Separator = separator, Encoding = encoding, SkipsDialectDetection = true })
     {
     }
 
     /// <summary>Prefers the separator of a model's training data to detection, if the first line has it.</summary>
-    internal CsvReader(Stream stream, string name, char? separator, string? encoding, char? trained)
+    internal CsvReader(Stream stream, string name, CsvSettings settings)
     {
-        Blocks = new(stream, name, encoding, decodesLate: true);
-        ReadOnlySpan<byte> head = separator is null ? Blocks.Peek() : default;
+        Blocks = new(stream, name, settings.Encoding, decodesLate: true);
+        ReadOnlySpan<byte> head = settings.Separator is null ? Blocks.Peek() : default;
+        char? trained = settings.Trained?.Separator;
         bool hasTrained = trained is { } known && head.IndexOfAny((byte)known, (byte)'\n') is >= 0 and var at && head[at] == known;
-        Separator = separator ?? (hasTrained ? trained!.Value : Detect(head));
+        Separator = settings.Separator ?? (hasTrained ? trained!.Value : Detect(head, settings));
     }
 
     /// <summary>The position in the file.</summary>
@@ -44,6 +45,9 @@ public sealed class CsvReader : IDisposable
 
     /// <summary>The number of fields from which a record without values is kept. Null drops all of them.</summary>
     internal int? EmptyRowWidth { get; init; }
+
+    /// <summary>The records of the current block that have a line break inside quotes.</summary>
+    internal List<int> MultilineRecords { get; } = [];
 
     /// <summary>A field of the current block; empty if the record is shorter.</summary>
     public ReadOnlySpan<char> this[int record, int field]
@@ -89,11 +93,13 @@ public sealed class CsvReader : IDisposable
     public bool ReadBlock()
     {
         records.Clear();
+        MultilineRecords.Clear();
         if (!Blocks.MoveNext(Separator)) return false;
         Grow(ref text, Blocks.Bytes.Length, 0);
         int length = Blocks.Decode(text), at = 0, used = 0, ended = 0;
         long next = Blocks.Line;
-        bool hasUnclosed = Blocks.HasUnclosedQuote, hasEscapes = Blocks.Bytes.Span.IndexOf("\"\""u8) >= 0 || Blocks.HasMasks;
+        bool hasUnclosed = Blocks.HasUnclosedQuote;
+        bool hasEscapes = Blocks.Style.HasEscape || Blocks.Bytes.Span.IndexOf("\"\""u8) >= 0 || Blocks.HasMasks;
         using SepReader reader = new Sep(Separator).Reader(static options =>
             options with { HasHeader = false, DisableColCountCheck = true })
             .From(new BlockReader(text.AsMemory(0, length)));
@@ -116,10 +122,13 @@ public sealed class CsvReader : IDisposable
             next += isOneLine ? 1 : 1 + row.Span.Count('\n') + row.Span.Count('\r') - row.Span.Count("\r\n");
             if (filled == 0 && row.Span is not "\"\"" && !(fields >= EmptyRowWidth)) continue;
             bool isBroken = hasUnclosed && row.Span.Contains(TextBlocks.UnclosedQuote);
+            if (!isOneLine) MultilineRecords.Add(records.Count);
             records.Add((used, isBroken ? 0 : fields, filled, line));
             used += fields;
             if (!row.Span.IsWhiteSpace() || fields > 1) ended = records.Count;
         }
+
+        if (Blocks.Style.Quote is not ('"' or QuoteStyle.NoQuote)) RestoreQuotes(used, Blocks.Style.Quote);
 
         // A blank line is a row of a file with one column, but not at the end of the file.
         if (Blocks.IsLast) records.RemoveRange(ended, records.Count - ended);
@@ -164,7 +173,7 @@ public sealed class CsvReader : IDisposable
     }
 
     // The separator that gives the most records one width. Commas lose ties, because they are also decimal marks.
-    private static char Detect(ReadOnlySpan<byte> head)
+    private static char Detect(ReadOnlySpan<byte> head, CsvSettings settings)
     {
         if (head is [115, 101, 112, 61, var hint and (9 or (>= 32 and < 127 and not 34)), 10 or 13, ..]) return (char)hint;
         byte[] sample = Encoding.ASCII.GetBytes(Encoding.ASCII.GetString(head));
@@ -172,7 +181,9 @@ public sealed class CsvReader : IDisposable
         foreach (char separator in "\t;|, ")
         {
             if (!sample.Contains((byte)separator) || (separator == ' ' && best.Score > 0)) continue;
-            using var reader = new CsvReader(new MemoryStream(sample, 0, Math.Min(sample.Length, (256 << 10) - 1)), "", separator);
+            if (separator == settings.Quote || separator == settings.Escape) continue;
+            using var reader = new CsvReader(OpenSample(), "", separator);
+            reader.Blocks.Dialect = new(OpenSample, separator, settings);
             reader.ReadBlock();
             int count = Math.Min(reader.Count, 200);
             (int width, int score) = reader.records.Take(count).CountBy(static record => record.Fields)
@@ -185,6 +196,21 @@ public sealed class CsvReader : IDisposable
         }
 
         return best.Separator;
+
+        MemoryStream OpenSample() => new(sample, 0, Math.Min(sample.Length, (256 << 10) - 1));
+    }
+
+    // Undoes the exchange that let Sep read another quote character.
+    private void RestoreQuotes(int cellCount, char quote)
+    {
+        foreach ((int start, int length) in cells.AsSpan(0, cellCount))
+        {
+            foreach (ref char letter in text.AsSpan(start, length))
+            {
+                if (letter == quote) letter = '"';
+                else if (letter == '"') letter = quote;
+            }
+        }
     }
 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
@@ -201,14 +227,18 @@ public sealed class CsvReader : IDisposable
     {
         for (; length > 0 && text[start] is ' ' or '\u00A0'; length--) start++;
         while (length > 0 && text[start + length - 1] is ' ' or '\u00A0') length--;
-        if (length > 1 && text[start] == '"') (start, length) = (start + 1, length - 2);
+        bool isQuoted = length > 1 && text[start] == '"';
+        if (isQuoted) (start, length) = (start + 1, length - 2);
         Span<char> cell = text.AsSpan(start, length);
-        if (!cell.ContainsAny('"', TextBlocks.LiteralQuote)) return (start, length);
+        char escape = isQuoted && Blocks.Style.HasEscape ? Blocks.Style.Escape!.Value : '"';
+        if (!cell.ContainsAny('"', TextBlocks.LiteralQuote, escape)) return (start, length);
         int kept = 0;
         for (int at = 0; at < cell.Length; at++)
         {
             char next = cell[at];
+            bool escapes = next == escape && at + 1 < cell.Length && (cell[at + 1] == escape || cell[at + 1] == TextBlocks.LiteralQuote);
             if (next == '"') at++;
+            else if (escapes) next = cell[++at];
             cell[kept++] = next == TextBlocks.LiteralQuote ? '"' : next;
         }
 

@@ -5,6 +5,14 @@ internal sealed record CsvSettings
 {
     public char? Separator { get; init; }
 
+    /// <inheritdoc cref="QuoteStyle.Quote"/>
+    public char? Quote { get; init; }
+
+    public char? Escape { get; init; }
+
+    /// <summary>Whether a file has <see cref="QuoteStyle.Default"/> unless another style is given, as under data rules 1 to 3.</summary>
+    public bool SkipsDialectDetection { get; init; }
+
     public string? Encoding { get; init; }
 
     public bool? HasHeader { get; init; }
@@ -37,6 +45,9 @@ internal sealed class CsvSource
     private readonly string name;
     private readonly CsvSettings settings;
     private readonly TableFooter footer;
+    private readonly CsvDialect dialect;
+    private readonly Action<Notice> notify;
+    private bool hasNotedQuotes;
 
     /// <summary>Detects the layout.</summary>
     /// <param name="open">Opens the file.</param>
@@ -47,7 +58,15 @@ internal sealed class CsvSource
     public CsvSource(Func<Stream> open, string name, CsvSettings settings, Action<Notice> notify)
     {
         using Stream stream = open();
-        using var reader = new CsvReader(stream, name, settings.Separator, settings.Encoding, settings.Trained?.Separator);
+        using var reader = new CsvReader(stream, name, settings);
+        if (reader.Separator == settings.Quote || reader.Separator == settings.Escape)
+        {
+            throw new InvalidDataException($"'{reader.Separator}' separates the fields of {name}: pass another --quote or --escape");
+        }
+
+        dialect = new(() => TextInput.Open(open(), name, settings.Encoding), reader.Separator, settings);
+        reader.Blocks.Dialect = dialect;
+        this.notify = notify;
         (this.open, this.name, this.settings) = (open, name, settings with { Separator = reader.Separator });
         Table = new CsvTable(reader, name, settings, keepsRowNames: true);
         footer = new(() => ReadRecords(null), (line, what) => notify.Invoke(
@@ -57,11 +76,10 @@ internal sealed class CsvSource
     public CsvTable Table { get; }
 
     /// <summary>Opens a reader at the start of the file.</summary>
-    public CsvReader Open() =>
-        new(open(), name, settings.Separator, settings.Encoding) { EmptyRowWidth = settings.KeepsEmptyRows ? Table.Header.Width : null };
+    public CsvReader Open() => Open(settings.KeepsEmptyRows ? Table.Header.Width : null);
 
     /// <summary>Replaces <paramref name="rows"/> with the records of the reader's block that are data rows.</summary>
-    /// <param name="reader">From <see cref="Open"/>.</param>
+    /// <param name="reader">From <see cref="Open()"/>.</param>
     /// <param name="rows">Receives the records.</param>
     /// <param name="reject">Takes the error message for a record that does not fit the header.</param>
     /// <param name="first">The first line on which a row may start.</param>
@@ -82,11 +100,45 @@ internal sealed class CsvSource
             if (Table.FindProblem(reader, record) is { } problem) reject(problem);
             else rows.Add(record);
         }
+
+        if (settings.Quote is null && !hasNotedQuotes) NoteQuotes(reader);
+    }
+
+    private CsvReader Open(int? emptyRowWidth) =>
+        new(open(), name, settings) { EmptyRowWidth = emptyRowWidth, Blocks = { Dialect = dialect } };
+
+    private void NoteQuotes(CsvReader reader)
+    {
+        string quote = ShellWord.Quote("\"");
+        if (reader.Blocks.Style.Quote == QuoteStyle.NoQuote && dialect.HasStrayQuotes)
+        {
+            hasNotedQuotes = true;
+            notify.Invoke(NoticeCode.TableLayout, $"quotes in {name} are read as text; if they enclose values, pass --quote {quote}");
+        }
+        else if (MergedRows.FindLine(reader, Table) is { } line)
+        {
+            hasNotedQuotes = true;
+            notify.Invoke(NoticeCode.AmbiguousValues,
+                $"{name}, line {FindFirstMerge() ?? line}: a quote joins lines that may be separate rows; pass --quote none if they are, "
+                + $"or --quote {quote} if they are one value");
+        }
+    }
+
+    // From the start of the file, so that all ranks name the same line.
+    private long? FindFirstMerge()
+    {
+        using CsvReader reader = Open();
+        while (reader.ReadBlock())
+        {
+            if (MergedRows.FindLine(reader, Table) is { } line) return line;
+        }
+
+        return null;
     }
 
     private IEnumerable<(long Line, string[] Fields)> ReadRecords(TextBlocks? after)
     {
-        using var reader = new CsvReader(open(), name, settings.Separator, settings.Encoding);
+        using CsvReader reader = Open(emptyRowWidth: null);
         if (after is not null) reader.Blocks.Seek(after.NextOffset, after.NextLine);
         while (reader.ReadBlock())
         {

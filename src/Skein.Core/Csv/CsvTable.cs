@@ -60,14 +60,19 @@ public sealed class CsvTable
     public string? FindProblem(CsvReader reader, int record)
     {
         (int fields, int filled) = reader.WidthOf(record);
-        if (fields == 0) return $"{name}, line {reader.LineOf(record)} has a quote that is never closed; close it or remove it";
+        if (fields == 0)
+        {
+            return $"{name}, line {reader.LineOf(record)} has a quote that is never closed; close it or remove it, "
+                + "or pass --quote none if quotes are text, or name their escape character with --escape";
+        }
+
         int stray = -1;
         foreach (int field in Header.EmptyFields) stray = reader[record, field].IsEmpty ? stray : field;
         if (stray >= 0) return $"{name}, line {reader.LineOf(record)} has a value in column {stray + 1}, which has no name; name it";
         if (fields >= Header.Width && filled <= Header.Width) return null;
         return $"{name}, line {reader.LineOf(record)} has {fields} columns, but the header has {Header.Width}; "
-            + (fields < Header.Width
-                ? "complete the row, or check that the file is not truncated"
+            + (reader.MultilineRecords.BinarySearch(record) >= 0 ? "check the quote that joins it to the next line, or pass --quote none"
+                : fields < Header.Width ? "complete the row, or check that the file is not truncated"
                 : "quote values that contain the separator");
     }
 

@@ -27,6 +27,12 @@ internal sealed partial record TableReading
     /// <summary>The value of <c>--separator</c>.</summary>
     public char? Separator { get; init; }
 
+    /// <summary>The value of <c>--quote</c>.</summary>
+    public char? Quote { get; init; }
+
+    /// <summary>The value of <c>--escape</c>.</summary>
+    public char? Escape { get; init; }
+
     /// <summary>The value of <c>--sheet</c>.</summary>
     public string? Sheet { get; init; }
 

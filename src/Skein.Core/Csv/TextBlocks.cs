@@ -56,7 +56,13 @@ public sealed partial class TextBlocks : IDisposable
 
     internal long NextOffset => Offset + length;
 
-    internal bool HasMasks => masks.Count > 0;
+    /// <summary>The file's quoting; null for <see cref="QuoteStyle.Default"/>.</summary>
+    internal CsvDialect? Dialect { get; set; }
+
+    /// <summary>The current block's quoting. Another quote character has changed places with the double quote in its bytes.</summary>
+    internal QuoteStyle Style { get; private set; } = QuoteStyle.Default;
+
+    internal bool HasMasks => masks.Count > 0 || Style.Quote == QuoteStyle.NoQuote;
 
     internal bool HasUnclosedQuote => masks.Exists(static mask => mask.Mask == UnclosedQuote);
 
@@ -101,14 +107,14 @@ public sealed partial class TextBlocks : IDisposable
             Fill(size);
             length = Cut(separator, IsLast = filled < size);
             if (length == 0 && filled == size) continue;
-            masks.RemoveAll(mask => mask.At >= length);
-            foreach ((int at, char mask) in masks) buffer[at] = (byte)mask;
+            ApplyMasks();
             NextLine += CountLines(buffer.AsSpan(0, length));
             return length > 0;
         }
 
         throw new InvalidDataException(
-            $"{name}, line {Line} is longer than the limit of {MaxRowBytes} bytes for a row; look for an unclosed quote or a wrong file");
+            $"{name}, line {Line} is longer than the limit of {MaxRowBytes} bytes for a row; look for an unclosed quote or a wrong file"
+            + (separator is null ? "" : ", or pass --quote none if quotes are ordinary text"));
     }
 
     /// <summary>Decodes the current block as UTF-8 or else Windows-1252, and returns the number of characters.</summary>
@@ -175,13 +181,18 @@ public sealed partial class TextBlocks : IDisposable
         masks.Clear();
         ReadOnlySpan<byte> text = buffer.AsSpan(0, filled);
         if (!isLast) text = text[..(text[..^(text[^1] == '\r' ? 1 : 0)].LastIndexOfAny("\r\n"u8) + 1)];
-        for (int at = Start, end = 0; separator is not null && at < text.Length && text[at..].IndexOf((byte)'"') is >= 0 and var gap;)
+        if (separator is null) return text.Length;
+        Style = Dialect?.ChooseStyle(text) ?? QuoteStyle.Default;
+        QuoteStyle style = Style;
+        if (style.Quote == QuoteStyle.NoQuote) return text.Length;
+        int start = Start;
+        for (int at = start, end = 0; at < text.Length && text[at..].IndexOf((byte)style.Quote) is >= 0 and var gap;)
         {
             if (text.Slice(at, gap).LastIndexOfAny("\r\n"u8) is >= 0 and var lineEnd) end = at + lineEnd + 1;
-            int open = at + gap, before = open - 1, known = masks.Count;
-            while (separator != ' ' && before >= 0 && text[before] == ' ') before--;
-            bool opens = before < Start || text[before] == separator || text[before] is 10 or 13, closes = false;
-            int close = opens ? FindClose(text, open, separator.Value, out closes) : open;
+            int open = at + gap, known = masks.Count;
+            bool opens = QuoteStyle.StartsField(text, start, open, separator.Value);
+            bool closes = false;
+            int close = opens ? style.FindClose(text, open, separator.Value, masks, out closes) : open;
             if (close < 0 && !isLast) return end;
             at = (closes ? close : open) + 1;
             if (closes) continue;
@@ -192,26 +203,19 @@ public sealed partial class TextBlocks : IDisposable
         return text.Length;
     }
 
-    private int FindClose(ReadOnlySpan<byte> text, int open, char separator, out bool endsField)
+    private void ApplyMasks()
     {
-        bool usesBackslash = false;
-        for (int at = open + 1; text[at..].IndexOf((byte)'"') is >= 0 and var gap; at++)
+        if (Style.Quote != '"')
         {
-            int next = (at += gap) + 1;
-            bool isDoubled = next < text.Length && text[next] == '"';
-            while (separator != ' ' && next < text.Length && text[next] == ' ') next++;
-            endsField = next == text.Length || text[next] == separator || text[next] is 10 or 13;
-            if (text[at - 1] == '\\' && (usesBackslash || !(endsField || isDoubled)))
-            {
-                // Spark writes \" for a quote. Masking both characters as quotes makes the pair an ordinary doubled quote.
-                usesBackslash = true;
-                masks.Add((at - 1, '"'));
-            }
-            else if (isDoubled) at++;
-            else return at;
+            // The text has no zero byte, so that can stand in during the exchange.
+            Span<byte> block = buffer.AsSpan(0, length);
+            block.Replace((byte)'"', (byte)LiteralQuote);
+            if (Style.Quote == QuoteStyle.NoQuote) return;
+            block.Replace((byte)Style.Quote, (byte)'"');
+            block.Replace((byte)LiteralQuote, (byte)Style.Quote);
         }
 
-        endsField = false;
-        return -1;
+        masks.RemoveAll(mask => mask.At >= length);
+        foreach ((int at, char mask) in masks) buffer[at] = (byte)mask;
     }
 }

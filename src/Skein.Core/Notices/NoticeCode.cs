@@ -25,6 +25,7 @@ internal enum NoticeCode
     // Notes on the split and the model.
     [Note] HeldOutRows,
     [Note] Duplicates,
+    [Note] FrequentInputs,
     [Note] InferredTarget,
     [Note] ChangedVocabulary,
     [Note] ModelChoice,
@@ -83,6 +84,7 @@ internal enum NoticeCode
     [Warning] OnlyCounters,
     [Warning] AbsentContext,
     [Warning] UnevenWeights,
+    [Warning] RatingsAsWeights,
 
     // Warnings about the running job.
     [Warning(IsOperational = true)] SharedGpu,

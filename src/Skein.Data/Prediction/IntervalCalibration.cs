@@ -1,3 +1,5 @@
+using System.Text.Json.Serialization;
+
 namespace Skein.Data.Prediction;
 
 /// <summary>
@@ -18,8 +20,12 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
     /// <summary>The output columns.</summary>
     public static ColumnSpec[] Specs { get; } = [new("lower", ColumnKind.Number), new("upper", ColumnKind.Number)];
 
+    /// <summary>Whether <see cref="IsNonNegative"/> also bounds the interval of a negative prediction, as from data rules 4 on.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool ClipsAtZero { get; init; }
+
     /// <summary>Calibrates on held-out rows, in any order; returns null if there are none.</summary>
-    public static IntervalCalibration? Of(IEnumerable<(float Predicted, double Residual)> heldOut)
+    public static IntervalCalibration? Of(IEnumerable<(float Predicted, double Residual)> heldOut, DataRuleSet? rules = null)
     {
         (float Predicted, double Residual)[] rows = [.. heldOut.Where(static row => float.IsFinite((float)row.Residual))];
         if (rows.Length == 0) return null;
@@ -45,7 +51,8 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
             rows.Length, [.. knots], [.. scales], [], Array.TrueForAll(rows, row => row.Predicted + row.Residual >= zero));
         for (int row = 0; row < errors.Length; row++) errors[row] /= fitted.ScaleAt(predictions[row]);
         Array.Sort(errors);
-        return fitted with { Quantiles = QuantilesOf(rows.Length, place => errors[place]) };
+        bool clips = (rules ?? DataRuleSet.Latest).ClipsIntervalsAtZero;
+        return fitted with { Quantiles = QuantilesOf(rows.Length, place => errors[place]), ClipsAtZero = clips };
     }
 
     /// <summary>Returns the <see cref="Quantiles"/> of some rows, given the error at each place in their ascending order.</summary>
@@ -83,7 +90,8 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
         return predicted =>
         {
             float margin = (float)(quantile * ScaleAt(predicted));
-            return (IsNonNegative && predicted >= 0 ? Math.Max(0, predicted - margin) : predicted - margin, predicted + margin);
+            float least = IsNonNegative && (ClipsAtZero || predicted >= 0) ? 0 : float.NegativeInfinity;
+            return (Math.Max(least, predicted - margin), Math.Max(least, predicted + margin));
         };
     }
 

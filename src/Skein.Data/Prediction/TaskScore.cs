@@ -49,6 +49,9 @@ public sealed class TaskScore
     /// <summary>The counts behind the metrics of a classifier or a regression model; null for another.</summary>
     internal Evaluation? Evaluation { get; }
 
+    /// <summary>The result of an <see cref="UnseenScore"/>, or null.</summary>
+    internal IReadOnlyDictionary<string, double>? UnseenMetrics { get; init; }
+
     /// <summary>The importance of a table model's columns, or null.</summary>
     internal ImportanceReport? Importance { get; set; }
 

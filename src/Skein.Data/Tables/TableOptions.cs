@@ -9,7 +9,7 @@ public sealed record TableOptions
     /// <summary>The command-line options that <see cref="Parse(Func{string, string})"/> reads.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public static IReadOnlyList<string> Flags { get; } =
-        ["--separator", "--decimal", "--date-order", "--header", "--encoding", "--sheet", "--missing"];
+        ["--separator", "--decimal", "--date-order", "--header", "--encoding", "--sheet", "--missing", "--quote", "--escape"];
 
     /// <summary>
     /// Whether to skip and count rows that have the wrong number of fields, or a requested cell that cannot be read. By default such a
@@ -19,6 +19,14 @@ public sealed record TableOptions
 
     /// <summary>The field separator of CSV files. Null detects it.</summary>
     public char? Separator { get; init; }
+
+    /// <summary>The ASCII symbol around quoted fields of CSV files, or <c>'\0'</c> if none are quoted. Null detects it.</summary>
+    public char? Quote { get; init; }
+
+    /// <summary>
+    /// The ASCII symbol before a quote inside a quoted field: a backslash for Spark's files, or the quote itself. Null detects it.
+    /// </summary>
+    public char? Escape { get; init; }
 
     /// <summary>The decimal mark of numbers that are stored as text: '.' or ','. Null detects it per file and column.</summary>
     public char? DecimalMark { get; init; }
@@ -55,6 +63,9 @@ public sealed record TableOptions
 
     /// <inheritdoc cref="CsvSettings.DropsOpeningQuotes"/>
     internal bool DropsOpeningQuotes { get; init; }
+
+    /// <inheritdoc cref="CsvSettings.SkipsDialectDetection"/>
+    internal bool SkipsDialectDetection { get; init; }
 
     /// <summary>How the model that will read the table read its training data. The other options take precedence.</summary>
     internal TableReading? Trained { get; init; }
@@ -94,7 +105,47 @@ public sealed record TableOptions
     {
         ArgumentNullException.ThrowIfNull(valueOf);
         string?[] given = [.. Flags.Select(valueOf)];
-        return Parse(given[0], given[1], given[2], given[3], given[4], given[5], given[6]);
+        return Parse(given[0], given[1], given[2], given[3], given[4], given[5], given[6]).WithQuoting(given[7], given[8]);
+    }
+
+    /// <summary>Returns these options with the values of <c>--quote</c> and <c>--escape</c>.</summary>
+    /// <exception cref="FormatException">A value is invalid.</exception>
+    internal TableOptions WithQuoting(string? quote, string? escape)
+    {
+        TableOptions options = this with
+        {
+            Quote = quote switch
+            {
+                null => null,
+                "none" => QuoteStyle.NoQuote,
+                [var symbol] => symbol,
+                _ => throw new FormatException($"--quote must be one character or 'none', but is '{quote}'"),
+            },
+            Escape = escape switch
+            {
+                null => null,
+                [var symbol] => symbol,
+                _ => throw new FormatException($"--escape must be one character, but is '{escape}'"),
+            },
+        };
+        options.CheckQuoting();
+        return options;
+    }
+
+    /// <exception cref="FormatException"><see cref="Quote"/> or <see cref="Escape"/> is invalid.</exception>
+    internal void CheckQuoting()
+    {
+        if (Quote is { } quote and not QuoteStyle.NoQuote && (!IsSymbol(quote) || quote == '\\'))
+        {
+            throw new FormatException($"--quote must be 'none' or an ASCII symbol other than a backslash, but is '{quote}'");
+        }
+
+        if (Escape is not { } escape) return;
+        if (!IsSymbol(escape)) throw new FormatException($"--escape must be an ASCII symbol, such as a backslash, but is '{escape}'");
+        if (Quote == QuoteStyle.NoQuote) throw new FormatException("--escape applies inside quotes: remove it, or --quote none");
+        if (escape == '"' && Quote is not (null or '"')) throw new FormatException("--escape can be a double quote only if --quote is");
+
+        static bool IsSymbol(char letter) => letter is > ' ' and <= '~' && !char.IsAsciiLetterOrDigit(letter);
     }
 
     internal static TableOptions Parse(

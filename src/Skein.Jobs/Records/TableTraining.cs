@@ -18,7 +18,8 @@ namespace Skein.Jobs;
 /// </example>
 public static class TableTraining
 {
-    private static readonly string[] FileOptions = ["--workload", "--separator", "--decimal", "--header", "--encoding", "--sheet"];
+    private static readonly string[] FileOptions =
+        ["--workload", "--separator", "--decimal", "--header", "--encoding", "--sheet", "--quote", "--escape"];
 
     /// <summary>Trains on records, as on the same rows in a CSV file, except that a string is never a number.</summary>
     /// <typeparam name="TRow">

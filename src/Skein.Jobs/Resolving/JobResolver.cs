@@ -95,7 +95,7 @@ internal static class JobResolver
             DataListing.Pin(job, options.Group, mayResume: job.Checkpoints.Resume || group?.Generation > 0);
             if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
             options = options with { ReadResumedChecksum = () => job.Checkpoints.FindResumed(job.RunDirectory)?.Order?.Fingerprint };
-            return FillDefaults(job with { Data = job.Task.Prepare(Pinned(options, job)) });
+            return FillDefaults(job with { Data = DefaultRefit.Prepare(job, Pinned(options, job)) });
         });
     }
 

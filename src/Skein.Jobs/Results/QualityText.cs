@@ -18,6 +18,7 @@ internal static class QualityText
             $"{run.TestRows:N0} held-out {run.TestUnit ?? "rows"}", OmitLoss(run.TestMetrics!), run.BaselineMetrics, run.TestIntervals,
             run.InitialMetrics, run.Baseline),
         run.Validation?.ForPeople(),
+        DescribeUnseen(run),
         run.Refitted && run.Validation?.Folds is null ? "the saved model was trained again on all rows" : null,
         "",
         Verdict.Describe(run),
@@ -29,6 +30,13 @@ internal static class QualityText
     /// <summary>Leaves out the loss, which is in the model's internal units, unless it is the only metric.</summary>
     public static IReadOnlyDictionary<string, double> OmitLoss(IReadOnlyDictionary<string, double> metrics) =>
         metrics.Count == 1 ? metrics : new OrderedDictionary<string, double>(metrics.Where(static metric => metric.Key != "loss"));
+
+    private static string? DescribeUnseen(TrainSummary run)
+    {
+        if (run.UnseenTestMetrics is not { } metrics) return null;
+        IEnumerable<string> values = OmitLoss(metrics).Select(static metric => $"{metric.Key} {metric.Value:0.0000}");
+        return $"without the rows that repeat training inputs: {string.Join(", ", values)}";
+    }
 
     private static string? DescribeDecisions(TrainSummary run)
     {

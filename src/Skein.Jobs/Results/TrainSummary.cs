@@ -384,6 +384,12 @@ public sealed record TrainSummary
     /// </summary>
     public IReadOnlyDictionary<string, double>? InitialMetrics { get; init; }
 
+    /// <summary>
+    /// The metrics on those rows of <see cref="JobSpec.TestData"/> whose inputs do not occur in the training data; null if that is true of
+    /// all rows or of none.
+    /// </summary>
+    public IReadOnlyDictionary<string, double>? UnseenTestMetrics { get; init; }
+
     /// <summary>A custom workload's test metrics by name, from its objective and its <see cref="Workloads.Workload.Evaluate"/>.</summary>
     public IReadOnlyDictionary<string, double>? WorkloadMetrics { get; init; }
 
@@ -469,6 +475,7 @@ public sealed record TrainSummary
     internal TrainSummary With(TaskScore score) => With(score.Notices) with
     {
         TestMetrics = score.Metrics,
+        UnseenTestMetrics = score.UnseenMetrics,
         TestIntervals = score.Intervals,
         TestLoss = score.Loss ?? TestLoss,
         TestAccuracy = score.Metrics.TryGetValue("accuracy", out double accuracy) ? accuracy : null,

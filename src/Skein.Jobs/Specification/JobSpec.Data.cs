@@ -166,4 +166,12 @@ public sealed partial record JobSpec
     /// <summary>Values that are missing in every column, separated by commas. An empty one makes words such as NA ordinary text.</summary>
     [JobOption(HelpGroup.TableFormat, "--missing", "A,B", "Further values that are missing, such as -999; \"\" reads NA as text")]
     public string? Missing { get; init; }
+
+    /// <summary>Character around the quoted fields of CSV files, or <c>none</c> if quotes are ordinary text.</summary>
+    [JobOption(HelpGroup.TableFormat, "--quote", "CHAR|none", "Character around quoted CSV fields [default: detected]")]
+    public string? Quote { get; init; }
+
+    /// <summary>Character before a quote inside a quoted field, such as a backslash.</summary>
+    [JobOption(HelpGroup.TableFormat, "--escape", "CHAR", "Character before a quote inside a quoted CSV field [default: detected]")]
+    public string? Escape { get; init; }
 }

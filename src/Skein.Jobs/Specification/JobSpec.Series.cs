@@ -23,9 +23,18 @@ public sealed partial record JobSpec
     /// rows counts as zero. The model does the same to every history. Default: each row is one step.
     /// </summary>
     [JobOption(
-        HelpGroup.Data, "--frequency", "PERIOD", "Sum a forecast's target by hour, day, week or month; a period without rows is zero",
+        HelpGroup.Data, "--frequency", "PERIOD", "Combine a forecast's rows by hour, day, week or month; see --per-period",
         Choices = ["hour", "day", "week", "month"], For = Strategies.Workers)]
     public string? Frequency { get; init; }
+
+    /// <summary>
+    /// How <see cref="Frequency"/> combines the rows of a period: <c>sum</c> (the default), <c>mean</c>, <c>count</c> or <c>last</c>. A
+    /// count needs no <see cref="Target"/>. For a mean or a last value, a period without rows is a gap instead of zero.
+    /// </summary>
+    [JobOption(
+        HelpGroup.Data, "--per-period", "KIND", "How --frequency combines a period's rows: sum, mean, count or last [default: sum]",
+        Choices = ["sum", "mean", "count", "last"], Noun = "aggregate", For = Strategies.Workers)]
+    public string? PerPeriod { get; init; }
 
     /// <summary>
     /// Columns whose values a forecast knows in advance, such as a planned price. An entry may list several, separated by commas. Default:

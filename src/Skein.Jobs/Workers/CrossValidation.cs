@@ -28,7 +28,7 @@ internal static class CrossValidation
     public static OutOfFold? Run(Worker worker, CancellationToken cancellationToken)
     {
         TrainOptions options = worker.Options;
-        if (options.Spec.CountFolds() is not { } count) return null;
+        if (options.Data?.Options.Folds is not { } count) return null;
         if ((worker.Group?.WorldSize ?? 1) != options.WorldSize)
         {
             throw new UsageException($"{(count == 1 ? "--refit" : "--folds")} needs workers that synchronize: remove it, or --gossip push");
@@ -82,7 +82,7 @@ internal static class CrossValidation
     private static void TrainFolds(
         Worker worker, FitTeams teams, FitScheduler scheduler, List<FoldResult> results, CancellationToken cancellationToken)
     {
-        int count = worker.Options.Spec.CountFolds()!.Value;
+        int count = worker.Options.Data!.Options.Folds!.Value;
         IEnumerable<int> remaining = Enumerable.Range(results.Count, count - results.Count);
         ScheduledFit[] fits = [.. remaining.Select(fold => new ScheduledFit($"{fold}", slot => Train(worker, fold, slot)))];
         foreach (ScheduledFit fit in fits)

@@ -102,7 +102,7 @@ internal sealed class NetworkFit : WorkerFit
     public static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(TrainOptions options, TrainingData data)
     {
         // After cross-validation no rows are held out.
-        if (options.Spec.CountFolds() is not null && data.Validation is null) return null;
+        if (options.Data?.Options.Folds is not null && data.Validation is null) return null;
         Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.CanValidate ? data.Validation : null;
         if (validation is not null && options.Strategy is ServerTraining) validation = validation with { KeepBest = false };
         // An earlier model has not reached the final sparsity.

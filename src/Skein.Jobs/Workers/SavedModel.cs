@@ -56,7 +56,8 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         if (context.Description.PreprocessingKind == TablePreprocessor.Kind
             && test.Evaluation is { Target.IsClassification: false, Intervals.Residuals: var residuals })
         {
-            context = context with { Description = context.Description with { IntervalCalibration = IntervalCalibration.Of(residuals) } };
+            var calibration = IntervalCalibration.Of(residuals, data.Options.Rules);
+            context = context with { Description = context.Description with { IntervalCalibration = calibration } };
         }
 
         return new(folder, context.Description)

@@ -43,7 +43,7 @@ internal sealed class ForecastPreparation
         }
         else
         {
-            sums = options.Frequency is { } period ? new(period) : null;
+            sums = options.Frequency is { } period ? new(period, options.PerPeriod) : null;
             (Plan, rows, reading) = Outline(tables);
         }
 
@@ -119,7 +119,7 @@ internal sealed class ForecastPreparation
         [
             $"{table.Name}: {Group.Total(Series.Length):N0} series of up to {longest:N0} steps",
             $"  {"target",-11} {Plan.Target} (forecast of {Plural.Count(Plan.Horizon, "step")})",
-            $"  {"time",-11} {Plan.Time.Name} ({(sums is null ? "steps" : "sums")} of {Plan.Frequency}; {season})",
+            $"  {"time",-11} {Plan.Time.Name} ({sums?.Noun ?? "step"}s of {Plan.Frequency}; {season})",
             .. columns,
         ];
     }
@@ -207,9 +207,10 @@ internal sealed class ForecastPreparation
 
     private (ForecastPlan Plan, OwnedSeries Rows, TableReading Reading) Outline(Table[] tables)
     {
-        var roles = new ColumnRoles(options.Target!)
+        var roles = new ColumnRoles(options.Target ?? Table.NoTarget)
         {
-            IsClassification = false,
+            // The values that are counted need not be numbers.
+            IsClassification = options.PerPeriod == PeriodSums.Count,
             Group = options.GroupColumn,
             Time = options.TimeColumn,
             Ignored = [.. ColumnRoles.SplitLists(options.Ignore, table)],
@@ -218,7 +219,9 @@ internal sealed class ForecastPreparation
         roles.Check(table);
         TimeColumn time = InferTime(roles);
         string[] groups = table.GetColumns(roles.Group);
-        (string target, string? group) = (table.GetColumn(roles.Target), groups is [] ? null : string.Join(',', groups));
+        string? group = groups is [] ? null : string.Join(',', groups);
+        string? targetColumn = options.Target is null ? null : table.GetColumn(options.Target);
+        string target = targetColumn ?? ForecastPlan.RowCount;
         if (ForecastPredictor.Outputs.FirstOrDefault(output => groups.Contains(output) || output == time.Name) is { } taken)
         {
             throw new InvalidDataException($"{table.Name} has a column '{taken}', which forecasts have too: rename it");
@@ -236,7 +239,7 @@ internal sealed class ForecastPreparation
                    && 2 * column.Missing > profile.Rows
                select new ForecastColumn(column.Name, ColumnUse.Past, column.Type == ColumnType.Number && !marksEvents ? null : []),
         ];
-        var rows = new OwnedSeries(tables, group, time, SeriesFiles.SpecsOf(target, read));
+        OwnedSeries rows = SeriesFiles.Read(tables, group, time, targetColumn, options.PerPeriod, read);
         if (rows.Skipped > profile.SkippedRows) notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(rows.Skipped, "bad row")} in all");
         int[][] series = sums is null ? Group.Together(() => time.Order(rows.Names, rows.Times, rows.Locate)) : [];
         int horizon = options.Horizon!.Value;
@@ -255,6 +258,7 @@ internal sealed class ForecastPreparation
         {
             GroupColumns = groups.Length > 1 ? groups : null,
             SummedBy = options.Frequency,
+            PerPeriod = options.PerPeriod,
             Smoothing = new(1, 1, 0, 0, 0, 0),
             Cycles = [],
             Calendar = [],

@@ -23,13 +23,14 @@ internal sealed class ForecastTask : LearningTask
 
     public override TaskTraits Traits { get; } = new TaskTraits(
         ModelTasks.Forecast,
-        "--task forecast takes no gradient steps, and is configured by --horizon, --frequency, --known-columns, --trees and "
+        "--task forecast takes no gradient steps, and is configured by --horizon, --frequency, --per-period, --known-columns, --trees and "
         + "--tree-option")
     {
         Goals = [ModelTasks.Forecast],
         Options =
         [
             .. Trees.Traits.Options.Except(["--positive", "--folds", "--refit", "--window"]), "--horizon", "--frequency", "--known-columns",
+            "--per-period",
         ],
         Metrics = [new("mae", false), new("rmse", false), new("mase", false)],
         Partition = "series",
@@ -50,20 +51,28 @@ internal sealed class ForecastTask : LearningTask
         return new Dictionary<string, object?>
         {
             ["--task"] = Name,
-            ["--target"] = plan.Target,
+            ["--target"] = plan.TargetColumn,
             ["--time-column"] = plan.Time.Name,
             ["--group-column"] = plan.Group,
             ["--horizon"] = plan.Horizon,
             ["--frequency"] = plan.SummedBy,
+            ["--per-period"] = plan.PerPeriod,
         };
     }
 
     public override Workload? Check(TaskOptions options)
     {
-        if (((string[])["--target", "--time-column", "--horizon"]).Except(options.Given).FirstOrDefault() is { } absent)
+        if (options is { PerPeriod: not null, Frequency: null })
         {
+            throw new ArgumentException("--per-period needs the period: pass --frequency hour, day, week or month");
+        }
+
+        string[] needed = options.PerPeriod == PeriodSums.Count ? [] : ["--target"];
+        if (needed.Concat(["--time-column", "--horizon"]).Except(options.Given).FirstOrDefault() is { } absent)
+        {
+            string counting = absent == "--target" ? "; to forecast the number of rows, pass --per-period count with --frequency" : "";
             throw new ArgumentException(
-                $"--task forecast needs {absent}, as in --target sales --time-column day --horizon 14 [--group-column store]");
+                $"--task forecast needs {absent}, as in --target sales --time-column day --horizon 14 [--group-column store]{counting}");
         }
 
         if (options.Threshold is not null) throw new ArgumentException("--threshold does not apply to --task forecast");

@@ -52,12 +52,22 @@ internal sealed class OwnedSeries
 
     public SeriesTime[] Times { get; private set; }
 
-    public Column[] Columns { get; }
+    public Column[] Columns { get; private set; }
 
     /// <summary>The number of bad rows on all ranks.</summary>
     public long Skipped { get; }
 
     public bool IsOfLastTable(int row) => sources[row].IsOfLastTable;
+
+    /// <summary>Puts a column of ones first, whose sums count the rows.</summary>
+    public void CountRows() => Columns = [Column.FromNumbers(ForecastPlan.RowCount, Array.ConvertAll(Times, static _ => 1.0)), .. Columns];
+
+    /// <summary>Replaces each value of the first column with 1, so that its sums count the values.</summary>
+    public void CountValues()
+    {
+        Column counted = Columns[0];
+        Columns[0] = Column.FromNumbers(counted.Name, [.. Times.Select((_, row) => counted.IsMissing(row) ? double.NaN : 1)]);
+    }
 
     /// <summary>Describes where a row is stored.</summary>
     public string Locate(int row) => $"{files[sources[row].File]} {sources[row].Line}";

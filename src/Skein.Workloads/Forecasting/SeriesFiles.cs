@@ -7,12 +7,20 @@ namespace Skein.Workloads.Forecasting;
 /// <summary>Reads the series of a <see cref="ForecastPlan"/> from the shares of tables. Collective.</summary>
 internal static class SeriesFiles
 {
-    /// <summary>Returns the request for the target, followed by those for the further columns.</summary>
-    public static ColumnSpec[] SpecsOf(string target, IEnumerable<ForecastColumn> columns) =>
-    [
-        new(target, ColumnKind.Number),
-        .. columns.Select(static column => new ColumnSpec(column.Name, column.Categories is null ? ColumnKind.Number : ColumnKind.Text)),
-    ];
+    /// <summary>Reads the target, followed by the further columns. Without a target, all rows are counted.</summary>
+    /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
+    public static OwnedSeries Read(
+        Table[] tables, string? group, TimeColumn time, string? target, string? perPeriod, IEnumerable<ForecastColumn> columns)
+    {
+        bool counts = perPeriod == PeriodSums.Count;
+        IEnumerable<ColumnSpec> specs =
+            columns.Select(static column => new ColumnSpec(column.Name, column.Categories is null ? ColumnKind.Number : ColumnKind.Text));
+        if (target is not null) specs = specs.Prepend(new(target, counts ? ColumnKind.Text : ColumnKind.Number));
+        var rows = new OwnedSeries(tables, group, time, [.. specs]);
+        if (target is null) rows.CountRows();
+        else if (counts) rows.CountValues();
+        return rows;
+    }
 
     /// <summary>Reads a plan's columns, and names the others.</summary>
     /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
@@ -20,7 +28,7 @@ internal static class SeriesFiles
     {
         string[] needed = plan.ReadColumns();
         foreach (Table table in tables) TablePredictor.CheckColumns(table, needed, null, new());
-        var rows = new OwnedSeries(tables, plan.Group, plan.Time, SpecsOf(plan.Target, plan.Columns));
+        OwnedSeries rows = Read(tables, plan.Group, plan.Time, plan.TargetColumn, plan.PerPeriod, plan.Columns);
         foreach (Notice found in tables.SelectMany(static table => table.GatherFindings())) notice?.Invoke(found);
         if (rows.Skipped > 0) notice?.Invoke(NoticeCode.BadRows, $"skipped {Plural.Count(rows.Skipped, "bad row")} of {tables[0].Name}");
         if (tables[0].ColumnNames.Except(needed.Select(tables[0].GetColumn)).ToArray() is [_, ..] unused)

@@ -57,6 +57,7 @@ internal sealed class InteractionLog
             .. from pair in own.Sample where pair.Weight > 0 && KeyOf(pair.Hash, pair.Time) < cutoff orderby pair.Weight select pair.Weight,
         ];
         TypicalWeight = weights.Length > 0 ? weights[weights.Length / 2] : 1;
+        WeightWarnings = RatingCheck.Warn(data.Columns.Weight, weights);
         Shard = group.Together(() => exchange.Finish(this));
         long users = group.Total(Shard.Users.Length);
         Summary = new(data.Table.Name, test?.Table.Name, Catalog, Items, Rows, users, TypicalWeight, LearnsHeldOut);
@@ -104,6 +105,9 @@ internal sealed class InteractionLog
 
     /// <summary>The median of the positive weights that are trained on.</summary>
     public float TypicalWeight { get; }
+
+    /// <summary>The result of the <see cref="RatingCheck"/>.</summary>
+    public Notice[] WeightWarnings { get; }
 
     /// <summary>Returns whether a row of <see cref="Data"/> is held out. Its pair is held out only if all its rows are.</summary>
     public bool IsHeldOut(ulong pair, double time) => holdOut is not null && KeyOf(pair, time) >= cutoff;

@@ -161,7 +161,7 @@ internal sealed class RecommendTask : LearningTask
             LearnedUntil = learnedBefore > log.Latest ? learnedBefore : log.Latest,
         };
         string digest = $"{log.Checksum:x16} {log.Catalog.Length} {width} {input.HoldOut} {log.Data.Columns.Time} {log.Test is null}";
-        Notice[] notices = [.. fileNotices, .. log.Notices(known: []), .. CheckSplit(options, log)];
+        Notice[] notices = [.. fileNotices, .. log.Notices(known: []), .. CheckSplit(options, log), .. log.WeightWarnings];
         return new(log.Summary, ToJson(input), width, digest, [.. Describe(log)], notices);
     }
 

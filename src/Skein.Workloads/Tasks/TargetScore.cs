@@ -61,12 +61,17 @@ internal static class TargetScore
         {
             BatchScorer scorer = ScorerOf(context);
             ReadingGroup owners = context.Rows.OwnersAmong(context.Peers);
-            byte[]? blocks = isTest ? context.Blocks ?? context.Splits.Split?.Of(RowRole.Test).Blocks() : null;
+            RowKeys? keys = isTest ? context.Splits.Split?.Of(RowRole.Test) : null;
+            byte[]? blocks = isTest ? context.Blocks ?? keys?.Blocks() : null;
             MetricIntervals? intervals = isTest ? new(target, context.Rows.Count, blocks, owners) : null;
             IEnumerable<ScoredBatch> batches = scorer.Predict(context.Rows, target);
             if (context.Epochs is { } epochs) batches = batches.Select(epochs.Replace);
             if (crossFitsThreshold) batches = new CrossFit(blocks, owners).Decide([.. batches], target, context.Peers);
-            return new(ScoredBatch.Evaluate(batches, target, context.Peers, intervals)) { Loss = scorer.Loss };
+            UnseenScore? unseen = keys?.Seen is { } seen ? new(target, seen, context.Rows.Owned.First) : null;
+            if (unseen is not null) batches = batches.Select(unseen.Observe);
+            Evaluation evaluation = ScoredBatch.Evaluate(batches, target, context.Peers, intervals);
+            IReadOnlyDictionary<string, double>? unseenMetrics = unseen?.Finish(context.Peers);
+            return new(evaluation) { Loss = scorer.Loss, UnseenMetrics = unseenMetrics };
         }
     }
 

@@ -12,7 +12,7 @@ internal abstract class TaskData(LearningTask task, TaskOptions options) : IDisp
     public TaskOptions Options => options;
 
     /// <summary>Describes the data to the user.</summary>
-    public IReadOnlyList<string> Report { get; init; } = [];
+    public IReadOnlyList<string> Report { get; set; } = [];
 
     /// <summary>For a network, the models, objective and defaults that suit this data. Loading may refine them.</summary>
     public virtual Workload? Network => null;

@@ -60,9 +60,12 @@ internal sealed record TaskOptions
     public string? Encoding { get; init; }
     public string? Sheet { get; init; }
     public string? Missing { get; init; }
+    public string? Quote { get; init; }
+    public string? Escape { get; init; }
     public int? Window { get; init; }
     public int? Horizon { get; init; }
     public string? Frequency { get; init; }
+    public string? PerPeriod { get; init; }
     public IReadOnlyList<string> KnownColumns { get; init; } = [];
     public int? Trees { get; init; }
     public IReadOnlyList<string> TreeOption { get; init; } = [];
@@ -136,8 +139,9 @@ internal sealed record TaskOptions
     public DataRuleSet Rules => new(DataRules ?? DataRuleSet.LatestVersion);
 
     [JsonIgnore]
-    public TableOptions Reading => TableOptions.Parse(Separator, Decimal, DateOrder, Header, Encoding, Sheet, Missing) with
+    public TableOptions Reading => ParseFormat() with
     {
+        SkipsDialectDetection = !Rules.DetectsCsvDialect,
         SkipBadRows = SkipBadRows,
         Strings = Rules.KeepsDeclaredStrings ? RecordsFile.ReadStrings(Data) : [],
         KeepsStringsApart = Rules.KeepsStringsApart,
@@ -195,6 +199,9 @@ internal sealed record TaskOptions
 
     /// <summary>Opens the files of a plan, with this job's progress and threads.</summary>
     public OpenedTables OpenTables(TablePlan plan) => SplitFiles.Open(plan, Progress, prefetches: HasSpareCore());
+
+    private TableOptions ParseFormat() =>
+        TableOptions.Parse(Separator, Decimal, DateOrder, Header, Encoding, Sheet, Missing).WithQuoting(Quote, Escape);
 
     // A process that prepares the data for all local workers may use their threads, since they wait for it.
     private bool HasSpareCore()

@@ -108,7 +108,8 @@ public sealed class KeptRowTests : IDisposable
         return
         [
             .. values.Chunk(values.Length / count).Select((row, at) =>
-                $"{rows.Checksum} {string.Join(' ', row)} {keys.Labels[at]} {keys.Units?[at]} {keys.Times?[at]} {keys.HasGroups}"),
+                $"{rows.Checksum} {string.Join(' ', row)} {keys.Labels[at]} {keys.Units?[at]} {keys.Times?[at]} {keys.HasGroups}"
+                + $" {keys.Seen?[at]}"),
         ];
     }
 
@@ -121,6 +122,7 @@ public sealed class KeptRowTests : IDisposable
         for (int file = 0; file < Files; file++) WriteFile(PathOf(file, format), file);
         WriteFile(Path.Combine(folder, $"other.{format}"), Files);
         bool isWeighted = variant == "weights and test data";
+        if (isWeighted) File.AppendAllLines(Path.Combine(folder, "other.csv"), File.ReadLines(PathOf(0, format)).Skip(1).Take(20));
         return new()
         {
             Data = Path.Combine(folder, "data"),

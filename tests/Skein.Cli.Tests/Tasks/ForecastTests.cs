@@ -197,6 +197,48 @@ public sealed class ForecastTests : IDisposable
         Assert.All(onDevice, (one, at) => Assert.Equal(Number(expected[at + 1][^3]), one.Prediction, 1e-4));
     }
 
+    [Theory]
+    [InlineData("mean", "--target sales")]
+    [InlineData("last", "--target sales")]
+    [InlineData("count", "--target sales")]
+    [InlineData("count", "--ignore sales")]
+    public async Task Periods_give_the_forecasts_of_a_table_that_was_combined_beforehand(string kind, string role)
+    {
+        // A day with n values has 2n, ..., 4, 2, the latest first, and one row without a value.
+        var random = new Random(2);
+        (string Day, int Count)[] days =
+            [.. Enumerable.Range(0, 60).Select(day => ($"{First.AddDays(day):O}", day % 11 == 5 ? 0 : random.Next(1, 5)))];
+        (string Time, int? Sales)[] rows =
+        [
+            .. from day in days
+               where day.Count > 0
+               from hour in Enumerable.Range(1, day.Count + 1).Reverse()
+               select ($"{day.Day}T1{hour}:00:00", hour > day.Count ? null : (int?)(2 * hour)),
+        ];
+        string sold = TaskSamples.Lines(folder, "sold.csv", ["day,sales", .. rows.Select(static row => $"{row.Time},{row.Sales}")]);
+        string daily = TaskSamples.Lines(folder, "daily.csv", ["day,sales", .. days.Select(day => $"{day.Day},{Combine(day.Count)}")]);
+        string[] job = ["--task", "forecast", "--time-column", "day", "--horizon", "3", "--trees", "3", "--run-dir"];
+
+        await NewTaskTests.JsonAsync(["train", daily, .. job, At("daily"), "--target", "sales"]);
+        await NewTaskTests.JsonAsync(["train", sold, .. job, At("run"), "--frequency", "day", "--per-period", kind, .. role.Split(' ')]);
+        await NewTaskTests.JsonAsync("export", At("run"), "--output", At("model.onnx"));
+
+        string[][] expected = await PredictAsync(At("daily"), daily);
+        Assert.Equal(expected, await PredictAsync(At("run"), sold));
+        using var edge = EdgeForecaster.Open(At("model.onnx"));
+        IReadOnlyList<Forecast> onDevice =
+            edge.Predict(rows.Select(static row => new Dictionary<string, object?> { ["day"] = row.Time, ["sales"] = row.Sales }));
+        Assert.All(expected[1..], (row, at) => Assert.Equal(Number(row[1]), onDevice[at].Prediction, 1e-4));
+
+        int? Combine(int count) => kind switch
+        {
+            "count" => count > 0 && role == "--ignore sales" ? count + 1 : count,
+            _ when count == 0 => null,
+            "mean" => count + 1,
+            _ => 2 * count,
+        };
+    }
+
     [Fact]
     public async Task A_table_is_split_by_the_combinations_of_a_list_of_group_columns()
     {
@@ -218,6 +260,7 @@ public sealed class ForecastTests : IDisposable
     [InlineData("…line 22, column 'day': the row has no place in a series…", "0,,0,1", "--horizon 2")]
     [InlineData("--task forecast needs --horizon…", "", "")]
     [InlineData("--known-columns names 'sales'…", "", "--horizon 2 --known-columns sales")]
+    [InlineData("--per-period needs the period…", "", "--horizon 2 --per-period mean")]
     [InlineData("--window does not apply…", "", "--horizon 2 --window 3")]
     public async Task Bad_series_and_options_are_refused(string message, string row, string options)
     {

@@ -146,6 +146,31 @@ public sealed class DividedLearnerTests : IDisposable
     }
 
     [Fact]
+    public void Divided_test_rows_with_new_inputs_score_as_they_do_alone()
+    {
+        string[] rows = File.ReadAllLines(table.Write(3));
+        TaskOptions job = TreesOn(Write("a.csv", rows[..^50]));
+
+        TaskScore alone = Fit(job with { TestData = Write("new.csv", [rows[0], .. rows[^50..]]) }, 1).Score;
+        TaskScore mixed = Fit(job with { TestData = Write("mixed.csv", [rows[0], .. rows[^120..]]) }, 3).Score;
+
+        Assert.Null(alone.UnseenMetrics);
+        Assert.Equal(120, mixed.Rows);
+        Assert.Equal(alone.Metrics.Values, mixed.UnseenMetrics!.Values, static (a, b) => Math.Abs(a - b) < 1e-9);
+    }
+
+    [Theory]
+    [InlineData("count", null)]
+    [InlineData("last", "sales")]
+    public void Periods_with_equal_times_are_combined_alike_on_any_ranks(string kind, string? target)
+    {
+        string data = Write("sold.csv", Sales(3, 70)[..^1]);
+        TaskOptions job = ForecastOf(data) with { Frequency = "day", PerPeriod = kind, Target = target, GroupColumn = null };
+
+        AssertSame(Fit(job, 1), Fit(job, 3));
+    }
+
+    [Fact]
     public void Sums_reach_the_last_period_of_any_rank()
     {
         TaskOptions job = ForecastOf(Write("sold.csv", [.. Sales(3, 140), "0,2024-01-20,0,5,sun"])) with { Frequency = "week" };

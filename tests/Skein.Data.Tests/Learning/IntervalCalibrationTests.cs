@@ -38,4 +38,11 @@ public sealed class IntervalCalibrationTests
         Assert.Equal((3f, 3f), IntervalCalibration.Of(Enumerable.Repeat((3f, 0.0), 200))!.For(0.9)(3));
         Assert.Equal((0f, 8f), IntervalCalibration.Of(Enumerable.Repeat((3f, 5.0), 200))!.For(0.9)(3));
     }
+
+    [Theory]
+    [InlineData(4, -2, 0, 3)]
+    [InlineData(4, -9, 0, 0)]
+    [InlineData(3, -9, -14, -4)]
+    public void A_negative_prediction_of_a_count_is_clipped_from_rules_4_on(int rules, float predicted, float lower, float upper) =>
+        Assert.Equal((lower, upper), IntervalCalibration.Of(Enumerable.Repeat((3f, 5.0), 200), new(rules))!.For(0.9)(predicted));
 }

@@ -53,8 +53,11 @@ internal sealed record ForecastPlan(
 
     public const int LongestHorizon = 10_000;
 
+    /// <summary>The <see cref="Target"/> of a forecast that counts all rows, and so reads no target column.</summary>
+    public const string RowCount = "(rows)";
+
     private const int LongestSeason = 20_000;
-    private const string FirstField = "series", SecondField = "series_v2";
+    private const string FirstField = "series", SecondField = "series_v2", ThirdField = "series_v3";
 
     /// <summary>The forecast that the trees correct. Its season is also that of the baseline.</summary>
     public required Smoothing Smoothing { get; init; }
@@ -82,18 +85,30 @@ internal sealed record ForecastPlan(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? SummedBy { get; init; }
 
-    internal PeriodSums? Sums => SummedBy is null ? null : new(SummedBy);
+    /// <summary>The value of <c>--per-period</c>; null means a sum.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? PerPeriod { get; init; }
+
+    internal PeriodSums? Sums => SummedBy is null ? null : new(SummedBy, PerPeriod);
+
+    /// <summary>The <see cref="Target"/>, or null if it is no column.</summary>
+    internal string? TargetColumn => PerPeriod == PeriodSums.Count && Target == RowCount ? null : Target;
 
     /// <summary>The columns in <see cref="Group"/>, if it lists several.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public IReadOnlyList<string>? GroupColumns { get; init; }
 
     /// <summary>
-    /// The plan's field in the preprocessing. Release e6fa931b checks no version and skips unknown members, so only another name makes it
-    /// refuse a plan from which it would compute wrong forecasts.
+    /// The plan's field in the preprocessing. Earlier releases check no version and skip unknown members, so only another name makes them
+    /// refuse a plan from which they would compute wrong forecasts.
     /// </summary>
     [JsonIgnore]
-    public string Field => ClassicalSeason is null && SummedBy is null ? FirstField : SecondField;
+    public string Field => this switch
+    {
+        { PerPeriod: not (null or "sum") } => ThirdField,
+        { ClassicalSeason: null, SummedBy: null } => FirstField,
+        _ => SecondField,
+    };
 
     /// <summary>Returns the columns that name a row's series.</summary>
     public IReadOnlyList<string> Groups() => GroupColumns ?? (Group is null ? [] : [Group]);
@@ -101,8 +116,7 @@ internal sealed record ForecastPlan(
     /// <summary>Reads the plan in a model's preprocessing.</summary>
     /// <exception cref="InvalidDataException">It is absent or damaged.</exception>
     public static ForecastPlan Of(JsonNode? preprocessing) => ForecastJson.Read(
-        preprocessing?[SecondField] ?? preprocessing?[FirstField], ForecastJson.Default.ForecastPlan,
-        preprocessing?[SecondField] is null ? FirstField : SecondField,
+        preprocessing?[FindField(preprocessing)], ForecastJson.Default.ForecastPlan, FindField(preprocessing),
         static plan => plan is { Horizon: >= 1 and <= LongestHorizon, Frequency.Step: > 0, Columns.Count: <= ForecastFeatures.MostColumns }
             && plan.Cycles.Concat([plan.Smoothing.Season, plan.ClassicalSeason ?? 1])
                 .All(static steps => steps is >= 1 and <= LongestSeason)
@@ -114,7 +128,11 @@ internal sealed record ForecastPlan(
     public JsonNode ToJson() => JsonSerializer.SerializeToNode(this, ForecastJson.Default.ForecastPlan)!;
 
     /// <summary>Returns the columns that a history must have.</summary>
-    public string[] ReadColumns() => [.. Groups(), Time.Name, Target, .. Columns.Select(static one => one.Name)];
+    public string[] ReadColumns() =>
+        [.. Groups(), Time.Name, .. Columns.Select(static one => one.Name).Prepend(TargetColumn).OfType<string>()];
+
+    private static string FindField(JsonNode? preprocessing) =>
+        Array.Find([ThirdField, SecondField], name => preprocessing?[name] is not null) ?? FirstField;
 }
 
 [JsonSourceGenerationOptions(

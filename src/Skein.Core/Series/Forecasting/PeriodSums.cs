@@ -2,9 +2,24 @@ namespace Skein.Data.Series;
 
 /// <summary>Implements <c>--frequency</c>: turns transactions into one row for each series and period. Immutable.</summary>
 /// <param name="period">Hour, day, week (from Monday) or month, in lower case.</param>
-internal sealed class PeriodSums(string period)
+/// <param name="perPeriod">The value of <c>--per-period</c>, or null. For a count, the reader gives each row a target of 1.</param>
+internal sealed class PeriodSums(string period, string? perPeriod = null)
 {
+    public const string Count = "count";
+
     private const int Neighbours = 5;
+
+    /// <summary>The name of a period's value in messages.</summary>
+    public string Noun { get; } = perPeriod switch
+    {
+        null => "sum",
+        "sum" or "mean" or Count => perPeriod,
+        "last" => "last value",
+        _ => throw new ArgumentException($"'{perPeriod}' is not sum, mean, count or last"),
+    };
+
+    /// <summary>Whether the rows add up, so that a period without any is 0 instead of a gap.</summary>
+    public bool IsAdditive => perPeriod is null or "sum" or Count;
 
     public Frequency Frequency { get; } = period switch
     {
@@ -39,8 +54,8 @@ internal sealed class PeriodSums(string period)
         .Select(time => StartOf(time).Instant).DefaultIfEmpty(double.MinValue).Max();
 
     /// <summary>
-    /// Sums the targets of each period, and takes the mean of its numbers and the rarest of its categories. From a series' first target to
-    /// the end, a period without rows is 0. The order of the rows does not matter.
+    /// Combines the targets of each period, and takes the mean of its numbers and the rarest of its categories. From a series' first target
+    /// to the end, a sum without rows is 0. The order of the rows only decides the last value among equal times.
     /// </summary>
     /// <param name="rows">The transactions.</param>
     /// <param name="columns">Describes their columns.</param>
@@ -58,7 +73,7 @@ internal sealed class PeriodSums(string period)
             {
                 all.Add(own[at]);
                 double last = Math.Min(end, at + 1 < own.Length ? own[at + 1].Start.Instant - 1 : end);
-                if (first < 0 || at < first || Next(own[at].Start).Instant > last) continue;
+                if (!IsAdditive || first < 0 || at < first || Next(own[at].Start).Instant > last) continue;
                 if ((last - own[at].Start.Instant) / Frequency.Length is > TimeSeries.FewSteps and var steps)
                 {
                     throw new InvalidDataException(
@@ -96,7 +111,14 @@ internal sealed class PeriodSums(string period)
                 else counts.EarlierReach = Math.Max(counts.EarlierReach, ShareBefore(rows.Times[row]));
             }
 
-            return new(source, StartOf(rows.Times[source]), targets is [] ? double.NaN : targets.Sum(), [.. cells]);
+            double target = perPeriod switch
+            {
+                _ when targets is [] => double.NaN,
+                "mean" => targets.Average(),
+                "last" => rows.Targets[some.Where(row => !double.IsNaN(rows.Targets[row])).MaxBy(row => (rows.Times[row].Instant, row))],
+                _ => targets.Sum(),
+            };
+            return new(source, StartOf(rows.Times[source]), target, [.. cells]);
         }
     }
 

@@ -22,7 +22,7 @@ internal sealed class TimeSeries
 
     // A series with more steps than this for each row has a wrong time or no regular step.
     private const int SparsestSteps = 50;
-    private const string OrSum = ", or train with --frequency to sum them";
+    private const string OrSum = ", or train with --frequency to sum them, and --per-period for a mean, count or last value";
 
     private readonly Frequency frequency;
     private readonly SeriesTime last;
@@ -226,7 +226,8 @@ internal sealed class SeriesCounts
         if (parts.Max(static part => part.LastReach) + MissingShare < parts.Max(static part => part.EarlierReach))
         {
             notice?.Invoke(NoticeCode.OptionEffect,
-                $"the rows end partway through the last {plan.SummedBy}: if it is incomplete, remove its rows, since its sum is too low");
+                $"the rows end partway through the last {plan.SummedBy}: if it is incomplete, remove its rows, since its "
+                + $"{plan.Sums!.Noun} {(plan.Sums.IsAdditive ? "is too low" : "may still change")}");
         }
 
         if (parts.Sum(static part => part.Beyond) is > 0 and var beyond)

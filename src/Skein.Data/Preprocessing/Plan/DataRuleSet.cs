@@ -33,11 +33,14 @@ internal sealed record DataRuleSet(int Version)
     public bool KeepsOpeningQuotes => Since(3);
     public bool KeepsStringsApart => Since(4);
     public bool AllowsLocalData => Since(3);
+    public bool DetectsCsvDialect => Since(4);
 
     // The split of a table
     public bool KeepsDuplicatesTogether => Since(2);
     public bool DividesLargeTables => Since(3);
     public bool ToleratesChanceCopiesAcrossGroups => Since(3);
+    public bool TrainsOnTestedRows => Since(4);
+    public bool RefitsFrequentInputs => Since(4);
 
     // The encoders and the target of a table
     public bool IgnoresPlaceholderDates => Since(2);
@@ -58,6 +61,7 @@ internal sealed record DataRuleSet(int Version)
     public bool CoarsensDeepTrees => Since(4);
     public bool RunsFitsSideBySide => Since(4);
     public bool TimesFitWorkers => Since(4);
+    public bool ClipsIntervalsAtZero => Since(4);
 
     // Anomalies
     public bool LearnsUsualLevels => Since(3);

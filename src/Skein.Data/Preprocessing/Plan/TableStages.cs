@@ -45,6 +45,7 @@ internal sealed record TableStages(
             new TrainingSampleStage(),
             new LeakageCheck(),
             new ClassCheck(),
+            new FrequentInputCheck(),
         ],
         Schema: [new TypeStage(), new TargetKindStage(), new TargetStage()]);
 

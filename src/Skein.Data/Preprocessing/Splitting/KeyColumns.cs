@@ -14,7 +14,7 @@ internal sealed record KeyColumns(ColumnSpec[] Specs, int Features, int[] Group,
     public static KeyColumns Choose(TableDraft draft, Table table, long fewestRows)
     {
         var compared = new ComparedColumns(draft);
-        ColumnProfile[] features = compared.RepeatByChance(fewestRows) ? [] : compared.Profiles;
+        ColumnProfile[] features = compared.RepeatByChance(fewestRows) && !TestOverlap.IsMeasured(draft) ? [] : compared.Profiles;
         string[] group = draft.Table.GetColumns(draft.Roles.Group);
         ColumnSpec? time = FindTime(draft)?.ToSpec();
 

@@ -34,6 +34,9 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
     /// <summary>Whether units are split in <see cref="Buckets"/>. Otherwise every rank gathers them, and places them one by one.</summary>
     public bool IsLarge { get; init; }
 
+    /// <summary>For test data, whether each row's inputs also occur in the training data; null if those of all or no rows do.</summary>
+    public bool[]? Seen { get; init; }
+
     /// <summary>The hashes of the groups' names.</summary>
     public IEnumerable<int> Groups => (Units ?? []).Where(static unit => unit < 0).Distinct();
 
@@ -148,7 +151,7 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
     public RowKeys Of(RowRole[] roles, RowRole role)
     {
         int count = CountOf(roles, role);
-        return count == Count ? this : this with { Labels = Take(Labels)!, Units = Take(Units), Times = Take(Times) };
+        return count == Count ? this : this with { Labels = Take(Labels)!, Units = Take(Units), Times = Take(Times), Seen = Take(Seen) };
 
         T[]? Take<T>(T[]? all)
         {
@@ -197,15 +200,18 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
         Labels = Group.Concat(Labels),
         Units = Units is null ? null : Group.Concat(Units),
         Times = Times is null ? null : Group.Concat(Times),
+        Seen = Seen is null ? null : Group.Concat(Seen),
         Group = ReadingGroup.Alone,
     };
 
     public void Write(Stream stream)
     {
-        WriteArray([Count, Units is null ? 0 : 1, Times is null ? 0 : 1, (HasGroups ? 1 : 0) + (IsLarge ? 2 : 0)]);
+        int flags = (HasGroups ? 1 : 0) + (IsLarge ? 2 : 0) + (Seen is null ? 0 : 4);
+        WriteArray([Count, Units is null ? 0 : 1, Times is null ? 0 : 1, flags]);
         WriteArray(Labels);
         WriteArray(Units);
         WriteArray(Times);
+        WriteArray(Seen);
 
         void WriteArray<T>(T[]? values)
             where T : struct => stream.Write(MemoryMarshal.AsBytes(values.AsSpan()));
@@ -221,6 +227,7 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
         {
             HasGroups = (head[3] & 1) != 0,
             IsLarge = (head[3] & 2) != 0,
+            Seen = (head[3] & 4) != 0 ? ReadArray<bool>(rows) : null,
         };
 
         T[] ReadArray<T>(int count)

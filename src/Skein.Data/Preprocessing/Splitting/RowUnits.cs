@@ -11,7 +11,7 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
     private readonly long rows = draft.ClassRows.Sum();
     private readonly bool isPlain = draft.Roles is { Group: null, Time: null };
 
-    /// <summary>Returns the keys of this rank's rows, and gives the role of a test row to those that the test data repeats.</summary>
+    /// <summary>Returns the keys of this rank's rows. Up to data rules 3, those that the test data repeats get its role.</summary>
     /// <param name="roles">The roles so far.</param>
     /// <param name="firstRow">The number of rows on earlier ranks.</param>
     public RowKeys FindKeys(RowRole[] roles, int firstRow)
@@ -34,9 +34,11 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
         long grouped = ranks.Total(test.Groups?.Count(static group => group != CellKeys.Missing) ?? 0);
         long timeless = ranks.Total(test.Times?.Count(double.IsNaN) ?? 0);
         int[]? units = null;
+        ulong[]? prints = scanned.Training.Prints is null ? null : test.Prints;
         if (grouped > 0) units = NumberGroups(test.Groups!, (int)starts[ranks.Rank]);
-        else if (test.Prints is not null) units = Duplicates.Find(ranks, test.Prints, Duplicates.MostCopies(starts[^1])).FirstRows;
-        return new(test.Labels, units, timeless == 0 ? test.Times : null, HasGroups: grouped > 0) { Group = ranks };
+        else if (prints is not null) units = Duplicates.Find(ranks, prints, Duplicates.MostCopies(starts[^1])).FirstRows;
+        bool[]? seen = TestOverlap.FindSeenRows(draft, scanned);
+        return new(test.Labels, units, timeless == 0 ? test.Times : null, HasGroups: grouped > 0) { Group = ranks, Seen = seen };
     }
 
     // Two groups whose hashes collide only stay on the same side.
@@ -54,7 +56,7 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
         }
 
         double twinShare = 1 - ((double)found.Unique / Math.Max(1, found.Rows));
-        if (scanned.Test?.Prints is { } tested) MarkTested([.. prints, .. tested], roles, twinShare);
+        if (scanned.Test?.Prints is { } tested && !TestOverlap.IsMeasured(draft)) MarkTested([.. prints, .. tested], roles, twinShare);
         if (found.Repeated > 0)
         {
             draft.Notices.Add(NoticeCode.Duplicates,

@@ -129,7 +129,12 @@ internal sealed class TableSplitter(TableDraft draft, ScannedTables scanned)
 
     private void AssignFold(RowKeys keys, int folds)
     {
-        if (plan.Fold is { } fold)
+        if (plan is { Folds: 1, Fold: 0 } && FrequentInputs.ArePossible(draft, keys))
+        {
+            keys.Divide(roles, usable => usable.TestFolds(folds, plan.Seed, [0], plan.ValidationSplit).Single());
+            keys.Divide(roles, rest => FrequentInputs.HoldOutForStopping(rest, plan.Seed));
+        }
+        else if (plan.Fold is { } fold)
         {
             keys.Divide(roles, usable => usable.Fold(fold, folds, plan.Seed, plan.ValidationSplit));
         }

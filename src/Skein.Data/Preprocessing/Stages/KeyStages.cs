@@ -1,7 +1,11 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>The keys of this rank's rows, which the <see cref="SplitStage"/> consumes.</summary>
-internal sealed record ScannedTables(ScannedRows Training, ScannedRows? Test = null);
+internal sealed record ScannedTables(ScannedRows Training, ScannedRows? Test = null)
+{
+    /// <summary>The training rows' hashes for the <see cref="TestOverlap"/>, even if the split ignores duplicates; or null.</summary>
+    public ulong[]? OverlapPrints { get; init; }
+}
 
 /// <summary>Collects each row's class, group, time and hash, in the pass that also finds the classes.</summary>
 internal sealed class KeyStage : StatisticStage<RowScan>
@@ -31,6 +35,7 @@ internal sealed class KeyStage : StatisticStage<RowScan>
         }
 
         ScannedRows scanned = statistics[0].Finish(new(draft.Target));
+        ulong[]? overlapPrints = TestOverlap.IsMeasured(draft) ? scanned.Prints : null;
         var compared = new ComparedColumns(draft);
         if (compared.RepeatByChance(rows))
         {
@@ -38,7 +43,7 @@ internal sealed class KeyStage : StatisticStage<RowScan>
             if (compared.Profiles is not []) draft.Notices.Add(NoticeCode.Duplicates, ComparedColumns.ByChance);
         }
 
-        draft.Set(new ScannedTables(scanned));
+        draft.Set(new ScannedTables(scanned) { OverlapPrints = overlapPrints });
     }
 }
 

@@ -10,6 +10,9 @@ internal sealed class CsvFile : FileReader
 
     public CsvFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
+        options.CheckQuoting();
+        bool holdsRecords = options.Content is not null || Records.RecordsFile.Is(file.Name);
+        TableReading? remembered = options is { Quote: null, Escape: null } ? options.Trained : null;
         var settings = new CsvSettings
         {
             Separator = options.Separator,
@@ -20,7 +23,10 @@ internal sealed class CsvFile : FileReader
             KeepsEmptyRows = options.KeepsEmptyRows,
             KeepsMissingWords = options.KeepsMissingWords,
             DropsOpeningQuotes = options.DropsOpeningQuotes,
-            KeepsFooter = options.Content is not null || Records.RecordsFile.Is(file.Name),
+            KeepsFooter = holdsRecords,
+            Quote = holdsRecords ? '"' : options.Quote ?? remembered?.Quote,
+            Escape = holdsRecords ? '"' : options.Escape ?? remembered?.Escape,
+            SkipsDialectDetection = options.SkipsDialectDetection,
         };
         source = new(file.Open, Name, settings, Notify);
         TableHeader header = source.Table.Header;

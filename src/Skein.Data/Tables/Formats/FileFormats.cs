@@ -28,7 +28,7 @@ internal static class FileFormats
     public static FileReader Open(DataFile file, TableOptions options)
     {
         byte[] head = HeadOf(file);
-        return (head, ExtensionOf(file.Name)) switch
+        FileReader reader = (head, ExtensionOf(file.Name)) switch
         {
             (_, var extension) when IsParquet(head) || extension is ".parquet" or ".pq" =>
                 new ParquetFile(file, options) { Lake = file.Lake },
@@ -39,6 +39,8 @@ internal static class FileFormats
             ([0x7B, 0x22, ..], _) or (_, ".jsonl" or ".ndjson" or ".json") => new JsonLinesFile(file, WithTrainedEncoding(file, options)),
             _ => new CsvFile(file, WithTrainedEncoding(file, options)),
         };
+        if (reader is CsvFile || options is { Quote: null, Escape: null }) return reader;
+        throw new InvalidDataException($"{file.Name} is not a CSV or TSV file: remove {(options.Quote is null ? "--escape" : "--quote")}");
     }
 
     private static bool IsParquet(byte[] head) => head is [0x50, 0x41, 0x52, 0x31, < 0x20, ..];

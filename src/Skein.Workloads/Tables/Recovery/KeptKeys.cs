@@ -18,6 +18,7 @@ internal sealed record KeptKeys((int First, RowKeys Keys)[] Ranges)
         Move(transfer, moved, static keys => keys.Labels);
         if (shape.HasUnits) Move(transfer, moved, static keys => keys.Units!);
         if (shape.HasTimes) Move(transfer, moved, static keys => keys.Times!);
+        if (shape.HasSeen) Move(transfer, moved, static keys => keys.Seen!);
         return moved;
     }
 
@@ -35,10 +36,15 @@ internal sealed record KeptKeys((int First, RowKeys Keys)[] Ranges)
 }
 
 /// <summary>Everything about a split's <see cref="RowKeys"/> but their values.</summary>
-internal sealed record KeyShape(bool HasUnits, bool HasTimes, bool HasGroups, bool IsLarge)
+internal sealed record KeyShape(bool HasUnits, bool HasTimes, bool HasGroups, bool IsLarge, bool HasSeen)
 {
-    public static KeyShape Of(RowKeys keys) => new(keys.Units is not null, keys.Times is not null, keys.HasGroups, keys.IsLarge);
+    public static KeyShape Of(RowKeys keys) =>
+        new(keys.Units is not null, keys.Times is not null, keys.HasGroups, keys.IsLarge, keys.Seen is not null);
 
-    public RowKeys Allocate(int rows) =>
-        new(new short[rows], HasUnits ? new int[rows] : null, HasTimes ? new double[rows] : null, HasGroups) { IsLarge = IsLarge };
+    public RowKeys Allocate(int rows) => new(new short[rows], HasUnits ? new int[rows] : null, HasTimes ? new double[rows] : null)
+    {
+        HasGroups = HasGroups,
+        IsLarge = IsLarge,
+        Seen = HasSeen ? new bool[rows] : null,
+    };
 }

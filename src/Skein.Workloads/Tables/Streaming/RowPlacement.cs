@@ -51,7 +51,7 @@ internal sealed record RowPlacement(int Count, Division? Division)
     public RowKeys Move(RowKeys read, ReadingGroup group)
     {
         long first = group.Starts(read.Count)[group.Rank];
-        return read with { Labels = Send(read.Labels)!, Units = Send(read.Units), Times = Send(read.Times) };
+        return read with { Labels = Send(read.Labels)!, Units = Send(read.Units), Times = Send(read.Times), Seen = Send(read.Seen) };
 
         T[]? Send<T>(T[]? values)
             where T : unmanaged

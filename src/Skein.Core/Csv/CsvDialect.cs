@@ -1,0 +1,98 @@
+using System.Buffers;
+
+namespace Skein.Data.Csv;
+
+/// <summary>
+/// Decides once for a file whether its fields are quoted, and how quotes are escaped. The evidence is the start of the file, so all ranks
+/// agree. It is read only when a block depends on the answer, which no block of most files does. Thread-safe.
+/// </summary>
+internal sealed class CsvDialect
+{
+    private const int ShortSample = 256 << 10, LongSample = 8 << 20, EnoughQuotes = 20;
+
+    private readonly Func<Stream> open;
+    private readonly char separator;
+    private readonly QuoteStyle given;
+
+    // Each is null if the settings leave no question.
+    private readonly Lazy<bool>? isUnquoted, usesBackslash;
+
+    /// <param name="open">Opens the file's text as <see cref="TextInput"/> does.</param>
+    /// <param name="separator">The field separator.</param>
+    /// <param name="settings">Has the user's choices.</param>
+    public CsvDialect(Func<Stream> open, char separator, CsvSettings settings)
+    {
+        this.open = open;
+        this.separator = separator;
+        given = new(settings.Quote ?? '"', settings.Escape);
+        if (settings.SkipsDialectDetection || settings.Escape is not null) return;
+        if (separator != '\\') usesBackslash = new(() => Decide(WeighBackslash));
+
+        // Text is full of the other separators, so their writers quote.
+        if (settings.Quote is null && separator is '\t' or '|') isUnquoted = new(() => Decide(WeighNoQuoting));
+    }
+
+    /// <summary>Answers a question from a sample, and gives the number of quotes on which the answer rests.</summary>
+    private delegate (bool Answer, int Quotes) Weighing(ReadOnlySpan<byte> sample, bool endsFile);
+
+    /// <summary>Whether detection has found that quotes at the start of fields are ordinary text.</summary>
+    public bool HasStrayQuotes { get; private set; }
+
+    /// <summary>Returns a style that reads a block as the file's dialect does.</summary>
+    public QuoteStyle ChooseStyle(ReadOnlySpan<byte> block)
+    {
+        if (given.Quote == QuoteStyle.NoQuote || !block.Contains((byte)given.Quote)) return given;
+        return isUnquoted?.Value == true ? new(QuoteStyle.NoQuote) : ChooseEscape(block);
+    }
+
+    private QuoteStyle ChooseEscape(ReadOnlySpan<byte> text)
+    {
+        bool mayMatter = HasBackslashQuote(text) || text.IndexOf(@"\\"u8) >= 0;
+        return mayMatter && usesBackslash?.Value == true ? given with { Escape = '\\' } : given;
+    }
+
+    private bool HasBackslashQuote(ReadOnlySpan<byte> text) => text.IndexOf([(byte)'\\', (byte)given.Quote]) >= 0;
+
+    private (bool Answer, int Quotes) WeighNoQuoting(ReadOnlySpan<byte> sample, bool endsFile)
+    {
+        var evidence = QuoteEvidence.Count(sample, endsFile, separator, ChooseEscape(sample));
+        HasStrayQuotes = evidence is { SuggestsNoQuoting: true, Openings: > 0 };
+        return (evidence.SuggestsNoQuoting, evidence.Openings);
+    }
+
+    private (bool Answer, int Quotes) WeighBackslash(ReadOnlySpan<byte> sample, bool endsFile)
+    {
+        if (!HasBackslashQuote(sample)) return (false, 0);
+        int ofDoubling = QuoteEvidence.Count(sample, endsFile, separator, given with { Escape = given.Quote }).Faults;
+        int ofBackslash = QuoteEvidence.Count(sample, endsFile, separator, given with { Escape = '\\' }).Faults;
+        if (ofBackslash >= ofDoubling) return (false, ofBackslash - ofDoubling);
+
+        // R escapes quotes but not backslashes, so its values may end with one.
+        int ofDefault = QuoteEvidence.Count(sample, endsFile, separator, given).Faults;
+        return (ofBackslash <= ofDefault, ofDoubling - ofBackslash);
+    }
+
+    private bool Decide(Weighing weigh)
+    {
+        using Stream stream = open();
+        byte[] buffer = ArrayPool<byte>.Shared.Rent(ShortSample);
+        try
+        {
+            for (int size = ShortSample, filled = 0; ; size = LongSample)
+            {
+                CsvReader.Grow(ref buffer, size, filled);
+                filled += stream.ReadAtLeast(buffer.AsSpan(filled..size), size - filled, throwOnEndOfStream: false);
+                bool endsFile = filled < size;
+                ReadOnlySpan<byte> sample = buffer.AsSpan(0, filled);
+                if (sample.StartsWith("\uFEFF"u8)) sample = sample[3..];
+                if (!endsFile) sample = sample[..(sample.LastIndexOfAny("\r\n"u8) + 1)];
+                (bool answer, int quotes) = weigh(sample, endsFile);
+                if (endsFile || quotes >= EnoughQuotes || size == LongSample) return answer;
+            }
+        }
+        finally
+        {
+            ArrayPool<byte>.Shared.Return(buffer);
+        }
+    }
+}

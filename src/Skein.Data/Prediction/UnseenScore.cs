@@ -1,0 +1,34 @@
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>Measures the test rows whose inputs do not occur in the training data, in the pass that scores all of them.</summary>
+/// <param name="target">The model's target.</param>
+/// <param name="seen">The <see cref="RowKeys.Seen"/> of this rank's rows.</param>
+/// <param name="firstRow">The index of the first of those rows.</param>
+internal sealed class UnseenScore(Target target, bool[] seen, long firstRow)
+{
+    private readonly Evaluation evaluation = new(target);
+
+    /// <summary>Adds the unseen rows of a batch, and passes the batch on.</summary>
+    public ScoredBatch Observe(ScoredBatch batch)
+    {
+        int[] rows = [.. Enumerable.Range(0, batch.Rows.Length).Where(IsCounted)];
+        if (rows is []) return batch;
+        int width = batch.Predictions.Length / batch.Rows.Length;
+        float[] predictions = [.. rows.SelectMany(row => new ArraySegment<float>(batch.Predictions, row * width, width))];
+        evaluation.Add(predictions, Take(batch.Truth)!, Take(batch.Weights), Take(batch.Decisions));
+        return batch;
+
+        bool IsCounted(int row) => !seen[batch.Rows[row] - firstRow] && batch.Weights?[row] != 0;
+
+        T[]? Take<T>(T[]? all) => all is null ? null : Array.ConvertAll(rows, row => all[row]);
+    }
+
+    /// <summary>Returns the metrics of all ranks; null if no unseen row has any weight. Collective.</summary>
+    public IReadOnlyDictionary<string, double>? Finish(ReadingGroup peers)
+    {
+        evaluation.Merge(peers);
+        return evaluation.Rows == 0 ? null : evaluation.Metrics();
+    }
+}

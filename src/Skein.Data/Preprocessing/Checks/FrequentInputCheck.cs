@@ -1,0 +1,25 @@
+namespace Skein.Data.Preprocessing;
+
+/// <summary>Notes when a split holds out all copies of some <see cref="FrequentInputs"/>.</summary>
+internal sealed class FrequentInputCheck : DecisionStage
+{
+    // Of the rows that are not trained on.
+    private const double LeastShare = 0.02;
+
+    protected override void Apply(TableDraft draft)
+    {
+        if (draft.Plan.Folds is not null || draft.Files.Validation is not null) return;
+        if (!FrequentInputs.ArePossible(draft, draft.Split.Keys)) return;
+
+        ReadingGroup ranks = draft.Table.Group;
+        ulong[] keys = ByKey.KeysOf(draft.Split.Keys.Units!);
+        int[] copies = ByKey.Count(ranks, keys, out _);
+        int[] trainedCopies = Array.ConvertAll(draft.Split.Roles, static role => role == RowRole.Training ? 1 : 0);
+        long untrained = ranks.Total(trainedCopies.AsSpan().Count(0));
+        ByKey.Sum(ranks, keys, trainedCopies);
+        long unlearned = ranks.Total(copies.Where((count, row) => count >= FrequentInputs.FewestCopies && trainedCopies[row] == 0).Count());
+        if (unlearned <= LeastShare * untrained) return;
+        draft.Notices.Add(NoticeCode.FrequentInputs,
+            $"all copies of some frequent inputs are held out ({unlearned:N0} rows), so the saved model learns them only with --refit");
+    }
+}

@@ -1,0 +1,32 @@
+using System.Text.RegularExpressions;
+
+namespace Skein.Workloads.Recommending;
+
+/// <summary>Warns if the weights of interactions look like ratings, because a low one still counts in an item's favour.</summary>
+internal static partial class RatingCheck
+{
+    private const int LongestScale = 10;
+
+    /// <summary>Returns the warning, or nothing.</summary>
+    /// <param name="column">The column of the weights, or null.</param>
+    /// <param name="weights">A sample of the positive weights, in ascending order.</param>
+    public static Notice[] Warn(string? column, float[] weights)
+    {
+        // Without any in the lower half of the scale, the bad ratings have been removed.
+        if (column is null || weights is not [var lowest, .., var highest] || 2 * lowest > highest) return [];
+
+        // Most quantities are small, whereas most ratings are good.
+        bool isScale = highest is 5 or LongestScale && weights.All(static weight => float.IsInteger(2 * weight));
+        bool leansHigh = weights.Average() > 0.55 * (lowest + highest);
+        if (!(isScale && leansHigh) && !RatingName().IsMatch(column)) return [];
+        return
+        [
+            new(NoticeCode.RatingsAsWeights,
+                $"'{column}' looks like a rating, but is used as a weight, so even {lowest} counts as liking an item: set bad ratings "
+                + "to 0, which only marks the item as seen, or predict ratings with --task regression"),
+        ];
+    }
+
+    [GeneratedRegex("(?<![A-Za-z])(?i:ratings?|stars?)(?![A-Za-z])|Rating|Stars")]
+    private static partial Regex RatingName();
+}
