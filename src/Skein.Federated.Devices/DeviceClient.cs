@@ -32,6 +32,7 @@ public sealed class DeviceClient : IDisposable
         try
         {
             options.Sent?.Open();
+            if (options.Run is { } run) state.JoinRun(run);
             policy = new PolicyGuard(options, state);
             coordinator = new CoordinatorConnection(options, state);
         }

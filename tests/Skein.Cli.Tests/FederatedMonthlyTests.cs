@@ -1,3 +1,4 @@
+using Skein.Federated.Privacy;
 using static Skein.Cli.Tests.HospitalFederation;
 
 namespace Skein.Cli.Tests;
@@ -47,6 +48,57 @@ public sealed class FederatedMonthlyTests : IDisposable
         Assert.Equal(first.TestLoss, same.TestLoss, 1e-5);
         // About a fifth of the rows that were not fitted, instead of a fifth of all.
         Assert.InRange(reversed.TestRows!.Value, 1, (400 - before[0].Samples) / 3);
+    }
+
+    [Fact]
+    public async Task A_site_without_a_record_of_fitted_rows_warns_of_the_score()
+    {
+        CoordinatorJob job = JobOf("trees", 1);
+        (TrainSummary first, _) = await RunAsync(job, ListVisits(0, 20));
+        File.Delete(federation.PathOf("site-state/rows.json"));
+
+        (_, DeviceResult[] sites) = await RunAsync(job with { NewRun = true, InitFrom = first.RunDirectory }, ListVisits(0, 25));
+
+        Assert.Contains(sites[0].Notices, static notice => notice.Code == "already-trained");
+    }
+
+    [Theory]
+    [InlineData("patient", "note")]
+    [InlineData(null, "ward")]
+    public void Fitted_rows_are_recognized_under_other_column_options(string? group, string ignored)
+    {
+        var task = SchemaFederation.Of(JobOf("linear", 1));
+        DeviceJob site = federation.Site("site", ListVisits(0, 50));
+        string state = site.Options.StateDirectory;
+        var files = OwnFiles.Find(site.Data!, null);
+        var first = SiteSplit.Read(site, task, files);
+        SiteHistory.Read(state).Save(state, 0, first, first.Train);
+        var second = SiteSplit.Read(site with { GroupColumn = group, Ignore = [ignored], Seed = 7 }, task, files);
+
+        int[] scored = SiteHistory.Read(state).KeepFittedRowsInTraining(1, second).Test?.Rows ?? [];
+
+        int unit = group is null ? 1 : Visits;
+        Assert.Empty(scored.IntersectBy(first.Train.Rows.Select(row => row / unit), row => row / unit));
+    }
+
+    [Fact]
+    public async Task A_new_private_training_replaces_the_stored_noisy_statistics()
+    {
+        CoordinatorJob job = JobOf("linear", 1) with
+        {
+            Schema = Schema with { Columns = [Schema.Columns[0] with { Minimum = 0, Maximum = 3e6 }] },
+            Privacy = new() { Scope = PrivacyScope.Updates, TargetEpsilon = 3 },
+        };
+        await RunAsync(job, ListVisits(0, 20));
+        string[] before = ReadAnswers();
+
+        await RunAsync(job with { NewRun = true }, ListVisits(1, 20));
+
+        Assert.NotEmpty(ReadAnswers());
+        Assert.Empty(ReadAnswers().Intersect(before));
+
+        string[] ReadAnswers() =>
+            [.. Directory.GetFiles(federation.PathOf("site-state"), "answer-*").Select(File.ReadAllBytes).Select(Convert.ToHexString)];
     }
 
     [Fact]

@@ -96,6 +96,21 @@ public sealed class SitePrivacyTests : IDisposable
     }
 
     [Theory]
+    [InlineData("street", null)]
+    [InlineData("ward,street", null)]
+    [InlineData(null, "street")]
+    public void A_coordinator_splits_by_an_excluded_column_only_if_the_site_names_it(string? group, string? time)
+    {
+        var task = SchemaFederation.Of(new CoordinatorJob { Schema = Schema, GroupColumn = group, TimeColumn = time });
+        DeviceJob site = federation.Site("site", ListVisits(0, 1));
+
+        Assert.Same(task, task.ForDevice(site));
+        Assert.Same(task, task.ForDevice(site with { Schema = Schema, GroupColumn = group, TimeColumn = time }));
+        Assert.Throws<UsageException>(() => task.ForDevice(site with { Schema = Schema }));
+        Assert.Throws<UsageException>(() => task.ForDevice(site with { Ignore = ["note, Street"] }));
+    }
+
+    [Theory]
     [InlineData("ward0", "ward0", false, null)]
     [InlineData("note,1", "note,91", false, "'marker' lies from")]
     [InlineData("ward", "unit", false, "'ward' has")]

@@ -1,3 +1,4 @@
+using Skein.Data.Csv;
 
 namespace Skein.Data.Schemas;
 
@@ -17,6 +18,18 @@ internal static class SchemaLimits
         return asked.Inputs.Append(asked.Target)
             .Select(column => FindExcess(column, allowed.GetValueOrDefault(column.Name)))
             .FirstOrDefault(static excess => excess is not null);
+    }
+
+    /// <summary>Returns whether a coordinator may split a site's rows by some columns. The held-out sums then describe them.</summary>
+    /// <param name="columns">A name, or names between commas.</param>
+    /// <param name="accepted">The site's schema; null if it accepts any.</param>
+    /// <param name="ignored">The site's ignored columns, each entry like <paramref name="columns"/>.</param>
+    public static bool AllowsSplit(string columns, DataSchema? accepted, IEnumerable<string> ignored)
+    {
+        string[] names = columns.Split(',');
+        HashSet<string> withheld = [.. ignored.SelectMany(static entry => entry.Split(',')).Select(NameLookup.Simplify)];
+        if (withheld.Overlaps(names.Select(NameLookup.Simplify))) return false;
+        return accepted is null || names.All(name => accepted.Inputs.Any(input => input.Name == name));
     }
 
     private static string? FindExcess(SchemaColumn asked, SchemaColumn? accepted)

@@ -22,6 +22,9 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
     /// <summary>The inputs whose cells were replaced by missing values, so that nothing can be computed from them.</summary>
     public string[] Withheld { get; private init; } = [];
 
+    /// <summary>The inputs before any was withheld. They serve only to recognize a row at its own site.</summary>
+    public Column[] OriginalInputs { get; } = Inputs;
+
     /// <summary>Reads a table that has the schema's columns in any order, and perhaps others.</summary>
     /// <exception cref="InvalidDataException">A column is missing, a label is unknown, or a row is bad.</exception>
     public static SchemaRows Read(DataSchema schema, Table table, string? sourceColumn, Action<Notice> notice, ColumnRoles? roles = null)

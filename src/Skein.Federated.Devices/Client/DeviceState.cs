@@ -13,7 +13,7 @@ namespace Skein.Federated.Devices;
 /// <summary>The files of a device: who it is, and the update that it has still to deliver. Held by one client at a time.</summary>
 internal sealed class DeviceState : IDisposable
 {
-    private const string RestName = "rest-", AnswerName = "answer-", IdentityFile = "identity.json";
+    private const string RestName = "rest-", AnswerName = "answer-", IdentityFile = "identity.json", RunFile = "earlier-runs";
 
     private static readonly StoredFormat Format = new("skein-device", 1);
 
@@ -137,12 +137,18 @@ internal sealed class DeviceState : IDisposable
     /// <summary>Forgets the update.</summary>
     public void Forget() => DeviceFiles.Delete(PathOf("update"));
 
-    /// <summary>Forgets the update, the answers and the compression errors of an earlier training.</summary>
-    public void ForgetRun()
+    /// <summary>Forgets the update, the answers and the compression errors of any other training.</summary>
+    /// <param name="run">The coordinator's <see cref="FederationInfo.Run"/>.</param>
+    public void JoinRun(int run)
     {
+        string path = PathOf(RunFile);
+        string joined = File.Exists(path) ? File.ReadAllText(path) : "0";
+        if (joined == $"{run}") return;
+
         Forget();
         string[] files = [.. Directory.GetFiles(folder, $"{AnswerName}*"), .. Directory.GetFiles(folder, $"{RestName}*")];
         Array.ForEach(files, DeviceFiles.Delete);
+        DeviceFiles.Write(path, file => file.Write(Encoding.ASCII.GetBytes($"{run}")));
     }
 
     public void Dispose() => held.Dispose();

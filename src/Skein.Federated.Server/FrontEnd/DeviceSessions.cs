@@ -126,7 +126,7 @@ internal sealed class DeviceSessions(
                 await NameEarlierSiteAsync(client, context).ConfigureAwait(false);
                 return client;
             }
-            
+
             if (credentials == Credentials.Superseded)
             {
                 await WarnAsync(client, "is a duplicate: two processes use the same identity, and the earlier one was refused")

@@ -155,6 +155,13 @@ public sealed record CoordinatorJob : FederatedJob
                 + "model: pass --new-run to train again");
         }
 
+        if (InitFrom is not null && Schema is not null && Privacy.Scope is null)
+        {
+            NoticeLog.Raise(NoticeCode.HeldOutRows,
+                "sites score no row that they recorded as fitted. If the initial model comes from elsewhere or from an older version of "
+                + "Skein, and has fitted some of today's rows, the score is too good");
+        }
+
         if (Privacy.Scope is not null && (server.Run > 0 || InitFrom is not null))
         {
             NoticeLog.Raise(NoticeCode.OutsideGuarantee,

@@ -105,6 +105,15 @@ public sealed record DeviceJob
         return await new DeviceRun(job, task, data, claim).RunAsync(cancellationToken);
     }
 
+    /// <exception cref="UsageException">The coordinator's option names a column that this site keeps to itself.</exception>
+    internal void CheckSplit(string option, string? columns)
+    {
+        if (columns is null || SchemaLimits.AllowsSplit(columns, Schema, Ignore)) return;
+        throw new UsageException(
+            $"the coordinator splits the rows by '{columns}', which this site's --schema or --ignore excludes: to agree, pass "
+            + $"{option} {columns} here too. No data was sent");
+    }
+
     /// <exception cref="UsageException">An option names a column, although the job has no table's schema.</exception>
     internal void RefuseColumnOptions()
     {

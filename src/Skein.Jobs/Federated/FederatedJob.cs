@@ -226,7 +226,7 @@ public abstract record FederatedJob
         {
             throw new UsageException($"--refit repeats synchronous rounds of one shared model: remove it, or --strategy {Strategy}");
         }
-        
+
         return Optimizer is not (null or LocalTraining.Sgd) && strategy.NeedsSgd is { } reason
             ? throw new UsageException(
                 $"--strategy {Strategy} cannot be used with --optimizer {Optimizer}, because {reason}: use sgd, or another strategy")

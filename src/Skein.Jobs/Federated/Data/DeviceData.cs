@@ -91,7 +91,7 @@ internal sealed record DeviceData(
                 $"the rows of {files.Train} or their split have changed since this site joined the training, so fitted rows would be "
                 + "scored: restore the data and the options, or ask the coordinator for a --new-run");
         }
-        
+
         if (split.Train.Rows.Length < task.Learner?.FewestRows)
         {
             throw new UsageException(

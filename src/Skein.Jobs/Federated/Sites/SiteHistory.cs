@@ -47,7 +47,19 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
     public SiteSplit KeepFittedRowsInTraining(int run, SiteSplit split)
     {
         HashSet<long> fitted = [.. ListFittedBefore(run)];
-        SiteSplit kept = split.MoveToTraining(row => IsFitted(split.Train.Samples, row));
+        if (fitted.Count == 0 && split.Test is not null)
+        {
+            NoticeLog.Raise(NoticeCode.AlreadyTrained,
+                "this site has no record of the rows that the initial model has fitted. If any are among today's, the federation's score "
+                + "is too good: tell the coordinator, and pass newer rows as --test-data in a new run");
+        }
+
+        // The earlier training may have had no groups, and a group must move as a whole.
+        PartySamples own = split.Train.Samples;
+        long[] groups = [.. own.All.Where(row => IsFitted(own, row)).Select(row => HashGroup(own, row)).OfType<long>()];
+        fitted.UnionWith(groups);
+
+        SiteSplit kept = split.MoveToTraining(row => IsFitted(own, row));
         int moved = kept.Train.Rows.Length - split.Train.Rows.Length;
         if (moved > 0)
         {
@@ -69,8 +81,8 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
     /// <summary>Records the split of a training, before any of its rows is fitted.</summary>
     public void Save(string state, int run, SiteSplit split, Selection fitted)
     {
+        // Creates and locks the folder.
         using var device = new DeviceState(state);
-        if (run != Run && run > 0) device.ForgetRun();
         IEnumerable<long> keys = fitted.Rows.SelectMany(row => ListKeys(fitted.Samples, row)).Union(run == Run ? Fitted : []);
         var next = new SiteHistory(run, HashSides(split), [.. keys], ListFittedBefore(run));
         byte[] content = JsonSerializer.SerializeToUtf8Bytes(next, JsonSerializerOptions.Web);
@@ -81,11 +93,22 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
         [split.Train, split.Validation, split.Test],
         static side => side?.Rows.Aggregate(0L, (sum, row) => unchecked(sum + HashRow(side.Samples, row))) ?? 0);
 
-    private static long[] ListKeys(PartySamples samples, int row)
+    // Keys omit the label, or exactly those duplicates that contradict a fitted row would be left to score.
+    private static IEnumerable<long> ListKeys(PartySamples samples, int row)
     {
-        long own = HashRow(samples, row);
-        return samples.Rows?.Groups?[row] is [_, ..] group ? [own, Hash([group])] : [own];
+        if (samples.Rows is not { } table)
+        {
+            yield return samples.Hashes![row];
+            yield break;
+        }
+
+        yield return Hash([.. table.Inputs.Select(column => column.Format(row))]);
+        if (table.Withheld is not []) yield return Hash([.. table.OriginalInputs.Select(column => column.Format(row))]);
+        if (HashGroup(samples, row) is { } group) yield return group;
     }
+
+    private static long? HashGroup(PartySamples samples, int row) =>
+        samples.Rows?.Groups?[row] is [_, ..] group ? Hash(["group", group]) : null;
 
     private static long HashRow(PartySamples samples, int row)
     {

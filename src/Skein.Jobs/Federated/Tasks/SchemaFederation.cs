@@ -135,6 +135,8 @@ internal sealed class SchemaFederation : FederatedTask
             throw new UsageException($"the coordinator trains the model {Model}: omit --model");
         }
 
+        if (job.GroupColumn is null) job.CheckSplit("--group-column", Options.GroupColumn);
+        if (job.TimeColumn is null) job.CheckSplit("--time-column", Options.TimeColumn);
         if (job.Schema is null || SchemaLimits.FindExcess(Schema, job.Schema) is not { } excess) return this;
         throw new UsageException(
             $"the coordinator's job is not within this site's --schema, because {excess}: agree on one schema. No data was sent");

@@ -67,7 +67,7 @@ internal sealed class TreeResults(FederatedJob job, FederatedTask task, Func<nn.
             Last = grown;
             scoredRounds++;
         }
-        
+
         ledger.Add(round.ForLedger(ParameterChecksum.Of(Refitted ?? Model), job.Privacy.SecureAggregation));
         run.Results.AddRound(round, evaluation: null, clock.Elapsed, before: null, after: null, grown.StoppingLoss);
         if (clock.Elapsed < due) return;
