@@ -37,6 +37,20 @@ public sealed class RefitTests : IDisposable
     }
 
     [Theory]
+    [InlineData("--refit", true)]
+    [InlineData("--validation-split=0.2", false)]
+    public async Task An_export_says_if_its_metrics_come_from_fitted_rows(string option, bool isFitted)
+    {
+        string data = federation.Site("site", ListVisits(0, 20)).Data!;
+        string run = federation.PathOf("run");
+        await NewTaskTests.JsonAsync("train", data, "--target", "sick", "--model", "trees", "--trees", "2", option, "--run-dir", run);
+
+        JsonElement export = await NewTaskTests.JsonAsync("export", run, "--output", federation.PathOf("model.onnx"));
+
+        Assert.Equal(isFitted, export.GetRawText().Contains("trained on these rows", StringComparison.Ordinal));
+    }
+
+    [Theory]
     [InlineData("trees")]
     [InlineData("linear")]
     public async Task Sites_keep_their_score_and_fit_all_rows(string model)

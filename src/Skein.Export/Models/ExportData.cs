@@ -9,13 +9,16 @@ namespace Skein.Export.Models;
 /// <summary>The rows on which an export is verified and measured.</summary>
 /// <param name="Real">The calibration data or the run's held-out rows; empty if neither is available.</param>
 /// <param name="Synthetic">Made-up rows with missing, extreme and unseen values, or a custom workload's own.</param>
-/// <param name="Notices">Says so if there are no labeled rows.</param>
+/// <param name="Notices">Says so if there are no labeled rows, or if the model has fitted them.</param>
 internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IReadOnlyList<string> Notices)
 {
     private const int SyntheticRows = 32, FewestRows = 4, MostRows = 100_000, CalibrationRows = 512;
 
     // Bounds on the memory (input values) and the time (rows times parameters) that real rows may take.
     private const long MostValues = 1 << 26, MostWork = 20_000_000_000;
+
+    private const string FittedNotice =
+        "the model was trained on these rows too, so the metrics only compare the two versions: the run's summary has its held-out score";
 
     /// <summary>The batch whose latency is measured.</summary>
     public Batch Timed => Synthetic;
@@ -58,13 +61,25 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         var run = TaskOptions.OfRun(model.Folder);
         if (run.Data is "" || run.TestData is not null) return run;
         if (run.LocalData && !isTraining) throw new InvalidDataException("--local-data drew it from the files of all hosts");
-        LakeTables.Pin(run.Data, ReadingGroup.Alone, RecordedVersion);
+        LakeTables.Pin(run.Data, ReadingGroup.Alone, () => ReadSummary(model)?.DataVersion);
         return run;
+    }
 
-        long? RecordedVersion()
+    private static RunSummary? ReadSummary(TrainedModel model)
+    {
+        using FileStream summary = File.OpenRead(RunFiles.OfModel(Path.Combine(model.Folder, ".."), RunFiles.Summary));
+        return JsonSerializer.Deserialize<RunSummary>(summary, ModelDescription.Json);
+    }
+
+    private static bool HasFittedHeldOutRows(TrainedModel model)
+    {
+        try
         {
-            using FileStream summary = File.OpenRead(RunFiles.OfModel(Path.Combine(model.Folder, ".."), RunFiles.Summary));
-            return JsonSerializer.Deserialize<RunSummary>(summary, ModelDescription.Json)?.DataVersion;
+            return ReadSummary(model) is { Refitted: true, Validation.Kind: not "file" };
+        }
+        catch (Exception error) when (IsUnreadable(error))
+        {
+            return false;
         }
     }
 
@@ -99,7 +114,8 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
             // Only its author knows what a custom workload's features mean: a column may hold ids, which random numbers are not.
             bool isCustom = format is TensorFormat and not (ImageFormat or TokenFormat)
                 && Workload.All.All(known => known.Name != model.Description.Architecture.Workload);
-            if (heldOut.Count > 0) return new(heldOut, isCustom ? heldOut[0] with { Truth = null } : synthetic, []);
+            string[] notices = HasFittedHeldOutRows(model) ? [FittedNotice] : [];
+            if (heldOut.Count > 0) return new(heldOut, isCustom ? heldOut[0] with { Truth = null } : synthetic, notices);
         }
         catch (Exception error) when (IsUnreadable(error))
         {
@@ -109,5 +125,7 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         return new([], synthetic, [NoticeOfMissingData(null)]);
     }
 
-    private sealed record RunSummary(long? DataVersion = null);
+    private sealed record RunSummary(long? DataVersion = null, bool Refitted = false, RunValidation? Validation = null);
+
+    private sealed record RunValidation(string? Kind = null);
 }
