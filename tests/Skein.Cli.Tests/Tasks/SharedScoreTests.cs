@@ -30,8 +30,6 @@ public sealed class SharedScoreTests : IDisposable
         TrainOptions options = JobResolver.PrepareData(JobResolver.Validate(job));
         using TaskData data = options.Data!;
         await data.LoadAsync(TestContext.Current.CancellationToken);
-        using var model = data.CreateModel(options.Model);
-        model.eval();
         (ModelDescription description, TaskScore whole) = Score(ReadingGroup.Alone);
 
         // There are three batches, so one rank has no rows.
@@ -45,6 +43,9 @@ public sealed class SharedScoreTests : IDisposable
 
         (ModelDescription, TaskScore) Score(ReadingGroup peers)
         {
+            // A detector keeps the scores of its rank's share, so ranks cannot share a model.
+            using var model = data.CreateModel(options.Model);
+            model.eval();
             var context = new ScoreContext(data, data.Describe(options.Model), model, peers);
             context = context with { Description = data.Task.Calibrate(context) };
             return (context.Description, data.Task.Score(context));
