@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from typing import Any
 
 import lightgbm
 import pandas
@@ -21,7 +22,7 @@ import pandas
 TIMEOUT = 1800
 
 
-def run(*words: object) -> dict:
+def run(*words: object) -> Any:
     done = subprocess.run([*map(str, words), "--json"], capture_output=True, text=True, timeout=TIMEOUT, check=False)
     if done.returncode != 0:
         raise RuntimeError(done.stderr[-2000:])
@@ -41,7 +42,7 @@ def score_pooled(table: pandas.DataFrame, tested: pandas.Index, target: str, met
     options = {"objective": "binary" if metric == "auc" else "regression", "verbose": -1, "num_threads": 1}
     stopped = lightgbm.train({**options, "early_stopping_round": 30}, rows(known.drop(stopping).index), 1000, [rows(stopping)])
     refitted = lightgbm.train({**options, "metric": metric}, rows(known.index), stopped.best_iteration, [rows(tested)])
-    return refitted.best_score["valid_0"][metric]
+    return float(refitted.best_score["valid_0"][metric])
 
 
 def federate(skein: str, folder: Path, target: str, column: str, options: list[str]) -> None:
@@ -53,13 +54,13 @@ def federate(skein: str, folder: Path, target: str, column: str, options: list[s
         address = f"127.0.0.1:{free.getsockname()[1]}"
 
     with contextlib.ExitStack() as running:
-        def start(*words: object) -> subprocess.Popen:
+        def start(*words: object) -> subprocess.Popen[str]:
             process = subprocess.Popen([skein, "federated", *map(str, words)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
             running.callback(process.kill)
             return process
 
         parties = [start("server", "--schema", schema, "--state", state, "--listen", address, "--clients", len(sites), *options)]
-        next(line for line in parties[0].stdout if address in line)
+        next(line for line in parties[0].stdout or [] if address in line)
         access = ["--server", f"https://{address}", "--token-file", state / "enrolment.token", "--server-certificate", state / "server.crt"]
         for name, rows in sites:
             data = folder / f"site-{name}.csv"

@@ -6,8 +6,10 @@ using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Statistics;
+using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
+using TorchSharp;
 using static Skein.Cli.Tests.HospitalFederation;
 
 namespace Skein.Cli.Tests;
@@ -18,6 +20,21 @@ public sealed class SitePrivacyTests : IDisposable
     private readonly JobFederation federation = new();
 
     public void Dispose() => federation.Dispose();
+
+    [Fact]
+    public void No_block_of_test_rows_is_left_to_large_sites()
+    {
+        HashSet<int> reached = [];
+        for (int site = 0; site < 100; site++)
+        {
+            using var test = new InMemoryDataset(torch.full([4, 1], (float)site), torch.zeros(4));
+            int[] blocks = PooledScoring.AssignBlocks(test, units: [0, 0, 1, 2], blocks: 32);
+            Assert.Equal((blocks[0], 3), (blocks[1], blocks.Distinct().Count()));
+            reached.UnionWith(blocks);
+        }
+
+        Assert.Equal(Enumerable.Range(0, 32), reached.Order());
+    }
 
     [Theory]
     [InlineData("trees", 300)]

@@ -6,7 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Scores and saves a trained network, and measures the model of <c>--init-from</c> beside it. All workers make each call.</summary>
+/// <summary>Scores and saves a trained network, and measures the model of <c>--init-from</c> beside it. Collective.</summary>
 /// <param name="worker">Has the model.</param>
 /// <param name="trainer">Has trained it.</param>
 /// <param name="folder">The model folder, on the one rank that writes it.</param>

@@ -117,7 +117,7 @@ public sealed class DividedFirstTests : IDisposable
     {
         if (layout != "tensor") return layout == "sharded" ? new ShardedDataParallel(group) : new PipelineParallel(group);
         IEnumerable<TensorParallelRule> rules = Enumerable.Range(0, Layers)
-            .Select(static layer => new TensorParallelRule($"{layer}", layer % 2 == 0 ? TensorParallelKind.Column : TensorParallelKind.Row));
+            .Select(static at => new TensorParallelRule($"{at}", at % 2 == 0 ? TensorParallelKind.Column : TensorParallelKind.Row));
         return new TensorParallel(group, new([.. rules]));
     }
 

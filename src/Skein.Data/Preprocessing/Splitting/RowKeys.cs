@@ -129,7 +129,7 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
             roles.AsSpan().Replace(RowRole.Validation, RowRole.Test);
             return [roles];
         }
-    
+
         if (Times is not null) return new TimeSplit(this).Folds(count, seed, chosen);
         int[] folds = Folds(count, seed);
         return chosen.Select(index => Array.ConvertAll(folds, fold => fold == index ? RowRole.Test : RowRole.Training));

@@ -2,6 +2,7 @@ using System.Numerics.Tensors;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -50,6 +51,17 @@ internal sealed class PooledScoring
     public int ScoreLength => task.Calibration is null && sums.Target.Width <= MostClasses ? HeaderLength + sums.ScoreLength : 0;
 
     private int HeaderLength => (FirstColumn + columns.Length) * RealSum.Length;
+
+    /// <summary>
+    /// Returns the block of each test row. A site with few rows or groups cannot fill all blocks, so their order follows from its rows,
+    /// which nobody else knows. In a public order, the last blocks would be the largest site's own.
+    /// </summary>
+    public static int[] AssignBlocks(InMemoryDataset test, byte[]? units, int blocks)
+    {
+        int[] order = [.. Enumerable.Range(0, blocks)];
+        new SplitMix64(test.Fingerprint()!.Value, stream: 0).Shuffle(order.AsSpan());
+        return [.. Enumerable.Range(0, test.Count).Select(row => order[(units?[row] ?? ValidationSplit.Mix((ulong)row)) % (ulong)blocks])];
+    }
 
     /// <summary>Returns a site's part of the first sum.</summary>
     public long[] CountCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows, bool withTrainingRows)
@@ -109,9 +121,9 @@ internal sealed class PooledScoring
         var counts = new long[ScoreLength];
         if (rows.Test is not { Count: > 0 } test || counts.Length == 0) return counts;
         TargetSums calibrated = sums.With(settings);
-        double loss = Predict(model, test, (row, prediction, truth) => calibrated.AddTest(
-            counts.AsSpan(HeaderLength), (int)((rows.TestBlocks?[row] ?? ValidationSplit.Mix((ulong)row)) % (ulong)sums.Blocks), prediction,
-            truth));
+        int[] blocks = AssignBlocks(test, rows.TestBlocks, sums.Blocks);
+        double loss = Predict(
+            model, test, (row, prediction, truth) => calibrated.AddTest(counts.AsSpan(HeaderLength), blocks[row], prediction, truth));
         RealSum.Add(counts, Loss, loss * test.Count);
         if (HeldOutImportance.Of(task.ContextOf(agreed, model, rows)) is not { } importance) return counts;
         RealSum.Add(counts, ImportanceRows, importance.Rows);
