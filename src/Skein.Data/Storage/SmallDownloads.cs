@@ -1,3 +1,5 @@
+using Skein.Collectives;
+
 namespace Skein.Data;
 
 /// <summary>Downloads small remote files into the cache side by side. Each download holds one piece in memory.</summary>
@@ -18,14 +20,14 @@ internal static class SmallDownloads
             {
                 while (isWorthwhile && next < files.Count && running.Count < AtOnce) running.Enqueue(Start(files[next++]));
                 // Without room in the cache, the reader has to download each file again.
-                if (running.TryDequeue(out Task<bool>? download)) isWorthwhile &= download.GetAwaiter().GetResult();
+                if (running.TryDequeue(out Task<bool>? download)) isWorthwhile &= download.Block();
                 yield return file;
             }
         }
         finally
         {
-            Task unneeded = Task.WhenAll(running);
-            unneeded.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing).GetAwaiter().GetResult();
+            // The errors of files that nobody reads do not matter.
+            Task.WhenAny(Task.WhenAll(running)).Block();
         }
     }
 

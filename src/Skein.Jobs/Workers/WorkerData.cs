@@ -3,7 +3,6 @@ using Skein.Collectives.Rendezvous;
 using Skein.Data;
 using Skein.Jobs.Functions;
 using Skein.Workloads;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 

@@ -2,7 +2,6 @@ using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
