@@ -1,5 +1,3 @@
-using Skein.Collectives;
-
 namespace Skein.Data;
 
 /// <summary>Downloads small remote files into the cache side by side. Each download holds one piece in memory.</summary>
@@ -20,14 +18,14 @@ internal static class SmallDownloads
             {
                 while (isWorthwhile && next < files.Count && running.Count < AtOnce) running.Enqueue(Start(files[next++]));
                 // Without room in the cache, the reader has to download each file again.
-                if (running.TryDequeue(out Task<bool>? download)) isWorthwhile &= download.Block();
+                if (running.TryDequeue(out Task<bool>? download)) isWorthwhile &= download.GetAwaiter().GetResult();
                 yield return file;
             }
         }
         finally
         {
             // The errors of files that nobody reads do not matter.
-            Task.WhenAny(Task.WhenAll(running)).Block();
+            Task.WaitAny(Task.WhenAll(running));
         }
     }
 
