@@ -69,6 +69,8 @@ internal sealed record DataRuleSet(int Version)
     public bool ScoresOnlyFullWindows => Since(3);
     public bool GrowsDetectorBatch => Since(3);
     public bool StoresNeighborRows => Since(3);
+    public bool FlagsTrainingOutliers => Since(4);
+    public bool LeavesOutRowNames => Since(4);
 
     // Forecasts
     public bool AdjustsSeries => Since(3);
