@@ -78,6 +78,9 @@ internal sealed record DataRuleSet(int Version)
     public bool InfersNumberedPeriods => Since(3);
     public bool ReadsSparseColumnsAsEvents => Since(3);
     public bool KeepsLateKnownEvents => Since(3);
+    public bool TracksForecastCoverage => Since(4);
+    public bool JackknifesSeries => Since(4);
+    public bool ComparesNaiveBaselines => Since(4);
 
     // Recommendations
     public bool AllowsRecommenders => Since(2);
