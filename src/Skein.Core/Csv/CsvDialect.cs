@@ -13,6 +13,7 @@ internal sealed class CsvDialect
     private readonly Func<Stream> open;
     private readonly char separator;
     private readonly QuoteStyle given;
+    private readonly bool wasTrainedUnquoted;
 
     // Each is null if the settings leave no question.
     private readonly Lazy<bool>? isUnquoted, usesBackslash;
@@ -25,6 +26,7 @@ internal sealed class CsvDialect
         this.open = open;
         this.separator = separator;
         given = new(settings.Quote ?? '"', settings.Escape);
+        wasTrainedUnquoted = settings.Trained?.Unquoted == true;
         if (settings.SkipsDialectDetection || settings.Escape is not null) return;
         if (separator != '\\') usesBackslash = new(() => Decide(WeighBackslash));
 
@@ -56,8 +58,11 @@ internal sealed class CsvDialect
     private (bool Answer, int Quotes) WeighNoQuoting(ReadOnlySpan<byte> sample, bool endsFile)
     {
         var evidence = QuoteEvidence.Count(sample, endsFile, separator, ChooseEscape(sample));
-        HasStrayQuotes = evidence is { SuggestsNoQuoting: true, Openings: > 0 };
-        return (evidence.SuggestsNoQuoting, evidence.Openings);
+        // A few new rows may lack the stray quotes that gave the training data away.
+        bool isLikeTraining = wasTrainedUnquoted && !evidence.NeedsQuoting && !sample.StartsWith([(byte)given.Quote]);
+        bool answer = evidence.SuggestsNoQuoting || isLikeTraining;
+        HasStrayQuotes = answer && evidence.Openings > 0;
+        return (answer, evidence.Openings);
     }
 
     private (bool Answer, int Quotes) WeighBackslash(ReadOnlySpan<byte> sample, bool endsFile)

@@ -69,11 +69,15 @@ internal sealed class CsvSource
         this.notify = notify;
         (this.open, this.name, this.settings) = (open, name, settings with { Separator = reader.Separator });
         Table = new CsvTable(reader, name, settings, keepsRowNames: true);
+        IsUnquoted = reader.Blocks.Style.Quote == QuoteStyle.NoQuote;
         footer = new(() => ReadRecords(null), (line, what) => notify.Invoke(
             NoticeCode.TableLayout, $"skipped {what} at the end of {name} (line {line})"));
     }
 
     public CsvTable Table { get; }
+
+    /// <summary>Whether the first block has quotes, and they are read as text.</summary>
+    public bool IsUnquoted { get; }
 
     /// <summary>Opens a reader at the start of the file.</summary>
     public CsvReader Open() => Open(settings.KeepsEmptyRows ? Table.Header.Width : null);

@@ -26,7 +26,10 @@ internal sealed class QuoteEvidence
     public int Faults => bare + malformed;
 
     /// <summary>Whether the quotes are more likely ordinary text.</summary>
-    public bool SuggestsNoQuoting => Faults + merging > wellFormed && malformed + merging >= needed;
+    public bool SuggestsNoQuoting => Faults + merging > wellFormed && !NeedsQuoting;
+
+    /// <summary>Whether more rows would break without quoting than with it.</summary>
+    public bool NeedsQuoting => needed > malformed + merging;
 
     /// <summary>Reads whole lines in a style. Unless they end the file, their last field may close later.</summary>
     public static QuoteEvidence Count(ReadOnlySpan<byte> text, bool endsFile, char separator, QuoteStyle style)

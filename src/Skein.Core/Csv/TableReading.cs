@@ -33,6 +33,9 @@ internal sealed partial record TableReading
     /// <summary>The value of <c>--escape</c>.</summary>
     public char? Escape { get; init; }
 
+    /// <summary>Whether detection found the quotes to be ordinary text; null if the model's data rules detect no dialect.</summary>
+    public bool? Unquoted { get; init; }
+
     /// <summary>The value of <c>--sheet</c>.</summary>
     public string? Sheet { get; init; }
 

@@ -262,6 +262,7 @@ public sealed class Table
             Separator = Options.Separator,
             Quote = Options.Quote,
             Escape = Options.Escape,
+            Unquoted = Options.SkipsDialectDetection ? null : Schema.First.IsUnquoted,
             Sheet = Options.Sheet,
             UnnamedFields = Schema.First.UnnamedFields,
             Columns = columns,

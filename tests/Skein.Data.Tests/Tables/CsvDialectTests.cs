@@ -80,6 +80,20 @@ public sealed class CsvDialectTests : TableTest
         Assert.Equal(["x", "Best\nz\t27"], Read(path, 1, new() { SkipsDialectDetection = true }).Cells);
     }
 
+    [Theory]
+    [InlineData(false, "a\tb\nx\t\"Best\"\n", "\"Best\"")]
+    [InlineData(false, "a\tb\nx\t\"Be\tst\"\n", "Be\tst")]
+    [InlineData(false, "\"a\"\t\"b\"\n\"x\"\t\"Best\"\n", "Best")]
+    [InlineData(true, "a\tb\nx\t\"Best\"\ny\t27\" tv\nz\t32\" tv\n", "Best")]
+    public void New_rows_keep_the_quoting_of_the_training_data_unless_they_prove_another(bool hasEarlierRules, string rows, string cell)
+    {
+        string training = Write("a\tb\nx\t\"Best\"\ny\t27\" tv\nz\t32\" tv\n", "train.tsv");
+        var table = Table.Open(training, new() { SkipsDialectDetection = hasEarlierRules });
+        var stored = Csv.TableReading.FromJson(table.RecordReading([]).ToJson());
+
+        Assert.Equal(cell, Read(Write(rows), 1, new() { Trained = stored }).Cells[1]);
+    }
+
     [Fact]
     public void A_model_remembers_the_options_and_other_formats_refuse_them()
     {

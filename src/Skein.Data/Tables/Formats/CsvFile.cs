@@ -26,9 +26,10 @@ internal sealed class CsvFile : FileReader
             KeepsFooter = holdsRecords,
             Quote = holdsRecords ? '"' : options.Quote ?? remembered?.Quote,
             Escape = holdsRecords ? '"' : options.Escape ?? remembered?.Escape,
-            SkipsDialectDetection = options.SkipsDialectDetection,
+            SkipsDialectDetection = options.SkipsDialectDetection || options.Trained is { Unquoted: null },
         };
         source = new(file.Open, Name, settings, Notify);
+        IsUnquoted = source.IsUnquoted;
         TableHeader header = source.Table.Header;
         (Names, Notices, IndexColumn, UnnamedFields) = (header.Names, source.Table.Findings, header.IndexColumn, header.UnnamedFields);
     }

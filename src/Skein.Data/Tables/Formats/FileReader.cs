@@ -37,6 +37,9 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>The number of fields in a row, if the file has no header.</summary>
     public int? UnnamedFields { get; protected init; }
 
+    /// <inheritdoc cref="Csv.CsvSource.IsUnquoted"/>
+    public bool IsUnquoted { get; protected init; }
+
     public virtual IReadOnlyList<TablePart>? KnownParts => null;
 
     /// <summary>Each column's time zone, or null for clock times without one. The list is null if all timestamps are UTC.</summary>

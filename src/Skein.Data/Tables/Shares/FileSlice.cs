@@ -24,7 +24,7 @@ internal sealed class FileSlice
     public FileLayout Describe(string place) => new(
         Reader.Name + place, Reader.Names, [.. constants.Select(static constant => constant.Name)], Reader.Kinds,
         [.. Reader.Names.Select((_, column) => Reader.StoresText(column)), .. constants.Select(static constant => constant.IsText)],
-        Reader.NestedColumns, Reader.IndexColumn, Reader.UnnamedFields, Reader.Notices,
+        Reader.NestedColumns, Reader.IndexColumn, Reader.UnnamedFields, Reader.IsUnquoted, Reader.Notices,
         Reader.Lake?.Columns.Select(static column => column.Name).ToArray());
 
     /// <summary>Reads columns, of which those that the file lacks have only missing values.</summary>
@@ -66,7 +66,8 @@ internal sealed class FileSlice
 /// <summary>The columns of a <see cref="FileReader"/> and its folders, for ranks that do not open the file.</summary>
 internal sealed record FileLayout(
     string Name, IReadOnlyList<string> Stored, string[] Constants, IReadOnlyList<ColumnKind?>? Kinds, bool[] StoresText,
-    IReadOnlyList<string> NestedColumns, string? IndexColumn, int? UnnamedFields, IReadOnlyList<Notice> Notices, string[]? Declared)
+    IReadOnlyList<string> NestedColumns, string? IndexColumn, int? UnnamedFields, bool IsUnquoted, IReadOnlyList<Notice> Notices,
+    string[]? Declared)
 {
     /// <summary>Keeps the first of all files with the same columns.</summary>
     public static FileLayout[] Distinct(IEnumerable<FileLayout> files) => [.. files.DistinctBy(static file => (
