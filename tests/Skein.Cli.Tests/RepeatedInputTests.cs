@@ -45,6 +45,16 @@ public sealed class RepeatedInputTests : IDisposable
     }
 
     [Fact]
+    public async Task Retraining_a_refitted_model_on_the_same_rows_warns_of_its_score()
+    {
+        await TrainAsync();
+
+        JsonElement result = await NewTaskTests.JsonAsync("train", Path.Combine(folder, "may.csv"), "--init-from", Run);
+
+        Assert.Contains("trained on about 100% of the held-out rows", result.GetProperty("warnings").ToString(), StringComparison.Ordinal);
+    }
+
+    [Fact]
     public async Task Early_stopping_waits_until_frequent_inputs_are_learned()
     {
         // The accounts are unequally frequent, and the other payees say nothing about a new one.

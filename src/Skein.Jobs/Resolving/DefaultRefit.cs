@@ -5,7 +5,7 @@ namespace Skein.Jobs;
 
 /// <summary>
 /// Applies <see cref="JobSpec.Refit"/> where the split would keep frequent inputs from the saved model. The choice follows from the data
-/// and the options, so all ranks and a resumed run make the same one.
+/// and the options, so all ranks make the same one, as does a run that resumes with the same options.
 /// </summary>
 internal static class DefaultRefit
 {

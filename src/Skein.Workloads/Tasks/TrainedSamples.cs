@@ -48,7 +48,8 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         // The last collective call: the hosts may differ in what they have of the earlier run.
         int[] groups = keys is { HasGroups: true } ? SmallestGroups(keys, MostCompared) : [];
         (TrainedSamples? trained, TaskOptions earlier) = (Find(initial.Folder), TaskOptions.OfRun(initial.Folder));
-        if (trained?.ShareOf(heldOut) is >= NotableOverlap and var rows)
+        bool keepsCopiesTogether = keys is { Units: not null, HasGroups: false };
+        if (trained?.ShareOf(heldOut, allowsChance: !keepsCopiesTogether) is >= NotableOverlap and var rows)
         {
             return [Warn($"was trained on about {100 * rows:0}% of the held-out rows, {Remedy}")];
         }
@@ -92,11 +93,12 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
     }
 
     /// <summary>Estimates the share of other samples that are among these; 0 if chance explains the matches.</summary>
-    private double ShareOf(long[] others)
+    private double ShareOf(long[] others, bool allowsChance)
     {
         var counts = Hashes.CountBy(static hash => hash).ToDictionary();
         // Rows of a few categories repeat by chance, as often as they do among the training samples (Good 1953).
-        double chance = others.Length * (1 - ((double)counts.Values.Count(static count => count == 1) / Hashes.Length));
+        double repeated = 1 - ((double)counts.Values.Count(static count => count == 1) / Hashes.Length);
+        double chance = allowsChance ? others.Length * repeated : 0;
         double excess = others.Count(counts.ContainsKey) - chance;
         return excess > 3 * Math.Sqrt(chance + 1) ? Math.Min(1, excess / others.Length * Samples / Hashes.Length) : 0;
     }
