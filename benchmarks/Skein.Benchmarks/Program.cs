@@ -31,6 +31,7 @@ return await new RootCommand("Benchmarks of whole processes")
     LossCurve.Command(),
     QualityBenchmark.Command(),
     FineTuningBenchmark.Command(),
+    MlNetText.Command(),
     LoopbackBaseline.PeerCommand(),
     ServersCommand.Create(),
     CompressionCommand.Create(),

@@ -30,6 +30,7 @@ internal sealed class ColumnMonitor
     private readonly bool expectsMissing, isUnscaled, isOfDetector, keepsMissingWords;
     private readonly double margin = Margin;
     private readonly int length;
+    private readonly NgramVocabulary? ngrams;
     private long rows, empty;
 
     private ColumnMonitor(JsonNode encoder, TableReading? reading)
@@ -41,6 +42,12 @@ internal sealed class ColumnMonitor
         isOfDetector = (string?)encoder.Parent?.Parent?["target"]?["name"] == NoTarget;
         kinds = [.. Enum.GetValues<UnusualKind>().Select(kind => new UnusualValue(Name, kind))];
         (counts, examples) = (new long[kinds.Length], new string?[kinds.Length]);
+        if (Type == NgramVocabulary.StoredType)
+        {
+            Type = "text";
+            ngrams = new([.. List("ngrams").Select(static ngram => (string)ngram!)]);
+        }
+
         switch (Type)
         {
             case "number":
@@ -134,7 +141,7 @@ internal sealed class ColumnMonitor
         if (Type == "category") return known.ContainsKey(text!) ? null : Count(UnusualKind.Unseen, text);
         (int tokens, int unknown) = CountTokens(text!);
         if (unknown > 0 && (Type == "sequence" || unknown == tokens)) return Count(UnusualKind.Unseen, text);
-        return tokens > (LengthFactor * length) + LengthSlack ? Count(UnusualKind.OutOfRange, text) : null;
+        return ngrams is null && tokens > (LengthFactor * length) + LengthSlack ? Count(UnusualKind.OutOfRange, text) : null;
     }
 
     /// <summary>Returns a category as the training data spelled it, and any other text unchanged.</summary>
@@ -147,12 +154,13 @@ internal sealed class ColumnMonitor
     public bool MeansMissing(string text) =>
         CellText.IsMissing(text) && !keepsMissingWords && !(categories.Length > 0 && known.ContainsKey(text));
 
-    /// <summary>Fills <paramref name="ids"/> with the token ids of a text or sequence, cut off or padded with 0.</summary>
+    /// <summary>Fills <paramref name="ids"/> with the token ids of a text or sequence, and then any n-gram ids.</summary>
     public void Tokenize(string text, Span<long> ids)
     {
         ids.Clear();
+        ngrams?.Encode(text, ids[length..]);
         var reader = new TokenReader(text, isText: Type == "text", stackalloc char[TokenReader.LongestToken]);
-        for (int at = 0; at < ids.Length && reader.MoveNext(); at++)
+        for (int at = 0; at < Math.Min(length, ids.Length) && reader.MoveNext(); at++)
         {
             ids[at] = reader.TryFind(known, out int id) ? id : TokenReader.UnknownId;
         }

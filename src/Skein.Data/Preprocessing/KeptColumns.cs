@@ -83,6 +83,7 @@ internal static class KeptColumns
                     break;
                 case (TokenEncoder old, TokenEncoder found):
                     Append("vocabulary", [.. found.Vocabulary.Except(old.Vocabulary)]);
+                    if (old is NgramEncoder ngrams) AppendNgrams(json["columns"]![index]!, ngrams, (NgramEncoder)found);
                     break;
                 case (DateTimeEncoder { HasTrend: true } old, DateTimeEncoder found) when found.End > old.End:
                     notices.Add(NoticeCode.OutOfRange,
@@ -103,5 +104,14 @@ internal static class KeptColumns
         }
 
         return TablePreprocessor.FromJson(json);
+    }
+
+    private static void AppendNgrams(JsonNode column, NgramEncoder old, NgramEncoder found)
+    {
+        foreach ((string ngram, float idf) in found.Ngrams.Zip(found.Idf).ExceptBy(old.Ngrams, static pair => pair.First))
+        {
+            column["ngrams"]!.AsArray().Add((JsonNode)ngram);
+            column["idf"]!.AsArray().Add((JsonNode)idf);
+        }
     }
 }

@@ -79,6 +79,8 @@ public sealed class TablePreprocessor
 
     internal NumberFeatures Numbers { get; }
 
+    internal bool HasNgrams => Columns.Any(static column => column is NgramEncoder);
+
     /// <summary>
     /// Evenly spaced quantiles of each column's training values or category ids, with null for a missing value. They give the
     /// <see cref="ReferenceRows"/>, and do not change the features. Null if they are unknown.

@@ -87,16 +87,7 @@ internal sealed class TableFormat : InputFormat
         var tokenizers = new JsonObject();
         foreach ((ColumnEncoder column, string name) in preprocessor.Columns.Zip(Names))
         {
-            if (column is not TokenEncoder tokens || !TableGraph.TakesTokens(column)) continue;
-            tokenizers[name] = new JsonObject
-            {
-                ["type"] = column is TextEncoder ? "text" : "sequence",
-                ["length"] = tokens.Length,
-                ["padding_id"] = 0,
-                ["unknown_id"] = 1,
-                ["vocabulary"] = new JsonObject(tokens.Vocabulary.Select(static (token, index) =>
-                    KeyValuePair.Create(token, (JsonNode?)(index + TokenEncoder.FirstId)))),
-            };
+            if (TableGraph.TakesTokens(column)) tokenizers[name] = DescribeTokenizer((TokenEncoder)column);
         }
 
         if (tokenizers.Count == 0) yield break;
@@ -120,14 +111,39 @@ internal sealed class TableFormat : InputFormat
 
     private static OnnxTensor Feed(ColumnEncoder encoder, Column column) => encoder switch
     {
-        TokenEncoder tokens when TableGraph.TakesTokens(tokens) =>
-            new(column.Texts.ToArray().SelectMany(tokens.Tokenize).ToArray(), column.Length, tokens.Length),
+        TokenEncoder tokens when TableGraph.TakesTokens(tokens) => new(Tokenize(tokens, column), column.Length, tokens.Width),
         CategoryEncoder or SequenceEncoder => new(Array.ConvertAll(column.Texts.ToArray(), text => AsStored(encoder, text)), column.Length),
         DateTimeEncoder or NumberEncoder { Offset: not 0 } => new(column.Numbers.ToArray(), column.Length),
         VectorEncoder vectors =>
             new(column.Vectors.ToArray().SelectMany(vector => Elements(vectors, vector)).ToArray(), column.Length, encoder.Width),
         _ => new(Array.ConvertAll(column.Numbers.ToArray(), static value => (float)value), column.Length),
     };
+
+    private static long[] Tokenize(TokenEncoder encoder, Column column)
+    {
+        var ids = new float[column.Length * encoder.Width];
+        encoder.Encode(column, ids, encoder.Width);
+        return Array.ConvertAll(ids, static id => (long)id);
+    }
+
+    private static JsonObject DescribeTokenizer(TokenEncoder column)
+    {
+        var tokenizer = new JsonObject
+        {
+            ["type"] = column switch { NgramEncoder => NgramVocabulary.StoredType, TextEncoder => "text", _ => "sequence" },
+            ["length"] = column.Length,
+            ["padding_id"] = 0,
+            ["unknown_id"] = 1,
+            ["vocabulary"] = Number(column.Vocabulary, TokenEncoder.FirstId),
+        };
+        if (column is not NgramEncoder text) return tokenizer;
+        tokenizer["ngram_length"] = text.NgramLength;
+        tokenizer["ngrams"] = Number(text.Ngrams, 1);
+        return tokenizer;
+
+        static JsonObject Number(IEnumerable<string> entries, int firstId) =>
+            new(entries.Select((entry, index) => KeyValuePair.Create(entry, (JsonNode?)(firstId + index))));
+    }
 
     // An earlier release's graph knows '-1' only without its opening quote.
     private static string AsStored(ColumnEncoder encoder, string? text) =>

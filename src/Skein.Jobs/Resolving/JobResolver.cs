@@ -121,6 +121,7 @@ internal static class JobResolver
         if (workload is null) return Sized(job, job.WorldSize);
         JobSpec spec = job.Spec;
         job = Unsized(job) with { Network = workload };
+        if (spec.Model is null && job.HasOwnData) job = job with { Model = workload.Models[0].Name };
         Hyperparameters defaults = workload.DefaultsOf(job.Model);
         if (job.HasOwnData && defaults.Optimizer == "adamw")
         {

@@ -30,7 +30,11 @@ internal sealed class AutoTask : TableLearnerTask
         return base.Check(options);
     }
 
-    public override TablePlan PlanTable(TaskOptions options) => options.PlanTable() with { Numbers = NumberFeatures.Both };
+    public override TablePlan PlanTable(TaskOptions options) => options.PlanTable() with
+    {
+        Numbers = NumberFeatures.Both,
+        Ngrams = options.Rules.CountsNgrams ? NgramUse.Always : NgramUse.Never,
+    };
 
     public override TaskData Prepare(TaskOptions options)
     {
@@ -52,7 +56,8 @@ internal sealed class AutoTask : TableLearnerTask
         var preprocessor = TablePreprocessor.FromJson(data.Describe(Model).Preprocessing!);
         TreeCandidate? longest = Candidate.All.OfType<TreeCandidate>().LastOrDefault(trees => trees.WhyNot(preprocessor) is null);
         if (longest is null || !LightGbm.IsAvailable) return null;
-        int fits = Candidate.All.Count * BlendSplits.CountMostSplits(data.Rows);
+        int candidates = Candidate.All.Count(candidate => candidate.Joins(preprocessor, data.Options.Rules));
+        int fits = candidates * BlendSplits.CountMostSplits(data.Rows);
         FitCost cost = longest.MeasureCost(preprocessor, data.Splits!.Train, data.Options.Rules);
         return cost with { Fits = FitsOfLargeTable, MostTeams = fits };
     }

@@ -15,8 +15,8 @@ internal abstract class Candidate(string name, int cost)
     /// <summary>The candidates in the order of fitting. The network is last, because its schedule adapts to the time left.</summary>
     public static IReadOnlyList<Candidate> All { get; } =
     [
-        new LinearCandidate(isPlain: false), new LinearCandidate(isPlain: true), new TreeCandidate(isDeep: false),
-        new TreeCandidate(isDeep: true), new NetworkCandidate(),
+        new LinearCandidate(isPlain: false), new LinearCandidate(isPlain: true), new NetworkCandidate(isLinear: true),
+        new TreeCandidate(isDeep: false), new TreeCandidate(isDeep: true), new NetworkCandidate(isLinear: false),
     ];
 
     public string Name => name;

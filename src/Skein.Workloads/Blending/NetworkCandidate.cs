@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Data;
@@ -10,10 +11,11 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Blending;
 
 /// <summary>
-/// The default network, with its default hyperparameters. It has a loop of its own, because a <see cref="Trainer"/> would report its steps
-/// as the job's, and because a time limit must shorten the learning-rate schedule instead of cutting it off.
+/// One of the <see cref="TableModels"/>, with its defaults. It has a loop of its own, because a <see cref="Trainer"/> would report its
+/// steps as the job's, and because a time limit must shorten the learning-rate schedule instead of cutting it off.
 /// </summary>
-internal sealed class NetworkCandidate() : Candidate("mlp", cost: 4)
+/// <param name="isLinear">Whether it is the linear model, which joins for its <see cref="TfIdf"/>.</param>
+internal sealed class NetworkCandidate(bool isLinear) : Candidate(isLinear ? "tf-idf" : "mlp", cost: isLinear ? 2 : 4)
 {
     // The mean of the folds' networks makes up for a shorter schedule.
     private const double FoldEpochs = 0.6, LeastImprovement = 1e-4;
@@ -22,21 +24,22 @@ internal sealed class NetworkCandidate() : Candidate("mlp", cost: 4)
     // Several ranks need a collective to agree on the time.
     private const int StepsPerSharedClock = 16;
 
+    public override bool Joins(TablePreprocessor preprocessor, DataRuleSet rules) => !isLinear || preprocessor.HasNgrams;
+
     // Its layers read only the scaled features, which come first in a row.
     public override nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor) =>
-        TableModels.Create(preprocessor.With(NumberFeatures.Scaled));
+        TableModels.Create(preprocessor.With(NumberFeatures.Scaled), isLinear ? TableModels.Linear : TableModels.Mlp);
 
     public override void Inherit(nn.Module model, TablePreprocessor preprocessor, nn.Module earlier, TablePreprocessor kept) =>
         TableModels.StartFrom(model, preprocessor, earlier, kept);
 
     public override void Fit(nn.Module<Tensor, Tensor> model, MemberFit fit)
     {
-        Hyperparameters defaults = TableWorkload.DefaultsFor(fit.Preprocessor, fit.Training.Count);
-        defaults = fit.Group is null
-            ? defaults with { Epochs = (int)Math.Ceiling(defaults.Epochs * FoldEpochs) }
-            : TableBatchSize.Scale(defaults, fit.Preprocessor, fit.Training.Count, fit.Rules);
+        Hyperparameters defaults = ChooseDefaults(fit);
         Func<Tensor, Tensor, Tensor> loss = TableModels.LossFor(fit.Preprocessor.Target);
-        using var optimizer = new DistributedAdam(model.parameters(), weightDecay: defaults.WeightDecay!.Value);
+        using optim.Optimizer optimizer = defaults.Optimizer == "momentum"
+            ? optim.SGD(model.parameters(), defaults.LearningRate, momentum: 0.9)
+            : new DistributedAdam(model.parameters(), weightDecay: defaults.WeightDecay!.Value);
         using DataParallel? strategy = fit.Group is { WorldSize: > 1 } group ? new(group) : null;
         strategy?.Attach(model, optimizer);
         // Of divided rows, each rank draws the whole batch and takes those that it owns.
@@ -93,6 +96,16 @@ internal sealed class NetworkCandidate() : Candidate("mlp", cost: 4)
             if (strategy is null) optimizer.step();
             else strategy.Step(optimizer, weight: rows.Length);
         }
+    }
+
+    private Hyperparameters ChooseDefaults(MemberFit fit)
+    {
+        if (isLinear && TfIdf.IsOnlyInput(fit.Preprocessor)) return TfIdf.ChooseDefaults(fit.Preprocessor.Target, fit.Training.Count);
+        Hyperparameters defaults = TableWorkload.DefaultsFor(fit.Preprocessor, fit.Training.Count);
+        if (isLinear) return TableWorkload.DefaultsOf(TableModels.Linear, defaults);
+        return fit.Group is null
+            ? defaults with { Epochs = (int)Math.Ceiling(defaults.Epochs * FoldEpochs) }
+            : TableBatchSize.Scale(defaults, fit.Preprocessor, fit.Training.Count, fit.Rules);
     }
 
     private static double Validate(nn.Module<Tensor, Tensor> model, MemberFit fit, Func<Tensor, Tensor, Tensor> loss)

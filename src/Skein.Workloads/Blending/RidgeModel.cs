@@ -20,7 +20,7 @@ internal sealed class RidgeModel : nn.Module<Tensor, Tensor>
         : base(nameof(RidgeModel))
     {
         var plain = new TablePreprocessor(preprocessor.Columns, preprocessor.Target with { IsSkewed = false });
-        scaled = new(plain);
+        scaled = new(plain, readsNgrams: false);
         if (preprocessor.Width > plain.Width) raw = new(plain.Width, preprocessor.Width - plain.Width, plain.Target.Width);
         RegisterComponents();
     }

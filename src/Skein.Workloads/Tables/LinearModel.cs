@@ -7,7 +7,7 @@ namespace Skein.Workloads.Tables;
 
 /// <summary>
 /// Logistic or linear regression on preprocessed rows, with a weight for every number, category and word, and for every letter at every
-/// position of a sequence.
+/// position of a sequence. A text with n-grams is read as <see cref="TfIdf"/> instead of as counts of words.
 /// </summary>
 internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInput
 {
@@ -18,7 +18,12 @@ internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInp
     private readonly Embedding? categories;
     private readonly ModuleList<Embedding> tokens;
 
-    public LinearModel(TablePreprocessor preprocessor)
+    // For each of the tokens' tables; null if its rows stand for words or letters.
+    private readonly TfIdf?[] texts;
+
+    /// <param name="preprocessor">Encodes its rows.</param>
+    /// <param name="readsNgrams">False counts the words of all texts, as <see cref="Design"/> requires.</param>
+    public LinearModel(TablePreprocessor preprocessor, bool readsNgrams = true)
         : base(nameof(LinearModel))
     {
         layout = new FeatureLayout(preprocessor);
@@ -26,28 +31,29 @@ internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInp
         int outputs = preprocessor.Target.Width;
         if (layout.Numbers > 0) numbers = nn.Linear(layout.Numbers, outputs, hasBias: false);
         if (layout.Categories > 0) categories = nn.Embedding(layout.CategoryIds, outputs);
-        tokens = nn.ModuleList(
-        [
-            .. layout.Tokens.Select(column =>
-                nn.Embedding(Ids(column.Encoder) * (column.Encoder is SequenceEncoder ? column.Encoder.Length : 1), outputs)),
-        ]);
+        ReadsNgrams = readsNgrams;
+        TokenEncoder[] columns = [.. layout.Tokens.Select(static column => column.Encoder)];
+        texts = Array.ConvertAll(columns, column => readsNgrams && column is NgramEncoder text ? new TfIdf(preprocessor, text) : null);
+        tokens = nn.ModuleList(Array.ConvertAll(columns, column => column switch
+        {
+            NgramEncoder text when readsNgrams => nn.Embedding(text.Ngrams.Count + 1, outputs, padding_idx: 0),
+            SequenceEncoder => nn.Embedding(Ids(column) * column.Length, outputs),
+            _ => nn.Embedding(Ids(column), outputs),
+        }));
         bias = nn.Parameter(zeros(outputs));
         RegisterComponents();
         foreach (Parameter parameter in parameters()) nn.init.zeros_(parameter);
         TableModels.SetPriors(bias, preprocessor.Target);
     }
 
+    public bool ReadsNgrams { get; }
+
     public override Tensor forward(Tensor input)
     {
         Tensor sum = bias;
         if (numbers is not null) sum += numbers.call(input.narrow(1, 0, layout.Numbers).to(bias.dtype));
         if (categories is not null) sum += categories.call(layout.CategoriesOf(input)).sum(1);
-        for (int i = 0; i < tokens.Count; i++)
-        {
-            (Tensor ids, Tensor present) = TokensOf(input, i);
-            sum += (tokens[i].call(ids) * present.to(bias.dtype).unsqueeze(2)).sum(1);
-        }
-
+        for (int i = 0; i < tokens.Count; i++) sum += texts[i]?.Multiply(input, tokens[i]) ?? AddTokens(input, i);
         return isSkewed ? Exponential.Of(sum) : sum;
     }
 
@@ -85,11 +91,22 @@ internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInp
 
     protected override void Dispose(bool disposing)
     {
-        if (disposing) layout.Dispose();
+        if (disposing)
+        {
+            layout.Dispose();
+            foreach (TfIdf? text in texts) text?.Dispose();
+        }
+
         base.Dispose(disposing);
     }
 
     private static long Ids(TokenEncoder column) => column.Vocabulary.Count + TokenEncoder.FirstId;
+
+    private Tensor AddTokens(Tensor input, int index)
+    {
+        (Tensor ids, Tensor present) = TokensOf(input, index);
+        return (tokens[index].call(ids) * present.to(bias.dtype).unsqueeze(2)).sum(1);
+    }
 
     // The rows of a column's embedding table, and 1 for a token or 0 for padding: both [n, length].
     private (Tensor Ids, Tensor Present) TokensOf(Tensor input, int index)

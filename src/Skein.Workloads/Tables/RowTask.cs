@@ -24,8 +24,9 @@ internal abstract class RowTask : LearningTask
         {
             if (column is CategoryEncoder category) last[kept.OffsetOf(column)] = category.Values.Count;
             if (column is not TokenEncoder tokens) continue;
-            last.AsSpan(kept.OffsetOf(column), column.Width).Fill(tokens.Vocabulary.Count + TokenEncoder.FirstId - 1);
-            unknown.AsSpan(kept.OffsetOf(column), column.Width).Fill(1);
+            last.AsSpan(kept.OffsetOf(column), tokens.Length).Fill(tokens.Vocabulary.Count + TokenEncoder.FirstId - 1);
+            unknown.AsSpan(kept.OffsetOf(column), tokens.Length).Fill(1);
+            if (column is NgramEncoder text) last.AsSpan(kept.OffsetOf(column) + text.Length, text.NgramLength).Fill(text.Ngrams.Count);
         }
 
         return features => where(features > tensor(last), tensor(unknown), features);

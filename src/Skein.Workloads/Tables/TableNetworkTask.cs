@@ -8,13 +8,21 @@ namespace Skein.Workloads.Tables;
 /// <summary>Predicts one column of a table from the others, with a network.</summary>
 internal sealed class TableNetworkTask : RowTask
 {
+    private const string DefaultForText = "all inputs are text, so the model is linear, on TF-IDF; --model mlp trains a network instead";
+
+    // A linear model of text has no layers for these to work on.
+    private static readonly string[] LayerOptions = ["--lora", "--sparsity", "--quantization-aware", "--activation-checkpointing"];
+
     public override TaskTraits Traits { get; } = TraitsOf(
         TableModels.WorkloadName, "it is read as a table, whose --target is predicted from the other columns", [.. TaskOptions.OfGoals]);
 
     public override bool Claims(TaskOptions options) => true;
 
-    public override TablePlan PlanTable(TaskOptions options) =>
-        options.PlanTable() with { IsLinear = options.Model == TableModels.Linear && options.Rules.StandardizesLinearInputs };
+    public override TablePlan PlanTable(TaskOptions options) => options.PlanTable() with
+    {
+        IsLinear = options.Model == TableModels.Linear && options.Rules.StandardizesLinearInputs,
+        Ngrams = options.Rules.CountsNgrams ? ChooseNgrams(options) : NgramUse.Never,
+    };
 
     public override Workload Check(TaskOptions options)
     {
@@ -25,7 +33,10 @@ internal sealed class TableNetworkTask : RowTask
     public override TaskData Prepare(TaskOptions options)
     {
         EncodedTable table = OpenTable(PlanTable(options), options);
-        return new NetworkData(this, options, TableWorkload.Create(table, options));
+        var data = new NetworkData(this, options, TableWorkload.Create(table, options));
+        bool hasOtherDefault = options.Model is null && table.Preprocessor.HasNgrams;
+        if (hasOtherDefault) data.Report = table.Report.With([new(NoticeCode.ModelChoice, DefaultForText)]);
+        return data;
     }
 
     // A user's workload may have the preprocessing of a table too.
@@ -40,4 +51,11 @@ internal sealed class TableNetworkTask : RowTask
             : throw TableModels.Unknown(model);
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => TableModels.Create(description);
+
+    private static NgramUse ChooseNgrams(TaskOptions options)
+    {
+        if (options.Model is { } model) return model == TableModels.Linear ? NgramUse.Always : NgramUse.Never;
+        bool needsLayers = options.DefersWeights || options.Given.Any(LayerOptions.Contains);
+        return needsLayers ? NgramUse.Never : NgramUse.ForTextClassifiers;
+    }
 }

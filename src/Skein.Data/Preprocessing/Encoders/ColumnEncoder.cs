@@ -13,6 +13,7 @@ namespace Skein.Data.Preprocessing;
 [JsonDerivedType(typeof(VectorEncoder), "vector")]
 [JsonDerivedType(typeof(CategoryEncoder), "category")]
 [JsonDerivedType(typeof(TextEncoder), "text")]
+[JsonDerivedType(typeof(NgramEncoder), NgramVocabulary.StoredType)]
 [JsonDerivedType(typeof(SequenceEncoder), "sequence")]
 public abstract class ColumnEncoder
 {

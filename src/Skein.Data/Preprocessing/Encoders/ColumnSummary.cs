@@ -37,6 +37,9 @@ internal sealed record ColumnSummary(string Name, ColumnType Type)
     /// <summary>The number of tokens that the model reads.</summary>
     public int Length { get; init; }
 
+    /// <summary>The properties of an <see cref="NgramEncoder"/>; null for any other column.</summary>
+    public (int Length, string[] Known, float[] Idf)? Ngrams { get; init; }
+
     /// <summary>Returns a spread beside which any change of a constant is large, but its rounding to float32 is not.</summary>
     public static float SpreadOfConstant(double value) => (float)Math.Max(1e-9, 1e-5 * Math.Abs(value));
 
@@ -63,6 +66,8 @@ internal sealed record ColumnSummary(string Name, ColumnType Type)
         ColumnType.DateTime => ToDateEncoder(Dates.End - Dates.Start),
         ColumnType.Boolean => new BooleanEncoder { Name = Name },
         ColumnType.Category => new CategoryEncoder { Name = Name, Values = Values },
+        ColumnType.Text when Ngrams is var (length, known, idf) =>
+            new NgramEncoder { Name = Name, Length = Length, Vocabulary = Values, NgramLength = length, Ngrams = known, Idf = idf },
         ColumnType.Text => new TextEncoder { Name = Name, Length = Length, Vocabulary = Values },
         _ => new SequenceEncoder { Name = Name, Length = Length, Vocabulary = Values },
     };

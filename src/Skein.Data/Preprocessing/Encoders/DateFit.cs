@@ -59,7 +59,7 @@ internal sealed class DateFit(ColumnProfile input, DataRuleSet rules) : EncoderF
         window = (low - (high - low), high + (high - low));
     }
 
-    protected override ColumnSummary? Summarize(long rows, List<Notice> notices)
+    protected internal override ColumnSummary? Summarize(long rows, List<Notice> notices)
     {
         if (start > end || (start == end && sketch.Missing == 0)) return null;
         if (all is not null)

@@ -48,7 +48,7 @@ internal abstract class EncoderFit(ColumnProfile profile) : IRowStatistic
         return summary?.ToEncoder();
     }
 
-    protected abstract ColumnSummary? Summarize(long rows, List<Notice> notices);
+    protected internal abstract ColumnSummary? Summarize(long rows, List<Notice> notices);
 
     /// <summary>Describes a column that has one value, so that a model notices any other; null if it has none, or several.</summary>
     protected virtual ColumnSummary? SummarizeConstant(long rows) => null;
@@ -81,7 +81,7 @@ internal abstract class EncoderFit(ColumnProfile profile) : IRowStatistic
 
         public override void Merge(BinaryReader other) => seen |= other.ReadUInt32();
 
-        protected override ColumnSummary? Summarize(long rows, List<Notice> notices) =>
+        protected internal override ColumnSummary? Summarize(long rows, List<Notice> notices) =>
             uint.PopCount(seen) > 1 ? new(Name, ColumnType.Boolean) : null;
 
         protected override ColumnSummary? SummarizeConstant(long rows) => seen is 1 or 2 ? new(Name, ColumnType.Boolean) : null;
@@ -125,7 +125,7 @@ internal abstract class EncoderFit(ColumnProfile profile) : IRowStatistic
 
         public override void Merge(BinaryReader other) => Array.ForEach(sketches, sketch => sketch.Merge(other));
 
-        protected override ColumnSummary? Summarize(long rows, List<Notice> notices) =>
+        protected internal override ColumnSummary? Summarize(long rows, List<Notice> notices) =>
             sketches.Any(static sketch => sketch.Minimum < sketch.Maximum)
                 ? new(Name, ColumnType.Vector) { Scales = Array.ConvertAll(sketches, ScaleOf) }
                 : null;
@@ -152,7 +152,7 @@ internal abstract class EncoderFit(ColumnProfile profile) : IRowStatistic
         }
 
         // Rare values share the id of unseen ones, so that training sees that id.
-        protected override ColumnSummary? Summarize(long rows, List<Notice> notices)
+        protected internal override ColumnSummary? Summarize(long rows, List<Notice> notices)
         {
             string[] values = Counts!.MostFrequent(MostValues, minimumCount: rows switch { < 50 => 1, < 1000 => 2, _ => 3 });
             bool isUseless = values.Length == 0 || Counts.MostFrequent(1, rows).Length > 0;
@@ -196,7 +196,7 @@ internal abstract class EncoderFit(ColumnProfile profile) : IRowStatistic
             lengths.Merge(other);
         }
 
-        protected override ColumnSummary? Summarize(long rows, List<Notice> notices)
+        protected internal override ColumnSummary? Summarize(long rows, List<Notice> notices)
         {
             string[] vocabulary = Counts!.MostFrequent(MostTokens, minimumCount: rows < 50 ? 1 : 2);
             if (vocabulary.Length == 0) return null;

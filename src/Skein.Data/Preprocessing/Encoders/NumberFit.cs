@@ -56,7 +56,7 @@ internal sealed class NumberFit(ColumnProfile input, DataRuleSet rules) : Encode
         offset = rounded.sketch.Quantiles(0.5)[0];
     }
 
-    protected override ColumnSummary? Summarize(long rows, List<Notice> notices)
+    protected internal override ColumnSummary? Summarize(long rows, List<Notice> notices)
     {
         if (rounded is not null && !NeedsOffset()) return rounded.Summarize(rows, notices);
         if (sketch.Count == 0 || (sketch.Minimum == sketch.Maximum && sketch.Missing == 0)) return null;

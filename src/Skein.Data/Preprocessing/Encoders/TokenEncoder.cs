@@ -61,7 +61,7 @@ public abstract class TokenEncoder : ColumnEncoder
 /// Encodes free text. A token is a run of letters, digits and marks in lower case, cut to 32 UTF-16 units, or any other single character
 /// except white space. In Chinese, Japanese, Thai and other scripts without spaces, every character is a token.
 /// </summary>
-public sealed class TextEncoder : TokenEncoder;
+public class TextEncoder : TokenEncoder;
 
 /// <summary>
 /// Encodes a DNA, RNA or protein sequence, or SMILES. Every character except white space is a token: as written if the vocabulary has it,

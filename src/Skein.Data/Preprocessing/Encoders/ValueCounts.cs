@@ -52,6 +52,8 @@ internal sealed class ValueCounts(int capacity = 1 << 16) : IMergeable
         total = both;
     }
 
+    public long CountOf(string value) => counts[value];
+
     /// <summary>Returns an empty counter that counts only the strings that this one still holds.</summary>
     public ValueCounts Recount()
     {

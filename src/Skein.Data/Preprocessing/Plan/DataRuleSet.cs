@@ -50,6 +50,7 @@ internal sealed record DataRuleSet(int Version)
     public bool ClampsExtremeTargets => Since(2);
     public bool DetectsSkewedTargets => Since(2);
     public bool StandardizesLinearInputs => Since(3);
+    public bool CountsNgrams => Since(4);
 
     // Fitting and scoring
     public bool BlendsLeastSquares => Since(3);

@@ -62,6 +62,8 @@ internal sealed record TablePlan(ColumnRoles Roles)
     /// <summary>Whether a regression's numbers and target are only standardized, so that a linear model is linear in them.</summary>
     public bool IsLinear { get; init; }
 
+    public NgramUse Ngrams { get; init; }
+
     /// <summary>Returns whether so many rows are split and scaled without gathering them.</summary>
     public bool IsLarge(long rows) => Rules.DividesLargeTables && rows > MostSmallRows;
 }

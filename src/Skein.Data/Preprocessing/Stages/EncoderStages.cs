@@ -8,12 +8,28 @@ internal sealed record FittedColumns(ColumnEncoder?[] Encoders, Dictionary<strin
 /// <summary>Collects the statistics of each input over the training rows.</summary>
 internal sealed class ColumnStatisticsStage : StatisticStage<EncoderFit>
 {
+    private const int MostClassesForNgrams = 100;
+
     public override TablePass Pass => TablePass.Training;
 
-    protected override IEnumerable<EncoderFit> CreateStatistics(TableDraft draft) =>
-        draft.Inputs.Select(input => EncoderFit.For(input, draft.Plan.Rules));
+    /// <summary>Returns the empty statistics of an input.</summary>
+    public static EncoderFit CreateFit(TableDraft draft, ColumnProfile input)
+    {
+        var fit = EncoderFit.For(input, draft.Plan.Rules);
+        return input.Type == ColumnType.Text && NeedsNgrams(draft) ? new NgramFit(fit) : fit;
+    }
+
+    protected override IEnumerable<EncoderFit> CreateStatistics(TableDraft draft) => draft.Inputs.Select(input => CreateFit(draft, input));
 
     protected override void Apply(TableDraft draft, EncoderFit[] statistics) => draft.Set(statistics);
+
+    private static bool NeedsNgrams(TableDraft draft)
+    {
+        if (draft.Plan.Initial is { } initial) return initial.HasNgrams;
+        if (draft.Plan.Ngrams != NgramUse.ForTextClassifiers) return draft.Plan.Ngrams == NgramUse.Always;
+        bool hasOnlyText = draft.Inputs.All(static input => input.Type == ColumnType.Text);
+        return hasOnlyText && draft.Target is { IsClassification: true, Width: <= MostClassesForNgrams };
+    }
 }
 
 /// <summary>Refines the statistics that need it, and turns them into the <see cref="FittedColumns"/>.</summary>
@@ -28,7 +44,7 @@ internal sealed class EncoderStage : StatisticStage<EncoderFit>
     {
         foreach (EncoderFit coarse in draft.Get<EncoderFit[]>().Where(static fit => fit.NeedsSecondPass))
         {
-            var refined = EncoderFit.For(coarse.Profile, draft.Plan.Rules);
+            EncoderFit refined = ColumnStatisticsStage.CreateFit(draft, coarse.Profile);
             refined.Follow(coarse);
             yield return refined;
         }

@@ -1,0 +1,29 @@
+namespace Skein.Data.Preprocessing;
+
+/// <summary>Encodes a text as its token ids, followed by the <see cref="NgramLength"/> ids of its <see cref="NgramVocabulary"/>.</summary>
+internal sealed class NgramEncoder : TextEncoder
+{
+    /// <summary>The number of n-gram ids per row.</summary>
+    public required int NgramLength { get; init; }
+
+    /// <summary>The known n-grams.</summary>
+    public required IReadOnlyList<string> Ngrams { get; init; }
+
+    /// <summary>The value of each n-gram in a text's TF-IDF vector, before that is normalized.</summary>
+    public required IReadOnlyList<float> Idf { get; init; }
+
+    // Most copies of an encoder only describe a model, and never encode.
+    private NgramVocabulary Known => field ??= new(Ngrams);
+
+    internal override void Encode(Column column, Span<float> features, int stride)
+    {
+        base.Encode(column, features, stride);
+        ReadOnlySpan<string?> texts = column.Texts;
+        for (int row = 0; row < texts.Length; row++) Known.Encode(texts[row], features.Slice((row * stride) + Length, NgramLength));
+    }
+
+    internal override bool IsValid() => base.IsValid() && NgramLength is >= 1 and <= LongestInput
+        && Ngrams.Count == Idf.Count && !Ngrams.Contains(null) && Idf.All(float.IsFinite);
+
+    private protected override int CountFeatures() => Length + NgramLength;
+}

@@ -1,0 +1,71 @@
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>
+/// The TF-IDF vectors of one text column, for a <see cref="LinearModel"/>. An n-gram counts once, however often a text repeats it, and
+/// each vector has the same Euclidean length.
+/// </summary>
+internal sealed class TfIdf : IDisposable
+{
+    // Sparse features need a hundred times the bias's step from gradient descent. Longer vectors give them that at an ordinary rate.
+    private const double LengthForMomentum = 10;
+
+    // Bounds the weights that are gathered at once for a row.
+    private const int MostGathered = 1 << 15;
+
+    private readonly Constant idf;
+    private readonly int offset, width, slice;
+    private readonly double length;
+
+    public TfIdf(TablePreprocessor preprocessor, NgramEncoder column)
+    {
+        idf = new(tensor((float[])[0, .. column.Idf]));
+        offset = preprocessor.OffsetOf(column) + column.Length;
+        width = column.NgramLength;
+        slice = Math.Max(1, MostGathered / preprocessor.Target.Width);
+        length = IsOnlyInput(preprocessor) ? LengthForMomentum / Math.Sqrt(preprocessor.Columns.Count) : 1;
+    }
+
+    /// <summary>Returns whether all inputs are texts with n-grams.</summary>
+    public static bool IsOnlyInput(TablePreprocessor preprocessor) => preprocessor.Columns.All(static column => column is NgramEncoder);
+
+    /// <summary>
+    /// Returns the defaults of a model that has no other input. Adam would move the weights of rare n-grams as fast as those of common
+    /// ones, and so overfit; gradient descent that stops early comes close to an L2 penalty.
+    /// </summary>
+    public static Hyperparameters ChooseDefaults(Target target, long rows)
+    {
+        const int FewestEpochs = 6, FewestSteps = 120;
+        int batch = rows < 30_000 ? 96 : 384;
+        long stepsPerEpoch = (rows + batch - 1) / batch;
+        // The squared error has four times the curvature of two classes' cross-entropy, and that of many classes is flatter still.
+        double rate = target.IsClassification ? 0.06 * Math.Sqrt(target.Width / 2.0) : 0.015;
+        return new((int)Math.Max(FewestEpochs, FewestSteps / stepsPerEpoch), batch, "momentum", rate);
+    }
+
+    /// <summary>Multiplies the vectors of encoded rows [n, width] by weights [ids, outputs].</summary>
+    public Tensor Multiply(Tensor input, Embedding weights)
+    {
+        Tensor ids = input.narrow(1, offset, width).to(int64);                      // [n, n-grams]; padding is 0
+        Tensor values = idf.On(input).take(ids);
+        Tensor norms = values.square().sum(1, keepdim: true).sqrt().clamp_min(1e-6);
+        values = (values * (length / norms)).unsqueeze(1);                          // [n, 1, n-grams]
+
+        Tensor sum = MultiplySlice(0);
+        for (int start = slice; start < width; start += slice) sum += MultiplySlice(start);
+        return sum.squeeze(1);
+
+        Tensor MultiplySlice(int start)
+        {
+            int count = Math.Min(slice, width - start);
+            using Tensor gathered = weights.call(ids.narrow(1, start, count));      // [n, count, outputs]
+            return values.narrow(2, start, count).to(gathered.dtype).bmm(gathered);
+        }
+    }
+
+    public void Dispose() => idf.Dispose();
+}
