@@ -80,7 +80,7 @@ internal sealed record DataRuleSet(int Version)
     public bool ReadsSparseColumnsAsEvents => Since(3);
     public bool KeepsLateKnownEvents => Since(3);
     public bool TracksForecastCoverage => Since(4);
-    public bool JackknifesSeries => Since(4);
+    public bool ShortensBacktestBlocks => Since(4);
     public bool ComparesNaiveBaselines => Since(4);
 
     // Recommendations
