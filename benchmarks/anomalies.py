@@ -5,6 +5,7 @@ Needs pandas and scikit-learn, and skein on the path or in SKEIN.
 usage: anomalies.py tables FOLDER          FOLDER is a clone of github.com/jbrownlee/Datasets
        anomalies.py nab FOLDER             FOLDER is a clone of github.com/numenta/NAB
        anomalies.py skab FOLDER [PICTURE]  FOLDER is a clone of github.com/waico/SKAB; PICTURE gets one experiment as SVG
+       anomalies.py spikes [OPTION...]     generates short series; the options go to skein train
 """
 
 import json
@@ -43,6 +44,10 @@ TABLES = {
 
 # Four of NAB's series whose anomalies have a known cause.
 SERIES = ["nyc_taxi", "ambient_temperature_system_failure", "cpu_utilization_asg_misconfiguration", "rogue_agent_key_hold"]
+
+# The number of spikes in a generated series of each length, and the number of series for each length and noise.
+SPIKES = {40: 1, 120: 3}
+REPEATS = 5
 
 
 def detect(train: pd.DataFrame, test: pd.DataFrame, *options: str) -> pd.DataFrame:
@@ -122,6 +127,32 @@ def skab(folder: Path, picture: Path | None) -> None:
         print(f"| {name} | {f1_score(truth, flags):.3f} | {np.array(flags)[~np.array(truth)].mean():.1%} |")
 
 
+def spikes(options: list[str]) -> None:
+    """Counts the alarms on new rows after training on a clean series, and the spikes found in a series that was trained on."""
+    random = np.random.default_rng(0)
+    shape = (REPEATS, 3000)
+    noises = {
+        "Gaussian": random.normal(size=shape),
+        "Poisson": random.poisson(4, shape),
+        "Student's t, 3 degrees of freedom": random.standard_t(3, shape),
+        "Log-normal": random.lognormal(0, 0.7, shape),
+    }
+    days = pd.date_range("2020-01-01", periods=shape[1])
+    print("| Noise | Rows | False alarms | Spikes found |\n| --- | --- | --- | --- |")
+    for name, noise in noises.items():
+        for rows, count in SPIKES.items():
+            false_alarms: list[bool] = []
+            found: list[bool] = []
+            for values in noise:
+                clean = pd.DataFrame({"day": days, "value": 50.0 + values})
+                false_alarms += list(detect(clean[:rows], clean[rows:], "--time-column", "day", *options).prediction)
+                places = random.choice(rows, count, replace=False)
+                spiked = clean[:rows].copy()
+                spiked.loc[places, "value"] += values.std() * random.uniform(6, 12, count)
+                found += list(detect(spiked, spiked, "--time-column", "day", *options).prediction[places])
+            print(f"| {name} | {rows} | {np.mean(false_alarms):.1%} | {sum(found)} of {len(found)} |", flush=True)
+
+
 def draw(found: pd.DataFrame, is_fault: Any) -> str:
     scale, height = 720 / len(found), np.log(found.score)
     y = 190 - 160 * (height - height.min()) / (height.max() - height.min())
@@ -146,5 +177,7 @@ if __name__ == "__main__":
             nab(Path(source))
         case ["skab", source, *image] if len(image) < 2:
             skab(Path(source), Path(image[0]) if image else None)
+        case ["spikes", *given]:
+            spikes(given)
         case _:
             sys.exit(__doc__)

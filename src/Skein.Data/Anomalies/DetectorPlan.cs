@@ -26,7 +26,8 @@ internal static class DetectorPlan
         TableStage[] windowCounters = rules.FindsCountersBySeries ? [new WindowCounterStage()] : [];
         TableStage[] context = learnsContext ? [new ContextStage()] : [];
         TableStage counters = rules.FindsCountersBySeries ? new CounterStage() : new RisingColumnStage();
-        TableStage[] inputs = [new TypeStage(), new InputStage(), new UnscoredColumnStage(), counters];
+        TableStage[] rowNames = rules.LeavesOutRowNames ? [new RowNameStage()] : [];
+        TableStage[] inputs = [new TypeStage(), new InputStage(), new UnscoredColumnStage(), .. rowNames, counters];
         return new(
             Splitting:
             [

@@ -30,6 +30,8 @@ internal sealed class UnscoredColumnStage : DecisionStage
 
         string[] others = [.. ListScored(draft).Where(static column => Includes(column.Type)).Select(static column => column.Name)];
         if (others is []) return;
-        draft.LeaveOut(others, $"left out {NameLookup.List(others)}: --task anomaly scores no dates, texts or sequences");
+        bool hasUnusedTime = FindTime(draft) is null && ListScored(draft).Any(static column => column.Type == ColumnType.DateTime);
+        string advice = hasUnusedTime ? "; with --time-column, skein train allows for a daily or weekly cycle" : "";
+        draft.LeaveOut(others, $"left out {NameLookup.List(others)}: --task anomaly scores no dates, texts or sequences{advice}");
     }
 }

@@ -36,7 +36,10 @@ internal static class Calibration
     {
         ScoredShare own = ScoreShare(context.Model, context.Splits.Validation!.Data, context.Peers, input: null);
         ((AnomalyModel)context.Model).CalibratedOn = own;
-        return Apply(context.Description, new(context.Peers.AllGather(own.Count())));
+        var heldOut = new ScoreHistogram(context.Peers.AllGather(own.Count()));
+        ModelDescription description = Apply(context.Description, heldOut);
+        if (!context.Options.Rules.FlagsTrainingOutliers) return description;
+        return LowerToOutliers(AnomalySettings.Of(description), context, heldOut, own).ApplyTo(description);
     }
 
     /// <summary>
@@ -113,6 +116,30 @@ internal static class Calibration
             Doubts = initialInput is null ? Check(description, heldOut.Count) : [],
             Note = NoteOf(AnomalySettings.Of(description), setsThreshold: rows == heldOut),
         };
+    }
+
+    /// <summary>
+    /// Lowers the threshold until it flags the outliers among the training and held-out rows. A tail that is fitted to few rows would
+    /// otherwise extend beyond any anomaly among them. Collective.
+    /// </summary>
+    private static AnomalySettings LowerToOutliers(AnomalySettings settings, ScoreContext context, ScoreHistogram heldOut, ScoredShare own)
+    {
+        float limit = heldOut.OutlierLimit(settings.FalseAlarmRate);
+        if (limit >= settings.Threshold) return settings;
+
+        ScoredShare training = ScoreShare(context.Model, context.Splits.Train, context.Peers, input: null);
+        float[] ownOutliers = [.. training.Scores.Concat(own.Scores).Where(score => score >= limit)];
+        float[] outliers = context.Peers.Concat(ownOutliers);
+        if (outliers.All(score => score >= settings.Threshold)) return settings;
+
+        if (context.Peers.Rank == 0)
+        {
+            NoticeLog.Raise(NoticeCode.ScoreCaveat,
+                $"the threshold is lowered to flag {Plural.Count(outliers.Length, "outlier")} in this data, which skein predict shows; "
+                + $"if such rows are normal, expect a false-alarm rate above {settings.FalseAlarmRate}");
+        }
+
+        return settings with { Threshold = Math.Max(limit, ScoreHistogram.ThresholdBelow(outliers.Min())) };
     }
 
     private static string NoteOf(AnomalySettings settings, bool setsThreshold) =>

@@ -15,6 +15,10 @@ internal sealed class ScoreHistogram
     private const int BinsPerUnit = 128, TailRows = 30, RowsPerTailRow = 5;
     private const double LeastScore = 1e-3, GreatestScore = 1e9;
 
+    // Limits the outliers among the held-out rows, and so the false alarms on data with a heavy tail.
+    private const int OutliersPerAlarm = 3, ExtraOutliers = 3;
+    private const double GreatestOutlierShare = 0.15;
+
     // By the negated bin, so that the highest scores come first.
     private readonly SortedDictionary<int, double> counts = [];
 
@@ -58,8 +62,26 @@ internal sealed class ScoreHistogram
                 start + (slope * Math.Log(rows / alarms)), EdgeBelow(2 * alarms), alarms >= 2 ? EdgeBelow(alarms / 2) : double.MaxValue);
         }
 
-        return (float)Math.Clamp(Math.Exp(edge / BinsPerUnit), LeastScore, GreatestScore);
+        return ScoreAt(edge);
     }
+
+    /// <summary>
+    /// Returns the score from which a row is an outlier: only a few rows reach it, and it is far above the median, which those rows cannot
+    /// raise. The factor is 10 for a rate of 0.01, and grows for lower rates like the quantiles of a Pareto tail with index 2.
+    /// </summary>
+    public float OutlierLimit(double rate)
+    {
+        double mostOutliers = Math.Min(EnoughAlarms, ExtraOutliers + (OutliersPerAlarm * rate * Rows));
+        mostOutliers = Math.Min(mostOutliers, GreatestOutlierShare * Rows);
+        float rare = ScoreAt(EdgeBelow(mostOutliers));
+        float median = ScoreAt(EdgeBelow(Rows / 2));
+        return Math.Max(rare, (float)(median / Math.Sqrt(rate)));
+    }
+
+    /// <summary>Returns a bin's edge slightly below the score, so that the score reaches it despite another runtime's rounding.</summary>
+    public static float ThresholdBelow(float score) => ScoreAt(BinOf(score) - 1);
+
+    private static float ScoreAt(double edge) => (float)Math.Clamp(Math.Exp(edge / BinsPerUnit), LeastScore, GreatestScore);
 
     private static int BinOf(float score) => (int)Math.Floor(Math.Log(Math.Clamp(score, LeastScore, GreatestScore)) * BinsPerUnit);
 

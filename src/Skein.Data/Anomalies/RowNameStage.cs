@@ -1,0 +1,30 @@
+using Skein.Data.Csv;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Anomalies;
+
+/// <summary>
+/// Leaves out categories that name their rows, such as "1-Jan", in a table too short for them to count as identifiers. Every held-out row
+/// would have an unseen value, which would raise the threshold above all anomalies.
+/// </summary>
+internal sealed class RowNameStage : DecisionStage
+{
+    private const double LeastDistinctShare = 0.9;
+
+    protected override void Apply(TableDraft draft)
+    {
+        if (draft.Plan.Initial is not null) return;
+        Dictionary<string, ColumnType> given = draft.Roles.ResolveTypes(draft.Table);
+        string[] names =
+        [
+            .. from column in UnscoredColumnStage.ListScored(draft)
+               where column.Type == ColumnType.Category && !given.ContainsKey(column.Name)
+               where column.Distinct >= LeastDistinctShare * draft.Profile.Rows
+               select column.Name,
+        ];
+        if (names is []) return;
+        draft.LeaveOut(names,
+            $"left out {NameLookup.List(names)}: a category that differs in nearly every row would make all new rows anomalies; "
+            + "--column NAME:category keeps it");
+    }
+}
