@@ -2,7 +2,7 @@
 
 usage: forecast_peers.py FOLDER [--skein COMMAND]
 FOLDER has ETTh1.csv of zhouhaoyi/ETDataset, the other SERIES of jbrownlee/Datasets, and M3.csv: the columns series, period and value, with
-x and then xx of each series of M3 in R's package Mcomp. The peers' errors are cached there. No default was chosen on these sets.
+x and then xx of each series of M3 in R's package Mcomp. The peers' errors are cached there. No constant was tuned on these sets.
 
 Skein trains once, on the values before the first origin. The peers are told the season, and are fitted again at every origin.
 """

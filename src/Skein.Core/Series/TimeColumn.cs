@@ -155,7 +155,9 @@ internal sealed partial record TimeColumn(
         $"{place}: '{Name}' has the duplicate time {Format(time)}"
         + $"{(series is "" ? "" : $" in the series {CellText.Quote(series)}")}, as in {earlierPlace}; keep one row for "
         + $"each time{(series is "" ? ", or pass --group-column if the rows belong to several series" : "")}"
-        + (AreDates ? " (a forecast sums transactions if it is trained with --frequency)" : ""));
+        + (AreDates
+            ? " (a forecast sums transactions if it is trained with --frequency hour, day, week or month)"
+            : " (if the time is in several columns, such as a year and a month, join them into one, as in 2024-03)"));
 
     // Local clocks repeat an hour when daylight saving time ends: in Europe, in North America, and in Australia and New Zealand.
     private bool MayRepeat(SeriesTime time) => Notation == TimeNotation.Date && time.Offset is null

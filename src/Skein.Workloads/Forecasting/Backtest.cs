@@ -11,7 +11,8 @@ namespace Skein.Workloads.Forecasting;
 internal sealed class Backtest
 {
     // Beyond this many forecasts, each origin gets only some of the steps.
-    private const int MostForecasts = 100_000, MostBlocks = 10;
+    private const int MostForecasts = 100_000;
+    private const int EnoughBlocks = 4, MostBlocks = 10, SeveralSeries = 4;
 
     private readonly ForecastPlan plan;
 
@@ -29,8 +30,7 @@ internal sealed class Backtest
         long all = owners.Total(origins.Sum(count => (long)count * Math.Min(plan.Horizon, count)));
         double allOrigins = owners.Total(origins.Sum(static count => (long)count)), share = Math.Max(MostForecasts, allOrigins) / all;
         int first = (int)owners.Starts(series.Length)[owners.Rank];
-        ulong known = plan.Columns.Select(static (one, at) => one.Use == ColumnUse.Known ? 1UL << at : 0)
-            .Aggregate(0UL, static (a, b) => a | b);
+        ulong known = plan.MaskKnownColumns();
         Forecasts = [.. series.Select((one, at) => Array.ConvertAll(
             Cases(one.Values, spans[at].First, spans[at].End, plan.Horizon, share, first + at), own => own with { Ahead = known }))];
         long[] starts = owners.Starts(Forecasts.Sum(static own => own.Length));
@@ -50,6 +50,8 @@ internal sealed class Backtest
 
     /// <summary>The number of whole horizons in all series: about how many of the forecasts are independent.</summary>
     public double Horizons { get; }
+
+    private int BaselineSeason => plan.BaselineSeason ?? plan.Smoothing.Season;
 
     /// <summary>Returns the number of a series' steps before an instant.</summary>
     public static int StepsBefore(TimeSeries series, double instant) =>
@@ -82,6 +84,22 @@ internal sealed class Backtest
     public (TimeSeries Series, ForecastCase[] Cases)[] ShareOf(ReadingGroup peers) =>
         (Division is null ? peers : ReadingGroup.Alone).ShareOf([.. Series.Zip(Forecasts).Where(static one => one.Second.Length > 0)]);
 
+    /// <summary>Returns the sum of the absolute errors of a seasonal naive forecast. Collective.</summary>
+    public double SumNaiveErrors(int season, ReadingGroup peers)
+    {
+        var sum = new ExactSum();
+        foreach ((TimeSeries series, ForecastCase[] cases) in ShareOf(peers))
+        {
+            foreach ((int origin, int step, _) in cases)
+            {
+                sum.Add(Math.Abs(SmoothedSeries.SeasonalNaive(series.Values, origin, step, season) - series.Values[origin + step]));
+            }
+        }
+
+        peers.Sum(sum.Limbs);
+        return sum.Value;
+    }
+
     /// <summary>Measures a model and the seasonal naive forecast.</summary>
     /// <param name="forecaster">The model.</param>
     /// <param name="warnings">The reasons to doubt the metrics that the caller knows of.</param>
@@ -90,11 +108,14 @@ internal sealed class Backtest
     public TaskScore Score(
         Forecaster forecaster, IEnumerable<Notice> warnings, ReadingGroup peers, CancellationToken cancellationToken = default)
     {
-        int season = plan.Smoothing.Season;
+        int season = BaselineSeason;
         int span = peers.Concat(Forecasts.Select(static own => own is [] ? 0 : own[^1].Origin - own[0].Origin + 1).Append(0).Max()).Max();
-        // Forecasts less than a horizon apart have related errors.
-        Errors[] blocks =
-            [.. Enumerable.Range(0, Math.Min(span, Math.Clamp(span / plan.Horizon, 2, MostBlocks))).Select(static _ => new Errors())];
+        long scoredSeries = peers.Total(ShareOf(peers).Length);
+        // Forecasts less than a horizon apart have related errors, so a block is a horizon of origins. A short backtest has too few of
+        // those. Several series average out their own lasting errors, so their blocks need only keep the forecasts of one time together.
+        bool hasShortBlocks = plan.AllowsShortBlocks && span / plan.Horizon < EnoughBlocks && scoredSeries >= SeveralSeries;
+        int blockCount = hasShortBlocks ? EnoughBlocks : Math.Clamp(span / plan.Horizon, 2, MostBlocks);
+        Errors[] blocks = [.. Enumerable.Range(0, Math.Min(span, blockCount)).Select(static _ => new Errors())];
         Errors all = new(), naive = new();
         peers.Together(() => Array.ForEach(ShareOf(peers), one => Add(one.Series, one.Cases)));
         foreach (Errors errors in (Errors[])[all, naive, .. blocks]) errors.Merge(peers);
@@ -133,7 +154,8 @@ internal sealed class Backtest
                 bool isCovered = actual >= value.Lower && actual <= value.Upper;
                 all.Add(value.Prediction - actual, unit, isCovered);
                 naive.Add(SmoothedSeries.SeasonalNaive(series.Values, origin, step, season) - actual, unit, false);
-                long own = (origin - cases[0].Origin) * (long)blocks.Length / (cases[^1].Origin - cases[0].Origin + 1);
+                int place = hasShortBlocks ? Math.Min(origin + step - 1, cases[^1].Origin) : origin;
+                long own = (place - cases[0].Origin) * (long)blocks.Length / (cases[^1].Origin - cases[0].Origin + 1);
                 for (int block = 0; block < blocks.Length; block++)
                 {
                     if (block != own) blocks[block].Add(value.Prediction - actual, unit, isCovered);
@@ -160,7 +182,7 @@ internal sealed class Backtest
             ["prediction"] = List(values.Select(static value => value.Prediction)),
             ["lower"] = List(values.Select(static value => value.Lower)),
             ["upper"] = List(values.Select(static value => value.Upper)),
-            ["baseline"] = List(cases.Select(one => SmoothedSeries.SeasonalNaive(series.Values, origin, one.Step, plan.Smoothing.Season))),
+            ["baseline"] = List(cases.Select(one => SmoothedSeries.SeasonalNaive(series.Values, origin, one.Step, BaselineSeason))),
         };
 
         static JsonArray List(IEnumerable<double> numbers) => [.. numbers.Select(static x => double.IsFinite(x) ? (JsonNode)x : null)];

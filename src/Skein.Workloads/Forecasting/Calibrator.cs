@@ -12,7 +12,7 @@ namespace Skein.Workloads.Forecasting;
 /// </summary>
 internal static class Calibrator
 {
-    private const double Coverage = 0.8, Margin = 1.2, LargestMargin = 0.5;
+    private const double Coverage = ForecastCalibration.Coverage, Margin = 1.2, LargestMargin = 0.5;
     private const int FewestErrors = 4;
 
     // The width for normal errors, in units of their mean absolute value.
@@ -86,7 +86,7 @@ internal static class Calibrator
         (float[]? corrections, ClassicalShift[] classical) = (trees?.Correct(features, cases), features.Adjusted.Classical(cases));
         return cases.Select((one, at) => new Row(
             one.Step, corrections?[at] ?? 0, features.Adjusted.ErrorOf(one), classical[at],
-            classical[at].Narrowing * smoothed.Spreads[one.Origin] / smoothed.Scales[one.Origin]));
+            classical[at].Narrowing * features.Adjusted.SpreadAt(one.Origin) / smoothed.Scales[one.Origin]));
     }
 
     // An even blend is hard to beat, so the fewer horizons a backtest spans, the more it must gain to move the shares.

@@ -67,7 +67,13 @@ internal sealed class ForecastPreparation
             Calendar = [.. Plan.Frequency.Calendar(usual)],
             WarmUp = Math.Clamp(usual / 2, 1, Math.Max(2 * smoothing.Season, FewestWarmUp)),
             IsNeverNegative = !Any(fitted, static series => series.Targets.Any(static value => value < 0)),
+            TracksCoverage = options.Rules.TracksForecastCoverage,
+            AllowsShortBlocks = options.Rules.ShortensBacktestBlocks,
         };
+        if (options.Rules.ComparesNaiveBaselines)
+        {
+            Plan = Plan with { BaselineSeason = OwnSeasons.ChooseBaseline(Plan, Series, TestFrom, Group) };
+        }
     }
 
     private ForecastPlan Plan { get; }
@@ -111,7 +117,7 @@ internal sealed class ForecastPreparation
 
     private string[] Describe()
     {
-        string season = Plan.Smoothing.Season == 1 ? "no season" : $"a season of {Plan.Smoothing.Season:N0} steps";
+        string season = DescribeSeason();
         IEnumerable<string> columns = Plan.Columns.GroupBy(static column => column.Use).OrderBy(static use => use.Key).Select(static use =>
             $"  {(use.Key == ColumnUse.Known ? "in advance" : "past values"),-11} {string.Join(", ", use.Select(static one => one.Name))}");
         int longest = Group.Concat(Series.Select(static series => series.Values.Length).DefaultIfEmpty().Max()).Max();
@@ -122,6 +128,13 @@ internal sealed class ForecastPreparation
             $"  {"time",-11} {Plan.Time.Name} ({sums?.Noun ?? "step"}s of {Plan.Frequency}; {season})",
             .. columns,
         ];
+    }
+
+    private string DescribeSeason()
+    {
+        if (Plan.Smoothing.Season > 1) return $"a season of {Plan.Smoothing.Season:N0} steps";
+        long seasonal = OwnSeasons.CountSeries(Plan, Series, TestFrom, Group);
+        return seasonal > 0 ? $"a season of {Plan.ClassicalSeason:N0} steps in {seasonal:N0} series" : "no clear season";
     }
 
     private bool Any<T>(IEnumerable<T> own, Func<T, bool> holds) => Group.Run(() => own.Any(holds)).Contains(true);

@@ -70,7 +70,7 @@ internal sealed class ForecastTask : LearningTask
         string[] needed = options.PerPeriod == PeriodSums.Count ? [] : ["--target"];
         if (needed.Concat(["--time-column", "--horizon"]).Except(options.Given).FirstOrDefault() is { } absent)
         {
-            string counting = absent == "--target" ? "; to forecast the number of rows, pass --per-period count with --frequency" : "";
+            string counting = absent == "--target" ? "; to count the rows of each day, pass --frequency day --per-period count" : "";
             throw new ArgumentException(
                 $"--task forecast needs {absent}, as in --target sales --time-column day --horizon 14 [--group-column store]{counting}");
         }

@@ -120,6 +120,60 @@ public sealed class ForecastTests : IDisposable
         Assert.All(forecasts[15..], static row => Assert.Equal(0, Number(row[4]), 1e-9));
     }
 
+    [Theory]
+    [InlineData("3", false)]
+    [InlineData("4", true)]
+    public async Task Intervals_adapt_to_a_random_walk_after_training_on_noise(string rules, bool adapts)
+    {
+        var random = new Random(7);
+        await TrainAsync(WriteShops("noise.csv", 4, 100, (_, _) => 5000 + random.Next(21)), "--trees", "3", "--data-rules", rules);
+        int level = 5000;
+        string walks = WriteShops("walks.csv", 4, 600, (_, _) => level += random.Next(-10, 11));
+
+        JsonElement result = await NewTaskTests.JsonAsync("evaluate", At("run"), walks);
+
+        Assert.Equal(adapts, Metric(result, "coverage", "metrics") is > 0.77 and < 0.83);
+    }
+
+    [Theory]
+    [InlineData("3", false)]
+    [InlineData("4", true)]
+    public async Task A_short_backtest_of_many_series_has_a_narrow_confidence_interval(string rules, bool isNarrow)
+    {
+        var random = new Random(8);
+        string data = WriteShops("noise.csv", 30, 75, (_, _) => 500 + random.Next(100));
+
+        JsonElement run = await TrainAsync(data, "--trees", "3", "--data-rules", rules);
+
+        // An absolute error has a mean of 25 and a deviation of 14.4, so the interval of 450 of them in four blocks is about 4.3 wide.
+        JsonElement ends = run.GetProperty("test_intervals").GetProperty("mae");
+        Assert.InRange(25, ends[0].GetDouble(), ends[1].GetDouble());
+        Assert.Equal(isNarrow, ends[1].GetDouble() - ends[0].GetDouble() < 7);
+    }
+
+    [Theory]
+    [InlineData("3", "naive: the last value")]
+    [InlineData("4", "seasonal naive")]
+    public async Task A_season_that_few_series_have_is_named_and_sets_the_baseline(string rules, string baseline)
+    {
+        var random = new Random(9);
+        string data = WriteShops("few.csv", 12, 70, (shop, day) =>
+            shop < 2 ? 1000 + random.Next(100) + (day % 7 > 4 ? 70 : 0) : 50 + random.Next(10));
+
+        string[] lines = await InProcess.SucceedsAsync(
+            [.. Command(data), "--horizon", "7", "--trees", "3", "--data-rules", rules, "--run-dir", At("run"), "--json"]);
+
+        // One of the other ten may seem seasonal by chance.
+        Assert.Matches("a season of 7 steps in [23] series", lines[2]);
+        Assert.Equal(baseline, JsonElement.Parse(lines[^1]).GetProperty("baseline").GetString());
+    }
+
+    [Fact]
+    public Task Months_without_their_year_are_refused_with_advice() => InProcess.RefusesAsync(
+        "…duplicate time 1 …a year and a month, join them into one…",
+        [.. Command(TaskSamples.Lines(folder, "months.csv", ["shop,year,day,sales", "a,2023,1,5", "a,2023,2,6", "a,2024,1,7"])),
+         "--horizon", "2", "--run-dir", At("run")]);
+
     [Fact]
     public async Task A_new_series_that_has_been_negative_gets_negative_forecasts()
     {
@@ -302,6 +356,11 @@ public sealed class ForecastTests : IDisposable
         ["train", data, "--task", "forecast", "--target", "sales", "--time-column", "day", "--group-column", "shop"];
 
     private string At(string name) => Path.Combine(folder, name);
+
+    private string WriteShops(string name, int shops, int days, Func<int, int, int> sales) => TaskSamples.Lines(folder, name, [
+        "shop,day,sales",
+        .. from shop in Enumerable.Range(0, shops) from day in Enumerable.Range(0, days)
+           select $"{shop},{First.AddDays(day):O},{sales(shop, day)}"]);
 
     private Task<JsonElement> TrainAsync(string data, params string[] options) => NewTaskTests.JsonAsync(
         [.. Command(data), "--horizon", $"{Horizon}", .. options,

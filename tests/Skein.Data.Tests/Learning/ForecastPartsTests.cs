@@ -104,6 +104,28 @@ public sealed class ForecastPartsTests
         });
     }
 
+    [Theory]
+    [InlineData(1, 0.8)]
+    [InlineData(20, 0.8)]
+    [InlineData(20, 3.5)]
+    public void Wrong_widths_are_corrected_from_earlier_values_alone(int horizon, double width)
+    {
+        ForecastPlan plan = Daily with { Horizon = horizon, TracksCoverage = true, Smoothing = new(1, 0.02, 0, 0, 0, 0) };
+        var calibration = new ForecastCalibration(0, [.. Enumerable.Repeat(width, horizon)], new(0, 1), new(0, 1));
+        var forecaster = new Forecaster(plan, calibration, static (_, rows) => new float[rows]);
+        (string, string, double)[] days =
+            [.. Noise(600).Select(static (y, day) => ("", $"{new DateOnly(2020, 1, 1).AddDays(day):O}", day % 50 == 9 ? double.NaN : y))];
+        ForecastCase[] cases = [.. Enumerable.Range(200, 400).Select(static origin => new ForecastCase(origin, 1, 0))];
+
+        ForecastValue[] values = forecaster.Predict(new(plan, SeriesUntil(600)), cases);
+
+        // 80 % of the noise is within a range of 33.
+        Assert.Equal(33, values.Average(static value => value.Upper - value.Lower), 3.0);
+        Assert.Equal(forecaster.PredictFuture(SeriesUntil(201))[0].Value, values[0]);
+
+        TimeSeries SeriesUntil(int end) => TimeSeries.Of(plan, HistoryOf(plan.Time, days[..end]), null)[0];
+    }
+
     [Fact]
     public void Theta_continues_half_of_a_slope_and_the_trended_smoothing_all_of_it()
     {

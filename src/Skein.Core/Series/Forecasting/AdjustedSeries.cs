@@ -49,6 +49,10 @@ internal sealed class AdjustedSeries
     public double ErrorOf(ForecastCase forecast) =>
         (plan.Smoothing.Transform(targets[forecast.Origin + forecast.Step]) - Forecast(forecast)) / Smoothed.Scales[forecast.Origin];
 
+    /// <summary>Returns the unit of the widths. <see cref="CoverageTracking"/> reacts to recent errors too, so they count less.</summary>
+    public double SpreadAt(int origin) =>
+        plan.TracksCoverage ? (Smoothed.Scales[origin] + Smoothed.Spreads[origin]) / 2 : Smoothed.Spreads[origin];
+
     /// <summary>Returns the classical forecasts; 0 where there are none.</summary>
     public ClassicalShift[] Classical(ReadOnlySpan<ForecastCase> cases)
     {

@@ -10,6 +10,9 @@ namespace Skein.Data.Series;
 /// <param name="Informed">That of one with all such columns.</param>
 internal sealed record ForecastCalibration(double HeldOutFrom, IReadOnlyList<double> Widths, ForecastBlend Plain, ForecastBlend Informed)
 {
+    /// <summary>The share of the true values that the intervals should contain.</summary>
+    public const double Coverage = 0.8;
+
     /// <summary>The <see cref="Widths"/> of an informed forecast; null if they are the same.</summary>
     public IReadOnlyList<double>? InformedWidths { get; init; }
 
@@ -18,6 +21,10 @@ internal sealed record ForecastCalibration(double HeldOutFrom, IReadOnlyList<dou
         options, ForecastJson.Default.ForecastCalibration, "options",
         read => read is { Plain.Width: >= 0, Informed.Width: >= 0 }
             && new[] { read.Widths, read.InformedWidths ?? read.Widths }.All(all => all.Count == horizon && all.All(static x => x >= 0)));
+
+    public ForecastBlend BlendOf(bool isInformed) => isInformed ? Informed : Plain;
+
+    public double WidthAt(int step, bool isInformed) => isInformed && InformedWidths is { } own ? own[step - 1] : Widths[step - 1];
 
     public JsonObject ToJson() => JsonSerializer.SerializeToNode(this, ForecastJson.Default.ForecastCalibration)!.AsObject();
 }

@@ -59,7 +59,7 @@ internal sealed record ForecastPlan(
     private const int LongestSeason = 20_000;
     private const string FirstField = "series", SecondField = "series_v2", ThirdField = "series_v3";
 
-    /// <summary>The forecast that the trees correct. Its season is also that of the baseline.</summary>
+    /// <summary>The forecast that the trees correct.</summary>
     public required Smoothing Smoothing { get; init; }
 
     /// <summary>The seasons, in steps, whose earlier values are features.</summary>
@@ -89,6 +89,18 @@ internal sealed record ForecastPlan(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? PerPeriod { get; init; }
 
+    /// <summary>Whether <see cref="CoverageTracking"/> adapts the intervals to each series.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool TracksCoverage { get; init; }
+
+    /// <summary>Whether the jackknife of a backtest's metrics may use blocks that are shorter than a horizon.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool AllowsShortBlocks { get; init; }
+
+    /// <summary>The season of the baseline; null for that of the <see cref="Smoothing"/>.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public int? BaselineSeason { get; init; }
+
     internal PeriodSums? Sums => SummedBy is null ? null : new(SummedBy, PerPeriod);
 
     /// <summary>The <see cref="Target"/>, or null if it is no column.</summary>
@@ -105,7 +117,7 @@ internal sealed record ForecastPlan(
     [JsonIgnore]
     public string Field => this switch
     {
-        { PerPeriod: not (null or "sum") } => ThirdField,
+        { PerPeriod: not (null or "sum") } or { TracksCoverage: true } => ThirdField,
         { ClassicalSeason: null, SummedBy: null } => FirstField,
         _ => SecondField,
     };
@@ -113,12 +125,16 @@ internal sealed record ForecastPlan(
     /// <summary>Returns the columns that name a row's series.</summary>
     public IReadOnlyList<string> Groups() => GroupColumns ?? (Group is null ? [] : [Group]);
 
+    /// <summary>Returns the <see cref="ForecastCase.Ahead"/> of a backtest: a bit for each column that is known in advance.</summary>
+    public ulong MaskKnownColumns() =>
+        Columns.Select(static (one, at) => one.Use == ColumnUse.Known ? 1UL << at : 0).Aggregate(0UL, static (a, b) => a | b);
+
     /// <summary>Reads the plan in a model's preprocessing.</summary>
     /// <exception cref="InvalidDataException">It is absent or damaged.</exception>
     public static ForecastPlan Of(JsonNode? preprocessing) => ForecastJson.Read(
         preprocessing?[FindField(preprocessing)], ForecastJson.Default.ForecastPlan, FindField(preprocessing),
         static plan => plan is { Horizon: >= 1 and <= LongestHorizon, Frequency.Step: > 0, Columns.Count: <= ForecastFeatures.MostColumns }
-            && plan.Cycles.Concat([plan.Smoothing.Season, plan.ClassicalSeason ?? 1])
+            && plan.Cycles.Concat([plan.Smoothing.Season, plan.ClassicalSeason ?? 1, plan.BaselineSeason ?? 1])
                 .All(static steps => steps is >= 1 and <= LongestSeason)
             && plan is { Effects: null or { Count: <= ColumnEffects.MostTerms }, Time.Periods: null or { Count: > 0, Digits: 1 or 2 } }
             && plan.Effects?.All(term => term is { Column: >= 0, Reach: >= 0 } && term.Column < plan.Columns.Count) != false

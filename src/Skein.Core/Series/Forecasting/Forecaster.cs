@@ -52,6 +52,7 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
     {
         float[] corrections = Correct(series, cases);
         ClassicalShift[] classical = series.Adjusted.Classical(cases);
+        double[] logFactors = CoverageTracking.Run(plan, calibration, series);
         var values = new ForecastValue[cases.Length];
         // New data may be negative although the training data was not.
         int firstNegative = Array.FindIndex(series.Series.Values, static value => value < 0);
@@ -60,11 +61,10 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
             (int origin, int step, _) = cases[row];
             double scale = series.Smoothed.Scales[origin];
             (bool any, bool all) = series.IsInformed(cases[row]);
-            double shift = (any ? calibration.Informed : calibration.Plain).Shift(corrections[row], classical[row]);
+            double shift = calibration.BlendOf(any).Shift(corrections[row], classical[row]);
             double center = series.Adjusted.Forecast(cases[row]) + (scale * shift);
-            double factor = (all ? calibration.Informed : calibration.Plain).Width;
-            IReadOnlyList<double> widths = (all ? calibration.InformedWidths : null) ?? calibration.Widths;
-            double width = series.Smoothed.Spreads[origin] * widths[step - 1] * factor * classical[row].Narrowing;
+            double factor = calibration.BlendOf(all).Width * Math.Exp(logFactors[origin]);
+            double width = series.Adjusted.SpreadAt(origin) * calibration.WidthAt(step, all) * factor * classical[row].Narrowing;
             double least = plan.IsNeverNegative && (firstNegative < 0 || origin < firstNegative) ? 0 : double.NegativeInfinity;
             values[row] = new(Restore(center, least), Restore(center - width, least), Restore(center + width, least));
         }
