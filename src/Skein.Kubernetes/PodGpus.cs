@@ -1,4 +1,5 @@
 using k8s.Models;
+using Skein.Core.Platform;
 using Skein.Hosting.Clusters;
 
 namespace Skein.Kubernetes;
@@ -6,7 +7,7 @@ namespace Skein.Kubernetes;
 /// <summary>The GPU settings of a pod. They are read after the user's template is merged, which may change any of them.</summary>
 internal static class PodGpus
 {
-    private const string SharedMemoryPath = "/dev/shm", SharedMemoryVolume = "skein-shm";
+    private const string SharedMemoryPath = SharedSegment.LinuxFolder, SharedMemoryVolume = "skein-shm";
 
     public static GpuFit ReadFit(ClusterJob job, V1PodSpec pod)
     {

@@ -62,7 +62,8 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
             while (received.Count < 2) await Task.Delay(50, limit.Token);
         }
 
-        collector.Stop();
+        // After Stop, disposing would bind the port again, which another test may have taken.
+        collector.Close();
         await serving;
         Assert.Contains("skein.training.loss", received["/v1/metrics"], StringComparison.Ordinal);
         Assert.Contains("skein.training.step", received["/v1/traces"], StringComparison.Ordinal);

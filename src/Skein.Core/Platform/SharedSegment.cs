@@ -5,6 +5,9 @@ namespace Skein.Core.Platform;
 /// <summary>Memory that several processes of a host have mapped. <see cref="SystemMemory"/> creates and opens it.</summary>
 internal sealed unsafe class SharedSegment : IDisposable
 {
+    /// <summary>Where Linux keeps such memory, in a container too.</summary>
+    public const string LinuxFolder = "/dev/shm";
+
     private readonly MemoryMappedFile map;
     private readonly MemoryMappedViewAccessor view;
     private readonly FileStream? file;

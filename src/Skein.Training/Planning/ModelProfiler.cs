@@ -16,6 +16,9 @@ public sealed class ModelProfiler
 {
     private const int Repetitions = 3;
 
+    // The first optimizer steps make the runtime compile in the background, which allocates too.
+    private const int StateRepetitions = 7;
+
     // Short passes are repeated more often: until the runtime has compiled their code again, and by chance less.
     private const int MostRepetitions = 300;
     private static readonly TimeSpan Repeating = TimeSpan.FromSeconds(2.5);
@@ -276,7 +279,7 @@ public sealed class ModelProfiler
             foreach ((Parameter copy, Tensor gradient) in copies.Zip(gradients)) gradient.copy_(copy.detach());
         });
         foreach ((Parameter copy, Tensor gradient) in copies.Zip(gradients)) copy.grad = gradient.zero_();
-        double bytes = Median(Enumerable.Range(0, Repetitions).Select(_ => StateBytes()));
+        double bytes = Median(Enumerable.Range(0, StateRepetitions).Select(_ => StateBytes()));
         using optim.Optimizer optimizer = createOptimizer(copies);
         double seconds = Best(() => FusedOptimizer.Step(optimizer, [], 1));
         return (copySeconds / elements / sizeof(float), seconds / elements, Math.Max(0, bytes) / elements);

@@ -17,7 +17,7 @@ internal sealed unsafe partial class LinuxCounters : SystemCounters
 
     public override string EphemeralPorts => KernelFile.Line("/proc/sys/net/ipv4/ip_local_port_range")?.Replace('\t', '-') ?? "unknown";
 
-    public override string? SharedMemoryFolder => Directory.Exists("/dev/shm") ? "/dev/shm" : null;
+    public override string? SharedMemoryFolder => Directory.Exists(SharedSegment.LinuxFolder) ? SharedSegment.LinuxFolder : null;
 
     public override (TimeSpan CoreWait, TimeSpan Kernel, long PageFaults) ReadThread()
     {

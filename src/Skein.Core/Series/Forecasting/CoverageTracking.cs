@@ -23,7 +23,7 @@ internal static class CoverageTracking
         if (!plan.TracksCoverage) return logFactors;
 
         int stride = (plan.Horizon + MostSteps - 1) / MostSteps;
-        int[] steps = [.. Enumerable.Sequence((stride + 1) / 2, plan.Horizon, stride)];
+        int[] steps = [.. Enumerable.Range(1, plan.Horizon).Where(step => (step - 1) % stride == (stride - 1) / 2)];
         double rate = 1.0 / (steps.Length * Math.Max(plan.Horizon, FewestResponseSteps));
         ForecastCase[] cases = [.. ListCases(plan, series, steps)];
         ClassicalShift[] classical = series.Adjusted.Classical(cases);

@@ -1,3 +1,5 @@
+using Skein.Core.Platform;
+
 namespace Skein.Training;
 
 /// <summary>The remedies for NCCL's hangs and errors.</summary>
@@ -17,7 +19,8 @@ internal static class NcclAdvice
     public static string ForError(string error, bool isIsolated)
     {
         const string Otherwise = "set NCCL_DEBUG=WARN for details, or use the host backend";
-        if (error.Contains("/dev/shm", StringComparison.Ordinal)) return $"give /dev/shm at least 1 GB (Docker's --shm-size), {Otherwise}";
+        const string Shared = SharedSegment.LinuxFolder;
+        if (error.Contains(Shared, StringComparison.Ordinal)) return $"give {Shared} at least 1 GB (Docker's --shm-size), {Otherwise}";
         if (isIsolated) return $"replace Slurm's --gpus-per-task, which hides the peers' GPUs from NCCL, by --gpus-per-node, {Otherwise}";
         return $"give each rank its own GPU, {Otherwise}";
     }
