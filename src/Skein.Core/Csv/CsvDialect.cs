@@ -59,8 +59,9 @@ internal sealed class CsvDialect
     {
         var evidence = QuoteEvidence.Count(sample, endsFile, separator, ChooseEscape(sample));
         // A few new rows may lack the stray quotes that gave the training data away.
-        bool isLikeTraining = wasTrainedUnquoted && !evidence.NeedsQuoting && !sample.StartsWith([(byte)given.Quote]);
-        bool answer = evidence.SuggestsNoQuoting || isLikeTraining;
+        bool doublesQuotes = evidence.Faults == 0 && sample.IndexOf("\"\""u8) >= 0;
+        bool provesQuoting = evidence.NeedsQuoting || doublesQuotes || sample.StartsWith("\""u8);
+        bool answer = evidence.SuggestsNoQuoting || (wasTrainedUnquoted && !provesQuoting);
         HasStrayQuotes = answer && evidence.Openings > 0;
         return (answer, evidence.Openings);
     }

@@ -83,7 +83,7 @@ internal static class KeptColumns
                     break;
                 case (TokenEncoder old, TokenEncoder found):
                     Append("vocabulary", [.. found.Vocabulary.Except(old.Vocabulary)]);
-                    if (old is NgramEncoder ngrams) AppendNgrams(json["columns"]![index]!, ngrams, (NgramEncoder)found);
+                    if (old is NgramEncoder ngrams) AppendNgrams(json["columns"]![index]!, ngrams, (NgramEncoder)found, notices);
                     break;
                 case (DateTimeEncoder { HasTrend: true } old, DateTimeEncoder found) when found.End > old.End:
                     notices.Add(NoticeCode.OutOfRange,
@@ -106,8 +106,15 @@ internal static class KeptColumns
         return TablePreprocessor.FromJson(json);
     }
 
-    private static void AppendNgrams(JsonNode column, NgramEncoder old, NgramEncoder found)
+    private static void AppendNgrams(JsonNode column, NgramEncoder old, NgramEncoder found, List<Notice> notices)
     {
+        if (found.NgramLength > 1.5 * old.NgramLength)
+        {
+            notices.Add(NoticeCode.OutOfRange,
+                $"the initial model reads {old.NgramLength} n-grams of '{old.Name}', but these texts have up to {found.NgramLength}; "
+                + "to read them all, train without --init-from");
+        }
+
         foreach ((string ngram, float idf) in found.Ngrams.Zip(found.Idf).ExceptBy(old.Ngrams, static pair => pair.First))
         {
             column["ngrams"]!.AsArray().Add((JsonNode)ngram);

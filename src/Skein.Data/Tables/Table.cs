@@ -303,9 +303,19 @@ public sealed class Table
     internal Table ForRetraining(TableReading? trained, IReadOnlyList<ColumnSpec> inputs) =>
         Reopen(Options with { Trained = trained, InitialInputs = inputs });
 
-    internal int IndexOf(string name) => Schema.Lookup.IndexOf(name) is >= 0 and var index
-        ? index
-        : throw new InvalidDataException($"{Name} has no column '{name}'; its columns are {NameLookup.List(ColumnNames)}");
+    internal int IndexOf(string name)
+    {
+        int index = Schema.Lookup.IndexOf(name);
+        if (index >= 0) return index;
+
+        // A file of text alone gives no sign that its first row is data.
+        bool mayLackHeader = Options.HasHeader is null && Schema.First is { Kinds: null, UnnamedFields: null }
+            && (name.StartsWith("column_", StringComparison.Ordinal) || ColumnNames.Any(IsSentence));
+        string advice = mayLackHeader ? "; if that row is data, --header false names the columns column_1, column_2 and so on" : "";
+        throw new InvalidDataException($"{Name} has no column '{name}'; its columns are {NameLookup.List(ColumnNames)}{advice}");
+
+        static bool IsSentence(string text) => text.AsSpan().Count(' ') >= 4;
+    }
 
     internal IEnumerable<RawBatch> ReadRaw(int[] columns)
     {

@@ -8,8 +8,6 @@ namespace Skein.Workloads.Tables;
 /// <summary>Predicts one column of a table from the others, with a network.</summary>
 internal sealed class TableNetworkTask : RowTask
 {
-    private const string DefaultForText = "all inputs are text, so the model is linear, on TF-IDF; --model mlp trains a network instead";
-
     // A linear model of text has no layers for these to work on.
     private static readonly string[] LayerOptions = ["--lora", "--sparsity", "--quantization-aware", "--activation-checkpointing"];
 
@@ -34,8 +32,8 @@ internal sealed class TableNetworkTask : RowTask
     {
         EncodedTable table = OpenTable(PlanTable(options), options);
         var data = new NetworkData(this, options, TableWorkload.Create(table, options));
-        bool hasOtherDefault = options.Model is null && table.Preprocessor.HasNgrams;
-        if (hasOtherDefault) data.Report = table.Report.With([new(NoticeCode.ModelChoice, DefaultForText)]);
+        string? note = options is { Model: null, Rules.CountsNgrams: true } ? ExplainDefault(table.Preprocessor) : null;
+        if (note is not null) data.Report = table.Report.With([new(NoticeCode.ModelChoice, note)]);
         return data;
     }
 
@@ -52,10 +50,18 @@ internal sealed class TableNetworkTask : RowTask
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => TableModels.Create(description);
 
+    private static string? ExplainDefault(TablePreprocessor preprocessor)
+    {
+        if (!preprocessor.Columns.OfType<TextEncoder>().Any()) return null;
+        return TfIdf.IsOnlyInput(preprocessor)
+            ? "all inputs are text, so the model is linear, on TF-IDF; --model mlp trains a network instead"
+            : "a network reads the text; --model linear reads it as TF-IDF, which is usually faster";
+    }
+
     private static NgramUse ChooseNgrams(TaskOptions options)
     {
         if (options.Model is { } model) return model == TableModels.Linear ? NgramUse.Always : NgramUse.Never;
-        bool needsLayers = options.DefersWeights || options.Given.Any(LayerOptions.Contains);
+        bool needsLayers = options is { DefersWeights: true, Strategy: not "sharded" } || options.Given.Any(LayerOptions.Contains);
         return needsLayers ? NgramUse.Never : NgramUse.ForTextClassifiers;
     }
 }

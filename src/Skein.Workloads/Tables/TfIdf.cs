@@ -42,9 +42,7 @@ internal sealed class TfIdf : IDisposable
         const int FewestEpochs = 6, FewestSteps = 120;
         int batch = rows < 30_000 ? 96 : 384;
         long stepsPerEpoch = (rows + batch - 1) / batch;
-        // The squared error has four times the curvature of two classes' cross-entropy, and that of many classes is flatter still.
-        double rate = target.IsClassification ? 0.06 * Math.Sqrt(target.Width / 2.0) : 0.015;
-        return new((int)Math.Max(FewestEpochs, FewestSteps / stepsPerEpoch), batch, "momentum", rate);
+        return new((int)Math.Max(FewestEpochs, FewestSteps / stepsPerEpoch), batch, "momentum", ChooseRate(target));
     }
 
     /// <summary>Multiplies the vectors of encoded rows [n, width] by weights [ids, outputs].</summary>
@@ -68,4 +66,15 @@ internal sealed class TfIdf : IDisposable
     }
 
     public void Dispose() => idf.Dispose();
+
+    // The flatter the loss, the larger the steps. The squared error has four times the curvature of two even classes' cross-entropy, which
+    // flattens further with more classes, and when one class has nearly all rows.
+    private static double ChooseRate(Target target)
+    {
+        const double OfTwoClasses = 0.06, LowImpurity = 0.2, LargestBoost = 5;
+        if (!target.IsClassification) return OfTwoClasses / 4;
+        double impurity = 1 - target.Shares.Sum(static share => share * share);
+        double boost = Math.Clamp(LowImpurity / impurity, 1, LargestBoost);
+        return OfTwoClasses * Math.Sqrt(target.Width / 2.0) * boost;
+    }
 }

@@ -61,6 +61,28 @@ public sealed class TfIdfTests : IDisposable
         Assert.Equal("mlp", result.GetProperty("model").GetString());
     }
 
+    [Fact]
+    public async Task A_constant_column_does_not_change_the_default()
+    {
+        IEnumerable<string> rows = File.ReadAllLines(Write("may.csv", 0, "invoice", "password")).Skip(1).Select(static row => $"web,{row}");
+        string data = TaskSamples.Lines(folder, "web.csv", rows.Prepend("source,text,team"));
+
+        JsonElement result = await NewTaskTests.JsonAsync("train", data, "--target", "team", "--max-steps", "1");
+
+        Assert.Equal("linear", result.GetProperty("model").GetString());
+    }
+
+    [Fact]
+    public async Task A_first_row_that_was_taken_for_a_header_is_refused_with_the_option()
+    {
+        string data = TaskSamples.Lines(folder, "bare.csv", File.ReadAllLines(Write("may.csv", 0, "invoice", "password")).Skip(1));
+
+        (int code, _, string[] errors) = await InProcess.RunAsync(["train", data, "--target", "column_2"]);
+
+        Assert.Equal(2, code);
+        Assert.Contains("--header false", string.Concat(errors), StringComparison.Ordinal);
+    }
+
     private string Write(string name, int seed, params string[] topics)
     {
         var random = new Random(seed);

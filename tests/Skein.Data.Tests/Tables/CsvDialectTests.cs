@@ -84,6 +84,7 @@ public sealed class CsvDialectTests : TableTest
     [InlineData(false, "a\tb\nx\t\"Best\"\n", "\"Best\"")]
     [InlineData(false, "a\tb\nx\t\"Be\tst\"\n", "Be\tst")]
     [InlineData(false, "\"a\"\t\"b\"\n\"x\"\t\"Best\"\n", "Best")]
+    [InlineData(false, "a\tb\nx\t\"27\"\" tv\"\n", "27\" tv")]
     [InlineData(true, "a\tb\nx\t\"Best\"\ny\t27\" tv\nz\t32\" tv\n", "Best")]
     public void New_rows_keep_the_quoting_of_the_training_data_unless_they_prove_another(bool hasEarlierRules, string rows, string cell)
     {

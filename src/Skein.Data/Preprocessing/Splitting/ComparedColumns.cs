@@ -42,7 +42,7 @@ internal sealed class ComparedColumns
         return found.Rows >= 2 * found.Different && leavesManyUnique && Profiles.All(static column => column.Distinct <= FewLevels);
     }
 
-    private static bool Varies(ColumnProfile column) => column.Distinct + Math.Min(1, column.Missing) != 1;
+    public static bool Varies(ColumnProfile column) => column.Distinct + Math.Min(1, column.Missing) != 1;
 
     private static bool IsCoarse(ColumnProfile column) => column.Type switch
     {

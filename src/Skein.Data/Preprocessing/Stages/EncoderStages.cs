@@ -27,7 +27,7 @@ internal sealed class ColumnStatisticsStage : StatisticStage<EncoderFit>
     {
         if (draft.Plan.Initial is { } initial) return initial.HasNgrams;
         if (draft.Plan.Ngrams != NgramUse.ForTextClassifiers) return draft.Plan.Ngrams == NgramUse.Always;
-        bool hasOnlyText = draft.Inputs.All(static input => input.Type == ColumnType.Text);
+        bool hasOnlyText = draft.Inputs.All(static input => input.Type == ColumnType.Text || !ComparedColumns.Varies(input));
         return hasOnlyText && draft.Target is { IsClassification: true, Width: <= MostClassesForNgrams };
     }
 }
