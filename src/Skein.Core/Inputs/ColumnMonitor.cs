@@ -45,7 +45,8 @@ internal sealed class ColumnMonitor
         if (Type == NgramVocabulary.StoredType)
         {
             Type = "text";
-            ngrams = new([.. List("ngrams").Select(static ngram => (string)ngram!)]);
+            IEnumerable<int> earlierCounts = List("earlier_counts").Select(static count => (int)count);
+            ngrams = new([.. List("ngrams").Select(static ngram => (string)ngram!)], earlierCounts);
         }
 
         switch (Type)

@@ -11,23 +11,36 @@ internal sealed class NgramVocabulary
 
     private readonly Dictionary<string, int> ids;
 
+    // The last id that each training added.
+    private readonly int[] lastIds;
+
     /// <param name="ngrams">As <see cref="NgramReader"/> spells them, the most frequent first.</param>
-    public NgramVocabulary(IReadOnlyList<string> ngrams)
+    /// <param name="earlierCounts">How many of them were known before each retraining, in ascending order.</param>
+    public NgramVocabulary(IReadOnlyList<string> ngrams, IEnumerable<int> earlierCounts)
     {
+        lastIds = [.. earlierCounts, ngrams.Count];
         ids = new(ngrams.Count);
         for (int index = 0; index < ngrams.Count; index++) ids[ngrams[index]] = index + 1;
     }
 
     /// <summary>
     /// Writes the distinct ids of a whole text in ascending order, and leaves the rest of <paramref name="destination"/> as it is. If they
-    /// do not fit, the most frequent n-grams are left out, since they weigh least.
+    /// do not fit, earlier trainings come first. Within a training, the most frequent n-grams are left out, since they weigh least.
     /// </summary>
     public void Encode<T>(ReadOnlySpan<char> text, Span<T> destination) where T : INumberBase<T>
     {
         int[] buffer = ArrayPool<int>.Shared.Rent(NgramReader.CountMost(text));
         Span<int> found = SortDistinct(buffer.AsSpan(0, FindAll(text, buffer)));
-        if (found.Length > destination.Length) found = found[^destination.Length..];
-        for (int at = 0; at < found.Length; at++) destination[at] = T.CreateTruncating(found[at]);
+        int written = 0;
+        foreach (int lastId in lastIds)
+        {
+            int count = 0;
+            while (count < found.Length && found[count] <= lastId) count++;
+            int skipped = Math.Max(0, written + count - destination.Length);
+            foreach (int id in found[skipped..count]) destination[written++] = T.CreateTruncating(id);
+            found = found[count..];
+        }
+
         ArrayPool<int>.Shared.Return(buffer);
     }
 

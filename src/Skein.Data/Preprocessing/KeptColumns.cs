@@ -120,5 +120,7 @@ internal static class KeptColumns
             column["ngrams"]!.AsArray().Add((JsonNode)ngram);
             column["idf"]!.AsArray().Add((JsonNode)idf);
         }
+
+        if (column["ngrams"]!.AsArray().Count > old.Ngrams.Count) column["earlier_counts"]!.AsArray().Add((JsonNode)old.Ngrams.Count);
     }
 }

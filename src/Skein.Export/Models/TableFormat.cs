@@ -139,6 +139,7 @@ internal sealed class TableFormat : InputFormat
         if (column is not NgramEncoder text) return tokenizer;
         tokenizer["ngram_length"] = text.NgramLength;
         tokenizer["ngrams"] = Number(text.Ngrams, 1);
+        tokenizer["earlier_counts"] = new JsonArray([.. text.EarlierCounts.Select(static count => (JsonNode)count)]);
         return tokenizer;
 
         static JsonObject Number(IEnumerable<string> entries, int firstId) =>

@@ -14,20 +14,25 @@ internal sealed class TfIdf : IDisposable
     // Sparse features need a hundred times the bias's step from gradient descent. Longer vectors give them that at an ordinary rate.
     private const double LengthForMomentum = 10;
 
+    // A unit vector has such small entries that the model would overfit the other columns before it has learned the text.
+    private const double LengthBesideOthers = 2;
+
     // Bounds the weights that are gathered at once for a row.
     private const int MostGathered = 1 << 15;
 
     private readonly Constant idf;
     private readonly int offset, width, slice;
     private readonly double length;
+    private readonly int[] countsLatestFirst;
 
     public TfIdf(TablePreprocessor preprocessor, NgramEncoder column)
     {
         idf = new(tensor((float[])[0, .. column.Idf]));
         offset = preprocessor.OffsetOf(column) + column.Length;
         width = column.NgramLength;
+        countsLatestFirst = [.. column.EarlierCounts.Reverse()];
         slice = Math.Max(1, MostGathered / preprocessor.Target.Width);
-        length = IsOnlyInput(preprocessor) ? LengthForMomentum / Math.Sqrt(preprocessor.Columns.Count) : 1;
+        length = IsOnlyInput(preprocessor) ? LengthForMomentum / Math.Sqrt(preprocessor.Columns.Count) : LengthBesideOthers;
     }
 
     /// <summary>Returns whether all inputs are texts with n-grams.</summary>
@@ -50,7 +55,7 @@ internal sealed class TfIdf : IDisposable
     {
         Tensor ids = input.narrow(1, offset, width).to(int64);                      // [n, n-grams]; padding is 0
         Tensor values = idf.On(input).take(ids);
-        Tensor norms = values.square().sum(1, keepdim: true).sqrt().clamp_min(1e-6);
+        Tensor norms = ComputeNorms(ids, values);
         values = (values * (length / norms)).unsqueeze(1);                          // [n, 1, n-grams]
 
         Tensor sum = MultiplySlice(0);
@@ -66,6 +71,21 @@ internal sealed class TfIdf : IDisposable
     }
 
     public void Dispose() => idf.Dispose();
+
+    // An n-gram's norm leaves out the n-grams that later retrainings added.
+    private Tensor ComputeNorms(Tensor ids, Tensor values)
+    {
+        Tensor squares = values.square();
+        Tensor sums = squares.sum(1, keepdim: true);
+        foreach (int count in countsLatestFirst)
+        {
+            Tensor wasKnown = ids.le(count);
+            Tensor earlierSums = (squares * wasKnown.to(squares.dtype)).sum(1, keepdim: true);
+            sums = where(wasKnown, earlierSums, sums);
+        }
+
+        return sums.sqrt().clamp_min(1e-6);
+    }
 
     // The flatter the loss, the larger the steps. The squared error has four times the curvature of two even classes' cross-entropy, which
     // flattens further with more classes, and when one class has nearly all rows.

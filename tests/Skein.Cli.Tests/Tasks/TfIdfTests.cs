@@ -49,6 +49,10 @@ public sealed class TfIdfTests : IDisposable
         await NewTaskTests.JsonAsync("train", Write("june.csv", 2, "invoice", "password", "crash"), "--init-from", Run, "--run-dir", next);
 
         Assert.Equal(1, await MeasureAsync(next, "invoice", "password", "crash"));
+        string exported = Path.Combine(folder, "teams.onnx");
+        await NewTaskTests.JsonAsync("export", next, "--output", exported);
+        using var edge = Edge.EdgePredictor.Open(exported);
+        Assert.Equal("team2", edge.Predict(new Dictionary<string, object?> { ["text"] = "w0 w1 crash" }).Label);
     }
 
     [Theory]

@@ -26,7 +26,20 @@ public sealed class NgramTests
     {
         var ids = new int[3];
 
-        new NgramVocabulary(["a", "b", "c", "a b"]).Encode<int>(text, ids);
+        new NgramVocabulary(["a", "b", "c", "a b"], earlierCounts: []).Encode<int>(text, ids);
+
+        Assert.Equal(expected, ids);
+    }
+
+    [Theory]
+    [InlineData("a b c d e", 2, 3)]
+    [InlineData("a d e", 1, 5)]
+    [InlineData("d", 4, 0)]
+    public void The_ngrams_of_a_retraining_take_only_the_room_that_is_left(string text, params int[] expected)
+    {
+        var ids = new int[2];
+
+        new NgramVocabulary(["a", "b", "c", "d", "e"], earlierCounts: [3]).Encode<int>(text, ids);
 
         Assert.Equal(expected, ids);
     }

@@ -66,8 +66,16 @@ internal sealed record ColumnSummary(string Name, ColumnType Type)
         ColumnType.DateTime => ToDateEncoder(Dates.End - Dates.Start),
         ColumnType.Boolean => new BooleanEncoder { Name = Name },
         ColumnType.Category => new CategoryEncoder { Name = Name, Values = Values },
-        ColumnType.Text when Ngrams is var (length, known, idf) =>
-            new NgramEncoder { Name = Name, Length = Length, Vocabulary = Values, NgramLength = length, Ngrams = known, Idf = idf },
+        ColumnType.Text when Ngrams is var (length, known, idf) => new NgramEncoder
+        {
+            Name = Name,
+            Length = Length,
+            Vocabulary = Values,
+            NgramLength = length,
+            Ngrams = known,
+            Idf = idf,
+            EarlierCounts = [],
+        },
         ColumnType.Text => new TextEncoder { Name = Name, Length = Length, Vocabulary = Values },
         _ => new SequenceEncoder { Name = Name, Length = Length, Vocabulary = Values },
     };

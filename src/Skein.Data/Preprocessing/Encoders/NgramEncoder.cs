@@ -12,8 +12,14 @@ internal sealed class NgramEncoder : TextEncoder
     /// <summary>The value of each n-gram in a text's TF-IDF vector, before that is normalized.</summary>
     public required IReadOnlyList<float> Idf { get; init; }
 
+    /// <summary>
+    /// The number of known n-grams before each retraining that appended some, in ascending order. Later n-grams neither displace nor dilute
+    /// earlier ones, so a retraining starts from the old logits.
+    /// </summary>
+    public required IReadOnlyList<int> EarlierCounts { get; init; }
+
     // Most copies of an encoder only describe a model, and never encode.
-    private NgramVocabulary Known => field ??= new(Ngrams);
+    private NgramVocabulary Known => field ??= new(Ngrams, EarlierCounts);
 
     internal override void Encode(Column column, Span<float> features, int stride)
     {
@@ -23,7 +29,8 @@ internal sealed class NgramEncoder : TextEncoder
     }
 
     internal override bool IsValid() => base.IsValid() && NgramLength is >= 1 and <= LongestInput
-        && Ngrams.Count == Idf.Count && !Ngrams.Contains(null) && Idf.All(float.IsFinite);
+        && Ngrams.Count == Idf.Count && !Ngrams.Contains(null) && Idf.All(float.IsFinite)
+        && EarlierCounts.SequenceEqual(EarlierCounts.Order());
 
     private protected override int CountFeatures() => Length + NgramLength;
 }

@@ -40,7 +40,7 @@ internal sealed class KeyStage : StatisticStage<RowScan>
         if (compared.RepeatByChance(rows))
         {
             scanned = scanned with { Prints = null };
-            if (compared.Profiles is not []) draft.Notices.Add(NoticeCode.Duplicates, ComparedColumns.ByChance);
+            if (compared.ExpectsRepeats(rows)) draft.Notices.Add(NoticeCode.Duplicates, ComparedColumns.ByChance);
         }
 
         draft.Set(new ScannedTables(scanned) { OverlapPrints = overlapPrints });
