@@ -85,7 +85,9 @@ public sealed class Forecast
     /// <summary>The value of each group column, in the order of the <c>--group-column</c> options.</summary>
     public IReadOnlyList<string> Groups { get; }
 
-    /// <summary>The time: a date in ISO 8601, or a number or a period as the training data wrote it.</summary>
+    /// <summary>
+    /// The time: a date in ISO 8601, or a number or a period as the training data wrote it. Two columns are joined as in <c>2024-03</c>.
+    /// </summary>
     public string Time { get; }
 
     /// <summary>The forecast, in the unit of the target.</summary>

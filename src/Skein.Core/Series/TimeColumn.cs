@@ -66,6 +66,10 @@ internal sealed partial record TimeColumn(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public YearPeriods? Periods { get; init; }
 
+    /// <summary>The column of the year, if <see cref="Name"/> holds only the number of a period.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? YearColumn { get; init; }
+
     [JsonIgnore]
     public bool AreDates => Notation is not (TimeNotation.Number or TimeNotation.Counted);
 
@@ -80,6 +84,12 @@ internal sealed partial record TimeColumn(
         Period().Match(text) is { Success: true, Groups: var parts }
             ? (int.Parse(parts[1].ValueSpan, Invariant), parts[2].Value, int.Parse(parts[3].ValueSpan, Invariant))
             : null;
+
+    /// <summary>Returns the columns that hold a time, the year first.</summary>
+    public string[] ReadColumns() => YearColumn is null ? [Name] : [YearColumn, Name];
+
+    /// <summary>Returns the text that <see cref="Parse"/> takes for a <see cref="YearColumn"/> and its period.</summary>
+    public string JoinPeriod(double year, double number) => string.Create(Invariant, $"{year}{Separator}{number}");
 
     /// <summary>Reads a cell; returns null if it is not a time in this notation.</summary>
     public SeriesTime? Parse(string text)
@@ -157,7 +167,7 @@ internal sealed partial record TimeColumn(
         + $"each time{(series is "" ? ", or pass --group-column if the rows belong to several series" : "")}"
         + (AreDates
             ? " (a forecast sums transactions if it is trained with --frequency hour, day, week or month)"
-            : " (if the time is in several columns, such as a year and a month, join them into one, as in 2024-03)"));
+            : " (a forecast takes two columns as --time-column YEAR,MONTH; otherwise join the parts of a time, as in 2024-03)"));
 
     // Local clocks repeat an hour when daylight saving time ends: in Europe, in North America, and in Australia and New Zealand.
     private bool MayRepeat(SeriesTime time) => Notation == TimeNotation.Date && time.Offset is null

@@ -34,8 +34,16 @@ internal sealed class SeriesRecord(IReadOnlyDictionary<string, object?> values, 
     public string Series(IEnumerable<string> groups) =>
         SeriesName.Of([.. groups.Select(group => Text(group) ?? throw Invalid(group, "names no series"))]);
 
-    public SeriesTime Time(TimeColumn time) =>
-        time.Parse(Text(time.Name) ?? "") ?? throw Invalid(time.Name, "is not a time like those of the training data");
+    public SeriesTime Time(TimeColumn time)
+    {
+        if (time.YearColumn is not { } year)
+        {
+            return time.Parse(Text(time.Name) ?? "") ?? throw Invalid(time.Name, "is not a time like those of the training data");
+        }
+
+        string period = time.JoinPeriod(Number(year), Number(time.Name));
+        return time.Parse(period) ?? throw Invalid(time.Name, $"is not a period of the year {CellText.Quote(Text(year))}");
+    }
 
     public InvalidDataException Invalid(string column, string problem) =>
         new($"{place}, column '{column}': {CellText.Quote(Text(column))} {problem}");

@@ -37,7 +37,7 @@ public sealed partial record JobSpec
         JoinsValues = true, For = Strategies.All)]
     public string? GroupColumn { get; init; }
 
-    /// <summary>Column of dates or numbers by which the latest rows are held out.</summary>
+    /// <summary>Column of dates or numbers by which the latest rows are held out. A forecast also takes <c>year,month</c>.</summary>
     [JobOption(HelpGroup.Data, "--time-column", "COLUMN", "Hold out the latest rows by this date or number", For = Strategies.All)]
     public string? TimeColumn { get; init; }
 

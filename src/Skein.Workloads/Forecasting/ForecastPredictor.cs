@@ -79,7 +79,8 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
         };
         ColumnSpec[] specs =
         [
-            .. Plan.Groups().Select(static name => new ColumnSpec(name, ColumnKind.Text)), time,
+            .. Plan.Groups().Select(static name => new ColumnSpec(name, ColumnKind.Text)),
+            .. Plan.Time.YearColumn is null ? [time] : SeriesRows.SpecsOf(Plan.Time),
             .. Outputs.Select(static name => new ColumnSpec(name, ColumnKind.Number)),
         ];
         return new(table.Files, specs, InOrder(all.Chunk(ChunkSeries).Select(Chunk), options));
@@ -106,12 +107,24 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
         return
         [
             .. Plan.Groups().Select((name, at) => Column.FromTexts(name, [.. rows.Select(row => row.Groups[at])])),
-            time.Kind == ColumnKind.Text
-                ? Column.FromTexts(time.Name, [.. rows.Select(row => Plan.Time.Format(row.Time))])
-                : new(time.Name, time.Kind, Array.ConvertAll(rows, static row => row.Time.Clock)),
+            .. WriteTimes(Array.ConvertAll(rows, static row => row.Time), time),
             Column.FromNumbers(Outputs[0], Array.ConvertAll(rows, static row => row.Value.Prediction)),
             Column.FromNumbers(Outputs[1], Array.ConvertAll(rows, static row => row.Value.Lower)),
             Column.FromNumbers(Outputs[2], Array.ConvertAll(rows, static row => row.Value.Upper)),
+        ];
+    }
+
+    private Column[] WriteTimes(SeriesTime[] times, ColumnSpec spec)
+    {
+        if (spec.Kind != ColumnKind.Text) return [new(spec.Name, spec.Kind, Array.ConvertAll(times, static time => time.Clock))];
+        string[] texts = Array.ConvertAll(times, Plan.Time.Format);
+        if (Plan.Time.YearColumn is not { } yearColumn) return [Column.FromTexts(spec.Name, texts)];
+
+        var periods = Array.ConvertAll(texts, static text => TimeColumn.SplitPeriod(text)!.Value);
+        return
+        [
+            Column.FromNumbers(yearColumn, Array.ConvertAll(periods, static period => (double)period.Year)),
+            Column.FromNumbers(spec.Name, Array.ConvertAll(periods, static period => (double)period.Number)),
         ];
     }
 }

@@ -125,7 +125,7 @@ internal sealed class ForecastPreparation
         [
             $"{table.Name}: {Group.Total(Series.Length):N0} series of up to {longest:N0} steps",
             $"  {"target",-11} {Plan.Target} (forecast of {Plural.Count(Plan.Horizon, "step")})",
-            $"  {"time",-11} {Plan.Time.Name} ({sums?.Noun ?? "step"}s of {Plan.Frequency}; {season})",
+            $"  {"time",-11} {string.Join(", ", Plan.Time.ReadColumns())} ({sums?.Noun ?? "step"}s of {Plan.Frequency}; {season})",
             .. columns,
         ];
     }
@@ -176,9 +176,15 @@ internal sealed class ForecastPreparation
 
     private TimeColumn InferTime(ColumnRoles roles)
     {
-        TimeColumn time = SeriesRows.InferTime(table, roles.Time!, roles.Types);
-        bool isNumber = roles.Types.Any(given => given.Value == ColumnType.Number && table.FindColumn(given.Key) == time.Name);
-        if (options.Rules.InfersNumberedPeriods && !isNumber) time = PeriodInference.Run(table, time);
+        string[] columns = table.GetColumns(roles.Time);
+        foreach (string column in columns) (roles with { Time = column }).Check(table);
+        TimeColumn time = columns switch
+        {
+            [var only] => InferNotation(only, roles),
+            [var year, var period] => PeriodInference.Join(table, year, period),
+            _ => throw new ArgumentException(
+                "--time-column takes one column, or a year and its period: join further parts into a date, as in 2024-03-01"),
+        };
         if (time.Periods is var (first, last, _))
         {
             notices.Add(NoticeCode.ColumnType,
@@ -188,6 +194,13 @@ internal sealed class ForecastPreparation
         return sums?.Fits(time) != false ? time : throw new InvalidDataException(
             $"--frequency {options.Frequency} cannot tell the {options.Frequency} of the times in '{time.Name}' of {table.Name}: write "
             + "them like 2024-03-01 or 2024-03-01T14:30");
+    }
+
+    private TimeColumn InferNotation(string column, ColumnRoles roles)
+    {
+        TimeColumn time = SeriesRows.InferTime(table, column, roles.Types);
+        bool isNumber = roles.Types.Any(given => given.Value == ColumnType.Number && table.FindColumn(given.Key) == column);
+        return options.Rules.InfersNumberedPeriods && !isNumber ? PeriodInference.Run(table, time) : time;
     }
 
     private Frequency InferFrequency(TimeColumn time, SeriesTime[][] series)
@@ -229,18 +242,18 @@ internal sealed class ForecastPreparation
             Ignored = [.. ColumnRoles.SplitLists(options.Ignore, table)],
             Types = ColumnTypes.ParseOverrides(options.Column),
         };
-        roles.Check(table);
         TimeColumn time = InferTime(roles);
         string[] groups = table.GetColumns(roles.Group);
         string? group = groups is [] ? null : string.Join(',', groups);
         string? targetColumn = options.Target is null ? null : table.GetColumn(options.Target);
         string target = targetColumn ?? ForecastPlan.RowCount;
-        if (ForecastPredictor.Outputs.FirstOrDefault(output => groups.Contains(output) || output == time.Name) is { } taken)
+        string[] keys = [.. groups, .. time.ReadColumns()];
+        if (ForecastPredictor.Outputs.FirstOrDefault(keys.Contains) is { } taken)
         {
             throw new InvalidDataException($"{table.Name} has a column '{taken}', which forecasts have too: rename it");
         }
 
-        TableProfile profile = roles.Ignore([.. groups, time.Name]).InferTypes(new(table));
+        TableProfile profile = roles.Ignore(keys).InferTypes(new(table));
         notices.AddRange(profile.Findings);
         ForecastColumn[] read =
         [

@@ -52,7 +52,7 @@ internal sealed class ForecastTask : LearningTask
         {
             ["--task"] = Name,
             ["--target"] = plan.TargetColumn,
-            ["--time-column"] = plan.Time.Name,
+            ["--time-column"] = string.Join(',', plan.Time.ReadColumns()),
             ["--group-column"] = plan.Group,
             ["--horizon"] = plan.Horizon,
             ["--frequency"] = plan.SummedBy,

@@ -170,7 +170,7 @@ public sealed class ForecastTests : IDisposable
 
     [Fact]
     public Task Months_without_their_year_are_refused_with_advice() => InProcess.RefusesAsync(
-        "…duplicate time 1 …a year and a month, join them into one…",
+        "…duplicate time 1 …--time-column YEAR,MONTH…",
         [.. Command(TaskSamples.Lines(folder, "months.csv", ["shop,year,day,sales", "a,2023,1,5", "a,2023,2,6", "a,2024,1,7"])),
          "--horizon", "2", "--run-dir", At("run")]);
 

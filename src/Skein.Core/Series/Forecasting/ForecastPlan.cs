@@ -145,7 +145,7 @@ internal sealed record ForecastPlan(
 
     /// <summary>Returns the columns that a history must have.</summary>
     public string[] ReadColumns() =>
-        [.. Groups(), Time.Name, .. Columns.Select(static one => one.Name).Prepend(TargetColumn).OfType<string>()];
+        [.. Groups(), .. Time.ReadColumns(), .. Columns.Select(static one => one.Name).Prepend(TargetColumn).OfType<string>()];
 
     private static string FindField(JsonNode? preprocessing) =>
         Array.Find([ThirdField, SecondField], name => preprocessing?[name] is not null) ?? FirstField;

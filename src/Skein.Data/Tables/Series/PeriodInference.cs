@@ -22,16 +22,42 @@ internal static class PeriodInference
             TimeColumn date = first.Length is 10 or 12 or 14
                 ? new(time.Name, TimeNotation.CompactDate) { Pattern = "yyyyMMddHHmmss"[..first.Length] }
                 : new(time.Name, TimeNotation.OrdinalDate);
-            return Fits(date) ? date : time;
+            return Fits(table.Group, own, date) ? date : time;
         }
 
-        (int Year, int Number, int Digits)[] periods = [.. table.Group.Concat(own.Select(PartsOf).Distinct().ToArray()).Distinct()];
+        return ChooseCalendar(table.Group, own, time with { Separator = separator }) ?? time;
+    }
+
+    /// <summary>Returns the time of a column of years and a column of their months, quarters or weeks. Collective on a share.</summary>
+    /// <exception cref="InvalidDataException">No row has a year and a period.</exception>
+    public static TimeColumn Join(Table table, string yearColumn, string periodColumn)
+    {
+        var months = new TimeColumn(periodColumn, TimeNotation.Month, Separator: "-") { YearColumn = yearColumn };
+        IEnumerable<string> periods =
+            from batch in table.Read(SeriesRows.SpecsOf(months))
+            from row in Enumerable.Range(0, batch.RowCount)
+            select months.JoinPeriod(batch[0].Numbers[row], batch[1].Numbers[row]);
+        string[] own = table.Group.Together(() => periods.Distinct().Where(static one => TimeColumn.SplitPeriod(one) != null).ToArray());
+        if (table.Group.Total(own.Length) > 0) return ChooseCalendar(table.Group, own, months) ?? months;
+        throw new InvalidDataException(
+            $"'{yearColumn}' and '{periodColumn}' of {table.Name} are not a year and its period: --time-column takes the four-digit year "
+            + "first, and then the number of the month, quarter or week");
+    }
+
+    /// <summary>Returns whether plain numbers jump like a calendar, as from 2452 to 2501 or from 2024.12 to 2025.01.</summary>
+    public static bool RollsOver(SeriesTime[] times, double step) => times.Zip(times.Skip(1)).Any(pair =>
+        Math.Round(pair.First.Clock / step) % 100 is 12 or 13 or 23 or 30 or 31 or 52 or 53
+        && Math.Round(pair.Second.Clock / step) % 100 is 0 or 1);
+
+    private static TimeColumn? ChooseCalendar(ReadingGroup group, string[] own, TimeColumn time)
+    {
+        (int Year, int Number, int Digits)[] periods = [.. group.Concat(own.Select(PartsOf).Distinct().ToArray()).Distinct()];
         int[] numbers = [.. periods.Select(static one => one.Number).Distinct().Order()];
         int digits = periods.Min(static one => one.Digits);
         // One mistyped month, such as 2024-31, must remain a bad row.
-        if (digits == 0 || (time.Notation == TimeNotation.Month && numbers is [.., <= 12, > 13])) return time;
+        if (digits == 0 || (time.Notation == TimeNotation.Month && numbers is [.., <= 12, > 13])) return null;
         bool rollsOver = periods.Any(one => one.Number == numbers[^1] && periods.Any(next => next.Year == one.Year + 1));
-        TimeColumn weeks = new(time.Name, TimeNotation.Week, Separator: separator);
+        TimeColumn weeks = time with { Notation = TimeNotation.Week };
         TimeColumn counted = weeks with { Notation = TimeNotation.Counted, Periods = new(Math.Min(1, numbers[0]), numbers[^1], digits) };
         return numbers switch
         {
@@ -39,21 +65,17 @@ internal static class PeriodInference
                 weeks with { Notation = TimeNotation.Quarter },
             [1, 2] or [1, 2, 3, 4] or [1, .., 13] when rollsOver && EndsEveryYear() => counted,
             [1, .., 12] when time.Notation == TimeNotation.Number => weeks with { Notation = TimeNotation.Month },
-            [.., > 13] when Fits(weeks) => weeks,
+            [.., > 13] when Fits(group, own, weeks) => weeks,
             [.., 52 or 53] when rollsOver => counted,
-            _ => time,
+            _ => null,
         };
 
         bool EndsEveryYear() => periods.Count(one => one.Number == numbers[^1]) >= periods.DistinctBy(static one => one.Year).Count() - 1;
-
-        bool Fits(TimeColumn notation) => !table.Group.Run(() => own.Any(cell => notation.Parse(cell) is null)).Contains(true);
 
         static (int, int, int) PartsOf(string cell) =>
             TimeColumn.SplitPeriod(cell) is var (year, mark, number) ? (year, number, cell.Length - mark.Length - 4) : default;
     }
 
-    /// <summary>Returns whether plain numbers jump like a calendar, as from 2452 to 2501 or from 2024.12 to 2025.01.</summary>
-    public static bool RollsOver(SeriesTime[] times, double step) => times.Zip(times.Skip(1)).Any(pair =>
-        Math.Round(pair.First.Clock / step) % 100 is 12 or 13 or 23 or 30 or 31 or 52 or 53
-        && Math.Round(pair.Second.Clock / step) % 100 is 0 or 1);
+    private static bool Fits(ReadingGroup group, string[] own, TimeColumn notation) =>
+        !group.Run(() => own.Any(cell => notation.Parse(cell) is null)).Contains(true);
 }

@@ -18,14 +18,14 @@ internal sealed class SeriesRows
     public SeriesRows(IEnumerable<Table> tables, string? group, TimeColumn? time, IReadOnlyList<ColumnSpec> columns)
     {
         this.time = time;
-        ColumnSpec? timeSpec = time is null ? null : new(time.Name, KindOf(time)) { DayFirst = time.DayFirst };
+        ColumnSpec[] timeSpecs = time is null ? [] : SpecsOf(time);
         List<Column>[] parts = [.. columns.Select(static List<Column> (spec) =>
             [spec.Kind == ColumnKind.Text ? Column.FromTexts(spec.Name, []) : Column.FromNumbers(spec.Name, [])])];
         Dictionary<string, string> names = [];
         foreach (Table table in tables)
         {
             ColumnSpec[] groups = Array.ConvertAll(table.GetColumns(group), static name => new ColumnSpec(name, ColumnKind.Text));
-            ColumnSpec[] specs = [.. columns, .. groups.Append(timeSpec).OfType<ColumnSpec>()];
+            ColumnSpec[] specs = [.. columns, .. groups, .. timeSpecs];
             var values = new string?[groups.Length];
             BatchConverter converter = table.ConverterFor(specs);
             FirstOfLastTable = Times.Count;
@@ -41,11 +41,11 @@ internal sealed class SeriesRows
                     for (int at = 0; at < values.Length; at++) values[at] = batch[columns.Count + at].Texts[row];
                     int empty = Array.IndexOf(values, null);
                     string? name = empty < 0 ? SeriesName.Of(values!) : null;
-                    SeriesTime? when = time is null ? new(Count + stored) : TimeOf(batch.Columns[^1], row, raw.Columns[^1], stored);
+                    SeriesTime? when = time is null ? new(Count + stored) : TimeOf(batch, row, raw.Columns[^1], stored);
                     if (name is null || when is null)
                     {
                         if (table.Options.SkipBadRows) continue;
-                        throw Refuse(batch, name is null ? batch[columns.Count + empty] : batch.Columns[^1], row);
+                        throw Refuse(batch, name is null ? batch[columns.Count + empty] : FindBadTime(batch, row), row);
                     }
 
                     Series.Add(names.TryAdd(name, name) ? name : names[name]);
@@ -120,6 +120,11 @@ internal sealed class SeriesRows
             + "as 2024-03, 2024-Q1 and 2024-W05");
     }
 
+    /// <summary>Returns how the columns of a time are read.</summary>
+    public static ColumnSpec[] SpecsOf(TimeColumn time) => time.YearColumn is { } year
+        ? [new(year, ColumnKind.Number), new(time.Name, ColumnKind.Number)]
+        : [new(time.Name, KindOf(time)) { DayFirst = time.DayFirst }];
+
     /// <summary>Describes where a row is stored.</summary>
     public string Locate(int row)
     {
@@ -137,8 +142,24 @@ internal sealed class SeriesRows
         $"{batch.Locate(row)}, column '{column.Name}': the row has no place in a series, because "
         + $"{(column.Format(row) is { } text ? $"{CellText.Quote(text)} is not a valid time" : "the cell is empty")}; correct it");
 
-    private SeriesTime? TimeOf(Column column, int row, Cells cells, int stored) => column.IsMissing(row) ? null
-        : column.Kind == ColumnKind.Text ? time!.Parse(column.Texts[row]!)
-        : column.Kind == ColumnKind.DateTime ? SeriesTime.At(column.Numbers[row], cells.OffsetOf(stored))
-        : double.IsFinite(column.Numbers[row]) ? new(column.Numbers[row]) : null;
+    // The batch ends with the columns of the time.
+    private SeriesTime? TimeOf(TableBatch batch, int row, Cells cells, int stored)
+    {
+        Column column = batch.Columns[^1];
+        if (column.IsMissing(row)) return null;
+        if (column.Kind == ColumnKind.Text) return time!.Parse(column.Texts[row]!);
+
+        double number = column.Numbers[row];
+        if (column.Kind == ColumnKind.DateTime) return SeriesTime.At(number, cells.OffsetOf(stored));
+        if (time!.YearColumn is not null) return time.Parse(time.JoinPeriod(batch.Columns[^2].Numbers[row], number));
+        return double.IsFinite(number) ? new(number) : null;
+    }
+
+    private Column FindBadTime(TableBatch batch, int row)
+    {
+        if (time!.YearColumn is null) return batch.Columns[^1];
+        Column years = batch.Columns[^2];
+        bool isYear = time.Parse(time.JoinPeriod(years.Numbers[row], 1)) is not null;
+        return isYear ? batch.Columns[^1] : years;
+    }
 }
