@@ -13,6 +13,7 @@ internal sealed class Backtest
     // Beyond this many forecasts, each origin gets only some of the steps.
     private const int MostForecasts = 100_000;
     private const int EnoughBlocks = 4, MostBlocks = 10, SeveralSeries = 4;
+    private const double PoorCoverage = 0.65;
 
     private readonly ForecastPlan plan;
 
@@ -129,6 +130,11 @@ internal sealed class Backtest
                 : null,
             metrics["mae"] > baseline["mae"] * 1.05 ? new(
                 NoticeCode.WorseThanBaseline, "the forecasts are worse than the baseline's in the backtest") : null,
+            metrics["coverage"] < PoorCoverage
+                ? new(NoticeCode.ScoreCaveat,
+                    $"only {100 * metrics["coverage"]:F0}% of the backtest's values lie between lower and upper, not 80%, so expect larger "
+                    + "errors than the intervals suggest")
+                : null,
         ];
         return new(Count, metrics)
         {

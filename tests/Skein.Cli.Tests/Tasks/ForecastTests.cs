@@ -69,6 +69,23 @@ public sealed class ForecastTests : IDisposable
         Assert.Equal("naive: the last value", honest.GetProperty("baseline").GetString());
     }
 
+    [Theory]
+    [InlineData(10, false)]
+    [InlineData(5000, true)]
+    public async Task Intervals_that_miss_the_held_out_noise_get_a_note(int laterNoise, bool expected)
+    {
+        var random = new Random(3);
+        IEnumerable<string> rows =
+            from shop in Enumerable.Range(0, 8)
+            from day in Enumerable.Range(0, 60)
+            let noise = day < 48 ? 10 : laterNoise
+            select $"{shop},{day},{100_000 + random.Next(-noise, noise)}";
+
+        JsonElement run = await TrainAsync(TaskSamples.Lines(folder, "noise.csv", rows.Prepend("shop,day,sales")));
+
+        Assert.Equal(expected, run.GetProperty("notices").ToString().Contains("between lower and upper", StringComparison.Ordinal));
+    }
+
     [Fact]
     public async Task The_baseline_is_the_seasonal_naive_forecast_from_every_held_out_origin()
     {
