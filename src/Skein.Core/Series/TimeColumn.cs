@@ -89,7 +89,14 @@ internal sealed partial record TimeColumn(
     public string[] ReadColumns() => YearColumn is null ? [Name] : [YearColumn, Name];
 
     /// <summary>Returns the text that <see cref="Parse"/> takes for a <see cref="YearColumn"/> and its period.</summary>
-    public string JoinPeriod(double year, double number) => string.Create(Invariant, $"{year}{Separator}{number}");
+    public string JoinPeriod(string? year, string? period)
+    {
+        return $"{Plain(year)}{Separator}{Plain(period)}";
+
+        // A column of whole numbers with gaps is often exported as 2024.0.
+        static string? Plain(string? cell) =>
+            double.TryParse(cell, NumberStyles.AllowDecimalPoint, Invariant, out double number) ? number.ToString(Invariant) : cell;
+    }
 
     /// <summary>Reads a cell; returns null if it is not a time in this notation.</summary>
     public SeriesTime? Parse(string text)

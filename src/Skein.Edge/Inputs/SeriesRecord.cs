@@ -41,7 +41,7 @@ internal sealed class SeriesRecord(IReadOnlyDictionary<string, object?> values, 
             return time.Parse(Text(time.Name) ?? "") ?? throw Invalid(time.Name, "is not a time like those of the training data");
         }
 
-        string period = time.JoinPeriod(Number(year), Number(time.Name));
+        string period = time.JoinPeriod(Text(year), Text(time.Name));
         return time.Parse(period) ?? throw Invalid(time.Name, $"is not a period of the year {CellText.Quote(Text(year))}");
     }
 

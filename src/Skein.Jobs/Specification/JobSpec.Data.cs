@@ -38,7 +38,9 @@ public sealed partial record JobSpec
     public string? GroupColumn { get; init; }
 
     /// <summary>Column of dates or numbers by which the latest rows are held out. A forecast also takes <c>year,month</c>.</summary>
-    [JobOption(HelpGroup.Data, "--time-column", "COLUMN", "Hold out the latest rows by this date or number", For = Strategies.All)]
+    [JobOption(
+        HelpGroup.Data, "--time-column", "COLUMN", "Hold out the latest rows by this date or number; a forecast also takes YEAR,MONTH",
+        For = Strategies.All)]
     public string? TimeColumn { get; init; }
 
     /// <summary>Number of folds, from 2 to 100, to cross-validate before training on all rows.</summary>

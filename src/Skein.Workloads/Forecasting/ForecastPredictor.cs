@@ -21,6 +21,8 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
 
     internal override bool DividesRows => true;
 
+    internal override bool SkipsBadRows => true;
+
     internal override IEnumerable<(string Name, TypedCells Cells)> TypedColumns =>
         Plan.Columns.Select(static column => (column.Name, column.ToTypedCells()));
 
@@ -77,10 +79,12 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
             },
             _ => new(Plan.Time.Name, ColumnKind.Text),
         };
+        ColumnSpec[] timeSpecs =
+            Plan.Time.YearColumn is { } year ? [new(year, ColumnKind.Number), new(time.Name, ColumnKind.Number)] : [time];
         ColumnSpec[] specs =
         [
             .. Plan.Groups().Select(static name => new ColumnSpec(name, ColumnKind.Text)),
-            .. Plan.Time.YearColumn is null ? [time] : SeriesRows.SpecsOf(Plan.Time),
+            .. timeSpecs,
             .. Outputs.Select(static name => new ColumnSpec(name, ColumnKind.Number)),
         ];
         return new(table.Files, specs, InOrder(all.Chunk(ChunkSeries).Select(Chunk), options));

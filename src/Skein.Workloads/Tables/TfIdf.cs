@@ -7,7 +7,7 @@ namespace Skein.Workloads.Tables;
 
 /// <summary>
 /// The TF-IDF vectors of one text column, for a <see cref="LinearModel"/>. An n-gram counts once, however often a text repeats it, and
-/// each vector has the same Euclidean length.
+/// each vector has the same Euclidean length, apart from the n-grams that a retraining added.
 /// </summary>
 internal sealed class TfIdf : IDisposable
 {
@@ -72,7 +72,7 @@ internal sealed class TfIdf : IDisposable
 
     public void Dispose() => idf.Dispose();
 
-    // An n-gram's norm leaves out the n-grams that later retrainings added.
+    // An n-gram's norm leaves out the n-grams that later retrainings added. The result is [n, 1], or [n, n-grams] after one.
     private Tensor ComputeNorms(Tensor ids, Tensor values)
     {
         Tensor squares = values.square();

@@ -35,12 +35,39 @@ public sealed class ForecastYearColumnTests : IDisposable
     }
 
     [Theory]
-    [InlineData("year,period", 2026, 31, "…line 62, column 'period': …'31' is not a valid time…")]
-    [InlineData("year,period", 26, 1, "…line 62, column 'year': …'26' is not a valid time…")]
+    [InlineData("year,period", 2026, 31, "…line 62, column 'period': …'31' is not a month from 1 to 12…")]
+    [InlineData("year,period", 26, 1, "…line 62, column 'year': …'26' is not a year…")]
     [InlineData("period,year", 2026, 1, "…takes the four-digit year first…")]
     [InlineData("year,units", 2026, 1, "'units' can be only one of …")]
     public Task A_wrong_cell_or_column_is_named(string columns, int year, int month, string message) =>
         InProcess.RefusesAsync(message, Train(Write([.. ListRows(12), (year, month, 160)]), columns));
+
+    [Theory]
+    [InlineData("Week", "", "2024,13,")]
+    [InlineData("week_no", "W", "2024,13,")]
+    [InlineData("month", "", "2025,1,")]
+    public async Task The_name_of_the_column_decides_the_calendar(string column, string prefix, string next)
+    {
+        IEnumerable<string> rows = Enumerable.Range(1, 12).Select(period => $"2024.0,{prefix}{period},{100 + period}");
+        string data = TaskSamples.Lines(folder, "short.csv", rows.Prepend($"year,{column},units"));
+        string output = Path.Combine(folder, "out.csv");
+
+        await NewTaskTests.JsonAsync(Train(data, $"year,{column}"));
+        await NewTaskTests.JsonAsync("predict", Run, data, "--output", output);
+
+        Assert.StartsWith(next, File.ReadLines(output).ElementAt(1), StringComparison.Ordinal);
+    }
+
+    [Fact]
+    public async Task Predict_skips_the_bad_row_that_training_skipped()
+    {
+        string data = Write([.. ListRows(12), (2026, 31, 160)]), output = Path.Combine(folder, "out.csv");
+
+        await NewTaskTests.JsonAsync([.. Train(data, "year,period"), "--skip-bad-rows"]);
+        await NewTaskTests.JsonAsync("predict", Run, data, "--output", output, "--skip-bad-rows");
+
+        Assert.StartsWith("2026,1,", File.ReadLines(output).ElementAt(1), StringComparison.Ordinal);
+    }
 
     // None of these years has a 53rd week.
     private static IEnumerable<(int Year, int Period, int Units)> ListRows(int periods) =>

@@ -30,7 +30,7 @@ internal sealed class NgramEncoder : TextEncoder
 
     internal override bool IsValid() => base.IsValid() && NgramLength is >= 1 and <= LongestInput
         && Ngrams.Count == Idf.Count && !Ngrams.Contains(null) && Idf.All(float.IsFinite)
-        && EarlierCounts.SequenceEqual(EarlierCounts.Order());
+        && EarlierCounts.SequenceEqual(EarlierCounts.Order()) && EarlierCounts.All(count => count >= 0 && count <= Ngrams.Count);
 
     private protected override int CountFeatures() => Length + NgramLength;
 }

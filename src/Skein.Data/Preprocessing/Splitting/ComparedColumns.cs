@@ -42,7 +42,7 @@ internal sealed class ComparedColumns
         return found.Rows >= 2 * found.Different && leavesManyUnique && Profiles.All(static column => column.Distinct <= FewLevels);
     }
 
-    /// <summary>Returns false for no column, and for a single one whose values mostly differ, although it passes as repeating.</summary>
+    /// <summary>Returns whether <see cref="ByChance"/> is worth a note. It is not for a single column whose values mostly differ.</summary>
     public bool ExpectsRepeats(long rows) => Profiles is [var only] ? 2 * only.Distinct <= rows : Profiles is not [];
 
     public static bool Varies(ColumnProfile column) => column.Distinct + Math.Min(1, column.Missing) != 1;

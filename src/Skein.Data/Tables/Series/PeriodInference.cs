@@ -36,12 +36,24 @@ internal static class PeriodInference
         IEnumerable<string> periods =
             from batch in table.Read(SeriesRows.SpecsOf(months))
             from row in Enumerable.Range(0, batch.RowCount)
-            select months.JoinPeriod(batch[0].Numbers[row], batch[1].Numbers[row]);
+            select months.JoinPeriod(batch[0].Texts[row], batch[1].Texts[row]);
         string[] own = table.Group.Together(() => periods.Distinct().Where(static one => TimeColumn.SplitPeriod(one) != null).ToArray());
-        if (table.Group.Total(own.Length) > 0) return ChooseCalendar(table.Group, own, months) ?? months;
-        throw new InvalidDataException(
-            $"'{yearColumn}' and '{periodColumn}' of {table.Name} are not a year and its period: --time-column takes the four-digit year "
-            + "first, and then the number of the month, quarter or week");
+        long found = table.Group.Total(own.Length);
+        if (found == 0)
+        {
+            throw new InvalidDataException(
+                $"no row of {table.Name} has a year in '{yearColumn}' and a period in '{periodColumn}': --time-column takes the "
+                + "four-digit year first, and then the month, quarter or week as a number");
+        }
+
+        // The name comes first, because the numbers of a short series, or one typo, can suggest another calendar.
+        if (IsNamed("month")) return months;
+        if (IsNamed("quarter") || IsNamed("qtr")) return months with { Notation = TimeNotation.Quarter };
+        TimeColumn? inferred = ChooseCalendar(table.Group, own, months);
+        if (IsNamed("week")) return inferred is { Periods.Last: >= 52 } ? inferred : months with { Notation = TimeNotation.Week };
+        return inferred ?? months;
+
+        bool IsNamed(string unit) => periodColumn.Contains(unit, StringComparison.OrdinalIgnoreCase);
     }
 
     /// <summary>Returns whether plain numbers jump like a calendar, as from 2452 to 2501 or from 2024.12 to 2025.01.</summary>

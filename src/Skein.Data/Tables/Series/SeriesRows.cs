@@ -45,7 +45,7 @@ internal sealed class SeriesRows
                     if (name is null || when is null)
                     {
                         if (table.Options.SkipBadRows) continue;
-                        throw Refuse(batch, name is null ? batch[columns.Count + empty] : FindBadTime(batch, row), row);
+                        throw name is null ? Refuse(batch, batch[columns.Count + empty], row) : RefuseTime(batch, row);
                     }
 
                     Series.Add(names.TryAdd(name, name) ? name : names[name]);
@@ -122,7 +122,7 @@ internal sealed class SeriesRows
 
     /// <summary>Returns how the columns of a time are read.</summary>
     public static ColumnSpec[] SpecsOf(TimeColumn time) => time.YearColumn is { } year
-        ? [new(year, ColumnKind.Number), new(time.Name, ColumnKind.Number)]
+        ? [new(year, ColumnKind.Text), new(time.Name, ColumnKind.Text)]
         : [new(time.Name, KindOf(time)) { DayFirst = time.DayFirst }];
 
     /// <summary>Describes where a row is stored.</summary>
@@ -138,28 +138,37 @@ internal sealed class SeriesRows
     private static ColumnKind KindOf(TimeColumn time) =>
         time.Notation switch { TimeNotation.Number => ColumnKind.Number, TimeNotation.Date => ColumnKind.DateTime, _ => ColumnKind.Text };
 
-    private static InvalidDataException Refuse(TableBatch batch, Column column, int row) => BatchConverter.BadRow(
-        $"{batch.Locate(row)}, column '{column.Name}': the row has no place in a series, because "
-        + $"{(column.Format(row) is { } text ? $"{CellText.Quote(text)} is not a valid time" : "the cell is empty")}; correct it");
+    private static InvalidDataException Refuse(TableBatch batch, Column column, int row, string expected = "a valid time")
+    {
+        string problem = column.Format(row) is { } text ? $"{CellText.Quote(text)} is not {expected}" : "the cell is empty";
+        return BatchConverter.BadRow(
+            $"{batch.Locate(row)}, column '{column.Name}': the row has no place in a series, because {problem}; correct it");
+    }
 
     // The batch ends with the columns of the time.
     private SeriesTime? TimeOf(TableBatch batch, int row, Cells cells, int stored)
     {
         Column column = batch.Columns[^1];
         if (column.IsMissing(row)) return null;
-        if (column.Kind == ColumnKind.Text) return time!.Parse(column.Texts[row]!);
+        if (time!.YearColumn is not null) return time.Parse(time.JoinPeriod(batch.Columns[^2].Texts[row], column.Texts[row]));
+        if (column.Kind == ColumnKind.Text) return time.Parse(column.Texts[row]!);
 
         double number = column.Numbers[row];
         if (column.Kind == ColumnKind.DateTime) return SeriesTime.At(number, cells.OffsetOf(stored));
-        if (time!.YearColumn is not null) return time.Parse(time.JoinPeriod(batch.Columns[^2].Numbers[row], number));
         return double.IsFinite(number) ? new(number) : null;
     }
 
-    private Column FindBadTime(TableBatch batch, int row)
+    private InvalidDataException RefuseTime(TableBatch batch, int row)
     {
-        if (time!.YearColumn is null) return batch.Columns[^1];
+        if (time!.YearColumn is null) return Refuse(batch, batch.Columns[^1], row);
         Column years = batch.Columns[^2];
-        bool isYear = time.Parse(time.JoinPeriod(years.Numbers[row], 1)) is not null;
-        return isYear ? batch.Columns[^1] : years;
+        if (time.Parse(time.JoinPeriod(years.Texts[row], "1")) is null) return Refuse(batch, years, row, "a year of four digits");
+        return Refuse(batch, batch.Columns[^1], row, time.Notation switch
+        {
+            TimeNotation.Month => "a month from 1 to 12",
+            TimeNotation.Quarter => "a quarter from 1 to 4",
+            TimeNotation.Week => "an ISO week of its year",
+            _ => "a period of its year",
+        });
     }
 }
