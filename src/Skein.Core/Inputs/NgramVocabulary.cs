@@ -11,7 +11,7 @@ internal sealed class NgramVocabulary
 
     private readonly Dictionary<string, int> ids;
 
-    // The last id that each training added.
+    // The last id that each training run added.
     private readonly int[] lastIds;
 
     /// <param name="ngrams">As <see cref="NgramReader"/> spells them, the most frequent first.</param>
@@ -25,7 +25,7 @@ internal sealed class NgramVocabulary
 
     /// <summary>
     /// Writes the distinct ids of a whole text in ascending order, and leaves the rest of <paramref name="destination"/> as it is. If they
-    /// do not fit, earlier trainings come first. Within a training, the most frequent n-grams are left out, since they weigh least.
+    /// do not fit, the n-grams of earlier runs come first. Within a run, the most frequent are dropped, since their IDF is lowest.
     /// </summary>
     public void Encode<T>(ReadOnlySpan<char> text, Span<T> destination) where T : INumberBase<T>
     {
