@@ -26,6 +26,9 @@ internal enum WindowStatistic
 
     /// <summary>The standard deviation, missing where <see cref="FullMean"/> is.</summary>
     [JsonStringEnumMemberName("full_std")] FullStd,
+
+    /// <summary>The <see cref="SpikeStatistic"/> of the row's own value.</summary>
+    [JsonStringEnumMemberName("spike")] Spike,
 }
 
 /// <summary>
@@ -53,6 +56,9 @@ internal sealed record SeriesWindow(
 
     /// <summary>Returns the columns that name a row's series.</summary>
     public IReadOnlyList<string> Groups() => GroupColumns ?? (GroupColumn is null ? [] : [GroupColumn]);
+
+    /// <summary>Returns the fewest rows whose statistics are comparable to those of a full window.</summary>
+    public int CountNeededRows() => Statistics is [WindowStatistic.Spike] ? SpikeStatistic.FewestEarlier + 1 : Rows;
 
     /// <summary>Returns the added columns: all statistics of the first column, then those of the next.</summary>
     public string[] AddedColumns() => [.. Columns.SelectMany(column => Statistics.Select(statistic => NameOf(column, statistic)))];
@@ -95,6 +101,7 @@ internal sealed record SeriesWindow(
                 WindowStatistic.Mean => first + (sum / count),
                 WindowStatistic.Std => Math.Sqrt(Math.Max(0, squares - (sum * sum / count)) / count),
                 WindowStatistic.Slope => slope,
+                WindowStatistic.Spike => SpikeStatistic.Compute(window),
                 _ => first + (sum / count) + (slope * (window.Length - 1 - (places / count))),
             };
         }

@@ -12,30 +12,43 @@ internal static class DetectorPlan
     /// <summary>Returns a plan with a detector's stages.</summary>
     /// <param name="plan">Has the user's options.</param>
     /// <param name="learnsContext">Whether the group and time columns may become a <see cref="DetectorContext"/>.</param>
-    public static TablePlan From(TablePlan plan, bool learnsContext) => plan with
+    public static TablePlan From(TablePlan plan, bool learnsContext)
     {
-        Roles = plan.Roles with { Target = Table.NoTarget, IsClassification = false },
-        Stages = ListStages(plan.Rules, learnsContext),
-        WindowStatistics = plan.Rules.ScoresOnlyFullWindows
-            ? [WindowStatistic.FullMean, WindowStatistic.FullStd]
-            : [WindowStatistic.Mean, WindowStatistic.Std],
-    };
-
-    private static TableStages ListStages(DataRuleSet rules, bool learnsContext)
-    {
+        DataRuleSet rules = plan.Rules;
         TableStage[] windowCounters = rules.FindsCountersBySeries ? [new WindowCounterStage()] : [];
         TableStage[] context = learnsContext ? [new ContextStage()] : [];
         TableStage counters = rules.FindsCountersBySeries ? new CounterStage() : new RisingColumnStage();
         TableStage[] rowNames = rules.LeavesOutRowNames ? [new RowNameStage()] : [];
-        TableStage[] inputs = [new TypeStage(), new InputStage(), new UnscoredColumnStage(), .. rowNames, counters];
+        return WithoutTarget(plan) with
+        {
+            Stages = ListStages([.. windowCounters, new WindowStage(), .. context], [new UnscoredColumnStage(), .. rowNames, counters]),
+            WindowStatistics = rules.ScoresOnlyFullWindows
+                ? [WindowStatistic.FullMean, WindowStatistic.FullStd]
+                : [WindowStatistic.Mean, WindowStatistic.Std],
+        };
+    }
+
+    /// <summary>Returns a plan that gives each number its <see cref="SpikeStatistic"/>. The given plan must have a window.</summary>
+    public static TablePlan ForSpikes(TablePlan plan) => WithoutTarget(plan) with
+    {
+        Stages = ListStages([new WindowStage()], [new SpikeInputStage()]),
+        WindowStatistics = [WindowStatistic.Spike],
+    };
+
+    private static TablePlan WithoutTarget(TablePlan plan) =>
+        plan with { Roles = plan.Roles with { Target = Table.NoTarget, IsClassification = false } };
+
+    /// <param name="series">The stages that add the window and any context.</param>
+    /// <param name="selection">The stages that leave inputs out.</param>
+    private static TableStages ListStages(TableStage[] series, TableStage[] selection)
+    {
+        TableStage[] inputs = [new TypeStage(), new InputStage(), .. selection];
         return new(
             Splitting:
             [
                 new SplitColumnStage(),
                 new WindowInputStage(),
-                .. windowCounters,
-                new WindowStage(),
-                .. context,
+                .. series,
                 new WatchedSeriesStage(),
                 new RoleStage(),
                 .. inputs,

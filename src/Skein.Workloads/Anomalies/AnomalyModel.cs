@@ -1,5 +1,4 @@
 using Skein.Data.Preprocessing;
-using Skein.Training;
 using Skein.Workloads.Tables;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -13,7 +12,7 @@ namespace Skein.Workloads.Anomalies;
 /// range, or in a gap within it. That term is not averaged, so that many ordinary columns cannot hide one such number. Any
 /// <see cref="UsualLevels"/> are subtracted first, and any <see cref="Neighbors"/> count as much as the two densities together.
 /// </summary>
-internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>, IFullPrecisionInput
+internal sealed class AnomalyModel : DetectorModel
 {
     private const int Clusters = 8, Levels = 4, ImputationSteps = 3;
     private const float ClusterNoise = 0.01f, LinearWithin = 3, FarWeight = 3, Largest = 1e30f, Farthest = 1e15f, Tiny = 1e-12f;
@@ -90,31 +89,12 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>, IFullPrecisionIn
     // Adam moves every slope by about the learning rate, and a row's residual by their sum.
     private double SlopeScale => Math.Min(1, 4 / Math.Sqrt(features.Length));
 
-    /// <summary>The scores that set the threshold, or null. Those rows are usually the test rows too, and scoring is slow.</summary>
-    public ScoredShare? CalibratedOn { get; set; }
-
     /// <summary>Returns the mean negative log-likelihood for each column, up to a constant that makes it positive.</summary>
     public static Tensor Loss(Tensor output, Tensor labels) => output.select(1, 1).mean();
 
     public override Tensor forward(Tensor input) => Run(input, needsScores: !isForTrainer);
 
-    /// <summary>Returns the scores and the losses. The scores are zeros unless the caller <paramref name="needsScores"/>.</summary>
-    public Tensor Run(Tensor input, bool needsScores)
-    {
-        using var scope = NewDisposeScope();
-        (Tensor raw, Tensor x, Tensor present) = Standardize(input.to(float32));                                  // [n, d]
-        (Tensor distance, Tensor gaussianLoss) = Gaussian(x, present);
-        (Tensor surprise, Tensor mixtureLoss) = Mixture(x, present);
-        (Tensor? excess, Tensor levelLoss) = ColumnMixtures(x, present * leveled.On(x), needsScores);
-        Tensor loss = (gaussianLoss + mixtureLoss + levelLoss) / width;
-        if (!needsScores) return stack([zeros_like(loss), loss], 1).MoveToOuterDisposeScope();
-
-        Tensor beyond = (maximum(lows.On(raw) - raw, raw - highs.On(raw)).relu() / reaches.On(raw)).clamp(0, Farthest);
-        Tensor score = (distance + surprise) / width;
-        if (neighbors is not null) score = (score + neighbors.Score(x, present)) / 2;
-        score += FarWeight * ((beyond + excess!).log1p() * present).sum(1);
-        return stack([score, loss], 1).MoveToOuterDisposeScope();
-    }
+    public override Tensor Score(Tensor input) => Run(input, needsScores: true);
 
     /// <summary>Fills the buffers, which training does not change, from the levels and the raw rows to store.</summary>
     public void PrepareTraining(LevelFit? levels, float[][] stored)
@@ -171,6 +151,24 @@ internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>, IFullPrecisionIn
         return change;
 
         static Tensor Dot(Tensor left, Tensor right) => (left * right).sum(1, keepdim: true);
+    }
+
+    /// <summary>Returns the scores and the losses. The scores are zeros unless the caller <paramref name="needsScores"/>.</summary>
+    private Tensor Run(Tensor input, bool needsScores)
+    {
+        using var scope = NewDisposeScope();
+        (Tensor raw, Tensor x, Tensor present) = Standardize(input.to(float32));                                  // [n, d]
+        (Tensor distance, Tensor gaussianLoss) = Gaussian(x, present);
+        (Tensor surprise, Tensor mixtureLoss) = Mixture(x, present);
+        (Tensor? excess, Tensor levelLoss) = ColumnMixtures(x, present * leveled.On(x), needsScores);
+        Tensor loss = (gaussianLoss + mixtureLoss + levelLoss) / width;
+        if (!needsScores) return stack([zeros_like(loss), loss], 1).MoveToOuterDisposeScope();
+
+        Tensor beyond = (maximum(lows.On(raw) - raw, raw - highs.On(raw)).relu() / reaches.On(raw)).clamp(0, Farthest);
+        Tensor score = (distance + surprise) / width;
+        if (neighbors is not null) score = (score + neighbors.Score(x, present)) / 2;
+        score += FarWeight * ((beyond + excess!).log1p() * present).sum(1);
+        return stack([score, loss], 1).MoveToOuterDisposeScope();
     }
 
     // The tails are logarithmic, so that a few extreme training values do not widen the densities.

@@ -1,5 +1,5 @@
-using Skein.Data;
 using Skein.Data.Anomalies;
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
@@ -10,7 +10,7 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Anomalies;
 
 /// <summary>Learns what the rows of a table without labels look like, and scores how strange a new one is.</summary>
-internal sealed class AnomalyTask : RowTask
+internal sealed class AnomalyTask : DetectorTask
 {
     public const string Model = "density";
 
@@ -20,16 +20,8 @@ internal sealed class AnomalyTask : RowTask
     private const double LearningRate = 0.04, FederatedRate = 0.02;
     private const int ManyRows = 1_000_000, LargestBatch = 12_288, MostValuesInBatch = 1 << 19;
 
-    private static readonly TaskTraits Labeled = TraitsOf(
-        ModelTasks.Anomaly,
-        "--task anomaly learns from normal rows without labels; leave a column of labels out with --ignore, and pass it to skein evaluate");
-
-    public override TaskTraits Traits { get; } = Labeled with
-    {
-        Goals = [ModelTasks.Anomaly],
-        Options = [.. Labeled.Options.Except(["--target", "--positive", "--folds"]), "--false-alarm-rate"],
-        Metrics = [TaskMetric.Loss],
-    };
+    public override TaskTraits Traits { get; } =
+        DetectorTraits(ModelTasks.Anomaly, "--task anomaly learns from normal rows without labels");
 
     /// <summary>
     /// Returns the default batch size. A step has many small operators, whose overhead workers cannot divide, and a few hundred steps fit
@@ -43,10 +35,9 @@ internal sealed class AnomalyTask : RowTask
 
     public override TablePlan PlanTable(TaskOptions options)
     {
-        TablePlan plan = (options with { Target = Table.NoTarget }).PlanTable();
         // An initial model keeps its context under any rules.
         bool learnsContext = options.Rules.LearnsUsualLevels || options.Initial is not null;
-        return DetectorPlan.From(plan with { Numbers = NumberFeatures.Raw }, learnsContext);
+        return DetectorPlan.From(PlanRawRows(options), learnsContext);
     }
 
     public override Workload Check(TaskOptions options)
@@ -58,7 +49,7 @@ internal sealed class AnomalyTask : RowTask
     public override TaskData Prepare(TaskOptions options)
     {
         AnomalySettings? initial = options.Initial is null ? null : AnomalySettings.Of(options.Initial.Description);
-        var settings = new AnomalySettings(options.FalseAlarmRate ?? initial?.FalseAlarmRate ?? AnomalySettings.DefaultRate);
+        var settings = new AnomalySettings(ChooseRate(options));
         EncodedTable table = OpenTable(PlanTable(options), options);
         TablePreprocessor preprocessor = table.Preprocessor;
         int features = AnomalyFeatures.Of(preprocessor).Length;
@@ -78,7 +69,7 @@ internal sealed class AnomalyTask : RowTask
             Models = [new(Model, _ => Start()), new(Gaussians, _ => Start())],
             DescribeModel = model => settings.Describe(preprocessor, model),
         };
-        DataReport report = table.Report.WithTarget("none (all rows count as normal)");
+        DataReport report = ReportOf(table).With(SuggestSpikes(preprocessor));
         return new NetworkData(this, options, network.WithData(report, cancellationToken =>
         {
             TrainingData data = table.Load(cancellationToken);
@@ -113,9 +104,6 @@ internal sealed class AnomalyTask : RowTask
         }
     }
 
-    public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial) =>
-        new Dictionary<string, object?> { ["--task"] = ModelTasks.Anomaly, ["--model"] = initial.Description.Architecture.Model };
-
     public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options)
     {
         if (schema.HasTarget) return null;
@@ -140,22 +128,41 @@ internal sealed class AnomalyTask : RowTask
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
         new AnomalyModel(TablePreprocessor.FromJson(description.Preprocessing!), AnomalySettings.Of(description));
 
-    public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module)
-    {
-        var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
-        return new AnomalyPredictor(description, preprocessor, Scores, module);
+    public override ModelDescription Calibrate(ScoreContext context) => Calibration.Fit(context);
 
-        float[] Scores(IReadOnlyList<Column> columns)
+    public override TaskScore Score(ScoreContext context)
+    {
+        TaskScore score = base.Score(context);
+        var heldOut = context.Splits.Validation!.Data;
+        if (context.Purpose != ScorePurpose.Initial) score.Doubts = Calibration.Check(context.Description, heldOut.Count);
+        IEnumerable<string> caveats = ListCaveats(AnomalySettings.Of(context.Description), setsThreshold: context.Rows == heldOut);
+        score.Note = string.Join("; ", caveats.Prepend(score.Note));
+        return score;
+    }
+
+    private static IEnumerable<string> ListCaveats(AnomalySettings settings, bool setsThreshold)
+    {
+        yield return setsThreshold ? "these rows also set that threshold, so check it on new rows" : "every test row counts as normal";
+        string[] drifting = [.. settings.Drift.Where(static one => one.Value >= 1).Select(static one => one.Key)];
+        if (drifting is not [])
         {
-            using Tensor features = tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]);
-            return Calibration.Run(module, features).Scores;
+            yield return $"{NameLookup.List(drifting)} drifted during training, so only a large change there raises an alarm";
+        }
+
+        if (settings.StoredRows > 0)
+        {
+            yield return $"the model stores {settings.StoredRows:N0} training rows, which --model gaussians avoids";
         }
     }
 
-    public override ModelDescription Calibrate(ScoreContext context) => Calibration.Fit(context);
-
-    public override TaskScore Score(ScoreContext context) =>
-        Calibration.Measure(context, context.Purpose == ScorePurpose.Initial ? InputOf(context.Options.Initial!) : null);
+    // A table with a single number is usually a series.
+    private static IEnumerable<Notice> SuggestSpikes(TablePreprocessor preprocessor)
+    {
+        if (AnomalyFeatures.Of(preprocessor) is not [{ Column: NumberEncoder only }]) yield break;
+        yield return new(NoticeCode.ModelChoice,
+            $"'{only.Name}' is compared with all its training values; if it has a trend, --model {SpikeTask.Model} finds its spikes by "
+            + "comparing each value with those before it");
+    }
 
     private Workload Outline(Hyperparameters ofTable) => new()
     {

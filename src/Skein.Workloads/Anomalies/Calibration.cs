@@ -1,5 +1,4 @@
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training.Data;
@@ -22,7 +21,7 @@ internal static class Calibration
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
         Tensor[] batches = features.to(ModelScoring.DeviceOf(model)).split(BatchRows);
-        Tensor outputs = cat(Array.ConvertAll(batches, rows => ((AnomalyModel)model).Run(rows, needsScores: true))).cpu();
+        Tensor outputs = cat(Array.ConvertAll(batches, rows => ((DetectorModel)model).Score(rows))).cpu();
         return (outputs.select(1, 0).contiguous().data<float>().ToArray(), outputs.select(1, 1).contiguous().data<float>().ToArray());
     }
 
@@ -35,7 +34,7 @@ internal static class Calibration
     public static ModelDescription Fit(ScoreContext context)
     {
         ScoredShare own = ScoreShare(context.Model, context.Splits.Validation!.Data, context.Peers, input: null);
-        ((AnomalyModel)context.Model).CalibratedOn = own;
+        ((DetectorModel)context.Model).CalibratedOn = own;
         var heldOut = new ScoreHistogram(context.Peers.AllGather(own.Count()));
         ModelDescription description = Apply(context.Description, heldOut);
         if (!context.Options.Rules.FlagsTrainingOutliers) return description;
@@ -92,10 +91,10 @@ internal static class Calibration
     /// <param name="initialInput">For the model of <c>--init-from</c>, turns the rows into its input; otherwise null.</param>
     public static TaskScore Measure(ScoreContext context, Func<Tensor, Tensor>? initialInput)
     {
-        Dataset<(Tensor Features, Tensor Labels)> rows = context.Rows, heldOut = context.Splits.Validation!.Data;
+        Dataset<(Tensor Features, Tensor Labels)> rows = context.Rows;
         (ModelDescription description, float threshold) = (context.Description, AnomalySettings.ThresholdOf(context.Description));
         var limits = new ColumnLimits(TablePreprocessor.FromJson(description.Preprocessing!));
-        ScoredShare? own = ((AnomalyModel)context.Model).CalibratedOn;
+        ScoredShare? own = ((DetectorModel)context.Model).CalibratedOn;
         if (own?.Rows != rows) own = ScoreShare(context.Model, rows, context.Peers, initialInput);
         double[] sums = [own.Scores.Count(score => score >= threshold), own.LossSum, 0];
         ForEachBatch(rows, context.Peers, features =>
@@ -113,9 +112,33 @@ internal static class Calibration
             {
                 [AlarmCounts.FalseAlarmRate] = MetricIntervals.OfShare(metrics[AlarmCounts.FalseAlarmRate], rows.Count),
             },
-            Doubts = initialInput is null ? Check(description, heldOut.Count) : [],
-            Note = NoteOf(AnomalySettings.Of(description), setsThreshold: rows == heldOut),
+            Note = $"a score from {threshold:G4} upwards is an anomaly",
         };
+    }
+
+    /// <summary>Scores this rank's share of the rows, after passing them through any <paramref name="input"/>.</summary>
+    public static ScoredShare ScoreShare(
+        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Func<Tensor, Tensor>? input)
+    {
+        List<float> all = [];
+        double lossSum = 0;
+        ForEachBatch(rows, peers, features =>
+        {
+            (float[] scores, float[] losses) = Run(model, input?.Invoke(features) ?? features);
+            all.AddRange(scores);
+            lossSum += losses.Sum(static loss => (double)loss);
+        });
+        return new(rows, all, lossSum);
+    }
+
+    /// <summary>Visits the features of this rank's share of the rows, each batch in its own dispose scope.</summary>
+    public static void ForEachBatch(Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Action<Tensor> use)
+    {
+        foreach (long[] batch in BatchScorer.Share(rows, peers))
+        {
+            using var scope = NewDisposeScope();
+            use(rows.Gather(batch, CPU).Features);
+        }
     }
 
     /// <summary>
@@ -140,37 +163,6 @@ internal static class Calibration
         }
 
         return settings with { Threshold = Math.Max(limit, ScoreHistogram.ThresholdBelow(outliers.Min())) };
-    }
-
-    private static string NoteOf(AnomalySettings settings, bool setsThreshold) =>
-        $"a score from {settings.Threshold:G4} upwards is an anomaly; "
-        + (setsThreshold ? "these rows also set that threshold, so check it on new rows" : "every test row counts as normal")
-        + (settings.Drift.Where(static one => one.Value >= 1).Select(static one => one.Key).ToArray() is [_, ..] drifting
-            ? $"; {NameLookup.List(drifting)} drifted during training, so only a large change there raises an alarm"
-            : "")
-        + (settings.StoredRows > 0 ? $"; the model stores {settings.StoredRows:N0} training rows, which --model gaussians avoids" : "");
-
-    private static ScoredShare ScoreShare(
-        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Func<Tensor, Tensor>? input)
-    {
-        List<float> all = [];
-        double lossSum = 0;
-        ForEachBatch(rows, peers, features =>
-        {
-            (float[] scores, float[] losses) = Run(model, input?.Invoke(features) ?? features);
-            all.AddRange(scores);
-            lossSum += losses.Sum(static loss => (double)loss);
-        });
-        return new(rows, all, lossSum);
-    }
-
-    private static void ForEachBatch(Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Action<Tensor> use)
-    {
-        foreach (long[] batch in BatchScorer.Share(rows, peers))
-        {
-            using var scope = NewDisposeScope();
-            use(rows.Gather(batch, CPU).Features);
-        }
     }
 }
 

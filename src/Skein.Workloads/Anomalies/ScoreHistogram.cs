@@ -73,10 +73,13 @@ internal sealed class ScoreHistogram
     {
         double mostOutliers = Math.Min(EnoughAlarms, ExtraOutliers + (OutliersPerAlarm * rate * Rows));
         mostOutliers = Math.Min(mostOutliers, GreatestOutlierShare * Rows);
-        float rare = ScoreAt(EdgeBelow(mostOutliers));
-        float median = ScoreAt(EdgeBelow(Rows / 2));
+        float rare = ReachedByAtMost(mostOutliers);
+        float median = ReachedByAtMost(Rows / 2);
         return Math.Max(rare, (float)(median / Math.Sqrt(rate)));
     }
+
+    /// <summary>Returns the lowest edge of a bin that at most so many rows reach; 0 if there are no more rows than that.</summary>
+    public float ReachedByAtMost(double rows) => rows >= Rows ? 0 : ScoreAt(EdgeBelow(rows));
 
     /// <summary>Returns a bin's edge slightly below the score, so that the score reaches it despite another runtime's rounding.</summary>
     public static float ThresholdBelow(float score) => ScoreAt(BinOf(score) - 1);

@@ -21,6 +21,7 @@ internal static class TaskRegistry
     public static IReadOnlyList<LearningTask> All { get; set; } =
     [
         new RecommendTask(),
+        new SpikeTask(),
         new AnomalyTask(),
         new DetectionTask(),
         new ForecastTask(),

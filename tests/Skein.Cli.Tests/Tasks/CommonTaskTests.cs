@@ -34,7 +34,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         Assert.True(TaskSamples.All.ContainsKey(task), $"add a sample of {task} to {nameof(TaskSamples)}");
         (_, TrainSummary run) = await runs.OfAsync(task);
         Assert.Equal(task, TaskRegistry.Of(Workloads.ModelFolder.Describe(run.RunDirectory)).GetType().Name);
-        Assert.Equal(Runs.Steps, run.LossHistory.Count);
+        Assert.Equal(TaskSamples.All[task].Steps, run.LossHistory.Count);
     }
 
     [Theory]
@@ -185,8 +185,6 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     /// <summary>Each task's data and its uninterrupted run on one worker.</summary>
     public sealed class Runs : IDisposable
     {
-        public const int Steps = 4;
-
         private readonly string folder = Directory.CreateTempSubdirectory("skein-tasks-").FullName;
         private readonly Dictionary<string, (JobSpec, TrainSummary)> finished = [];
 
@@ -197,7 +195,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
             if (finished.TryGetValue(task, out (JobSpec, TrainSummary) known)) return known;
             TaskSample sample = TaskSamples.All[task];
             string data = sample.Write(Directory.CreateDirectory(PathOf(task, "")).FullName);
-            JobSpec job = sample.Job with { Workload = data, MaxSteps = Steps, Seed = 3, RunDirectory = PathOf(task, "run") };
+            JobSpec job = sample.Job with { Workload = data, MaxSteps = sample.Steps, Seed = 3, RunDirectory = PathOf(task, "run") };
             return finished[task] = (job, await NewTaskTests.TrainAsync(job));
         }
 

@@ -7,12 +7,15 @@ namespace Skein.Cli.Tests;
 /// <summary>The checks that every task must pass, unless its sample says why one does not apply.</summary>
 internal enum TaskCheck { WorkersAgree, KilledRunResumes, ConfigRepeats, FolderStandsAlone, ExportPredictsAlike, Retrains }
 
-/// <summary>A small job of one task, of at least four steps.</summary>
+/// <summary>A small job of one task.</summary>
 /// <param name="Write">Writes the data into a folder, and returns its path.</param>
 /// <param name="Job">The job, without its data.</param>
 internal sealed record TaskSample(Func<string, string> Write, JobSpec Job)
 {
     public Dictionary<TaskCheck, string> Exemptions { get; init; } = [];
+
+    /// <summary>The number of steps of a short run. The job must have at least so many.</summary>
+    public int Steps { get; init; } = 4;
 
     /// <summary>What a network needs to find the signal in the data.</summary>
     public (int? Epochs, double? Rate) Training { get; init; }
@@ -36,6 +39,12 @@ internal static class TaskSamples
         ["RecommendTask"] = new(
             RecommendTests.WritePurchases, new() { Task = "recommend", UserColumn = "user", ItemColumn = "item", Target = "count" }),
         ["AnomalyTask"] = new(Table, new() { Task = "anomaly", BatchSize = 12 }) { Training = (20, null), Errors = OnWrongLabels },
+        ["SpikeTask"] = new(SkewedSeries, new() { Task = "anomaly", Model = "spikes" })
+        {
+            Steps = 1,
+            Errors = OnSpikes,
+            Exemptions = { [TaskCheck.KilledRunResumes] = "it has one step; SpikeTaskTests resumes after that" },
+        },
         ["ForecastTask"] = new(
             static folder => Lines(folder, "sales.csv", ForecastTests.Sales(shops: 3, days: 100)),
             new() { Task = "forecast", Target = "sales", TimeColumn = "day", GroupColumn = "shop", Horizon = 7, KnownColumns = ["promo"] }),
@@ -95,9 +104,30 @@ internal static class TaskSamples
         string data = Lines(run.RunDirectory, "odd.csv", Enumerable.Range(0, 16)
             .Select(static row => $"{(row % 2 * 100) + 10},{(row / 2 % 2 * 100) + 10},{"abcd"[row / 4]},{row % 4 != row / 4}")
             .Prepend("x,y,label,odd"));
+        return OnOddRows(run, data);
+    }
+
+    private static (double, double) OnSpikes(TrainSummary run)
+    {
+        int[] spikes = [20, 45, 70];
+        IEnumerable<string> rows =
+            SpikeTaskTests.Trend(spikes).Select((value, day) => FormattableString.Invariant($"{value},{spikes.Contains(day)}"));
+        return OnOddRows(run, Lines(run.RunDirectory, "odd.csv", rows.Prepend("x,odd")));
+    }
+
+    private static (double, double) OnOddRows(TrainSummary run, string data)
+    {
         using Predictor detector = Workloads.TrainedModel.LoadPredictor(run.RunDirectory);
         TaskScore score = detector.Score(data, new() { TargetColumn = "odd" });
         return (1 - score.Metrics["auc"], 1 - score.BaselineMetrics!["auc"]);
+    }
+
+    // Its tail raises the detector's limit, and it has a batch for each of three ranks.
+    private static string SkewedSeries(string folder)
+    {
+        var random = new Random(1);
+        IEnumerable<double> values = Enumerable.Range(0, 1200).Select(_ => Math.Exp(AnomalyTests.Normal(random)));
+        return Lines(folder, "series.csv", values.Select(static value => FormattableString.Invariant($"{value:F3}")).Prepend("x"));
     }
 
     private static string Pretrained(string name) => Repository.PathOf($"tests/Skein.Workloads.Tests/Pretrained/fixtures/{name}");

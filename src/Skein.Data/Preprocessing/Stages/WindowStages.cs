@@ -26,7 +26,13 @@ internal sealed class WindowInputStage : DecisionStage
                where column.Type == ColumnType.Number && column.Min < column.Max
                select column.Name,
         ];
-        if (numbers is []) throw new InvalidDataException($"{table.Name} has no input of numbers for --window: remove the option");
+        if (numbers is [])
+        {
+            throw new InvalidDataException(
+                $"{table.Name} has no input of numbers for --window or --model spikes, which need a number that varies: remove the option, "
+                + "or declare one with --column NAME:number");
+        }
+
         draft.Set(new WindowInputs(inputs, numbers));
     }
 }

@@ -54,11 +54,12 @@ internal sealed class WindowColumns
         long total = group.Total(rows.Times.Count);
         if (total == 0) throw new InvalidDataException($"{table.Name} has no usable rows");
         var sorted = new SeriesOrder(group, rows, window.TimeColumn, window.Rows - 1);
-        long partial = group.Total(sorted.Earlier.Skip(sorted.Copies).Count(earlier => earlier < window.Rows - 1));
+        int needed = window.CountNeededRows();
+        long partial = group.Total(sorted.Earlier.Skip(sorted.Copies).Count(earlier => earlier < needed - 1));
         if (2 * partial > total)
         {
             notify.Invoke(NoticeCode.ShortHistory,
-                $"{partial:N0} of the {total:N0} rows of {table.Name} have a window of fewer than {window.Rows} rows, "
+                $"{partial:N0} of the {total:N0} rows of {table.Name} have a window of fewer than {needed} rows, "
                 + "because their series start there: include the earlier rows if there are any");
         }
 
