@@ -22,7 +22,7 @@ internal static class PlanCommand
         }
 
         MachineReport? machines = planner.PredictsMachines ? await PredictMachinesAsync(options) : null;
-        if (!planner.HasStrategies)
+        if (!planner.HasStrategies && planner.PredictsMachines)
         {
             Write(new(spec.Workload!, spec.Model!, spec.Workers!.Value, options.MemoryBytes, null, [], null, null, machines), runner);
             return 0;

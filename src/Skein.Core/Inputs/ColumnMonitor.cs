@@ -27,7 +27,7 @@ internal sealed class ColumnMonitor
     private readonly (double Low, double High)[] ranges = [];
     private readonly Dictionary<string, int> known = [];
     private readonly string[] categories = [];
-    private readonly bool expectsMissing, isUnscaled, isOfDetector, keepsMissingWords;
+    private readonly bool expectsMissing, isUnscaled, isOfDetector, findsSpikes, keepsMissingWords;
     private readonly double margin = Margin;
     private readonly int length;
     private readonly NgramVocabulary? ngrams;
@@ -40,6 +40,7 @@ internal sealed class ColumnMonitor
         keepsMissingWords = reading?.Missing?.Contains("") == true;
         IsOptional = reading?.IsContext(Name) == true && reading.Window?.ReadColumns().Contains(Name) != true;
         isOfDetector = (string?)encoder.Parent?.Parent?["target"]?["name"] == NoTarget;
+        findsSpikes = reading?.Window?.FindsSpikes == true;
         kinds = [.. Enum.GetValues<UnusualKind>().Select(kind => new UnusualValue(Name, kind))];
         (counts, examples) = (new long[kinds.Length], new string?[kinds.Length]);
         if (Type == NgramVocabulary.StoredType)
@@ -51,7 +52,7 @@ internal sealed class ColumnMonitor
 
         switch (Type)
         {
-            case "number":
+            case "number" when !findsSpikes:
                 ranges = encoder["range"] is JsonArray and [{ } low, { } high]
                     ? [((double)low, (double)high)]
                     : [Around(Number("center"), Reach(Number("spread")))];
@@ -74,6 +75,7 @@ internal sealed class ColumnMonitor
         }
 
         expectsMissing = (bool?)encoder["flags_missing"] == true || known.ContainsKey("") || Reading?.HasMissing == true;
+        expectsMissing |= findsSpikes && !reading!.Window!.Columns.Contains(Name);
 
         double Number(string field) => (double?)encoder[field] ?? double.NaN;
         IEnumerable<JsonNode> List(string field) => (encoder[field]?.AsArray() ?? []).OfType<JsonNode>();
@@ -200,6 +202,7 @@ internal sealed class ColumnMonitor
         if (counts[(int)UnusualKind.Missing] > 0)
         {
             string effect = Type != "number" || IsOptional ? ""
+                : findsSpikes ? "; they raise no alarm"
                 : isOfDetector ? "; the detector infers them from the other columns"
                 : isUnscaled ? "; trees read them as 0" : "; they count as its median";
             yield return Note(NoticeCode.MissingValues, UnusualKind.Missing, "missing value", $", unlike the training data{effect}");

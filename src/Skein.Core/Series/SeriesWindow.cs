@@ -54,11 +54,15 @@ internal sealed record SeriesWindow(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public IReadOnlyList<string>? GroupColumns { get; init; }
 
+    /// <summary>Whether the model scores only the <see cref="SpikeStatistic"/> of each column, whatever the column's level.</summary>
+    [JsonIgnore]
+    public bool FindsSpikes => Statistics is [WindowStatistic.Spike];
+
     /// <summary>Returns the columns that name a row's series.</summary>
     public IReadOnlyList<string> Groups() => GroupColumns ?? (GroupColumn is null ? [] : [GroupColumn]);
 
     /// <summary>Returns the fewest rows whose statistics are comparable to those of a full window.</summary>
-    public int CountNeededRows() => Statistics is [WindowStatistic.Spike] ? SpikeStatistic.FewestEarlier + 1 : Rows;
+    public int CountNeededRows() => FindsSpikes ? SpikeStatistic.FewestEarlier + 1 : Rows;
 
     /// <summary>Returns the added columns: all statistics of the first column, then those of the next.</summary>
     public string[] AddedColumns() => [.. Columns.SelectMany(column => Statistics.Select(statistic => NameOf(column, statistic)))];

@@ -41,17 +41,10 @@ internal static class SpikeStatistic
         if (line.Count < FewestEarlier || double.IsNaN(values[^1])) return double.NaN;
 
         double leastVariance = EstimateRoundingVariance(values);
-        // An earlier spike would tilt the line and inflate the noise, and so hide this one.
-        for (int ignored = 0; ignored < MostIgnoredSpikes; ignored++)
-        {
-            if (FindClearSpike(earlier, line, leastVariance) is not { } place) break;
-            earlier[place] = double.NaN;
-            line = Line.Fit(earlier);
-        }
-
+        line = RefitWithoutSpikes(earlier, line, leastVariance);
         double error = values[^1] - line.ValueAt(earlier.Length);
         double square = error * error / (1 + line.LeverageAt(earlier.Length));
-        return Math.CopySign(ToNormal(square, line.Squares, line.Count - 2, leastVariance), error);
+        return Math.CopySign(ToNormal(square, line, leastVariance), error);
     }
 
     /// <summary>
@@ -62,41 +55,66 @@ internal static class SpikeStatistic
     {
         double step = 1;
         double previous = double.NaN;
-        double finest = Math.Max(FinestStep, FinestRelativeStep * Math.Abs(values[^1]));
+        int changes = 0;
         foreach (double value in values)
         {
             if (double.IsNaN(value)) continue;
             double change = Math.Abs(value - previous);
-            if (change > 0 && change < step) step = change;
             previous = value;
+            if (change is 0 or double.NaN) continue;
+            step = Math.Min(step, change);
+            changes++;
         }
 
-        step = Math.Max(step, finest);
+        // A single change, as from 0 to 0.9, shows the resolution only if it is one unit of a decimal place.
+        double exponent = Math.Log10(step);
+        bool isDecimalUnit = Math.Abs(exponent - Math.Round(exponent)) < 1e-3;
+        if (changes == 1 && !isDecimalUnit) step /= 10;
+
+        step = Math.Max(step, Math.Max(FinestStep, FinestRelativeStep * Math.Abs(values[^1])));
         return step * step / 12;
     }
 
-    /// <summary>Returns the place of the value whose removal improves the line most, if that value is a clear spike.</summary>
-    private static int? FindClearSpike(ReadOnlySpan<double> values, Line line, double leastVariance)
+    /// <summary>
+    /// Returns the line without the clear spikes, which would inflate the noise and so hide the next one. They hide each other too, so the
+    /// search continues past a value that is not clear, as the generalized ESD test does. It overwrites the values that it tries.
+    /// </summary>
+    private static Line RefitWithoutSpikes(Span<double> values, Line line, double leastVariance)
     {
-        int? worst = null;
-        double greatest = 0;
+        Line accepted = line;
+        for (int tried = 0; tried < MostIgnoredSpikes; tried++)
+        {
+            (int place, double square) = FindFarthest(values, line);
+            values[place] = double.NaN;
+            line = Line.Fit(values);
+            if (ToNormal(square, line, leastVariance) > Clear) accepted = line;
+        }
+
+        return accepted;
+    }
+
+    /// <summary>Returns the value whose removal lowers the line's sum of squares most, and by how much.</summary>
+    private static (int Place, double Square) FindFarthest(ReadOnlySpan<double> values, Line line)
+    {
+        (int Place, double Square) farthest = default;
         for (int place = 0; place < values.Length; place++)
         {
             double residual = values[place] - line.ValueAt(place);
             double square = residual * residual / (1 - line.LeverageAt(place));
-            if (square > greatest) (worst, greatest) = (place, square);
+            if (square > farthest.Square) farthest = (place, square);
         }
 
-        return ToNormal(greatest, line.Squares - greatest, line.Count - 3, leastVariance) > Clear ? worst : null;
+        return farthest;
     }
 
     /// <summary>
     /// Returns the normal deviate that is as rare as Student's t of one squared error against the others (Wallace 1959, "Bounds on normal
     /// approximations to Student's and the chi-square distributions").
     /// </summary>
-    private static double ToNormal(double square, double otherSquares, int degreesOfFreedom, double leastVariance)
+    private static double ToNormal(double square, Line others, double leastVariance)
     {
-        double ratio = square / Math.Max(otherSquares, degreesOfFreedom * leastVariance);
+        int degreesOfFreedom = others.Count - 2;
+        double ratio = square / Math.Max(others.Squares, degreesOfFreedom * leastVariance);
         return Math.Sqrt((degreesOfFreedom - 0.5) * Math.Log(1 + ratio));
     }
 

@@ -33,6 +33,7 @@ internal static class DetectorPlan
     {
         Stages = ListStages([new WindowStage()], [new SpikeInputStage()]),
         WindowStatistics = [WindowStatistic.Spike],
+        AreRowsDistinct = true,
     };
 
     private static TablePlan WithoutTarget(TablePlan plan) =>

@@ -9,14 +9,14 @@ internal sealed class SpikeInputStage : DecisionStage
 {
     protected override void Apply(TableDraft draft)
     {
-        SeriesWindow window = draft.Table.Window!;
-        string[] others = [.. draft.Inputs.Select(static column => column.Name).Except([.. window.Columns, .. window.AddedColumns()])];
-        string[] unused = [.. others.Except(window.ReadColumns())];
-        if (others.Except(unused).ToArray() is [_, ..] keys)
+        // The draft of a federation's schema has no window.
+        if (draft.Table.Window is not { } window) return;
+        if (window.TimeColumn is { } time && draft.Plan.Initial is null)
         {
-            draft.LeaveOut(keys, $"{NameLookup.List(keys)} only orders the rows, and is not an input of the model");
+            draft.LeaveOut([time.Name], $"'{time.Name}' only orders the rows, and is not an input of the model");
         }
 
+        string[] unused = [.. UnscoredColumnStage.ListScored(draft).Select(static column => column.Name).Except(window.Columns)];
         if (unused is []) return;
         string advice = window is { TimeColumn: null } or { GroupColumn: null }
             ? "; --time-column orders the rows, and --group-column separates several series"

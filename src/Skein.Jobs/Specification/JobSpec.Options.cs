@@ -53,8 +53,8 @@ public sealed partial record JobSpec
     /// <summary>Model to use, from those the workload offers, or the path of pretrained weights to fine-tune.</summary>
     [JobOption(
         HelpGroup.Common, "--model", "NAME|PATH",
-        "Model: mlp, linear, trees or auto (a blend of them) for a table, density, gaussians or spikes for anomalies, one that the "
-        + "workload offers, a Hugging Face folder, or torchvision's ResNet weights [default: the first]", For = Strategies.All)]
+        "Model: mlp, linear, trees or auto (a blend of them) for a table, one that the workload offers, a Hugging Face folder, or "
+        + "torchvision's ResNet weights [default: the first]", For = Strategies.All)]
     public string? Model { get; init; }
 
     /// <summary>Directory or bucket URL for results and logs.</summary>

@@ -5,10 +5,13 @@ public sealed partial record JobSpec
 {
     /// <summary>
     /// Number of rows, from 1 to 10,000, whose statistics become further inputs of a table's row: the row and those before it in its
-    /// series. <see cref="GroupColumn"/> names the series, and <see cref="TimeColumn"/> orders it. Default: no window.
+    /// series. <see cref="GroupColumn"/> names the series, and <see cref="TimeColumn"/> orders it. Default: no window, or 30 for the
+    /// anomaly model <c>spikes</c>, which needs at least 9.
     /// </summary>
     [JobOption(
-        HelpGroup.Data, "--window", "N", "Give each row statistics of the N rows up to it in its series (--group-column, --time-column)",
+        HelpGroup.Data, "--window", "N",
+        "Give each row statistics of the N rows up to it in its series (--group-column, --time-column) [default: none, or 30 for "
+        + "--task anomaly --model spikes]",
         AtLeast = 1, AtMost = Data.Series.SeriesWindow.MostRows, For = Strategies.Workers)]
     public int? Window { get; init; }
 

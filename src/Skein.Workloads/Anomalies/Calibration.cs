@@ -116,21 +116,6 @@ internal static class Calibration
         };
     }
 
-    /// <summary>Scores this rank's share of the rows, after passing them through any <paramref name="input"/>.</summary>
-    public static ScoredShare ScoreShare(
-        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Func<Tensor, Tensor>? input)
-    {
-        List<float> all = [];
-        double lossSum = 0;
-        ForEachBatch(rows, peers, features =>
-        {
-            (float[] scores, float[] losses) = Run(model, input?.Invoke(features) ?? features);
-            all.AddRange(scores);
-            lossSum += losses.Sum(static loss => (double)loss);
-        });
-        return new(rows, all, lossSum);
-    }
-
     /// <summary>Visits the features of this rank's share of the rows, each batch in its own dispose scope.</summary>
     public static void ForEachBatch(Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Action<Tensor> use)
     {
@@ -163,6 +148,20 @@ internal static class Calibration
         }
 
         return settings with { Threshold = Math.Max(limit, ScoreHistogram.ThresholdBelow(outliers.Min())) };
+    }
+
+    private static ScoredShare ScoreShare(
+        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Func<Tensor, Tensor>? input)
+    {
+        List<float> all = [];
+        double lossSum = 0;
+        ForEachBatch(rows, peers, features =>
+        {
+            (float[] scores, float[] losses) = Run(model, input?.Invoke(features) ?? features);
+            all.AddRange(scores);
+            lossSum += losses.Sum(static loss => (double)loss);
+        });
+        return new(rows, all, lossSum);
     }
 }
 

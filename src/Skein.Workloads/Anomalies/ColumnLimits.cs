@@ -9,7 +9,13 @@ internal sealed class ColumnLimits(TablePreprocessor preprocessor)
     public const float Threshold = 3;
 
     private readonly AnomalyFeature[] features =
-        [.. AnomalyFeatures.Of(preprocessor).Where(static one => one.Range is not null || one is { Column: CategoryEncoder, Index: 0 })];
+    [
+        .. from feature in AnomalyFeatures.Of(preprocessor)
+           where feature.Range is not null || feature is { Column: CategoryEncoder, Index: 0 }
+           // A spike statistic is the model's own result.
+           where preprocessor.Reading?.Window is not { FindsSpikes: true } window || window.Columns.Contains(feature.Column.Name)
+           select feature,
+    ];
 
     /// <summary>Returns the score of each row of raw features.</summary>
     public float[] Score(float[] rows)

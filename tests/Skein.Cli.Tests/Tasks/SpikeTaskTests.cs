@@ -62,7 +62,7 @@ public sealed class SpikeTaskTests(Detector files) : IClassFixture<Detector>
     }
 
     [Fact]
-    public async Task A_checkpoint_restores_the_limits()
+    public async Task The_limits_survive_resuming_and_retraining_on_few_rows()
     {
         var random = new Random(3);
         string data = files.Write("skewed.csv", Enumerable.Range(0, 900).Select(_ => Invariant($"{Math.Exp(Normal(random)):F3}")), "a");
@@ -73,17 +73,35 @@ public sealed class SpikeTaskTests(Detector files) : IClassFixture<Detector>
 
         Assert.Equal(1, resumed.GetProperty("resumed_from_step").GetInt32());
         Assert.Equal(before, await PredictAsync(run, data));
+
+        string retrained = await TrainAsync(files.Write("few.csv", File.ReadLines(data).Skip(1).Take(20), "a"), "--init-from", run);
+        Assert.Equal(before, await PredictAsync(retrained, data));
+    }
+
+    [Fact]
+    public async Task Equal_readings_are_not_duplicates_and_a_new_level_is_not_unusual()
+    {
+        var random = new Random(4);
+        string data = files.Write("rare.csv", Enumerable.Range(0, 1000).Select(_ => random.Next(30) == 0 ? "1" : "0"), "errors");
+        string run = files.PathOf("rare"), later = files.Write("higher.csv", Enumerable.Repeat("500", 50), "errors");
+        (_, _, string[] report) = await InProcess.RunAsync("train", data, "--model", "spikes", "--run-dir", run);
+        (_, _, string[] notes) = await InProcess.RunAsync("predict", run, later, "--output", files.PathOf("higher.out.csv"));
+
+        Assert.Contains(report, static line => line.Contains("700 training and 300 validation rows", StringComparison.Ordinal));
+        Assert.Empty(notes);
     }
 
     [Theory]
-    [InlineData(100, "--window", "8", "pass at least 9")]
-    [InlineData(100, "--epochs", "3", "--epochs does not apply")]
-    [InlineData(9, "--window", "9", "has no series with more than 8 values")]
-    public async Task What_it_cannot_use_is_refused(int rows, string option, string value, string message)
+    [InlineData(100, "train --window 8", "pass at least 9")]
+    [InlineData(100, "train --epochs 3", "--epochs does not apply")]
+    [InlineData(9, "train", "has no series with more than 8 values")]
+    [InlineData(100, "federated simulate", "only the model density in a federation")]
+    [InlineData(100, "plan", "only one way to use several workers")]
+    public async Task What_it_cannot_use_is_refused(int rows, string command, string message)
     {
         string data = files.Write("refused.csv", Trend([]).Take(rows).Select(static one => Invariant($"{one:F3}")), "sales");
         (int exitCode, _, string[] errors) =
-            await InProcess.RunAsync("train", data, "--model", "spikes", option, value, "--run-dir", files.PathOf("refused"));
+            await InProcess.RunAsync([.. command.Split(' '), data, "--task", "anomaly", "--model", "spikes"]);
 
         Assert.Equal(2, exitCode);
         Assert.Contains(errors, error => error.Contains(message, StringComparison.Ordinal));

@@ -37,6 +37,19 @@ public sealed class SpikeStatisticTests
     }
 
     [Theory]
+    [InlineData(10, 11, 12)]
+    [InlineData(17, 21, 25)]
+    [InlineData(26, 27, 28)]
+    public void Three_earlier_spikes_do_not_hide_each_other(params int[] places)
+    {
+        Assert.Equal(SpikeStatistic.Compute(WindowWith(double.NaN)), SpikeStatistic.Compute(WindowWith(1000)));
+
+        double[] WindowWith(double spike) => [.. Enumerable.Range(0, 29).Select(at => places.Contains(at) ? spike : Math.Sin(2.4 * at)), 9];
+    }
+
+    [Theory]
+    [InlineData(20.1, 20.2, 2, SpikeStatistic.Clear)]
+    [InlineData(0.5, 0.99, SpikeStatistic.Clear, 100)]
     [InlineData(0, 0, 0, 0.01)]
     [InlineData(0.3, 0.1 + 0.2, 0, 0.01)]
     [InlineData(0, 1, 2, SpikeStatistic.Clear)]

@@ -41,6 +41,9 @@ internal sealed record TablePlan(ColumnRoles Roles)
     /// <summary>The statistics that a window adds for each number column.</summary>
     public IReadOnlyList<WindowStatistic> WindowStatistics { get; init; } = SeriesWindow.Usual;
 
+    /// <summary>Whether rows with equal inputs are separate readings of a series, and so are not duplicates.</summary>
+    public bool AreRowsDistinct { get; init; }
+
     /// <inheritdoc cref="TableTask.PositiveLabel"/>
     public string? PositiveLabel { get; init; }
 

@@ -12,10 +12,10 @@ internal sealed class ComparedColumns
     {
         Table scored = draft.Test ?? draft.Table;
         IEnumerable<ColumnProfile> shared = draft.Inputs.Where(column => scored.FindColumn(column.Name) is not null);
-        Profiles = draft.Plan.Rules.KeepsDuplicatesTogether ? [.. shared.Where(Varies)] : [];
+        Profiles = draft.Plan is { Rules.KeepsDuplicatesTogether: true, AreRowsDistinct: false } ? [.. shared.Where(Varies)] : [];
     }
 
-    /// <summary>The columns; none if the data rules ignore duplicates.</summary>
+    /// <summary>The columns; none if the plan ignores duplicates.</summary>
     public ColumnProfile[] Profiles { get; }
 
     /// <summary>Whether all of them hold categories, whole numbers or few values.</summary>

@@ -14,8 +14,6 @@ internal sealed class SpikeLearner : ILearner
     // The training rows may have so many spikes beyond the expected false alarms, without raising the limit above them.
     private const int ExtraSpikes = 3, ExtraClearSpikes = 10;
 
-    private static readonly byte[] NotFitted = [0];
-
     private readonly LearnerContext context;
     private readonly SpikeModel model;
 
@@ -23,8 +21,9 @@ internal sealed class SpikeLearner : ILearner
     {
         this.context = context;
         model = (SpikeModel)context.Model;
-        IsFinished = context.Saved?.Length == model.Scales.bytes.Length;
-        if (IsFinished) context.Saved.CopyTo(model.Scales.bytes);
+        if (context.Saved is not [var steps, .. var scales]) return;
+        IsFinished = steps > 0;
+        scales.CopyTo(model.Scales.bytes);
     }
 
     public bool IsFinished { get; private set; }
@@ -34,43 +33,56 @@ internal sealed class SpikeLearner : ILearner
     public double Step()
     {
         ReadingGroup peers = SharedReading.Of(context.Group);
-        ScoreHistogram[] squares = CountSquares(peers);
-        float[] scales = Array.ConvertAll(squares, column => FindLimit(column) / model.Threshold);
-        MemoryMarshal.AsBytes(scales.AsSpan()).CopyTo(model.Scales.bytes);
-        if (peers.Rank == 0) NoteRaisedLimits(scales);
-
-        double[] loss = [Calibration.ScoreShare(model, context.Splits.Train, peers, input: null).LossSum];
+        (ScoreHistogram[] own, double lossSum) = CountSquares(peers);
+        double[] loss = [lossSum];
         peers.Sum(loss);
+        float[] scales = model.Scales.data<float>().ToArray();
+        for (int column = 0; column < scales.Length; column++)
+        {
+            var shares = peers.AllGather(own[column].ToMetrics());
+            scales[column] = FitScale(new(shares), initial: scales[column]);
+        }
+
+        MemoryMarshal.AsBytes(scales.AsSpan()).CopyTo(model.Scales.bytes);
         IsFinished = true;
+        if (peers.Rank == 0) NoteRaisedLimits(scales);
         return loss[0] / context.Data.Rows;
     }
 
-    public byte[] Save() => IsFinished ? model.Scales.bytes.ToArray() : NotFitted;
+    public byte[] Save() => [(byte)(IsFinished ? 1 : 0), .. model.Scales.bytes];
 
     public void Dispose() { }
 
-    /// <summary>Counts each column's squared statistics on all ranks. Collective.</summary>
-    private ScoreHistogram[] CountSquares(ReadingGroup peers)
+    /// <summary>Counts each column's squared statistics in this rank's rows, and sums their losses.</summary>
+    private (ScoreHistogram[] Squares, double LossSum) CountSquares(ReadingGroup peers)
     {
         ScoreHistogram[] own = Array.ConvertAll(model.Columns, static _ => new ScoreHistogram());
+        double lossSum = 0;
         Calibration.ForEachBatch(context.Splits.Train, peers, rows =>
         {
+            lossSum += Calibration.Run(model, rows).Losses.Sum();
             ReadOnlySpan<float> squares = MemoryMarshal.Cast<byte, float>(model.Square(rows).contiguous().bytes);
             for (int at = 0; at < squares.Length; at++)
             {
                 if (!float.IsNaN(squares[at])) own[at % own.Length].Add(squares[at]);
             }
         });
-        return Array.ConvertAll(own, column => new ScoreHistogram(peers.AllGather(column.ToMetrics())));
+        return (own, lossSum);
     }
 
-    private float FindLimit(ScoreHistogram squares)
+    /// <summary>
+    /// Raises a column's limit until only a few more rows reach it than the rate allows. It takes more such rows to raise the limit above
+    /// a clear spike.
+    /// </summary>
+    private float FitScale(ScoreHistogram squares, float initial)
     {
         const float ClearSquare = SpikeStatistic.Clear * SpikeStatistic.Clear;
         double expected = model.ColumnRate * squares.Rows;
         float ofSpikes = Math.Min(ClearSquare, squares.ReachedByAtMost(expected + ExtraSpikes));
         float ofClearSpikes = squares.ReachedByAtMost(expected + ExtraClearSpikes);
-        return Math.Max(model.Threshold, Math.Max(ofSpikes, ofClearSpikes));
+        // Few rows cannot show that an initial model's limit is too high.
+        float least = expected < ScoreHistogram.EnoughAlarms ? initial : 1;
+        return Math.Max(least, Math.Max(ofSpikes, ofClearSpikes) / model.Threshold);
     }
 
     private void NoteRaisedLimits(float[] scales)
@@ -80,7 +92,7 @@ internal sealed class SpikeLearner : ILearner
         string[] raised = [.. model.Columns.Where((_, at) => scales[at] >= Noticeable)];
         if (raised is []) return;
         NoticeLog.Raise(NoticeCode.ScoreCaveat,
-            $"spikes are frequent in {NameLookup.List(raised)}, so only the larger ones raise an alarm; a higher --false-alarm-rate "
-            + "flags more");
+            $"spikes are frequent in {NameLookup.List(raised)}, so only those that stand out most from the rows before them raise an "
+            + "alarm; a higher --false-alarm-rate flags more");
     }
 }

@@ -6,7 +6,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;
 
-/// <summary>Scores a row by the greatest square of its columns' <see cref="SpikeStatistic"/>. The score is also its loss.</summary>
+/// <summary>
+/// Scores a row by the greatest scaled square of its columns' <see cref="SpikeStatistic"/>. The loss is that square without the scales,
+/// because a less sensitive model must not count as a better one.
+/// </summary>
 internal sealed class SpikeModel : DetectorModel
 {
     private const double LeastRate = 1e-15;
@@ -58,8 +61,8 @@ internal sealed class SpikeModel : DetectorModel
     {
         using var scope = NewDisposeScope();
         Tensor squares = Square(input);                                                                           // [n, columns]
-        Tensor score = (where(squares.isnan(), zeros_like(squares), squares).clamp(0, Farthest) / scales).amax([1]);
-        return stack([score, score], 1).MoveToOuterDisposeScope();
+        squares = where(squares.isnan(), zeros_like(squares), squares).clamp(0, Farthest);
+        return stack([(squares / scales).amax([1]), squares.amax([1])], 1).MoveToOuterDisposeScope();
     }
 
     /// <summary>Returns the squared statistics of raw rows, with NaN where one is missing: [n, columns].</summary>

@@ -45,8 +45,8 @@ internal sealed class SpikeTask : DetectorTask
         if (SpikeModel.ListStatistics(table.Preprocessor) is [])
         {
             throw new InvalidDataException(
-                $"{options.Data} has no series with more than {SpikeStatistic.FewestEarlier} values in its training rows, which "
-                + "--model spikes needs: add rows, or omit --model");
+                $"{options.Data} has no series with more than {SpikeStatistic.FewestEarlier} values before its held-out rows, which "
+                + "--model spikes needs: add rows, lower --validation-split, or omit --model");
         }
 
         ModelDescription description = new AnomalySettings(ChooseRate(options)).Describe(table.Preprocessor, Model);
@@ -54,6 +54,7 @@ internal sealed class SpikeTask : DetectorTask
         return new DescribedData(this, WithWindow(options), description, token => table.Load(token) with { Target = null })
         {
             Report = ReportOf(table),
+            Create = () => options.Initial?.LoadInto(CreateModel(description)) ?? CreateModel(description),
         };
     }
 
