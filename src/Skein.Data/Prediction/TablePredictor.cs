@@ -71,6 +71,11 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
             throw new InvalidDataException($"{table.Name} lacks {Some(absent)}, which the model needs; it has {Some(table.ColumnNames)}");
         }
 
+        if (target is { IsAbsent: true })
+        {
+            throw new InvalidDataException("an anomaly detector has no target: skein predict --explain divides its scores by column");
+        }
+
         if (target is not null && table.FindColumn(target.Name) is null)
         {
             throw new InvalidDataException($"{table.Name} lacks the target '{target.Name}', so it can be predicted but not evaluated");

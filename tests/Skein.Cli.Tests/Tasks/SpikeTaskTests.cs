@@ -91,6 +91,16 @@ public sealed class SpikeTaskTests(Detector files) : IClassFixture<Detector>
         Assert.Empty(notes);
     }
 
+    [Fact]
+    public async Task Explaining_a_detector_names_the_command_that_can()
+    {
+        string data = files.Write("explained.csv", Trend([]).Select(static value => Invariant($"{value:F3}")), "sales");
+        (int exitCode, _, string[] errors) = await InProcess.RunAsync("explain", await TrainAsync(data), data);
+
+        Assert.Equal(2, exitCode);
+        Assert.Contains(errors, static error => error.Contains("predict --explain", StringComparison.Ordinal));
+    }
+
     [Theory]
     [InlineData(100, "train --window 8", "pass at least 9")]
     [InlineData(100, "train --epochs 3", "--epochs does not apply")]
