@@ -6,6 +6,7 @@ usage: anomalies.py tables FOLDER          FOLDER is a clone of github.com/jbrow
        anomalies.py nab FOLDER             FOLDER is a clone of github.com/numenta/NAB
        anomalies.py skab FOLDER [PICTURE]  FOLDER is a clone of github.com/waico/SKAB; PICTURE gets one experiment as SVG
        anomalies.py spikes [OPTION...]     generates short series; the options go to skein train
+       anomalies.py trends FILE            FILE is the M3.csv of forecast_peers.py
 """
 
 import json
@@ -153,6 +154,30 @@ def spikes(options: list[str]) -> None:
             print(f"| {name} | {rows} | {np.mean(false_alarms):.1%} | {sum(found)} of {len(found)} |", flush=True)
 
 
+def trends(file: Path) -> None:
+    """Adds three spikes or dips to each of 30 series, and counts the alarms of a detector that is trained on that series."""
+    random = np.random.default_rng(0)
+    monthly = [rows.value.to_numpy(float) for _, rows in pd.read_csv(file).query("period == 'MONTHLY'").groupby("series")]
+    kinds = {
+        "A line with Gaussian noise": [0.3 * np.arange(100) + random.normal(size=100) for _ in range(30)],
+        "Monthly series of M3": [monthly[index] for index in random.choice(len(monthly), 30, replace=False)],
+    }
+    print("| Series | Model | Spikes found | Other rows flagged |\n| --- | --- | --- | --- |")
+    for name, series in kinds.items():
+        spiked = [add_spikes(values, random) for values in series]
+        truth = np.concatenate([table.value != values for table, values in zip(spiked, series, strict=True)])
+        for model in ("density", "spikes"):
+            flags = np.concatenate([detect(table, table, "--model", model).prediction for table in spiked])
+            print(f"| {name} | `{model}` | {flags[truth].sum()} of {truth.sum()} | {flags[~truth].mean():.1%} |", flush=True)
+
+
+def add_spikes(values: Any, random: np.random.Generator) -> pd.DataFrame:
+    noise = np.diff(values).std() / np.sqrt(2)
+    spiked = values.copy()
+    spiked[random.choice(len(values), 3, replace=False)] += noise * random.uniform(6, 12, 3) * random.choice([-1, 1], 3)
+    return pd.DataFrame({"value": spiked})
+
+
 def draw(found: pd.DataFrame, is_fault: Any) -> str:
     scale, height = 720 / len(found), np.log(found.score)
     y = 190 - 160 * (height - height.min()) / (height.max() - height.min())
@@ -179,5 +204,7 @@ if __name__ == "__main__":
             skab(Path(source), Path(image[0]) if image else None)
         case ["spikes", *given]:
             spikes(given)
+        case ["trends", source]:
+            trends(Path(source))
         case _:
             sys.exit(__doc__)
