@@ -79,6 +79,20 @@ public sealed class SpikeTaskTests(Detector files) : IClassFixture<Detector>
     }
 
     [Fact]
+    public async Task Resuming_with_another_rate_fits_the_limits_again()
+    {
+        var random = new Random(5);
+        string[] rows = [.. Enumerable.Range(0, 900).Select(_ => Invariant($"{Math.Exp(Normal(random)):F3}"))];
+        string data = files.Write("resumed.csv", rows, "a");
+        await TrainAsync(data, "--checkpoint-every", "1");
+
+        string resumed = await TrainAsync(data, "--checkpoint-every", "1", "--resume", "--false-alarm-rate", "0.1");
+        string fresh = await TrainAsync(files.Write("fresh.csv", rows, "a"), "--false-alarm-rate", "0.1");
+
+        Assert.Equal(await PredictAsync(fresh, data), await PredictAsync(resumed, data));
+    }
+
+    [Fact]
     public async Task Equal_readings_are_not_duplicates_and_a_new_level_is_not_unusual()
     {
         var random = new Random(4);

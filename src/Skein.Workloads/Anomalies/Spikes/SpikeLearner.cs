@@ -21,9 +21,10 @@ internal sealed class SpikeLearner : ILearner
     {
         this.context = context;
         model = (SpikeModel)context.Model;
-        if (context.Saved is not [var steps, .. var scales]) return;
-        IsFinished = steps > 0;
-        scales.CopyTo(model.Scales.bytes);
+        // Scales that were fitted for another false-alarm rate must be fitted again.
+        if (context.Saved is not { } saved || BitConverter.ToDouble(saved) != model.ColumnRate) return;
+        saved.AsSpan(sizeof(double)).CopyTo(model.Scales.bytes);
+        IsFinished = true;
     }
 
     public bool IsFinished { get; private set; }
@@ -49,7 +50,8 @@ internal sealed class SpikeLearner : ILearner
         return loss[0] / context.Data.Rows;
     }
 
-    public byte[] Save() => [(byte)(IsFinished ? 1 : 0), .. model.Scales.bytes];
+    /// <summary>Returns the rate for which the scales were fitted, or 0 before that, and then the scales.</summary>
+    public byte[] Save() => [.. BitConverter.GetBytes(IsFinished ? model.ColumnRate : 0), .. model.Scales.bytes];
 
     public void Dispose() { }
 
