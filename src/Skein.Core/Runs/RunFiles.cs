@@ -64,6 +64,9 @@ public static class RunFiles
 
     internal const string ServerLogs = "server-*.log";
 
+    /// <summary>The settings that were chosen by timing, which a replay follows.</summary>
+    internal const string Choices = "choices.jsonl";
+
     /// <summary>The predictions of the folds that have finished.</summary>
     internal const string Folds = "folds.json";
 

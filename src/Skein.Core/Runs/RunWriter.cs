@@ -71,7 +71,8 @@ public sealed partial class RunWriter(string directory) : IDisposable
 
         Delete(Results);
         if (resumes) return;
-        Delete([RunFiles.Membership, RunFiles.CheckpointLog, .. Directory.GetFiles(FullPath, $"{RunFiles.EventsPrefix}*")]);
+        Delete([RunFiles.Membership, RunFiles.CheckpointLog, RunFiles.Choices]);
+        Delete(Directory.GetFiles(FullPath, $"{RunFiles.EventsPrefix}*"));
         RunDirectoryLock.ForgetOthers(FullPath, ranks);
     }
 

@@ -26,7 +26,7 @@ public sealed record StagedRun(string Url, string? Endpoint)
 
     // The files that a new rank 0 of an elastic job continues.
     private static readonly string[] Shared =
-        [RunFiles.Job, RunFiles.Configuration, RunFiles.Metrics, RunFiles.Membership, RunFiles.CheckpointLog];
+        [RunFiles.Job, RunFiles.Configuration, RunFiles.Metrics, RunFiles.Membership, RunFiles.CheckpointLog, RunFiles.Choices];
 
     /// <summary>The first launch rank on this node. The node of rank 0 locks the run and removes an earlier run's results.</summary>
     public int FirstRank { get; init; }

@@ -10,8 +10,8 @@ using Skein.Training.Elastic;
 namespace Skein.Jobs;
 
 /// <summary>
-/// Repeats a run with the world size that it had in each step, but without its failures. The replay ends with the same parameters, bit for
-/// bit, unless a step was lost or counted twice when workers left or joined.
+/// Repeats a run with the world size and the choices by timing that it had in each step, but without its failures. The replay ends with the
+/// same parameters, bit for bit, unless a step was lost or counted twice when workers left or joined.
 /// On GPUs, the run needs <see cref="JobSpec.Deterministic"/>.
 /// </summary>
 public sealed class JobReplay
@@ -82,6 +82,7 @@ public sealed class JobReplay
                 // The thread count and the transport's algorithms both decide the order of floating-point sums.
                 Dictionary<string, string> environment = new() { ["OMP_NUM_THREADS"] = threads.ToString(CultureInfo.InvariantCulture) };
                 if (segment.Transport is "tcp" or "shm") environment["SKEIN_TRANSPORT"] = segment.Transport;
+                environment[ChoiceLog.FollowVariable] = Path.GetFullPath(run);
                 if (dataVersion is not null) environment[JobResolver.DataVersionVariable] = $"{dataVersion}";
                 JobOutput output = segment == segments[^1] ? JobOutput.All : JobOutput.Progress;
                 JobSpec placed = jobs.Length > 1 ? job with { CheckpointDirectory = checkpoints } : job;

@@ -75,6 +75,7 @@ internal sealed class NetworkFit : WorkerFit
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;
         Trainer.Core.MemoryRemedy = capacity => MemoryAdvice.ForFullGpu(options, capacity);
         if (Progress is not null) PrecisionSettings.RaiseNotices(options);
+        ChoiceLog.FollowIfReplaying(job.Strategy);
         job.Configure?.Invoke(Trainer);
     }
 

@@ -29,6 +29,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     {
         Begin();
         recorder?.OnFitStart(fit);
+        if (OwnedDirectory is not null) ChoiceLog.Begin(writer!, fit.Strategy.Choices, fit.Position.TotalSteps);
     }
 
     public void OnStepStart(FitContext fit) => recorder?.OnStepStart(fit);

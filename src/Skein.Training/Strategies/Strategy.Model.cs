@@ -30,6 +30,9 @@ public abstract partial class Strategy
     internal bool StepsInLockstep =>
         this is SingleProcess or ModelParallelStrategy or (GroupStrategy and not BackupWorkers) && !AveragesParameters;
 
+    /// <summary>The settings that this strategy, or the loop around it, has chosen by timing.</summary>
+    internal TimedChoices Choices { get; } = new();
+
     /// <summary>The others of the job; none by default.</summary>
     internal IOtherRanks Others { get; private protected init; } = new RanksOfGroups([]);
 

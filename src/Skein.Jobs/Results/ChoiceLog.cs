@@ -1,0 +1,25 @@
+using Skein.Core.Runs;
+using Skein.Training;
+
+namespace Skein.Jobs;
+
+/// <summary>Keeps a strategy's <see cref="TimedChoices"/> in a run's <see cref="RunFiles.Choices"/>.</summary>
+internal static class ChoiceLog
+{
+    /// <summary>The run directory whose choices the workers of a replay follow.</summary>
+    public const string FollowVariable = "SKEIN_REPLAY_OF";
+
+    /// <summary>In a replay, makes the strategy follow the original run. A run without the file has chosen nothing.</summary>
+    public static void FollowIfReplaying(Strategy strategy)
+    {
+        if (Environment.GetEnvironmentVariable(FollowVariable) is not { Length: > 0 } run) return;
+        strategy.Choices.Follow(RunReader.ReadLog<TimedChoice>(run, RunFiles.Choices));
+    }
+
+    /// <summary>Appends the choices of a fit that starts after <paramref name="step"/>. Only rank 0 calls it.</summary>
+    public static void Begin(RunWriter run, TimedChoices choices, long step)
+    {
+        if (File.Exists(run.PathOf(RunFiles.Choices))) run.Append(RunFiles.Choices, TimedChoice.RestartAt(step));
+        choices.WriteTo(choice => run.Append(RunFiles.Choices, choice), step);
+    }
+}
