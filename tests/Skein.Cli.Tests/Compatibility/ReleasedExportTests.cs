@@ -15,6 +15,8 @@ public sealed class ReleasedExportTests
     [InlineData("331e1596/large-table")]
     [InlineData("331e1596/weights")]
     [InlineData("331e1596/intervals")]
+    [InlineData("d7e8ddf9/large-table")]
+    [InlineData("d7e8ddf9/refit")]
     public void A_regressor_predicts_the_released_numbers(string name)
     {
         using var files = new ReleaseScenario(name);
@@ -25,6 +27,7 @@ public sealed class ReleasedExportTests
     [Theory]
     [InlineData("e6fa931b/splits")]
     [InlineData("331e1596/small-table")]
+    [InlineData("d7e8ddf9/small-table")]
     public void A_classifier_predicts_the_released_labels_and_probabilities(string name)
     {
         using var files = new ReleaseScenario(name);
@@ -37,11 +40,31 @@ public sealed class ReleasedExportTests
     [Theory]
     [InlineData("e6fa931b/anomaly")]
     [InlineData("331e1596/anomaly")]
+    [InlineData("d7e8ddf9/anomaly")]
     public void An_anomaly_detector_raises_the_released_alarms(string name)
     {
         using var files = new ReleaseScenario(name);
         using var model = EdgePredictor.Open(files.PathOf("model.onnx"), threads: 1);
         AssertReleased(files, "score,prediction", Rows(files).Select(row => model.Predict(row)), static one => [one.Value, one.Label]);
+    }
+
+    [Fact]
+    public void A_text_classifier_gives_the_released_probabilities_from_TF_IDF()
+    {
+        using var files = new ReleaseScenario("d7e8ddf9/tf-idf");
+        using var model = EdgePredictor.Open(files.PathOf("model.onnx"), threads: 1);
+        AssertReleased(
+            files, "prediction,probability_Ford,probability_Lada,probability_Škoda", Rows(files).Select(row => model.Predict(row)),
+            static one => [one.Label, one.Probabilities["Ford"], one.Probabilities["Lada"], one.Probabilities["Škoda"]]);
+    }
+
+    [Fact]
+    public void A_spike_detector_raises_the_released_alarms_row_by_row()
+    {
+        using var files = new ReleaseScenario("d7e8ddf9/spikes");
+        using var model = EdgePredictor.Open(files.PathOf("model.onnx"), threads: 1);
+        var series = new EdgeSeries(model);
+        AssertReleased(files, "score,prediction", Rows(files).Select(row => series.Predict(row)), static one => [one.Value, one.Label]);
     }
 
     [Fact]
@@ -56,6 +79,8 @@ public sealed class ReleasedExportTests
     [Theory]
     [InlineData("e6fa931b/forecast")]
     [InlineData("331e1596/periods")]
+    [InlineData("d7e8ddf9/forecast")]
+    [InlineData("d7e8ddf9/counted-periods")]
     public void A_forecaster_gives_the_released_forecasts_and_intervals(string name)
     {
         using var files = new ReleaseScenario(name);

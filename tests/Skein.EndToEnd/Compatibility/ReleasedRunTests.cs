@@ -46,6 +46,8 @@ public sealed class ReleasedRunTests
     public async Task A_coordinator_and_its_devices_resume_from_released_state(string name)
     {
         using var scenario = new ReleaseScenario(name);
+        Dictionary<string, string[]> sent = Directory.GetFiles(scenario.Folder, "sent.jsonl", SearchOption.AllDirectories)
+            .ToDictionary(static path => path, File.ReadAllLines);
         RecordedCommand coordinate = scenario.For("coordinator").Single();
         await using SkeinProcess coordinator = Start(scenario, coordinate);
         string address = $"https://{await coordinator.AddressAsync()}";
@@ -67,6 +69,18 @@ public sealed class ReleasedRunTests
             await using SkeinProcess auditor = Start(scenario, audit);
             await MatchesAsync(audit, auditor);
         }
+
+        foreach ((string path, string[] released) in sent) AssertContinued(released, File.ReadAllLines(path));
+    }
+
+    // A site's log of sent messages only grows, and its new lines have the released fields.
+    private static void AssertContinued(string[] released, string[] lines)
+    {
+        Assert.Equal(released, lines.Take(released.Length));
+        string[] added = lines[released.Length..];
+        Assert.NotEmpty(added);
+        var first = new RecordedCommand("device", Same: "", "sent.jsonl", Exit: 0, JsonElement.Parse(released[0]));
+        Assert.Empty(added.SelectMany(first.Differences));
     }
 
     // The device trains on its stored records only, so the coordinator's losses show that they were all read.
