@@ -1,6 +1,7 @@
 """Trains one of Skein's built-in models in eager PyTorch, with DDP over gloo, and prints the samples per second as JSON.
 
 Needs PyTorch 2.10, torchvision and Fashion-MNIST (Debian's dataset-fashion-mnist, or the folder in SKEIN_DATA_DIR).
+Under benchmarks/scaling/networks.py, each host is one worker.
 """
 
 import argparse
@@ -86,7 +87,7 @@ def train(rank: int, arguments: argparse.Namespace, rendezvous: str) -> None:
     torch.manual_seed(0)
     model = create_model(arguments.model)
     if workers > 1:
-        distributed.init_process_group("gloo", f"file://{rendezvous}", rank=rank, world_size=workers)
+        distributed.init_process_group("gloo", rendezvous, rank=rank, world_size=workers)
         model = nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True)
     if arguments.model in GPT:
         optimizer = torch.optim.AdamW(model.parameters(), lr=1e-3, fused=True)
@@ -115,6 +116,12 @@ if __name__ == "__main__":
     parser.add_argument("--steps", type=int, default=625)
     parser.add_argument("--batch-size", type=int, default=96, help="summed over the workers")
     parsed = parser.parse_args()
-    os.environ.setdefault("GLOO_SOCKET_IFNAME", "lo")
-    with tempfile.TemporaryDirectory() as temporary:
-        torch.multiprocessing.spawn(train, (parsed, f"{temporary}/rendezvous"), nprocs=parsed.workers)
+    if "HOST_ADDRESSES" in os.environ:
+        addresses = os.environ["HOST_ADDRESSES"].split(",")
+        parsed.workers = len(addresses)
+        os.environ.setdefault("GLOO_SOCKET_IFNAME", "eth0")
+        train(int(os.environ["HOST_INDEX"]), parsed, f"tcp://{addresses[0]}:29500")
+    else:
+        os.environ.setdefault("GLOO_SOCKET_IFNAME", "lo")
+        with tempfile.TemporaryDirectory() as temporary:
+            torch.multiprocessing.spawn(train, (parsed, f"file://{temporary}/rendezvous"), nprocs=parsed.workers)

@@ -6,24 +6,18 @@ bandwidth, waiting and imbalance. The machine must be idle. The job `peer` is Li
 
 import argparse
 import json
-import os
-import secrets
 import shlex
 import statistics
 import subprocess
 import sys
-import tempfile
-import time
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from generated import dataset
 from hosts import Host, create_hosts
+from jobs import TIMEOUT_SECONDS, Measurement, launch, run_job
 
 ROOT = Path(__file__).resolve().parents[2]
-TIMEOUT_SECONDS = 1800
 FORECAST = "--task forecast --target sales --time-column day --group-column shop --horizon 7 --known-columns promo"
 JOBS = {
     "trees": ("numeric", 2_000_000, "--target y --model trees --trees 150"),
@@ -39,15 +33,6 @@ JOBS = {
 }
 
 
-@dataclass
-class Measurement:
-    """The wall-clock seconds of a job, the most bytes that one host sent, and the job's summary if it is Skein's."""
-
-    seconds: float
-    sent: int
-    summary: dict[str, Any]
-
-
 def prepare_arguments(options: argparse.Namespace, job: str) -> list[str]:
     """Returns a job's data folder and options. The first call writes the data."""
     kind, rows, flags = JOBS[job]
@@ -59,46 +44,11 @@ def build_command(options: argparse.Namespace, job: str, hosts: list[Host], inde
     if job == "peer":
         return [sys.executable, str(options.peer), *arguments]
     train = [*options.skein, "train", *arguments, *options.flags]
-    if len(hosts) == 1:
-        return [*train, "--run-dir", str(run)]
-    place = f"-n 1 --nodes {len(hosts)} --node-rank {index} --rendezvous {hosts[0].address}:29500".split()
-    delay = ["--emulate-latency", options.latency] if options.latency else []
-    return [*options.skein, "launch", *place, *delay, "--run-dir", str(run), "--", *train]
-
-
-def create_cache(folder: Path) -> str:
-    """Returns a cache without rows, but with the native libraries that this user's first run has prepared."""
-    (folder / "skein").mkdir(parents=True)
-    for entry in (Path.home() / ".cache" / "skein").glob("*"):
-        if entry.name != "rows":
-            (folder / "skein" / entry.name).symlink_to(entry)
-    return str(folder)
+    return launch(options.skein, train, hosts, index, run, options.latency)
 
 
 def measure(options: argparse.Namespace, job: str, hosts: list[Host]) -> Measurement:
-    with tempfile.TemporaryDirectory() as temporary:
-        folder = Path(temporary)
-        commands = [host.wrap(build_command(options, job, hosts, index, folder / "run")) for index, host in enumerate(hosts)]
-        shared = {
-            "SKEIN_JOB_SECRET": secrets.token_hex(32), "SKEIN_TRANSPORT": "tcp", "OMP_NUM_THREADS": "1",
-            "HOST_ADDRESSES": ",".join(host.address for host in hosts),
-        }
-        processes = []
-        start = time.perf_counter()
-        try:
-            with (folder / "log").open("a") as log:
-                for index, command in enumerate(commands):
-                    own = {"HOST_INDEX": str(index), "XDG_CACHE_HOME": create_cache(folder / f"cache-{index}")}
-                    processes.append(subprocess.Popen(command, env=os.environ | shared | own, stdout=log, stderr=log))
-            if any(process.wait(TIMEOUT_SECONDS) for process in processes):
-                sys.exit(f"{job} failed on {len(hosts)} hosts:\n{(folder / 'log').read_text()[-2000:]}")
-            seconds = time.perf_counter() - start
-        finally:
-            for process in processes:
-                process.terminate()
-                process.wait(TIMEOUT_SECONDS)
-        summary = {} if job == "peer" else json.loads((folder / "run" / "summary.json").read_text())
-        return Measurement(seconds, max(host.count_sent_bytes() for host in hosts), summary)
+    return run_job(hosts, lambda index, run: build_command(options, job, hosts, index, run))
 
 
 def measure_rounds(options: argparse.Namespace, job: str, count: int) -> list[Measurement]:

@@ -54,8 +54,11 @@ def add_cgroup(name: str, share: float, cleanup: contextlib.ExitStack) -> Path:
 
 
 @contextlib.contextmanager
-def create_hosts(count: int, share: float, megabits: float) -> Iterator[list[Host]]:
-    """Yields hosts that each have a share of one core, and a link of so many Mbit/s in both directions."""
+def create_hosts(count: int, share: float, megabits: float, last_speed: float = 1) -> Iterator[list[Host]]:
+    """Yields hosts that each have a share of one core, and a link of so many Mbit/s in both directions.
+
+    The last host's share is multiplied by last_speed.
+    """
     cores = sorted(os.sched_getaffinity(0))
     if -(-count // len(cores)) * share > 1:
         raise SystemExit(f"{count} hosts of {share} cores need more than this machine's {len(cores)} cores: lower --cpu")
@@ -74,5 +77,6 @@ def create_hosts(count: int, share: float, megabits: float) -> Iterator[list[Hos
             run(f"ip -n {name} link set eth0 up")
             run(f"tc -n {name} qdisc add dev eth0 {limit}")
             run(f"tc -n {switch} qdisc add dev port{index} {limit}")
-            hosts.append(Host(name, address, add_cgroup(name, share, cleanup), cores[index % len(cores)]))
+            cgroup = add_cgroup(name, share * last_speed if index == count - 1 else share, cleanup)
+            hosts.append(Host(name, address, cgroup, cores[index % len(cores)]))
         yield hosts

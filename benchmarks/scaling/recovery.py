@@ -18,9 +18,10 @@ import time
 from pathlib import Path
 from typing import Any
 
-from cluster import ROOT, TIMEOUT_SECONDS, create_cache
+from cluster import ROOT
 from generated import dataset
 from hosts import Host, create_hosts
+from jobs import TIMEOUT_SECONDS, create_cache
 
 # The options of each job, and the step after which a host is lost.
 JOBS = {"trees": ("--target y --model trees", 10), "mlp": ("--target y", 50)}

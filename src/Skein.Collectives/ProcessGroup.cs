@@ -104,6 +104,9 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// </summary>
     public string TransportName => connections?.Transport.Name ?? "none";
 
+    /// <summary>Whether no byte of the group's collectives crosses a network.</summary>
+    internal bool SharesMemory => connections is null or { Direct: not null };
+
     /// <summary>The job's <see cref="ProcessGroupOptions.Backend"/>.</summary>
     public CollectiveBackend Backend => job.Options.Backend;
 

@@ -5,6 +5,7 @@ using Skein.Collectives.Files;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Data;
+using Skein.Training;
 using Skein.Training.Elastic;
 
 namespace Skein.Jobs;
@@ -49,6 +50,7 @@ public sealed class JobReplay
         if (segments.Count > 1) spec = spec with { Strategy = spec.Strategy ?? DataParallelTraining.Ddp };
         TrainOptions options = JobResolver.Validate(spec, segments[0].Workers);
         CheckReproducible(options, generations);
+        CheckChoices(generations);
         if (Directory.Exists(this.directory) && Directory.EnumerateFileSystemEntries(this.directory).Any()
             && !File.Exists(Path.Combine(this.directory, Mark)))
         {
@@ -162,6 +164,17 @@ public sealed class JobReplay
                 $"the run used --compression {rules} without --redundancy: a failed worker's residuals were lost, "
                 + "so it cannot be reproduced bit for bit");
         }
+    }
+
+    private void CheckChoices(TrainingGeneration[] generations)
+    {
+        if (!generations.Any(static generation => generation.Lost > 0)) return;
+        IEnumerable<TimedChoice> methods = RunReader.ReadLog<TimedChoice>(run, RunFiles.Choices)
+            .Where(static choice => choice.Name == AutoStrategy.ChoiceName);
+        if (methods.All(static choice => SyncMethod.Parse(choice.Value!).IsExact)) return;
+        throw new UsageException(
+            "--strategy auto chose a lossy method in this run, and a failed worker's residuals or local steps were lost, so it cannot be "
+            + "reproduced bit for bit");
     }
 
     private static (string[] Command, int Threads) ReadConfiguration(string path)

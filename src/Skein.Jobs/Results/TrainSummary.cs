@@ -134,6 +134,9 @@ public sealed record TrainSummary
     /// <summary>The all-reduce algorithm.</summary>
     public required string? Algorithm { get; init; }
 
+    /// <summary>The options that repeat the last choice of <c>--strategy auto</c> by hand; null for other strategies.</summary>
+    public string? ChosenStrategy { get; init; }
+
     /// <summary>The compression rules.</summary>
     public string? Compression { get; init; }
 

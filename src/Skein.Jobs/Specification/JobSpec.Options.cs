@@ -15,12 +15,13 @@ public sealed partial record JobSpec
     public int? Workers { get; init; }
 
     /// <summary>
-    /// Distribution strategy: single, ddp, sharded, pipeline, tensor, mesh, local-sgd, gossip, parameter-server or federated.
+    /// Distribution strategy: single, ddp, auto, sharded, pipeline, tensor, mesh, local-sgd, gossip, parameter-server or federated.
+    /// <c>auto</c> measures the network, and may choose compression or local steps.
     /// </summary>
     [JobOption(
         HelpGroup.Common, "--strategy", "S",
-        "Distribution strategy: single, ddp, sharded, pipeline, tensor, mesh, local-sgd, gossip, parameter-server or federated. Combine "
-        + "with --help to list only that strategy's options [default: single for one worker, otherwise ddp]", For = Strategies.All)]
+        "Distribution strategy: single, ddp, auto, sharded, pipeline, tensor, mesh, local-sgd, gossip, parameter-server or federated. "
+        + "Combine with --help to list only that strategy's options [default: single for one worker, otherwise ddp]", For = Strategies.All)]
     public string? Strategy { get; init; }
 
     /// <summary>Number of epochs.</summary>

@@ -22,9 +22,10 @@ public sealed partial record JobSpec
         "All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical [default: auto]", IsHint = true)]
     public string? Algorithm { get; init; }
 
-    /// <summary>Maximum gradient bucket size in MiB.</summary>
+    /// <summary>Maximum gradient bucket size in MiB. By default, buckets of up to 25 MiB are cut further for overlap.</summary>
     [JobOption(
-        HelpGroup.Communication, "--bucket-mib", "M", "Maximum gradient bucket size in MiB [default: 25]", AtLeast = 0.001, AtMost = 1024,
+        HelpGroup.Communication, "--bucket-mib", "M", "Maximum gradient bucket size in MiB [default: 25, cut further for overlap]",
+        AtLeast = 0.001, AtMost = 1024,
         IsHint = true, For = Strategies.Ddp | Strategies.Pipeline | Strategies.Tensor | Strategies.Mesh)]
     public double? BucketMib { get; init; }
 

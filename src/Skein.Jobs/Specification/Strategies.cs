@@ -21,9 +21,11 @@ internal enum Strategies
     /// <summary><c>skein federated server</c>.</summary>
     Coordinator = 1 << 10,
 
+    Auto = 1 << 11,
+
     ModelParallel = Sharded | Pipeline | Tensor | Mesh,
     Compressing = Ddp | Mesh | LocalSgd | Gossip,
-    Grouped = Compressing | ModelParallel,
+    Grouped = Compressing | ModelParallel | Auto,
     Workers = Single | Grouped | ParameterServer,
     Train = Workers | Simulation,
     Federated = Simulation | Coordinator,

@@ -36,7 +36,7 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
 
     /// <summary>Returns the library's options.</summary>
     public static DataParallelOptions Options(TrainOptions asked) =>
-        new() { BucketBytes = asked.BucketBytes, Compression = asked.Compression };
+        new() { BucketBytes = asked.BucketBytes, RefinesBuckets = asked.Spec.BucketMib is null, Compression = asked.Compression };
 
     public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {

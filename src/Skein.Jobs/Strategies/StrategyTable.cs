@@ -8,8 +8,8 @@ internal static class StrategyTable
 
     public static IReadOnlyList<StrategyKind> All { get; } =
     [
-        SingleTraining.Kind, DataParallelTraining.Kind, .. MeshTraining.Kinds, LocalSgdTraining.Kind, GossipTraining.Kind,
-        ServerTraining.Kind, FederatedKind,
+        SingleTraining.Kind, DataParallelTraining.Kind, AutoTraining.Kind, .. MeshTraining.Kinds, LocalSgdTraining.Kind,
+        GossipTraining.Kind, ServerTraining.Kind, FederatedKind,
     ];
 
     /// <exception cref="UsageException">There is none of that name.</exception>

@@ -18,7 +18,7 @@ internal static class ThreadWorkers
     public static string Explain(string failure, JobRunner runner, JobSpec spec) =>
         IsOnlyHere(runner, spec) && failure.Contains("unknown workload", StringComparison.Ordinal)
             ? $"the workload {spec.Workload} is registered only in this process, but this job needs other processes: call "
-                + $"{nameof(JobRunner.RunAsync)} on the CPU with the strategy ddp, local-sgd or gossip and without --gossip push, "
+                + $"{nameof(JobRunner.RunAsync)} on the CPU with the strategy ddp, auto, local-sgd or gossip and without --gossip push, "
                 + "--elastic, --chaos, --trace or --hang-after, or add --workloads and its assembly to "
                 + $"{nameof(JobRunner)}.{nameof(JobRunner.Command)}"
             : failure;

@@ -16,7 +16,6 @@ internal sealed class CommonModel : IDisposable
 
     private readonly Strategy strategy;
     private readonly nn.Module model;
-    private readonly ProcessGroup? apart;
     private StateTensor[]? kept;
 
     /// <summary>The attached model's.</summary>
@@ -24,10 +23,7 @@ internal sealed class CommonModel : IDisposable
     public CommonModel(Strategy strategy, nn.Module model)
     {
         (this.strategy, this.model) = (strategy, model);
-        bool hasOwn = strategy.Layout.Holders(model)
-            .Any(static holder => holder.Pieces.Any(static piece => piece.Placement.Rule == StateRule.Averaged));
-        if (hasOwn) apart = strategy.Others.Groups is [var all, ..] ? all : null;
-        if (strategy.AssignsSamplesDynamically || (hasOwn && apart is null))
+        if (strategy.AssignsSamplesDynamically || (ReplicasDiffer && strategy.Others.Groups.Count == 0))
         {
             throw new NotSupportedException(
                 $"the ranks of this {strategy.GetType().Name} can join and leave, and synchronize only at the end of a fit, so they cannot "
@@ -35,12 +31,16 @@ internal sealed class CommonModel : IDisposable
         }
     }
 
+    // Looked up each time, because a strategy may change its method during a fit.
+    private bool ReplicasDiffer => strategy.Layout.Holders(model)
+        .Any(static holder => holder.Pieces.Any(static piece => piece.Placement.Rule == StateRule.Averaged));
+
     /// <summary>
     /// Runs <paramref name="body"/> while the model is the common one; afterwards it has this rank's values again. Collective.
     /// </summary>
     public T Run<T>(Func<T> body)
     {
-        if (apart is null) return body();
+        if (!ReplicasDiffer) return body();
         Tensor[] values = Parameters(), own = Copies(values);
         try
         {
@@ -107,7 +107,7 @@ internal sealed class CommonModel : IDisposable
     private Tensor[] Parameters()
     {
         IEnumerable<Tensor> held = strategy.Layout.Holders(model).Select(static holder => holder.Parameter);
-        return [.. apart is null ? held : held.Concat(model.parameters()).Distinct(ModelParameters.Identity)];
+        return [.. held.Concat(model.parameters()).Distinct(ModelParameters.Identity)];
     }
 
     private static Tensor[] Copies(Tensor[] values)
@@ -144,7 +144,7 @@ internal sealed class CommonModel : IDisposable
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         Tensor flat = HostStaging.ToHost(value.detach().to(float32)).view(-1);
-        apart!.AllReduce(flat, ReduceOperation.Average);
+        strategy.Others.Groups[0].AllReduce(flat, ReduceOperation.Average);
         HostStaging.Upload(flat.view(value.shape), value);
     }
 }

@@ -15,6 +15,7 @@ internal static class Reshard
     /// <exception cref="InvalidDataException">They are of another shape, or do not have all of the slice; names the tensor.</exception>
     public static bool Fill(StateTensor target, IReadOnlyList<SavedPart> parts)
     {
+        if (target.IsExpendable && parts.Count > 0 && !Covers(target.Placement, parts)) return false;
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         Tensor value = target.Value;

@@ -77,6 +77,7 @@ public sealed class TrainingState
     /// <summary>Tells whether a rank's part can be put together: true as well if nobody had anything like it.</summary>
     internal bool Covers(StateTensor target)
     {
+        if (target.IsExpendable) return true;
         if (this[target.Name] is { Count: > 0 } saved) return Reshard.Covers(target.Placement, saved);
         if (target.Kind == "model") return false;
         string[] around = StateTensor.NameOf(target.Kind, "|").Split('|');

@@ -64,7 +64,7 @@ public abstract partial class GroupStrategy
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         ArgumentNullException.ThrowIfNull(model);
-        if (WorldSize > 1)
+        if (WorldSize > 1 && !IsNested)
         {
             if (this.model is null || ReplicasAreEqual) Replicas.Unify(Group, model);
             else Replicas.Check(Group, model);

@@ -16,6 +16,7 @@ public abstract partial class ModelParallelStrategy
         Group = group;
         Inner = inner ?? new SingleProcess();
         Inner.CompleteGradients = Complete;
+        Choices = Inner.Choices;
         Others = new RanksOfGroups([group, .. Inner.Others.Groups]);
         if (Inner is SingleProcess or TensorParallel || (Inner is GroupStrategy && !Inner.AveragesParameters)) return;
         throw new ArgumentException(

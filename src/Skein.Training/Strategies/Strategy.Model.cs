@@ -31,7 +31,7 @@ public abstract partial class Strategy
         this is SingleProcess or ModelParallelStrategy or (GroupStrategy and not BackupWorkers) && !AveragesParameters;
 
     /// <summary>The settings that this strategy, or the loop around it, has chosen by timing.</summary>
-    internal TimedChoices Choices { get; } = new();
+    internal TimedChoices Choices { get; private protected init; } = new();
 
     /// <summary>The others of the job; none by default.</summary>
     internal IOtherRanks Others { get; private protected init; } = new RanksOfGroups([]);
@@ -47,6 +47,12 @@ public abstract partial class Strategy
     /// validation evaluates their mean. Default false.
     /// </summary>
     protected internal bool AveragesParameters { get; protected init; }
+
+    /// <summary>Whether the ranks' parameters may differ now. A strategy that changes its method may average them only at times.</summary>
+    internal virtual bool HasLocalParameters => AveragesParameters;
+
+    /// <summary>Whether the current fit's ranks draw from one shuffled dataset, so that each rank's samples are typical of all.</summary>
+    internal bool SamplesAreMixed { get; set; }
 
     /// <summary>
     /// Whether <see cref="AssignSamples"/> hands out an epoch's samples on demand, so that ranks take different numbers of steps. The
@@ -176,6 +182,9 @@ public abstract partial class Strategy
     /// <param name="model">The attached model.</param>
     /// <param name="names">The names of the restored tensors (<see cref="StateTensor.Name"/>); none if only the best model was.</param>
     protected internal virtual void OnRestored(nn.Module model, IReadOnlySet<string> names) => GiveParameters();
+
+    /// <summary>Called on every rank before <see cref="State"/> lists the tensors that <paramref name="saved"/> will fill.</summary>
+    internal virtual void PrepareToRestore(TrainingState saved) { }
 
     /// <summary>Implements <see cref="SynchronizeBuffers"/>. The default uses <see cref="Sum"/>.</summary>
     protected virtual void BroadcastBuffers()

@@ -21,7 +21,7 @@ public abstract partial class Strategy
             .. ModelParameters.Of(model).Select(entry =>
             {
                 var whole = Placement.Whole(entry.Parameter.shape);
-                Placement placement = strategy.AveragesParameters
+                Placement placement = strategy.HasLocalParameters
                     ? new Placement(whole.Slice, StateRule.Averaged, strategy.Rank, strategy.WorldSize)
                     : whole;
                 return ParameterHolder.Of(entry.Name, entry.Parameter, placement) with

@@ -297,7 +297,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
                 + "torch.set_default_device");
         }
 
-        if (this is ModelParallelStrategy or LocalSgd or LocalSgdDriver) ModelParameters.CheckOneDevice(model, GetType().Name);
+        bool needsOneDevice = this is ModelParallelStrategy or LocalSgd or LocalSgdDriver or AutoStrategy;
+        if (needsOneDevice) ModelParameters.CheckOneDevice(model, GetType().Name);
         // TorchSharp's Linear moves only its own parameters.
         foreach ((string name, LoraAdapter adapter) in Lora.Adapters(model))
         {

@@ -50,6 +50,9 @@ internal sealed class TimedChoices
         return null;
     }
 
+    /// <summary>Returns the followed run's first value of a setting that does not change; null if it has none.</summary>
+    public string? FindFirst(string name) => followed!.Find(choice => choice.Name == name)?.Value;
+
     /// <summary>Records the value that applies after <paramref name="step"/> complete steps, unless the setting already has it.</summary>
     public void Record(long step, string name, string value)
     {

@@ -1,5 +1,5 @@
-using System.Diagnostics;
 using Skein.Collectives;
+using Skein.Training;
 
 namespace Skein.Workloads.Scheduling;
 
@@ -10,39 +10,10 @@ namespace Skein.Workloads.Scheduling;
 /// <param name="BytesPerSecond">The rate at which one rank sends while all do.</param>
 internal sealed record Cluster(int Workers, int WorkersPerHost, double Latency, double BytesPerSecond)
 {
-    private const int ShortMessages = 20, FirstBytes = 256 << 10, MostBytes = 16 << 20;
-
-    // Shorter transfers would mostly measure the bursts that switches and rate limits allow.
-    private const double ShortestTransfer = 0.02;
-
-    /// <summary>Measures the network of two or more ranks, in a fraction of a second. All get the same result. Collective.</summary>
+    /// <inheritdoc cref="LinkSpeed.Measure"/>
     public static Cluster Measure(ProcessGroup group, int workersPerHost)
     {
-        // Opens the connections.
-        TimeExchange(group, bytesPerPeer: 1, repeats: 2);
-        double latency = TimeExchange(group, bytesPerPeer: 1, ShortMessages);
-        double shortest = Math.Max(ShortestTransfer, 2 * latency);
-        for (int bytes = FirstBytes; ; bytes *= 4)
-        {
-            int bytesPerPeer = bytes / group.WorldSize;
-            double transfer = TimeExchange(group, bytesPerPeer, repeats: 1) - latency;
-            // One pause of a busy host must not pass for a slow link.
-            if (transfer >= shortest) transfer = Math.Min(transfer, TimeExchange(group, bytesPerPeer, repeats: 1) - latency);
-            if (transfer < shortest && bytes < MostBytes) continue;
-            double sent = (double)bytesPerPeer * (group.WorldSize - 1);
-            return new(group.WorldSize, workersPerHost, latency, sent / Math.Max(transfer, 1e-6));
-        }
-    }
-
-    // Returns the mean seconds of one all-to-all on the slowest rank.
-    private static double TimeExchange(ProcessGroup group, int bytesPerPeer, int repeats)
-    {
-        var sent = new byte[bytesPerPeer * group.WorldSize];
-        var received = new byte[sent.Length];
-        long start = Stopwatch.GetTimestamp();
-        for (int repeat = 0; repeat < repeats; repeat++) group.AllToAll<byte>(sent, received);
-        Span<double> seconds = [Stopwatch.GetElapsedTime(start).TotalSeconds / repeats];
-        group.AllReduce(seconds, ReduceOperation.Max);
-        return seconds[0];
+        var link = LinkSpeed.Measure(group);
+        return new(group.WorldSize, workersPerHost, link.Latency, link.BytesPerSecond);
     }
 }

@@ -73,7 +73,9 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
             int from = Math.Max(place.Offset, start), to = Math.Min(place.Offset + place.Length, end);
             if (!keepsRest || from >= to) continue;
             var placement = new Placement(TensorSlice.Whole(place.Shape).Range(from - place.Offset, to - from));
-            yield return StateTensor.OfArray("compression.average-residual", place.Name, residual, from - start, placement);
+            StateTensor rest = StateTensor.OfArray("compression.average-residual", place.Name, residual, from - start, placement);
+            // It is the rounding error of one average, and no other rank has it.
+            yield return rest with { IsExpendable = true };
         }
     }
 

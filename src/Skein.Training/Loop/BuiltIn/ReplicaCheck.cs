@@ -30,11 +30,14 @@ internal static class ReplicaCheck
             throw error;
         }
 
-        if (hasCommon || (strategy.WorldSize == 1 && strategy.Others.Groups.All(static group => group.WorldSize == 1))) return;
+        if ((hasCommon && !strategy.AveragesParameters) || IsAlone(strategy)) return;
         throw new NotSupportedException(
             $"{strategy.GetType().Name} keeps no identical parameter replicas between steps, so there is nothing to verify: do not set "
             + $"{nameof(Trainer.VerifyReplicas)}");
     }
+
+    private static bool IsAlone(Strategy strategy) =>
+        strategy.WorldSize == 1 && strategy.Others.Groups.All(static group => group.WorldSize == 1);
 
     /// <returns>Whether some ranks have something in common.</returns>
     private static bool Compare(ProcessGroup group, Copy[] own, ref Mismatch? found)

@@ -54,6 +54,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         ownShare = data.IsOfThisRank ? OwnShare.Of(data.Count, strategy.Rank, trainer.Seed)
             : trainer.Partition is { } partition ? OwnShare.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed)
             : null;
+        strategy.SamplesAreMixed = trainer.Shuffle && data.Division is null && ownShare is null;
 
         // With other data, the epoch may have fewer steps than were done. It is then over, unless earlier batches were smaller.
         TrainingPosition at = State.Position;

@@ -18,6 +18,7 @@ internal sealed class BackwardObserver : IDisposable
     private const int NotCalled = -1;
     private const int Untracked = int.MinValue;
 
+    private readonly IReadOnlyList<IReadOnlyList<NamedParameter>> buckets;
     private readonly Action<int> reached;
     private readonly int[] firstCall;
     private readonly int[][] owners;
@@ -30,6 +31,7 @@ internal sealed class BackwardObserver : IDisposable
     /// <param name="reached">Called in the backward pass with the number of a call; must not throw.</param>
     public BackwardObserver(nn.Module model, IReadOnlyList<IReadOnlyList<NamedParameter>> buckets, Action<int> reached)
     {
+        this.buckets = buckets;
         this.reached = reached;
         nn.Module[] modules = [.. ModuleTree.All(model)];
         firstCall = new int[modules.Length];
@@ -65,6 +67,13 @@ internal sealed class BackwardObserver : IDisposable
         foreach (int owner in owners[bucket])
         {
             if (firstCall[owner] < call) return false;
+        }
+
+        // A parameter that was also used before its module's call gets its whole gradient later.
+        foreach (NamedParameter entry in buckets[bucket])
+        {
+            using Tensor? gradient = entry.Parameter.grad;
+            if (gradient is null) return false;
         }
 
         return owners[bucket].Length > 0;

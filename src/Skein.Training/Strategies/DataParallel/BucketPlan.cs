@@ -6,11 +6,11 @@ namespace Skein.Training;
 /// <summary>The division of the parameters into buckets.</summary>
 internal static class BucketPlan
 {
-    // A call of its own would take longer than these take with others.
-    private const int FewBytes = 64 << 10;
+    // A ring pays the latency twice for each rank, so a call of its own needs this many bytes for each.
+    private const int FewestBytesPerRank = 32 << 10;
 
-    // Of what is left at the end, the part that need not wait for the first layers.
-    private const int LastShare = 8;
+    // The link is idle until the first bucket is complete, so no bucket should hold much more than this share of the model.
+    private const int LargestShare = 8;
 
     /// <summary>
     /// The model's trainable parameters in reverse order, roughly that in which the backward pass completes them,
@@ -19,9 +19,7 @@ internal static class BucketPlan
     /// <param name="model">The model.</param>
     /// <param name="options">The sizes.</param>
     /// <param name="smallFirst">Whether the first bucket is small, so that it can be sent early.</param>
-    /// <param name="smallLast">Whether the last one is, which no backward pass hides.</param>
-    public static IReadOnlyList<IReadOnlyList<NamedParameter>> Of(
-        nn.Module model, DataParallelOptions options, bool smallFirst, bool smallLast)
+    public static IReadOnlyList<IReadOnlyList<NamedParameter>> Of(nn.Module model, DataParallelOptions options, bool smallFirst)
     {
         var plan = new List<IReadOnlyList<NamedParameter>>();
         var open = new Dictionary<(ScalarType, string, CompressionSpec?), (List<NamedParameter> Members, long Bytes)>();
@@ -43,34 +41,46 @@ internal static class BucketPlan
 
         // The piece that holds the first parameter completes last, so it goes last.
         plan.AddRange(open.Values.Select(static piece => (IReadOnlyList<NamedParameter>)piece.Members).Reverse());
-        if (smallLast && plan.Count > 0 && PartBeforeFirstLayers(plan[^1]) is > 0 and var count)
-        {
-            IReadOnlyList<NamedParameter> last = plan[^1];
-            plan[^1] = [.. last.Take(count)];
-            plan.Add([.. last.Skip(count)]);
-        }
-
         return plan;
     }
 
     /// <summary>
-    /// Returns how many of the parameters are complete before the backward pass comes to the model's first layer, and those behind it that
-    /// are small beside the rest; 0 when they are not worth a bucket of their own.
+    /// Cuts buckets further, between layers, so that the link is busy from the start of the backward pass, and little is left to send
+    /// after its end. A bucket ends when it has an eighth of the model, or twice the bytes of all that follow it.
     /// </summary>
-    private static int PartBeforeFirstLayers(IReadOnlyList<NamedParameter> parameters)
+    public static IReadOnlyList<IReadOnlyList<NamedParameter>> Refine(IReadOnlyList<IReadOnlyList<NamedParameter>> plan, int ranks)
     {
-        long all = parameters.Sum(static entry => entry.Bytes), after = 0;
-        int count = 0;
-        for (int i = parameters.Count - 1; i > 0; i--)
+        long fewest = CountFewestBytes(ranks);
+        long total = plan.Sum(static bucket => bucket.Sum(static entry => entry.Bytes));
+        long remaining = total;
+        var refined = new List<IReadOnlyList<NamedParameter>>();
+        foreach (IReadOnlyList<NamedParameter> bucket in plan)
         {
-            after += parameters[i].Bytes;
-            if (Layer(parameters[i - 1]) == Layer(parameters[i])) continue;
-            if (count > 0 && after > all / LastShare) break;
-            if (all - after >= FewBytes) count = i;
+            List<NamedParameter> members = [];
+            long bytes = 0;
+            foreach (NamedParameter entry in bucket)
+            {
+                bool isFull = bytes >= fewest && (bytes >= total / LargestShare || bytes >= 2 * remaining);
+                if (isFull && Layer(members[^1]) != Layer(entry))
+                {
+                    refined.Add(members);
+                    members = [];
+                    bytes = 0;
+                }
+
+                members.Add(entry);
+                bytes += entry.Bytes;
+                remaining -= entry.Bytes;
+            }
+
+            refined.Add(members);
         }
 
-        return count;
+        return refined;
     }
+
+    /// <summary>Returns the size below which <see cref="Refine"/> does not end a bucket.</summary>
+    public static long CountFewestBytes(int ranks) => (long)ranks * FewestBytesPerRank;
 
     private static string Layer(NamedParameter entry) => entry.Name[..(entry.Name.LastIndexOf('.') + 1)];
 }

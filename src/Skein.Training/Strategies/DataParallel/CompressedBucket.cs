@@ -7,11 +7,10 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A bucket whose average is compressed. The flags and scalars, and whether all gradients are finite, travel by themselves.
+/// A bucket whose average is compressed. Its owner averages the <see cref="Tail"/>, which must stay exact.
 /// </summary>
 internal sealed class CompressedBucket : GradientBucket
 {
-    private readonly ProcessGroup group;
     private readonly TaskScheduler inOrder;
     private readonly StagedBuffer<float> buffer;
     private readonly float[] tail;
@@ -37,7 +36,6 @@ internal sealed class CompressedBucket : GradientBucket
                 $"parameter '{parameters[0].Name}' is {first.dtype}, but gradient compression requires Float32");
         }
 
-        this.group = group;
         this.inOrder = inOrder;
         buffer = new StagedBuffer<float>(group, FlagsOffset, 0, ScalarType.Float32, first.device);
         tail = new float[parameters.Count + Scalars + 1];
@@ -53,7 +51,10 @@ internal sealed class CompressedBucket : GradientBucket
     /// <summary>The compression.</summary>
     public CompressedAverage Average { get; }
 
-    /// <summary>True if the gradients of all ranks were finite; after <see cref="Wait"/>.</summary>
+    /// <summary>The flags and scalars, and whether this rank's gradients were finite; after <see cref="Wait"/>.</summary>
+    public ReadOnlySpan<float> Tail => tail;
+
+    /// <summary>True if the gradients of all ranks were finite; after <see cref="SetTail"/>.</summary>
     public bool IsFinite => tail[^1] == 0;
 
     private protected override float this[long index]
@@ -98,11 +99,10 @@ internal sealed class CompressedBucket : GradientBucket
             "compression.used", entry.Name, used[index] ? 1 : 0, Placement.Whole(), restored => used[index] = restored > 0)),
     ];
 
-    private void Run()
+    /// <summary>Takes the average of the ranks' <see cref="Tail"/>s.</summary>
+    public void SetTail(ReadOnlySpan<float> average)
     {
-        bool finite = Average.Average(buffer.Span);
-        tail[^1] = finite ? 0 : 1;
-        group.AllReduce(tail.AsSpan(), ReduceOperation.Average);
+        average.CopyTo(tail);
         // What was kept of a parameter comes later, in steps that may not use it.
         for (int i = 0; i < used.Length; i++)
         {
@@ -110,4 +110,6 @@ internal sealed class CompressedBucket : GradientBucket
             tail[i] = used[i] ? 1 : 0;
         }
     }
+
+    private void Run() => tail[^1] = Average.Average(buffer.Span) ? 0 : 1;
 }

@@ -21,6 +21,7 @@ public sealed partial class DataParallel : GroupStrategy
 {
     private readonly DataParallelOptions options;
     private readonly List<GradientBucket> buckets = [];
+    private float[] tails = [];
     private bool isPrepared;
     private CompressionChoice? choice;
     private BackwardObserver? observer;
@@ -115,15 +116,17 @@ public sealed partial class DataParallel : GroupStrategy
     {
         DropBuckets();
         TaskScheduler inOrder = new ConcurrentExclusiveSchedulerPair().ExclusiveScheduler;
-        // More than two ranks add up in an order that depends on the bucket, and whoever replays the run on one host has to get its bits.
-        bool smallLast = overlaps && WorldSize == 2 && options.Compression is null;
-        foreach (IReadOnlyList<NamedParameter> parameters in BucketPlan.Of(model, options, overlaps, smallLast))
+        BucketLayout layout = BucketLayouts.Choose(Group, options, overlaps, Choices);
+        IReadOnlyList<IReadOnlyList<NamedParameter>> plan = BucketPlan.Of(model, options, smallFirst: layout != BucketLayout.Plain);
+        if (layout == BucketLayout.Refined) plan = BucketPlan.Refine(plan, WorldSize);
+        foreach (IReadOnlyList<NamedParameter> parameters in plan)
         {
             buckets.Add(options.Compression is { } chosen
                 ? new CompressedBucket(Group, parameters, Compression!.Of(parameters[0].Name), chosen, buckets.Count, inOrder)
                 : GradientBucket.Create(Group, parameters));
         }
 
+        tails = new float[buckets.OfType<CompressedBucket>().Sum(static bucket => bucket.Tail.Length)];
         choice?.Expect(buckets.Count);
         if (!overlaps || buckets.Count <= 1) return;
         observer = new BackwardObserver(model, [.. buckets.Select(static bucket => bucket.Parameters)], StartCompleteBuckets);
@@ -171,6 +174,7 @@ public sealed partial class DataParallel : GroupStrategy
     // Without gradients an optimizer does nothing.
     private void GiveIfFinite(TrainingStep? step)
     {
+        AverageTails();
         bool finite = buckets.Cast<CompressedBucket>().All(static bucket => bucket.IsFinite);
         finite = step?.CanAll(finite) ?? finite;
         if (!finite) SkippedSteps++;
@@ -181,6 +185,28 @@ public sealed partial class DataParallel : GroupStrategy
         }
 
         if (choice is not null) Review(choice);
+    }
+
+    // One call for all buckets, because the network's delay counts once for each call.
+    private void AverageTails()
+    {
+        long start = Stopwatch.GetTimestamp();
+        int offset = 0;
+        foreach (CompressedBucket bucket in buckets.Cast<CompressedBucket>())
+        {
+            bucket.Tail.CopyTo(tails.AsSpan(offset));
+            offset += bucket.Tail.Length;
+        }
+
+        if (offset > 0) Group.AllReduce(tails.AsSpan(), ReduceOperation.Average);
+        offset = 0;
+        foreach (CompressedBucket bucket in buckets.Cast<CompressedBucket>())
+        {
+            bucket.SetTail(tails.AsSpan(offset, bucket.Tail.Length));
+            offset += bucket.Tail.Length;
+        }
+
+        CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 
     private void Review(CompressionChoice choice)

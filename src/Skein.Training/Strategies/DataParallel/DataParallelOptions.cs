@@ -20,6 +20,12 @@ public sealed record DataParallelOptions
     /// </summary>
     public bool? Overlap { get; init; }
 
+    /// <summary>
+    /// Whether uncompressed buckets are cut finer than <see cref="BucketBytes"/>, so that the backward pass hides most of their transfer.
+    /// Default true. Every bucket pays the network's latency, so false is faster where that is several milliseconds.
+    /// </summary>
+    public bool RefinesBuckets { get; init; } = true;
+
     /// <summary>The gradient compression, which requires Float32 gradients. Null (the default) disables compression.</summary>
     public CompressionOptions? Compression { get; init; }
 }

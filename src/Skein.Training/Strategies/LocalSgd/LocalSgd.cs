@@ -34,7 +34,9 @@ public sealed class LocalSgd : GroupStrategy
 
     // A rank with unsynchronized steps, as after a restore, has its own parameters.
     /// <inheritdoc/>
-    protected override bool ReplicasAreEqual => outer.Pending.Count == 0;
+    protected override bool ReplicasAreEqual => !HasUnsynchronizedSteps;
+
+    internal bool HasUnsynchronizedSteps => outer.HasPending;
 
     /// <summary>Cumulative compression statistics of this rank: bytes sent, compute time and error.</summary>
     public CompressionStatistics CompressionStatistics =>

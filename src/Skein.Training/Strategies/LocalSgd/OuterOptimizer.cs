@@ -32,6 +32,8 @@ internal sealed class OuterOptimizer : IDisposable
     /// <summary>The fragments that have local steps to synchronize.</summary>
     public List<ParameterFragment> Pending => fragments.FindAll(static fragment => fragment.HasStepped);
 
+    public bool HasPending => fragments.Exists(static fragment => fragment.HasStepped);
+
     /// <summary>The number of steps until a fragment next synchronizes, 1 or more.</summary>
     public long StepsToSynchronization => Steps < options.SynchronousSteps
         ? 1

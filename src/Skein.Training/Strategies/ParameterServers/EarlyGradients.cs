@@ -29,7 +29,7 @@ internal sealed class EarlyGradients : IDisposable
     {
         this.client = client;
         places = held.All.Index().ToDictionary(static entry => entry.Item.Name, static entry => entry.Index);
-        pieces = BucketPlan.Of(model, new DataParallelOptions { BucketBytes = PieceBytes }, smallFirst: false, smallLast: true);
+        pieces = BucketPlan.Refine(BucketPlan.Of(model, new DataParallelOptions { BucketBytes = PieceBytes }, smallFirst: false), ranks: 2);
         if (pieces.Count > 1) observer = new BackwardObserver(model, pieces, SendComplete);
     }
 

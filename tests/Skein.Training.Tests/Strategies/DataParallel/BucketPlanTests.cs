@@ -29,9 +29,20 @@ public class BucketPlanTests
         Assert.Single(Names(model, overlaps: true));
     }
 
-    private static string[][] Names(nn.Module model, bool overlaps) =>
-    [
-        .. BucketPlan.Of(model, new DataParallelOptions(), smallFirst: overlaps, smallLast: overlaps)
-            .Select(static bucket => bucket.Select(static one => one.Name).ToArray()),
-    ];
+    [Theory]
+    [InlineData(4, new[] { 3, 3, 3, 3, 3, 1, 1 })]
+    [InlineData(64, new[] { 8, 8, 1 })]
+    public void Buckets_hold_an_eighth_of_the_model_unless_the_ring_is_too_long_for_that(int ranks, int[] layers)
+    {
+        // From the input on: 4 KiB, then sixteen layers of 256 KiB.
+        using var model = nn.Sequential([nn.Linear(3, 256), .. Enumerable.Range(0, 16).Select(static _ => nn.Linear(255, 256))]);
+        Assert.Equal(layers, Names(model, overlaps: true, ranks).Select(static bucket => bucket.Length / 2));
+    }
+
+    private static string[][] Names(nn.Module model, bool overlaps, int ranks = 2)
+    {
+        IReadOnlyList<IReadOnlyList<NamedParameter>> plan = BucketPlan.Of(model, new DataParallelOptions(), smallFirst: false);
+        if (overlaps) plan = BucketPlan.Refine(plan, ranks);
+        return [.. plan.Select(static bucket => bucket.Select(static one => one.Name).ToArray())];
+    }
 }

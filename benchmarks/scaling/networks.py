@@ -1,0 +1,165 @@
+"""Times whole `skein train` commands for networks on four slow emulated hosts, against their floor and PyTorch's DDP.
+
+The floor is four hosts that never communicate, each with a quarter of the batch. Needs root, iproute2, cgroup v1, pyarrow, Pillow and an
+idle machine. The case `pytorch` needs PyTorch and torchvision, and the workload `bert` needs --bert and --banking77.
+Round r has the seed r. Every run is appended to --output as a line of JSON, which plot_networks.py draws.
+"""
+
+import argparse
+import gzip
+import json
+import shlex
+import statistics
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from generated import dataset
+from hosts import Host, create_hosts
+from jobs import Measurement, launch, run_job
+from PIL import Image
+
+ROOT = Path(__file__).resolve().parents[2]
+FASHION = Path("/usr/share/datasets/fashion-mnist")
+HOSTS = 4
+CORE_SHARE = 0.45
+# Without these, PyTorch returns every large tensor to the system, and spends much of a step on page faults.
+PEER_ALLOCATOR = ["env", "MALLOC_MMAP_MAX_=0", "MALLOC_TRIM_THRESHOLD_=4294967296"]
+
+
+@dataclass(frozen=True)
+class Workload:
+    arguments: str
+    batch: int
+    steps: int
+    peer: str | None = None
+
+
+@dataclass(frozen=True)
+class Case:
+    """The options of a job, and its cluster. Links are in Mbit/s for each whole core."""
+
+    flags: str = ""
+    mbit: float = 1000
+    latency: str | None = None
+    last_speed: float = 1
+    hosts: int = HOSTS
+    batch_factor: float = 1
+
+
+WORKLOADS = {
+    "cnn": Workload("fashion-mnist --model cnn --epochs 2", 96, 1250, peer="cnn"),
+    "gpt-tiny": Workload("language-model --model gpt-tiny", 24, 250, peer="gpt-tiny"),
+    "resnet18": Workload("{images} --model resnet18 --epochs 1", 48, 40, peer="resnet18"),
+    "bert": Workload("{banking77}/train.csv --target category --model {bert} --epochs 1", 32, 120),
+    "table": Workload("{table} --target y --model mlp", 1024, 3000),
+}
+CASES = {
+    "one": Case(hosts=1),
+    "floor": Case(batch_factor=1 / HOSTS),
+    "default": Case(),
+    "pytorch": Case(),
+    "auto": Case("--strategy auto"),
+    "auto-slow": Case("--strategy auto", mbit=100, latency="5ms"),
+    "sharded": Case("--strategy sharded"),
+    "fast": Case(mbit=20_000),
+    "unequal": Case(mbit=20_000, last_speed=0.5),
+    # Horovod's scaling efficiency gives every host the batch that one host has alone.
+    "weak": Case(batch_factor=HOSTS),
+}
+
+
+def write_fashion_folder(folder: Path, count: int = 2400) -> Path:
+    """Returns a folder with the first images of Fashion-MNIST as PNG files, which the first call writes."""
+    if folder.exists():
+        return folder
+    pixels = gzip.decompress((FASHION / "train-images-idx3-ubyte.gz").read_bytes())[16:]
+    labels = gzip.decompress((FASHION / "train-labels-idx1-ubyte.gz").read_bytes())[8:]
+    partial = folder.with_suffix(".partial")
+    for index, label in enumerate(labels[:count]):
+        (partial / str(label)).mkdir(parents=True, exist_ok=True)
+        Image.frombytes("L", (28, 28), pixels[index * 784:(index + 1) * 784]).save(partial / str(label) / f"{index}.png")
+    return partial.rename(folder)
+
+
+def list_arguments(options: argparse.Namespace, name: str) -> list[str]:
+    """Returns a workload's data and options. The first call writes any generated data."""
+    paths = {"bert": options.bert, "banking77": options.banking77}
+    if name == "resnet18":
+        paths["images"] = write_fashion_folder(options.data / "fashion-png")
+    if name == "table":
+        paths["table"] = dataset(options.data, "numeric", 240_000)
+    return [word.format(**paths) for word in WORKLOADS[name].arguments.split()]
+
+
+def measure(options: argparse.Namespace, name: str, case_name: str, seed: int, hosts: list[Host]) -> Measurement:
+    workload, case = WORKLOADS[name], CASES[case_name]
+    batch = int(workload.batch * case.batch_factor)
+    steps = int(workload.steps * options.length / max(1, case.batch_factor))
+    if case_name == "pytorch":
+        peer = [sys.executable, str(ROOT / "benchmarks" / "peers" / "train_torch.py"), str(workload.peer)]
+        return run_job(hosts, lambda _, __: [*PEER_ALLOCATOR, *peer, "--batch-size", str(batch), "--steps", str(steps // 2)])
+
+    sizes = ["--batch-size", str(batch), "--max-steps", str(steps), "--seed", str(seed)]
+    train = [*options.skein, "train", *list_arguments(options, name), *sizes, *case.flags.split(), *options.flags]
+    if case_name == "floor":
+        return run_job(hosts, lambda index, run: [*train, "--run-dir", f"{run}{index or ''}"])
+    return run_job(hosts, lambda index, run: launch(options.skein, train, hosts, index, run, case.latency))
+
+
+def run_case(options: argparse.Namespace, name: str, case_name: str, seed: int) -> dict[str, Any]:
+    case = CASES[case_name]
+    with create_hosts(case.hosts, CORE_SHARE, case.mbit * CORE_SHARE, case.last_speed) as hosts:
+        run = measure(options, name, case_name, seed, hosts)
+    if options.verbose:
+        print(run.output)
+    summary = run.summary or next(json.loads(line) for line in run.output.splitlines() if line.startswith("{"))
+    kept = ["samples_per_second", "steps", "phase_seconds", "communication_seconds", "test_loss", "test_accuracy", "chosen_strategy",
+            "batch_shares", "fit_workers"]
+    figures = {field: summary[field] for field in kept if summary.get(field) is not None}
+    return {"workload": name, "case": case_name, "seed": seed, "seconds": round(run.seconds, 1), **figures}
+
+
+def report(name: str, case_name: str, runs: list[dict[str, Any]]) -> None:
+    times = [run["seconds"] for run in runs]
+    speeds = [run["samples_per_second"] for run in runs]
+    quality = " ".join(
+        f"{field} {statistics.mean(run[field] for run in runs):.4f}" for field in ("test_loss", "test_accuracy") if field in runs[0])
+    print(f"{name}, {case_name}: {statistics.median(times):.1f} s (worst {max(times):.1f}), "
+          f"{statistics.median(speeds):.1f} samples/s (worst {min(speeds):.1f}); {quality}", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("workloads", nargs="+", choices=WORKLOADS)
+    parser.add_argument("--cases", nargs="+", choices=CASES, default=["floor", "default", "pytorch", "auto", "auto-slow"])
+    parser.add_argument("--seeds", type=int, nargs="+", default=[0, 1, 2], help="one round for each")
+    parser.add_argument("--length", type=float, default=1, help="multiplies the number of steps")
+    parser.add_argument("--flags", type=shlex.split, default=[], help="further options of skein train")
+    parser.add_argument("--bert", type=Path, help="the Hugging Face folder of all-MiniLM-L6-v2")
+    parser.add_argument("--banking77", type=Path, help="the folder with Banking77's train.csv")
+    parser.add_argument("--data", type=Path, default=ROOT / "artifacts" / "scaling", help="keeps the generated data")
+    parser.add_argument("--output", type=Path, default=ROOT / "artifacts" / "scaling" / "networks.jsonl")
+    parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")], help="another build, such as the installed tool")
+    parser.add_argument("--verbose", action="store_true", help="print the output of every job")
+    options = parser.parse_args()
+    if "bert" in options.workloads and not (options.bert and options.banking77):
+        parser.error("the workload bert needs --bert and --banking77")
+    subprocess.run([*options.skein, "--version"], check=True, stdout=subprocess.DEVNULL)
+    options.output.parent.mkdir(parents=True, exist_ok=True)
+    for name in options.workloads:
+        runs: dict[str, list[dict[str, Any]]] = {case: [] for case in options.cases if case != "pytorch" or WORKLOADS[name].peer}
+        # The cases take turns, so that a drift of the machine affects all alike.
+        for seed in options.seeds:
+            for case_name, results in runs.items():
+                results.append(run_case(options, name, case_name, seed))
+                with options.output.open("a") as output:
+                    print(json.dumps(results[-1]), file=output)
+        for case_name, results in runs.items():
+            report(name, case_name, results)
+
+
+if __name__ == "__main__":
+    main()

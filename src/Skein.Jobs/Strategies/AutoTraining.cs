@@ -1,0 +1,74 @@
+using System.Globalization;
+using Skein.Training;
+
+namespace Skein.Jobs;
+
+/// <summary><c>--strategy auto</c>: exact data parallel, compression or local steps, whichever the network needs.</summary>
+internal sealed class AutoTraining() : TrainStrategy(Auto)
+{
+    public const string Auto = "auto";
+
+    public static StrategyKind Kind { get; } = new(Auto, Strategies.Auto, static (spec, asked) => asked with { Strategy = Read(spec) });
+
+    public override bool ScoresTogether => true;
+
+    public override bool IsElastic => true;
+
+    public override string? WhyNotRepeatable => null;
+
+    /// <summary>Returns the options of <c>skein train</c> that choose a method by hand.</summary>
+    public static string FormatOptions(SyncMethod method)
+    {
+        List<string> words = ["--strategy", method.IsLocal ? LocalSgdTraining.Kind.Name : DataParallelTraining.Ddp];
+        if (method.IsLocal) words.AddRange("--local-steps", $"{method.LocalSteps}");
+        if (method.IsCompressed) words.AddRange("--compression", $"{method.Compression}");
+        double mebibytes = method.BucketBytes / (double)(1 << 20);
+        if (mebibytes > 0) words.AddRange("--bucket-mib", mebibytes.ToString(CultureInfo.InvariantCulture));
+        return string.Join(' ', words);
+    }
+
+    public override Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
+    {
+        var strategy = new AutoStrategy(worker.Group!) { Seed = worker.Options.Seed };
+        SyncMethod? shown = null;
+        string? line = null;
+        return Task.FromResult(new JoinedStrategy(worker, strategy) { Choice = DescribeChoice, Report = AddChoice });
+
+        // Called after every step.
+        string? DescribeChoice()
+        {
+            if (strategy.Method != shown) line = $"auto chose {FormatOptions(strategy.Method)}";
+            shown = strategy.Method;
+            return line;
+        }
+
+        TrainSummary AddChoice(TrainSummary summary)
+        {
+            string options = FormatOptions(strategy.Method);
+            if (strategy.Restraint is { } reason)
+            {
+                string choice = strategy.Method.IsExact ? "stayed exact" : $"ended with {options}";
+                NoticeLog.Raise(NoticeCode.CommunicationBound,
+                    $"--strategy auto {choice} although the workers wait for the network, because a faster method would cost quality: "
+                    + reason);
+            }
+
+            return summary with { ChosenStrategy = options };
+        }
+    }
+
+    private static AutoTraining Read(JobSpec spec)
+    {
+        if (spec.Deterministic)
+        {
+            throw new UsageException("--strategy auto chooses by timing, which --deterministic rules out: remove one of the two options");
+        }
+
+        if (spec.VerifyReplicas is not null)
+        {
+            throw new UsageException("--strategy auto may take local steps, after which the replicas differ: remove --verify-replicas");
+        }
+
+        return new AutoTraining();
+    }
+}

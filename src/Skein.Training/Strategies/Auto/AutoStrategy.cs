@@ -1,0 +1,206 @@
+using System.Diagnostics;
+using Microsoft.Extensions.Logging;
+using Skein.Collectives;
+using Skein.Training.Checkpointing;
+using Skein.Training.Compression;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Data parallelism that adapts to the network. It measures the links and the steps, and uses the least lossy method whose steps take at
+/// most a tenth longer than their computation: exact <see cref="DataParallel"/>, then with <c>int8</c> or <c>qsgd:4</c> compression, then
+/// <see cref="LocalSgd"/> with 2 to 64 local steps. It chooses again when the link changes. Ranks that share memory always stay exact.
+/// </summary>
+/// <remarks>
+/// Local steps need a <see cref="Trainer"/> whose ranks share one shuffled dataset. Their interval grows with the fit, up to an eighth of
+/// the steps that are done, and is halved if averaging the models raises the loss. The choices depend on timing, so two runs may differ.
+/// Checkpoints hold the current choice. Like <see cref="LocalSgd"/>, it does not support NCCL, float16 loss scaling, pruning or
+/// <see cref="Trainer{TBatch}.VerifyReplicas"/>. Not thread-safe.
+/// </remarks>
+public sealed class AutoStrategy : GroupStrategy
+{
+    /// <summary>The name under which runs record the method.</summary>
+    internal const string ChoiceName = "strategy";
+
+    private const string StateKind = "auto.method";
+
+    private nn.Module model = null!;
+    private GroupStrategy? inner;
+    private SyncChooser? chooser;
+    private TimeSpan earlierCopyTime;
+    private long steps;
+    private long lastStepEnd;
+    private bool isRecorded;
+
+    /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
+    public AutoStrategy(ProcessGroup group)
+        : base(group) => AveragesParameters = true;
+
+    /// <summary>The current compression of gradients, or of the parameter changes after local steps.</summary>
+    public CompressionSpec Compression => Method.Compression;
+
+    /// <summary>The current number of steps between synchronizations, from 1 to 64. With 1, the gradients of every step are averaged.</summary>
+    public int LocalSteps => Method.LocalSteps;
+
+    /// <summary>Why a faster method is not used, because it would cost quality; null if no faster one is ruled out.</summary>
+    public string? Restraint => chooser?.Restraint;
+
+    /// <summary>Receives each new choice on rank 0, at the level Information. Default null.</summary>
+    public ILogger? Logger { get; init; }
+
+    /// <summary>The seed of the compression's random rounding; the same on every rank. Default 0.</summary>
+    public long Seed { get; init; }
+
+    internal SyncMethod Method { get; private set; } = SyncMethod.Exact;
+
+    /// <summary>Replaces the measurement of the link, also for ranks that share memory.</summary>
+    internal Func<LinkSpeed>? MeasureLink { get; init; }
+
+    internal override bool HasLocalParameters => Method.IsLocal;
+
+    /// <inheritdoc/>
+    protected internal override TimeSpan GradientCopyTime => earlierCopyTime + (inner?.GradientCopyTime ?? TimeSpan.Zero);
+
+    /// <inheritdoc/>
+    protected override bool ReplicasAreEqual => inner is not LocalSgd { HasUnsynchronizedSteps: true };
+
+    /// <inheritdoc/>
+    public override IEnumerable<StateTensor> State(nn.Module model) =>
+        [.. inner?.State(model) ?? base.State(model), StateTensor.OfNumbers(StateKind, Method.ToNumbers())];
+
+    /// <summary>Returns the costs of a model, without a link and a time.</summary>
+    internal static SyncCosts DescribeModel(nn.Module model, int ranks)
+    {
+        Parameter[] trained = ModelParameters.Trainable(model);
+        return new(ranks, trained.Sum(CountBytes), new LinkSpeed(0, double.PositiveInfinity), ComputeSeconds: 0)
+        {
+            LastGradientBytes = trained.Take(1).Sum(CountBytes),
+            CanCompress = trained.All(static parameter => parameter.dtype == ScalarType.Float32),
+        };
+
+        static long CountBytes(Parameter parameter) => parameter.numel() * parameter.ElementSize;
+    }
+
+    // The saved state has the parts of the saved method.
+    internal override void PrepareToRestore(TrainingState saved)
+    {
+        long[] numbers = saved.Numbers(StateKind);
+        SyncMethod method = numbers.Length == 0 ? SyncMethod.Exact : SyncMethod.FromNumbers(numbers);
+        if (method != Method) Use(method);
+    }
+
+    /// <inheritdoc/>
+    protected override void Prepare(nn.Module model, bool isChanged)
+    {
+        base.Prepare(model, isChanged);
+        this.model = model;
+        if (inner is null) Use(Method);
+        else AttachNested(inner, model, isChanged);
+        bool hasNetwork = !Group.SharesMemory || (WorldSize > 1 && MeasureLink is not null);
+        if (!isChanged || !hasNetwork) return;
+        chooser = new SyncChooser(Group, DescribeModel(model, WorldSize), MeasureLink ?? (() => LinkSpeed.Measure(Group)));
+    }
+
+    /// <inheritdoc/>
+    protected override StepOutcome Step(TrainingStep step)
+    {
+        ArgumentNullException.ThrowIfNull(step);
+        Adapt(step);
+        long start = Stopwatch.GetTimestamp();
+        TimeSpan before = inner!.CommunicationTime;
+        StepOutcome outcome = StepNested(inner, step);
+        steps++;
+
+        TimeSpan waited = inner.CommunicationTime - before;
+        CommunicationTime += waited;
+        // The passes of a custom training loop have run before this call.
+        TimeSpan elapsed = step.Batch is null && lastStepEnd > 0 ? Stopwatch.GetElapsedTime(lastStepEnd) : Stopwatch.GetElapsedTime(start);
+        lastStepEnd = Stopwatch.GetTimestamp();
+        double loss = step.IsSum && outcome.Weight > 0 ? outcome.Loss / outcome.Weight : outcome.Loss;
+        chooser?.Add((elapsed - waited).TotalSeconds, waited.TotalSeconds, loss, endsRound: Method.IsLocal && ReplicasAreEqual);
+        return outcome;
+    }
+
+    /// <inheritdoc/>
+    protected override IDisposable BeginNoSync() => inner?.NoSync() ?? base.BeginNoSync();
+
+    /// <inheritdoc/>
+    protected internal override void ClearStopRequest() => inner?.ClearStopRequest();
+
+    /// <inheritdoc/>
+    protected internal override void Finish()
+    {
+        if (inner is null) return;
+        TimeSpan before = inner.CommunicationTime;
+        inner.Finish();
+        CommunicationTime += inner.CommunicationTime - before;
+    }
+
+    /// <inheritdoc/>
+    protected override void Dispose(bool disposing)
+    {
+        if (disposing && inner is not null) DisposeNested(inner);
+        base.Dispose(disposing);
+    }
+
+    /// <summary>Changes the method before a step, if it is time to.</summary>
+    private void Adapt(TrainingStep step)
+    {
+        long start = Stopwatch.GetTimestamp();
+        long done = step.Position?.TotalSteps ?? steps;
+        SyncMethod next = Choose(done, SamplesAreMixed && step.Batch is not null);
+        if (next != Method)
+        {
+            inner!.Finish();
+            if (Method.IsLocal && !next.IsLocal) OptimizerAverage.Apply(Group, step.Optimizer, Layout.Holders(model));
+            Use(next);
+        }
+
+        CommunicationTime += Stopwatch.GetElapsedTime(start);
+        if (isRecorded) return;
+        isRecorded = true;
+        Choices.Record(done, ChoiceName, $"{Method}");
+        if (!IsMain) return;
+        Logger?.LogInformation(
+            "After step {Step}, the strategy synchronizes every {LocalSteps} steps, with compression {Compression}", done, LocalSteps,
+            Compression);
+    }
+
+    private SyncMethod Choose(long done, bool samplesAreMixed)
+    {
+        if (Choices.IsFollowing) return Choices.Find(done, ChoiceName) is { } text ? SyncMethod.Parse(text) : SyncMethod.Exact;
+        if (!ReplicasAreEqual) return Method;
+        // A job can resume on one host, where nothing is gained from a lossy method.
+        return chooser?.Review(Method, done, samplesAreMixed) ?? SyncMethod.Exact;
+    }
+
+    /// <summary>Replaces the nested strategy. What the old one's compression has not sent yet is dropped.</summary>
+    private void Use(SyncMethod method)
+    {
+        if (inner is not null)
+        {
+            earlierCopyTime += inner.GradientCopyTime;
+            DisposeNested(inner);
+        }
+
+        // If a rank is lost meanwhile, the survivors' state must not claim a method whose parts it lacks.
+        Method = SyncMethod.Exact;
+        inner = CreateStrategy(method);
+        AttachNested(inner, model, isChanged: true);
+        Method = method;
+        isRecorded = false;
+    }
+
+    private GroupStrategy CreateStrategy(SyncMethod method)
+    {
+        CompressionOptions? compression = method.IsCompressed ? new() { Rules = new(method.Compression), Seed = Seed } : null;
+        if (method.IsLocal) return new LocalSgd(Group, new() { LocalSteps = method.LocalSteps, Compression = compression });
+        var options = new DataParallelOptions { Compression = compression };
+        if (method.BucketBytes == 0) return new DataParallel(Group, options);
+        // Without a small first bucket, the buckets do not depend on the machine, so a replay has the same ones.
+        int bytes = method.BucketBytes;
+        return new DataParallel(Group, options with { BucketBytes = bytes, FirstBucketBytes = bytes, RefinesBuckets = false });
+    }
+}

@@ -1,0 +1,40 @@
+using Skein.Collectives;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Finds out whether local steps are too long. Averaging models that have stayed close lowers their loss. If it raises the loss instead,
+/// the ranks have drifted so far apart that averaging destroys what they have learned. Not thread-safe.
+/// </summary>
+internal sealed class DriftCheck
+{
+    // Batches differ a lot in their loss, so a rise must be large, and far beyond its standard error.
+    private const double LeastRise = 0.1, LeastStandardErrors = 3;
+    private const int FewestRounds = 8;
+
+    private double rounds;
+    private double rises;
+    private double squaredRises;
+    private double losses;
+
+    /// <summary>Counts a round, with this rank's loss in the steps before and after its synchronization.</summary>
+    public void Add(double before, double after)
+    {
+        rounds++;
+        rises += after - before;
+        squaredRises += (after - before) * (after - before);
+        losses += Math.Abs(before);
+    }
+
+    /// <summary>Returns whether averaging has raised the loss, in the rounds of all ranks so far. Collective.</summary>
+    public bool FindsHarm(ProcessGroup group)
+    {
+        Span<double> sums = [rounds, rises, squaredRises, losses];
+        group.AllReduce(sums);
+        double count = sums[0];
+        if (count < FewestRounds) return false;
+        double rise = sums[1] / count;
+        double variance = Math.Max(0, (sums[2] / count) - (rise * rise));
+        return rise > LeastRise * sums[3] / count && rise > LeastStandardErrors * Math.Sqrt(variance / (count - 1));
+    }
+}

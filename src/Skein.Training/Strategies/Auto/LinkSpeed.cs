@@ -1,0 +1,49 @@
+using System.Diagnostics;
+using Skein.Collectives;
+
+namespace Skein.Training;
+
+/// <summary>The speed of the network between the ranks of a group.</summary>
+/// <param name="Latency">The seconds in which every rank exchanges a short message with every other.</param>
+/// <param name="BytesPerSecond">The rate at which one rank sends while all do.</param>
+internal sealed record LinkSpeed(double Latency, double BytesPerSecond)
+{
+    private const int ShortMessages = 20, FirstBytes = 256 << 10, MostBytes = 16 << 20;
+
+    // Shorter transfers would mostly measure the bursts that switches and rate limits allow.
+    private const double ShortestTransfer = 0.02;
+
+    /// <summary>A rough estimate of the seconds that <see cref="Measure"/> takes on this link.</summary>
+    public double MeasurementSeconds => (2 * ShortMessages * Latency) + (4 * Math.Max(ShortestTransfer, FirstBytes / BytesPerSecond));
+
+    /// <summary>Measures the network of two or more ranks, in a fraction of a second. All get the same result. Collective.</summary>
+    public static LinkSpeed Measure(ProcessGroup group)
+    {
+        // Opens the connections.
+        TimeExchange(group, bytesPerPeer: 1, repeats: 2);
+        double latency = TimeExchange(group, bytesPerPeer: 1, ShortMessages);
+        double shortest = Math.Max(ShortestTransfer, 2 * latency);
+        for (int bytes = FirstBytes; ; bytes *= 4)
+        {
+            int bytesPerPeer = bytes / group.WorldSize;
+            double transfer = TimeExchange(group, bytesPerPeer, repeats: 1) - latency;
+            // One pause of a busy host must not pass for a slow link.
+            if (transfer >= shortest) transfer = Math.Min(transfer, TimeExchange(group, bytesPerPeer, repeats: 1) - latency);
+            if (transfer < shortest && bytes < MostBytes) continue;
+            double sent = (double)bytesPerPeer * (group.WorldSize - 1);
+            return new(latency, sent / Math.Max(transfer, 1e-6));
+        }
+    }
+
+    // Returns the mean seconds of one all-to-all on the slowest rank.
+    private static double TimeExchange(ProcessGroup group, int bytesPerPeer, int repeats)
+    {
+        var sent = new byte[bytesPerPeer * group.WorldSize];
+        var received = new byte[sent.Length];
+        long start = Stopwatch.GetTimestamp();
+        for (int repeat = 0; repeat < repeats; repeat++) group.AllToAll<byte>(sent, received);
+        Span<double> seconds = [Stopwatch.GetElapsedTime(start).TotalSeconds / repeats];
+        group.AllReduce(seconds, ReduceOperation.Max);
+        return seconds[0];
+    }
+}

@@ -1,0 +1,135 @@
+using Skein.Collectives;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Chooses the method of an <see cref="AutoStrategy"/> from the link and the times of recent steps. It uses only values that the ranks have
+/// agreed on, so all choose alike. Every rank makes the same calls. Not thread-safe.
+/// </summary>
+/// <param name="group">Two or more ranks.</param>
+/// <param name="model">The costs of the model; its link and computation are replaced by measurements.</param>
+/// <param name="measureLink">Measures the link. Collective.</param>
+internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<LinkSpeed> measureLink)
+{
+    // Before any step is timed. A link that is slow even for such a step is not worth an exact one, which could take many seconds.
+    private const double AssumedComputeSeconds = 1;
+
+    // Early in a fit, the models change fastest and drift furthest. The interval may therefore grow only with the steps that are done,
+    // as in the quadratic synchronization rule (Gu et al. 2024). This also keeps short fits nearly synchronous.
+    private const int StepsPerLocalStep = 8;
+
+    private const int FewestStepsPerReview = 3, MostStepsPerReview = 256;
+    private const double SecondsPerReview = 0.5;
+
+    // Reviews, and measurements of the link, may each take this share of the time. A method that is slower than expected may take more.
+    private const double ReviewShare = 0.01, UrgentReviewShare = 0.1;
+
+    // Smaller changes of a measurement are noise, and must not change the choice.
+    private const double RealChange = 1.5;
+
+    private readonly ReviewWindow window = new();
+    private readonly Dictionary<SyncMethod, double> observed = [];
+    private SyncCosts? costs;
+    private int stepsPerReview;
+    private int harmlessLocalSteps = SyncCosts.MostLocalSteps;
+    private double secondsSinceMeasurement;
+    private DriftCheck drift = new();
+    private double? lossBeforeAverage;
+
+    /// <summary>Why a much faster method is not used although the fit is old enough for it; null if there is none.</summary>
+    public string? Restraint { get; private set; }
+
+    /// <summary>Counts a step.</summary>
+    /// <param name="computeSeconds">Its time without waits.</param>
+    /// <param name="waitSeconds">Its waits for other ranks.</param>
+    /// <param name="loss">This rank's loss.</param>
+    /// <param name="endsRound">Whether the ranks have averaged their models after it.</param>
+    public void Add(double computeSeconds, double waitSeconds, double loss, bool endsRound)
+    {
+        window.Add(computeSeconds, waitSeconds);
+        if (lossBeforeAverage is { } before) drift.Add(before, loss);
+        lossBeforeAverage = endsRound ? loss : null;
+    }
+
+    /// <summary>Returns the method for the next step. Call it only while the ranks' models are equal. Collective at times.</summary>
+    /// <param name="current">The method of the last step.</param>
+    /// <param name="steps">The number of complete steps.</param>
+    /// <param name="samplesAreMixed">Whether all ranks draw their samples from one shuffled dataset.</param>
+    public SyncMethod Review(SyncMethod current, long steps, bool samplesAreMixed)
+    {
+        if (costs is null)
+        {
+            costs = model with { Link = measureLink(), ComputeSeconds = AssumedComputeSeconds };
+            stepsPerReview = FewestStepsPerReview;
+            // A resumed run knows better than the assumption.
+            if (!current.IsExact && (samplesAreMixed || !current.IsLocal)) return current;
+        }
+        else if (window.Steps >= stepsPerReview)
+        {
+            TakeMeasurements(current);
+        }
+        else if (samplesAreMixed || !current.IsLocal)
+        {
+            return current;
+        }
+
+        int safeLocalSteps = samplesAreMixed ? harmlessLocalSteps : 1;
+        int matureLocalSteps = (int)Math.Min(SyncCosts.MostLocalSteps, steps / StepsPerLocalStep);
+        SyncMethod next = costs.Choose(Math.Min(safeLocalSteps, matureLocalSteps), EstimateSlowdown);
+        Restraint = ExplainRestraint(next, costs.Choose(matureLocalSteps, EstimateSlowdown), samplesAreMixed);
+        if (next == current) return current;
+        drift = new DriftCheck();
+        lossBeforeAverage = null;
+        return next;
+    }
+
+    private void TakeMeasurements(SyncMethod current)
+    {
+        int steps = window.Steps;
+        (double compute, double wait) = window.Agree(group);
+        if (current.IsLocal && drift.FindsHarm(group)) harmlessLocalSteps = current.LocalSteps / 2;
+        if (Differ(compute, costs!.ComputeSeconds))
+        {
+            costs = costs with { ComputeSeconds = compute };
+            observed.Clear();
+        }
+
+        double slowdown = 1 + (wait / compute);
+        bool isSurprising = slowdown > RealChange * EstimateSlowdown(current);
+        observed[current] = slowdown;
+        secondsSinceMeasurement += steps * (compute + wait);
+        if (secondsSinceMeasurement * (isSurprising ? UrgentReviewShare : ReviewShare) >= costs.Link.MeasurementSeconds) MeasureAgain();
+
+        double seconds = Math.Max(SecondsPerReview, 2 * costs.Link.Latency / ReviewShare);
+        stepsPerReview = (int)Math.Clamp(seconds / (compute + wait), FewestStepsPerReview, MostStepsPerReview);
+    }
+
+    private void MeasureAgain()
+    {
+        secondsSinceMeasurement = 0;
+        SyncCosts measured = costs! with { Link = measureLink() };
+        if (!Differ(measured.PredictWork(SyncMethod.Exact), costs!.PredictWork(SyncMethod.Exact))) return;
+        costs = measured;
+        observed.Clear();
+    }
+
+    /// <summary>Returns a method's step time over the floor: as observed, as far as the network can explain that, or as predicted.</summary>
+    private double EstimateSlowdown(SyncMethod method)
+    {
+        if (!observed.TryGetValue(method, out double slowdown)) return costs!.PredictSlowdown(method);
+        // Ranks also wait for each other's jitter. That alone must never make a run lossy, but it counts once the link has done so.
+        double blame = method.IsExact ? 0.5 : 3;
+        double explained = 1 + (blame * costs!.PredictWork(method) / costs.ComputeSeconds);
+        return Math.Min(slowdown, Math.Max(explained, costs.PredictSlowdown(method)));
+    }
+
+    private string? ExplainRestraint(SyncMethod chosen, SyncMethod unrestrained, bool samplesAreMixed)
+    {
+        if (chosen == unrestrained) return null;
+        return samplesAreMixed
+            ? $"averaging the models after {2 * harmlessLocalSteps} local steps raised the loss"
+            : "local steps need ranks that draw their samples from one shuffled dataset";
+    }
+
+    private static bool Differ(double first, double second) => first > RealChange * second || second > RealChange * first;
+}

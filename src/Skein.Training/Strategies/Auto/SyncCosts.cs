@@ -1,0 +1,138 @@
+using Skein.Training.Compression;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Predicts the time that each <see cref="SyncMethod"/> adds to a step, with a latency and bandwidth model, and lists the methods from the
+/// most faithful to the least.
+/// </summary>
+/// <param name="Ranks">The number of ranks, 2 or more.</param>
+/// <param name="GradientBytes">The size of the trained parameters.</param>
+/// <param name="Link">The network.</param>
+/// <param name="ComputeSeconds">The time of a step without any communication: the floor.</param>
+internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, double ComputeSeconds)
+{
+    /// <summary>The most local steps. Longer intervals gain little, and delay a requested checkpoint or stop.</summary>
+    public const int MostLocalSteps = 64;
+
+    // A method within this factor of the floor is fast enough, so no lossier one is worth its risk.
+    private const double NearFloor = 1.1;
+
+    // Where none is, a lossier method must be this much faster than a more faithful one.
+    private const double WorthwhileGain = 1.05;
+
+    // The backward pass, which can hide transfers, is about this share of a step.
+    private const double BackwardShare = 0.6;
+
+    // BucketPlan.Refine makes about this many.
+    private const int RefinedBuckets = 8;
+
+    // Uncompressed buckets of at most this size are not reduced around a ring.
+    private const int SmallBucketBytes = 64 << 10;
+
+    private static readonly int LargestBucket = new DataParallelOptions().BucketBytes;
+
+    /// <summary>The size of the gradients that are complete only at the end of the backward pass, such as an embedding's.</summary>
+    public long LastGradientBytes { get; init; }
+
+    /// <summary>Whether gradients can be compressed, which needs FP32.</summary>
+    public bool CanCompress { get; init; } = true;
+
+    /// <summary>Lists the methods with at most <paramref name="mostLocalSteps"/>, each with the buckets that suit the link.</summary>
+    public IEnumerable<SyncMethod> ListMethods(int mostLocalSteps)
+    {
+        yield return ChooseExact();
+        if (CanCompress)
+        {
+            yield return ChooseBuckets(SyncMethod.Int8);
+            yield return ChooseBuckets(SyncMethod.Qsgd);
+        }
+
+        // With error feedback, int8 costs no quality, and it shortens the interval that the link needs.
+        for (int steps = 2; steps <= mostLocalSteps; steps *= 2) yield return new(SyncMethod.Int8, steps);
+    }
+
+    /// <summary>Returns exact data parallelism, with few buckets if the latency of more would outweigh their overlap.</summary>
+    public SyncMethod ChooseExact()
+    {
+        SyncMethod coarse = SyncMethod.Exact with { BucketBytes = LargestBucket };
+        return WorthwhileGain * PredictSlowdown(coarse) < PredictSlowdown(SyncMethod.Exact) ? coarse : SyncMethod.Exact;
+    }
+
+    /// <summary>Returns the most faithful method that is near the floor, or else nearly the fastest one.</summary>
+    /// <param name="mostLocalSteps">The longest interval that is allowed.</param>
+    /// <param name="slowdown">Gives a method's step time over the floor; null predicts it.</param>
+    public SyncMethod Choose(int mostLocalSteps, Func<SyncMethod, double>? slowdown = null)
+    {
+        slowdown ??= PredictSlowdown;
+        SyncMethod[] methods = [.. ListMethods(mostLocalSteps)];
+        double goodEnough = Math.Max(NearFloor, WorthwhileGain * methods.Min(slowdown));
+        return methods.First(method => slowdown(method) <= goodEnough);
+    }
+
+    /// <summary>Returns a method's predicted step time, divided by the floor.</summary>
+    public double PredictSlowdown(SyncMethod method)
+    {
+        if (method.IsLocal) return 1 + (PredictWork(method) / ComputeSeconds);
+        int buckets = CountBuckets(method);
+        // The first bucket starts the transfer, and the last one cannot start before the pass has ended.
+        double hidden = BackwardShare * ComputeSeconds * (buckets - 1) / buckets;
+        double last = PredictTransfer(method, LastGradientBytes, buckets: 1);
+        double exposed = Math.Max(last, PredictTransfer(method, GradientBytes, buckets) - hidden);
+        return 1 + ((exposed + PredictOverhead(method)) / ComputeSeconds);
+    }
+
+    /// <summary>Returns the seconds that a method's transfers and codecs would add to the average step, if nothing were hidden.</summary>
+    public double PredictWork(SyncMethod method) =>
+        (PredictTransfer(method, GradientBytes, CountBuckets(method)) + PredictOverhead(method)) / method.LocalSteps;
+
+    private SyncMethod ChooseBuckets(CompressionSpec compression)
+    {
+        int[] counts = [1, 2, 4];
+        return counts.Select(count => new SyncMethod(compression, BucketBytes: SizeBuckets(count))).MinBy(PredictSlowdown)!;
+    }
+
+    // Rounded up to a sixteenth of a MiB, which --bucket-mib can repeat exactly.
+    private int SizeBuckets(int count) => (int)Math.Min(LargestBucket, ((GradientBytes / count / SmallBucketBytes) + 1) * SmallBucketBytes);
+
+    private int CountBuckets(SyncMethod method)
+    {
+        if (method.IsLocal) return 1;
+        if (method.BucketBytes > 0) return (int)(GradientBytes / method.BucketBytes) + 1;
+        long refined = Math.Clamp(GradientBytes / BucketPlan.CountFewestBytes(Ranks), 1, RefinedBuckets);
+        return (int)Math.Max(refined, GradientBytes / LargestBucket);
+    }
+
+    private double PredictTransfer(SyncMethod method, double bytes, int buckets)
+    {
+        double sent = 2 * bytes * (Ranks - 1) / Ranks;
+        int hops;
+        if (method.Compression == SyncMethod.Qsgd)
+        {
+            // Elias coding makes typical gradients this much shorter, and each of the two passes first sends the lengths.
+            sent /= 12;
+            hops = 4;
+        }
+        else if (method.Compression == SyncMethod.Int8)
+        {
+            sent /= 4;
+            hops = 2;
+        }
+        else
+        {
+            hops = bytes / buckets > SmallBucketBytes ? 2 * (Ranks - 1) : CountTreeHops();
+        }
+
+        return (sent / Link.BytesPerSecond) + (buckets * hops * Link.Latency);
+    }
+
+    // The codecs' time on a current core, and the all-reduce of the loss and flags, which cannot travel with compressed values.
+    private double PredictOverhead(SyncMethod method)
+    {
+        if (!method.IsCompressed) return 0;
+        double secondsPerByte = method.Compression == SyncMethod.Qsgd ? 1.5e-9 : 0.5e-9;
+        return (secondsPerByte * GradientBytes) + (CountTreeHops() * Link.Latency);
+    }
+
+    private int CountTreeHops() => (int)Math.Ceiling(Math.Log2(Ranks));
+}

@@ -1,0 +1,42 @@
+using Skein.Collectives;
+
+namespace Skein.Training;
+
+/// <summary>The ways to divide a model into gradient buckets. Runs record these names.</summary>
+internal enum BucketLayout
+{
+    /// <summary>As few buckets as their maximum size allows.</summary>
+    Plain,
+
+    /// <summary>The first bucket is small, so that it can be sent early.</summary>
+    SmallFirst,
+
+    /// <summary>The buckets of <see cref="SmallFirst"/>, cut further by <see cref="BucketPlan.Refine"/>.</summary>
+    Refined,
+}
+
+/// <summary>
+/// Chooses a <see cref="BucketLayout"/>. A ring adds up in an order that depends on the buckets, and compression works bucket by bucket, so
+/// a replay on one host needs the layout of the original run.
+/// </summary>
+internal static class BucketLayouts
+{
+    private const string Choice = "buckets";
+
+    public static BucketLayout Choose(ProcessGroup group, DataParallelOptions options, bool overlaps, TimedChoices choices)
+    {
+        // Finer buckets would not fit the stream of SaveCompression, and would change what top-k selects.
+        bool mayRefine = options is { RefinesBuckets: true, Compression: null, Overlap: not false };
+        BucketLayout coarse = overlaps ? BucketLayout.SmallFirst : BucketLayout.Plain;
+        if (group.SharesMemory) return overlaps && mayRefine ? BucketLayout.Refined : coarse;
+
+        // Earlier releases recorded no layout.
+        if (choices.IsFollowing) return Enum.TryParse(choices.FindFirst(Choice), out BucketLayout recorded) ? recorded : coarse;
+
+        // Refined even without overlap, so that the bits do not depend on the number of cores.
+        BucketLayout layout = mayRefine ? BucketLayout.Refined : coarse;
+        bool spansHosts = group.LocalWorldSize < group.WorldSize;
+        if (mayRefine || spansHosts) choices.Record(step: 0, Choice, $"{layout}");
+        return layout;
+    }
+}
