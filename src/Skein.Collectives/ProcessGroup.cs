@@ -104,8 +104,14 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// </summary>
     public string TransportName => connections?.Transport.Name ?? "none";
 
-    /// <summary>Whether no byte of the group's collectives crosses a network.</summary>
+    /// <summary>Whether the group's collectives use shared memory alone, and no sockets.</summary>
     internal bool SharesMemory => connections is null or { Direct: not null };
+
+    /// <summary>
+    /// Whether the group's collectives wait for a real or emulated link. Containers of one machine look like one host, but have launchers
+    /// of their own.
+    /// </summary>
+    internal bool UsesNetwork => !SharesMemory && (JobSpansHosts || job.Options.Emulation is not null);
 
     /// <summary>The job's <see cref="ProcessGroupOptions.Backend"/>.</summary>
     public CollectiveBackend Backend => job.Options.Backend;

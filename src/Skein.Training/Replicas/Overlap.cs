@@ -12,7 +12,6 @@ internal static class Overlap
     public static bool Decide(ProcessGroup group, bool? wanted)
     {
         bool idleCores = Environment.ProcessorCount > group.LocalWorldSize;
-        bool network = group.LocalWorldSize < group.WorldSize;
-        return !Agreement.All(group, !(wanted ?? (idleCores || network || group.Backend == CollectiveBackend.Nccl)));
+        return !Agreement.All(group, !(wanted ?? (idleCores || group.UsesNetwork || group.Backend == CollectiveBackend.Nccl)));
     }
 }

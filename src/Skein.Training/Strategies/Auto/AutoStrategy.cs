@@ -11,13 +11,13 @@ namespace Skein.Training;
 /// <summary>
 /// Data parallelism that adapts to the network. It measures the links and the steps, and uses the least lossy method whose steps take at
 /// most a tenth longer than their computation: exact <see cref="DataParallel"/>, then with <c>int8</c> or <c>qsgd:4</c> compression, then
-/// <see cref="LocalSgd"/> with 2 to 64 local steps. It chooses again when the link changes. Ranks that share memory always stay exact.
+/// <see cref="LocalSgd"/> with 2 to 64 local steps. It chooses again when the link changes. Ranks on one host always stay exact.
 /// </summary>
 /// <remarks>
 /// Local steps need a <see cref="Trainer"/> whose ranks share one shuffled dataset. Their interval grows with the fit, up to an eighth of
-/// the steps that are done, and is halved if averaging the models raises the loss. The choices depend on timing, so two runs may differ.
-/// Checkpoints hold the current choice. Like <see cref="LocalSgd"/>, it does not support NCCL, float16 loss scaling, pruning or
-/// <see cref="Trainer{TBatch}.VerifyReplicas"/>. Not thread-safe.
+/// the steps that are done with SGD, and a 128th with other optimizers. It is halved if averaging the models raises the loss. The choices
+/// depend on timing, so two runs may differ. Checkpoints hold the current choice. Like <see cref="LocalSgd"/>, it does not support NCCL,
+/// float16 loss scaling, pruning or <see cref="Trainer{TBatch}.VerifyReplicas"/>. Not thread-safe.
 /// </remarks>
 public sealed class AutoStrategy : GroupStrategy
 {
@@ -41,7 +41,7 @@ public sealed class AutoStrategy : GroupStrategy
     /// <summary>The current compression of gradients, or of the parameter changes after local steps.</summary>
     public CompressionSpec Compression => Method.Compression;
 
-    /// <summary>The current number of steps between synchronizations, from 1 to 64. With 1, the gradients of every step are averaged.</summary>
+    /// <summary>The current number of steps between synchronizations, from 1 to 64. With 1, every step's gradients are averaged.</summary>
     public int LocalSteps => Method.LocalSteps;
 
     /// <summary>Why a faster method is not used, because it would cost quality; null if no faster one is ruled out.</summary>
@@ -55,7 +55,7 @@ public sealed class AutoStrategy : GroupStrategy
 
     internal SyncMethod Method { get; private set; } = SyncMethod.Exact;
 
-    /// <summary>Replaces the measurement of the link, also for ranks that share memory.</summary>
+    /// <summary>Replaces the measurement of the link, also for ranks on one host.</summary>
     internal Func<LinkSpeed>? MeasureLink { get; init; }
 
     internal override bool HasLocalParameters => Method.IsLocal;
@@ -98,7 +98,7 @@ public sealed class AutoStrategy : GroupStrategy
         this.model = model;
         if (inner is null) Use(Method);
         else AttachNested(inner, model, isChanged);
-        bool hasNetwork = !Group.SharesMemory || (WorldSize > 1 && MeasureLink is not null);
+        bool hasNetwork = Group.UsesNetwork || (WorldSize > 1 && MeasureLink is not null);
         if (!isChanged || !hasNetwork) return;
         chooser = new SyncChooser(Group, DescribeModel(model, WorldSize), MeasureLink ?? (() => LinkSpeed.Measure(Group)));
     }
@@ -150,7 +150,8 @@ public sealed class AutoStrategy : GroupStrategy
     {
         long start = Stopwatch.GetTimestamp();
         long done = step.Position?.TotalSteps ?? steps;
-        SyncMethod next = Choose(done, SamplesAreMixed && step.Batch is not null);
+        var fit = new FitTraits(SamplesAreMixed && step.Batch is not null, HasPlainSgd: step.Optimizer is SGD);
+        SyncMethod next = Choose(done, fit);
         if (next != Method)
         {
             inner!.Finish();
@@ -168,12 +169,12 @@ public sealed class AutoStrategy : GroupStrategy
             Compression);
     }
 
-    private SyncMethod Choose(long done, bool samplesAreMixed)
+    private SyncMethod Choose(long done, FitTraits fit)
     {
         if (Choices.IsFollowing) return Choices.Find(done, ChoiceName) is { } text ? SyncMethod.Parse(text) : SyncMethod.Exact;
         if (!ReplicasAreEqual) return Method;
         // A job can resume on one host, where nothing is gained from a lossy method.
-        return chooser?.Review(Method, done, samplesAreMixed) ?? SyncMethod.Exact;
+        return chooser?.Review(Method, done, fit) ?? SyncMethod.Exact;
     }
 
     /// <summary>Replaces the nested strategy. What the old one's compression has not sent yet is dropped.</summary>

@@ -2,6 +2,11 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
+/// <summary>The properties of a fit that decide whether local steps keep its quality.</summary>
+/// <param name="SamplesAreMixed">Whether all ranks draw their samples from one shuffled dataset.</param>
+/// <param name="HasPlainSgd">Whether the update is linear in the gradients, so that its mean over the ranks is the exact one.</param>
+internal readonly record struct FitTraits(bool SamplesAreMixed, bool HasPlainSgd);
+
 /// <summary>
 /// Chooses the method of an <see cref="AutoStrategy"/> from the link and the times of recent steps. It uses only values that the ranks have
 /// agreed on, so all choose alike. Every rank makes the same calls. Not thread-safe.
@@ -16,7 +21,10 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
 
     // Early in a fit, the models change fastest and drift furthest. The interval may therefore grow only with the steps that are done,
     // as in the quadratic synchronization rule (Gu et al. 2024). This also keeps short fits nearly synchronous.
-    private const int StepsPerLocalStep = 8;
+    private const int SgdStepsPerLocalStep = 8;
+
+    // Adam normalizes each rank's noisy gradient by itself. Even four local steps cost a young language model 3 % of its loss.
+    private const int AdaptiveStepsPerLocalStep = 128;
 
     private const int FewestStepsPerReview = 3, MostStepsPerReview = 256;
     private const double SecondsPerReview = 0.5;
@@ -36,8 +44,16 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     private DriftCheck drift = new();
     private double? lossBeforeAverage;
 
-    /// <summary>Why a much faster method is not used although the fit is old enough for it; null if there is none.</summary>
+    /// <summary>Why a faster method is not used; null if there is none.</summary>
     public string? Restraint { get; private set; }
+
+    /// <summary>Returns the longest interval that is expected to keep the quality, after a number of steps.</summary>
+    public static int CountSafeLocalSteps(long steps, FitTraits fit)
+    {
+        if (!fit.SamplesAreMixed) return 1;
+        long allowed = steps / (fit.HasPlainSgd ? SgdStepsPerLocalStep : AdaptiveStepsPerLocalStep);
+        return (int)Math.Clamp(allowed, 1, SyncCosts.MostLocalSteps);
+    }
 
     /// <summary>Counts a step.</summary>
     /// <param name="computeSeconds">Its time without waits.</param>
@@ -54,29 +70,30 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     /// <summary>Returns the method for the next step. Call it only while the ranks' models are equal. Collective at times.</summary>
     /// <param name="current">The method of the last step.</param>
     /// <param name="steps">The number of complete steps.</param>
-    /// <param name="samplesAreMixed">Whether all ranks draw their samples from one shuffled dataset.</param>
-    public SyncMethod Review(SyncMethod current, long steps, bool samplesAreMixed)
+    /// <param name="fit">The current fit.</param>
+    public SyncMethod Review(SyncMethod current, long steps, FitTraits fit)
     {
+        bool isAllowed = fit.SamplesAreMixed || !current.IsLocal;
         if (costs is null)
         {
             costs = model with { Link = measureLink(), ComputeSeconds = AssumedComputeSeconds };
             stepsPerReview = FewestStepsPerReview;
             // A resumed run knows better than the assumption.
-            if (!current.IsExact && (samplesAreMixed || !current.IsLocal)) return current;
+            if (!current.IsExact && isAllowed) return current;
         }
         else if (window.Steps >= stepsPerReview)
         {
             TakeMeasurements(current);
         }
-        else if (samplesAreMixed || !current.IsLocal)
+        else if (isAllowed)
         {
             return current;
         }
 
-        int safeLocalSteps = samplesAreMixed ? harmlessLocalSteps : 1;
-        int matureLocalSteps = (int)Math.Min(SyncCosts.MostLocalSteps, steps / StepsPerLocalStep);
-        SyncMethod next = costs.Choose(Math.Min(safeLocalSteps, matureLocalSteps), EstimateSlowdown);
-        Restraint = ExplainRestraint(next, costs.Choose(matureLocalSteps, EstimateSlowdown), samplesAreMixed);
+        int mostLocalSteps = Math.Min(CountSafeLocalSteps(steps, fit), harmlessLocalSteps);
+        SyncMethod next = costs.Choose(mostLocalSteps, EstimateSlowdown);
+        bool isRestrained = next != costs.Choose(SyncCosts.MostLocalSteps, EstimateSlowdown);
+        Restraint = isRestrained ? ExplainRestraint(steps, fit) : null;
         if (next == current) return current;
         drift = new DriftCheck();
         lossBeforeAverage = null;
@@ -123,12 +140,15 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         return Math.Min(slowdown, Math.Max(explained, costs.PredictSlowdown(method)));
     }
 
-    private string? ExplainRestraint(SyncMethod chosen, SyncMethod unrestrained, bool samplesAreMixed)
+    private string ExplainRestraint(long steps, FitTraits fit)
     {
-        if (chosen == unrestrained) return null;
-        return samplesAreMixed
-            ? $"averaging the models after {2 * harmlessLocalSteps} local steps raised the loss"
-            : "local steps need ranks that draw their samples from one shuffled dataset";
+        if (!fit.SamplesAreMixed) return "local steps need ranks that draw their samples from one shuffled dataset";
+        if (harmlessLocalSteps < CountSafeLocalSteps(steps, fit))
+        {
+            return $"averaging the models after {2 * harmlessLocalSteps} local steps raised the loss";
+        }
+
+        return "the fit is too short for more local steps" + (fit.HasPlainSgd ? "" : " with an adaptive optimizer");
     }
 
     private static bool Differ(double first, double second) => first > RealChange * second || second > RealChange * first;

@@ -35,8 +35,7 @@ internal static class BucketLayouts
 
         // Refined even without overlap, so that the bits do not depend on the number of cores.
         BucketLayout layout = mayRefine ? BucketLayout.Refined : coarse;
-        bool spansHosts = group.LocalWorldSize < group.WorldSize;
-        if (mayRefine || spansHosts) choices.Record(step: 0, Choice, $"{layout}");
+        if (mayRefine || group.UsesNetwork) choices.Record(step: 0, Choice, $"{layout}");
         return layout;
     }
 }

@@ -37,6 +37,17 @@ public sealed class SyncChooserTests
     });
 
     [Fact]
+    public Task A_short_fit_with_Adam_only_compresses_and_says_why() => RunAsync(cluster =>
+    {
+        cluster.Link = Slow;
+        cluster.Fit = cluster.Fit with { HasPlainSgd = false };
+        cluster.Train(250);
+        Assert.DoesNotContain(cluster.Methods, static method => method.IsLocal);
+        Assert.Equal(SyncMethod.Qsgd, cluster.Methods[^1].Compression);
+        Assert.Contains("adaptive optimizer", cluster.Chooser.Restraint, StringComparison.Ordinal);
+    });
+
+    [Fact]
     public Task The_choice_follows_the_link_in_both_directions_and_ignores_noise() => RunAsync(cluster =>
     {
         cluster.Link = Fast;
@@ -70,7 +81,7 @@ public sealed class SyncChooserTests
         cluster =>
         {
             cluster.Link = Slow;
-            cluster.SamplesAreMixed = false;
+            cluster.Fit = cluster.Fit with { SamplesAreMixed = false };
             cluster.Train(500);
             Assert.All(cluster.Methods, static method => Assert.True(method.IsExact));
             Assert.Contains("shuffled", cluster.Chooser.Restraint, StringComparison.Ordinal);
@@ -117,7 +128,7 @@ public sealed class SyncChooserTests
 
         public double Jitter { get; set; }
 
-        public bool SamplesAreMixed { get; set; } = true;
+        public FitTraits Fit { get; set; } = new(SamplesAreMixed: true, HasPlainSgd: true);
 
         public int HarmfulLocalSteps { get; set; } = int.MaxValue;
 
@@ -127,7 +138,7 @@ public sealed class SyncChooserTests
         {
             for (int step = 0; step < steps; step++)
             {
-                if (unsynchronized == 0) method = Chooser.Review(method, Methods.Count, SamplesAreMixed);
+                if (unsynchronized == 0) method = Chooser.Review(method, Methods.Count, Fit);
                 bool isDamaged = unsynchronized == 0 && method.LocalSteps >= HarmfulLocalSteps;
                 double loss = (isDamaged ? 2 : 1) + (0.1 * Math.Sin((7 * Methods.Count) + rank));
                 unsynchronized = (unsynchronized + 1) % method.LocalSteps;
