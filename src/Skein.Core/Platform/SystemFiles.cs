@@ -33,6 +33,9 @@ internal abstract class SystemFiles
     /// </summary>
     public virtual void Replace(string source, string destination) => File.Move(source, destination, overwrite: true);
 
+    /// <summary>Atomically gives a file a second name. Returns false if the name is taken, or if hard links are not available.</summary>
+    public virtual bool TryLink(string source, string destination) => false;
+
     /// <summary>Renames a directory. It waits for open files in it as <see cref="Replace"/> does.</summary>
     public virtual void MoveDirectory(string source, string destination) => Directory.Move(source, destination);
 

@@ -118,7 +118,7 @@ internal sealed record PublishedFiles
         {
             string what = $"{Name}, Debian's package {Package}";
             await download.FetchAsync(source, archive, what, UnpackAsync, cancellationToken).ConfigureAwait(false);
-            foreach (string file in Contents.Keys) SystemFiles.Current.Replace(Path.Combine(unpacked, file), Path.Combine(cache, file));
+            foreach (string file in Missing(cache)) SystemFiles.Current.Replace(Path.Combine(unpacked, file), Path.Combine(cache, file));
         }
         finally
         {

@@ -29,6 +29,28 @@ public sealed class FileTests : IDisposable
         Assert.Equal([path], Directory.GetFiles(folder));
     }
 
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public void Of_concurrent_writers_of_a_shared_file_the_first_to_finish_wins(bool startsDamaged)
+    {
+        string path = Path.Combine(folder, "library");
+        if (startsDamaged) Write("library", "damaged");
+
+        // The second writer starts and finishes while the first one writes.
+        DurableFile.WriteOnce(path, IsIntact, slow =>
+        {
+            DurableFile.WriteOnce(path, IsIntact, static fast => fast.Write("intact, from the fast writer"u8));
+            slow.Write("intact, from the slow writer"u8);
+        });
+        DurableFile.WriteOnce(path, IsIntact, static _ => Assert.Fail("a finished file was written again"));
+
+        Assert.Equal("intact, from the fast writer", File.ReadAllText(path));
+        Assert.Equal([path], Directory.GetFiles(folder));
+
+        bool IsIntact() => File.ReadAllText(path).StartsWith("intact", StringComparison.Ordinal);
+    }
+
     [Fact]
     public async Task A_save_outlasts_a_scanner_that_does_not_share_deletion()
     {

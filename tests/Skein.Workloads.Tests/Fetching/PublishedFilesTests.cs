@@ -48,6 +48,19 @@ public sealed class PublishedFilesTests : IDisposable
     }
 
     [Fact]
+    public async Task A_finished_file_in_the_cache_is_not_replaced_by_the_packages()
+    {
+        place.HaveDebian(locate: Located, update: "exit 100");
+        place.Serve($"{FetchingPlace.Package}.deb", place.GoodPackage());
+        // The package has the same content, compressed differently.
+        string finished = Path.Combine(Directory.CreateDirectory(place.Cache).FullName, "a.gz");
+        await File.WriteAllBytesAsync(finished, place.Content["a.gz"]);
+        await place.Files.FetchAsync(null, CancellationToken.None);
+        place.AssertFetched();
+        Assert.Equal(place.Content["a.gz"], await File.ReadAllBytesAsync(finished));
+    }
+
+    [Fact]
     public async Task Package_lists_that_do_not_know_the_package_are_made_anew_in_a_folder_of_their_own()
     {
         place.HaveDebian(

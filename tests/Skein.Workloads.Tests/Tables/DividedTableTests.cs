@@ -27,6 +27,38 @@ public sealed class DividedTableTests : IDisposable
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
+    [Fact]
+    public void A_job_keeps_the_cache_entry_that_another_job_has_finished_meanwhile()
+    {
+        var streaming = new TableStreaming { MemoryBytes = 0, Cache = new(Cache), Identify = static () => "" };
+        FileStream? entry = null;
+
+        long[] counts = ThreadGroup.Run(2, group =>
+        {
+            EncodedTable table = EncodedTable.Open(() => Prepare(group), streaming with { Group = group });
+            using TrainingData data = table.Load(CancellationToken.None);
+            return (long)data.Train.Count;
+        });
+
+        using TrainingData whole = Load(job, new());
+        Assert.All(counts, rows => Assert.Equal(whole.Train.Count, rows));
+        // An open file whose name was given to another one is listed as deleted.
+        using (entry) Assert.Equal(entry!.Name, new FileInfo($"/proc/self/fd/{entry.SafeFileHandle.DangerousGetHandle()}").LinkTarget);
+
+        // Both ranks have missed the entry by now.
+        PreparedTable Prepare(ReadingGroup group)
+        {
+            if (group.Rank == 0)
+            {
+                Load(job, streaming).Dispose();
+                entry = File.OpenRead(Assert.Single(Directory.GetFiles(Cache)));
+            }
+
+            TablePlan plan = job.PlanTable();
+            return PreparedTable.Prepare(plan, job.OpenTables(plan), job.Group);
+        }
+    }
+
     [Theory]
     [InlineData(true, 1 << 30, 0)]
     [InlineData(true, 0, 3)]

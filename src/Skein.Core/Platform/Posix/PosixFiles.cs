@@ -69,6 +69,9 @@ internal unsafe partial class PosixFiles : SystemFiles
         }
     }
 
+    // File.Move without overwriting is no substitute: it checks the destination, and then renames over whatever has appeared there.
+    public override bool TryLink(string source, string destination) => link(source, destination) == 0;
+
     // A file system that cannot flush a directory says so, and does it later.
     public override void FlushDirectory(string path)
     {
@@ -92,6 +95,9 @@ internal unsafe partial class PosixFiles : SystemFiles
 
     [LibraryImport("libc")]
     private static partial int fsync(int descriptor);
+
+    [LibraryImport("libc", StringMarshalling = StringMarshalling.Utf8)]
+    private static partial int link(string source, string destination);
 
     [LibraryImport("libc")]
     private static partial uint geteuid();

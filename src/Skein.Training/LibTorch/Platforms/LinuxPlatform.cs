@@ -121,11 +121,7 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
         {
             byte[] content = GlibcxxRewrite.Apply(File.ReadAllBytes(binding));
             string path = UserCache.PathOf("native", Convert.ToHexStringLower(SHA256.HashData(content)), FileName(BindingLibrary));
-            if (!File.Exists(path) || !File.ReadAllBytes(path).AsSpan().SequenceEqual(content))
-            {
-                DurableFile.Write(path, file => file.Write(content));
-            }
-
+            DurableFile.WriteOnce(path, () => File.ReadAllBytes(path).AsSpan().SequenceEqual(content), file => file.Write(content));
             return (Load(path), path);
         }
         catch (Exception e) when (e is DllNotFoundException or InvalidDataException or IOException or UnauthorizedAccessException)

@@ -66,8 +66,10 @@ internal sealed class RowFile
         // One rank goes first, or two jobs could each reserve a key that the other waits for.
         using IDisposable? first = group.Together(() => leads && !isReserved ? cache.Reserve(key) : null);
         using IDisposable? later = writes && !leads && !isReserved ? cache.Reserve(key) : null;
-        RowFile? file = writes ? Open(cache.Add(key, source.Bytes, stream => Fill(stream, source))) : null;
-        if (!writes) source.CopyTo(null, CancellationToken.None);
+        // Another job may have finished the entry meanwhile, and be reading it.
+        RowFile? file = writes ? Find(cache, key) : null;
+        if (writes && file is null) file = Open(cache.Add(key, source.Bytes, stream => Fill(stream, source)));
+        else source.CopyTo(null, CancellationToken.None);
         group.Concat(true);
         file = group.Together(() => file ?? Find(cache, key)) ?? throw new IOException($"its new entry was deleted from {cache.Folder}");
         if (writes && !isKept) File.Delete(file.file.Name);
