@@ -93,18 +93,12 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
 
         foreach (string method in ReadMethods("tests/quarantine.txt")) options.AddRange("--filter-not-method", method);
 
-        // The user's cached data and list of submitted jobs must neither affect the tests nor be changed by them.
-        DirectoryInfo home = Directory.CreateTempSubdirectory("skein-tests-");
-        Environment.SetEnvironmentVariable("XDG_CACHE_HOME", home.CreateSubdirectory("cache").FullName);
-        Environment.SetEnvironmentVariable("XDG_STATE_HOME", home.CreateSubdirectory("state").FullName);
-
         // Three at a time, since each waits often.
         var lanes = suites.Where(static suite => !suite.RunsAlone).GroupBy(static suite => TestParts.TakesTurns(suite) ? null : suite);
         Parallel.ForEach(
             Partitioner.Create(lanes, EnumerablePartitionerOptions.NoBuffering), new ParallelOptions { MaxDegreeOfParallelism = 3 },
             lane => Array.ForEach([.. lane], RunAndReport));
         foreach (TestSuite suite in suites.Where(static suite => suite.RunsAlone)) RunAndReport(suite);
-        home.Delete(recursive: true);
 
         string[] failed = [.. counts.Keys.Where(name => counts[name].Failed > 0).Order()];
         if (failed.Length > 0) Console.WriteLine($"Failed: {string.Join(' ', failed)}. The logs are in {Results}.");
@@ -119,9 +113,11 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
         var clock = Stopwatch.StartNew();
         using var cost = new SuiteCost();
         List<string> report = [];
+        // Each suite starts with an empty cache and no submitted jobs, so it shares neither with the user or another suite.
+        DirectoryInfo home = Directory.CreateTempSubdirectory("skein-tests-");
         try
         {
-            counts[name] = RunSuite(suite, cost, report);
+            counts[name] = RunSuite(suite, home, cost, report);
         }
         catch (ScriptException error)
         {
@@ -129,12 +125,13 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
             report.Add($"failed {name}: {error.Message}");
         }
 
+        home.Delete(recursive: true);
         report.Add($"{name}: {counts[name]} in {clock.Elapsed.TotalSeconds:0} s{cost.Describe()}");
         Console.WriteLine(string.Join(Environment.NewLine, report));
     }
 
     /// <summary>Runs a suite, and adds its failures to <paramref name="report"/>.</summary>
-    private TestCounts RunSuite(TestSuite suite, SuiteCost cost, List<string> report)
+    private TestCounts RunSuite(TestSuite suite, DirectoryInfo home, SuiteCost cost, List<string> report)
     {
         string results = $"{Results}/{suite.Part}";
         // Exit code 8 means that the filters left this project no test.
@@ -144,9 +141,11 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
             "--results-directory", results, "--report-xunit-xml", "--report-xunit-xml-filename", $"{suite.Name}.xml",
             .. suite.Options, .. options,
         ];
+        string[] folders =
+            [$"XDG_CACHE_HOME={home.CreateSubdirectory("cache").FullName}", $"XDG_STATE_HOME={home.CreateSubdirectory("state").FullName}"];
         var command = new Command("dotnet", arguments)
         {
-            Variables = [.. suite.Project == TestParts.Timing ? [] : Economies, .. suite.Variables.Value],
+            Variables = [.. folders, .. suite.Project == TestParts.Timing ? [] : Economies, .. suite.Variables.Value],
             Limit = TimeSpan.FromMinutes(parts is [not TestParts.All] ? 30 : 70),
         };
         (int code, string[] output) = cost.Measure(command).Capture(Path.Combine(results, $"{suite.Name}.log"));
