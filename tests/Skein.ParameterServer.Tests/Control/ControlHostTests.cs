@@ -48,10 +48,15 @@ public class ControlHostTests
         await using Members job = await Members.StartAsync(options => options);
         using var socket = new Socket(AddressFamily.InterNetwork, SocketType.Stream, ProtocolType.Tcp);
         await socket.ConnectAsync(job.Coordinator.Endpoint);
+        using var limit = new CancellationTokenSource(Members.Limit);
+        // The challenge is read first, because a reset may discard unread bytes.
+        await using var stream = new NetworkStream(socket);
+        var challenge = new byte[ChallengeLength];
+        await stream.ReadExactlyAsync(challenge, limit.Token);
+        Assert.Equal("SKN1"u8.ToArray(), challenge[..4]);
+
         byte[] preface = [.. "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"u8, .. new byte[200]];
         await socket.SendAsync(preface);
-
-        using var limit = new CancellationTokenSource(Members.Limit);
         var answer = new List<byte>();
         var buffer = new byte[1024];
         try
@@ -63,7 +68,7 @@ public class ControlHostTests
             // Reset instead of closed: the listener had not read all of it.
         }
 
-        Assert.True(answer.Count <= ChallengeLength);
+        Assert.Empty(answer);
     }
 
     [Fact]
