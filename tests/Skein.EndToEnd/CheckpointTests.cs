@@ -10,8 +10,6 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
 {
     private const int User1 = 10;
 
-    private static readonly TimeSpan Prompt = TimeSpan.FromSeconds(10);
-
     private readonly string directory = Directory.CreateTempSubdirectory("skein-resume-").FullName;
 
     private string Checkpoints => Path.Combine(directory, "checkpoints");
@@ -21,27 +19,29 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     [Fact]
     public async Task A_job_of_which_one_worker_is_told_to_end_goes_on_to_the_same_bits()
     {
-        string[] training = ["digits", "--workers", "2", "--batch-size", "48", "--max-steps", "600"];
+        string[] training = ["digits", "--workers", "2", "--batch-size", "48", "--epochs", "1000000"];
         await using SkeinProcess job = SkeinProcess.Start(["train", .. training, "--run-dir", directory, "--straggler", "0:10"]);
         await TrainingResult.FirstStepAsync(directory);
         job.Signal(User1);
-        using (var limit = new CancellationTokenSource(Prompt))
+        using (var limit = new CancellationTokenSource(SkeinProcess.Prompt))
         {
             while (!File.Exists(Path.Combine(Checkpoints, "latest"))) await Task.Delay(20, limit.Token);
         }
 
         SkeinProcess.Signal(job.Worker(1), SkeinProcess.Terminate);
-        Assert.Equal(75, await job.ExitAsync(Prompt));
+        Assert.Equal(75, await job.ExitAsync(SkeinProcess.Prompt));
         string said = Assert.Single(job.Errors, static line => line.StartsWith("skein: ", StringComparison.Ordinal));
         MessageAssert.Names("saved…--resume", said);
         Assert.Empty(job.Descendants);
         Assert.Equal(2, Directory.GetFiles(Checkpoints, "index.json", SearchOption.AllDirectories).Length);
 
+        long saved = TrainingResult.LastSavedStep(directory);
+        training = [.. training, "--max-steps", $"{saved + 100}"];
         var resumed = await runs.AgainAsync([.. training, "--run-dir", directory, "--resume"]);
         var whole = await runs.OnceAsync(training);
         Assert.Equal(whole.Checksum(), resumed.Checksum());
         Assert.Equal(whole.Losses(), resumed.Losses());
-        Assert.InRange(resumed.GetProperty("resumed_from_step").GetInt64(), 2, 599);
+        Assert.Equal(saved, resumed.GetProperty("resumed_from_step").GetInt64());
     }
 
     [Fact]
@@ -67,9 +67,9 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
         await TrainingResult.FirstStepAsync(directory);
         SkeinProcess.Signal(job.Worker(1), Stop);
         job.Signal(SkeinProcess.Terminate);
-        Assert.DoesNotContain(await job.ExitAsync(2 * Prompt), (int[])[0, 75]);
+        Assert.DoesNotContain(await job.ExitAsync(TimeSpan.FromSeconds(20)), (int[])[0, 75]);
         Assert.Empty(Directory.GetFiles(directory, "index.json", SearchOption.AllDirectories));
-        await job.NothingLeftAsync(Prompt);
+        await job.NothingLeftAsync(SkeinProcess.Prompt);
     }
 
     [Fact]
@@ -89,7 +89,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     {
         string[] training = ["digits", "--strategy", "gossip", "--gossip", "push", "--workers", "2", "--run-dir", directory];
         await using SkeinProcess job = SkeinProcess.Start(["train", .. training, "--epochs", "100000", "--checkpoint-every", "300"]);
-        using (var limit = new CancellationTokenSource(10 * Prompt))
+        using (var limit = new CancellationTokenSource(2 * SkeinProcess.Prompt))
         {
             while (!File.Exists(Path.Combine(Checkpoints, "latest"))) await Task.Delay(20, limit.Token);
         }

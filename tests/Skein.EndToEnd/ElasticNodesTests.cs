@@ -42,7 +42,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
         SkeinProcess[] nodes = await StartAsync();
         nodes[2].Signal(SkeinProcess.Kill);
         await SizesAsync(3, 2);
-        await nodes[2].NothingLeftAsync(TimeSpan.FromSeconds(5));
+        await nodes[2].NothingLeftAsync(SkeinProcess.Prompt);
         nodes[2] = Node(2);
         await SizesAsync(3, 2, 3);
 
@@ -75,7 +75,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
         SkeinProcess[] nodes = await StartAsync(onRedis: true);
         nodes[0].Signal(SkeinProcess.Kill);
         await SizesAsync(3, 2);
-        await nodes[0].NothingLeftAsync(TimeSpan.FromSeconds(5));
+        await nodes[0].NothingLeftAsync(SkeinProcess.Prompt);
         nodes[0] = Node(0, onRedis: true);
         await EndAsync(nodes, Run);
         Assert.Equal([3, 2, 3], Sizes(Run));

@@ -6,8 +6,6 @@ namespace Skein.EndToEnd;
 [Trait("Part", "faults")]
 public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : IClassFixture<RedisServer>, IDisposable
 {
-    private static readonly TimeSpan Prompt = TimeSpan.FromSeconds(10);
-
     private static readonly string[] Push = ["digits", "--strategy", "gossip", "--gossip", "push", "--batch-size", "48"];
     private static readonly string[] FourWorkers = [.. Push, "--workers", "4", "--epochs", "40"];
 
@@ -37,7 +35,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
         Assert.Equal(2, result.GetProperty("world_size").GetInt32());
         Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.8, 1);
         Assert.Contains(job.Errors, static line => line.Contains("rank 2 was lost; training continues", StringComparison.Ordinal));
-        await job.NothingLeftAsync(Prompt);
+        await job.NothingLeftAsync(SkeinProcess.Prompt);
     }
 
     [Fact]
@@ -68,7 +66,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
         }
 
         Assert.Single(job.Errors, static line => line.StartsWith("skein: warning: rank 2 rejoined at step ", StringComparison.Ordinal));
-        await job.NothingLeftAsync(Prompt);
+        await job.NothingLeftAsync(SkeinProcess.Prompt);
     }
 
     [Theory]
@@ -94,8 +92,8 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
         }
 
         job.Signal(SkeinProcess.Interrupt);
-        Assert.Equal(130, await job.ExitAsync(Prompt));
-        await job.NothingLeftAsync(Prompt);
+        Assert.Equal(130, await job.ExitAsync(SkeinProcess.Prompt));
+        await job.NothingLeftAsync(SkeinProcess.Prompt);
     }
 
     [Fact]
@@ -103,10 +101,10 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     {
         await using var job = await StartAsync([.. Push, "--workers", "2", "--epochs", "1000000"]);
         Kill(job, 0);
-        Assert.Equal(1, await job.ExitAsync(Prompt));
+        Assert.Equal(1, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Contains(
             job.Errors, static line => line.StartsWith("skein: rank 0 was ended by signal 9 (SIGKILL)", StringComparison.Ordinal));
-        await job.NothingLeftAsync(Prompt);
+        await job.NothingLeftAsync(SkeinProcess.Prompt);
     }
 
     private static void Kill(SkeinProcess job, int rank) => SkeinProcess.Signal(job.Worker(rank), SkeinProcess.Kill);

@@ -5,8 +5,6 @@ namespace Skein.EndToEnd;
 [Trait("Part", "clusters")]
 public sealed partial class LaunchTests
 {
-    private static readonly TimeSpan Prompt = TimeSpan.FromSeconds(20);
-
     [Fact]
     public async Task Lines_come_whole_in_order_and_with_their_rank()
     {
@@ -75,7 +73,7 @@ public sealed partial class LaunchTests
             "launch", "-n", "2", "--", "sh", "-c", "trap '' INT TERM; echo ready; while :; do sleep 600; done");
         await job.WaitForLinesAsync(2, line => line.EndsWith("ready", StringComparison.Ordinal));
         job.Signal(signal);
-        Assert.Equal(130, await job.ExitAsync(Prompt));
+        Assert.Equal(130, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Empty(job.Descendants);
     }
 
@@ -88,7 +86,7 @@ public sealed partial class LaunchTests
             "launch", "-n", "2", "--", "sh", "-c", $"trap 'echo told; exit 0' {name}; echo ready; while :; do sleep 0.05; done");
         await job.WaitForLinesAsync(2, line => line.EndsWith("ready", StringComparison.Ordinal));
         job.Signal(signal);
-        Assert.Equal(130, await job.ExitAsync(Prompt));
+        Assert.Equal(130, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Equal(2, job.Output.Count(line => line.EndsWith("told", StringComparison.Ordinal)));
     }
 
@@ -98,8 +96,8 @@ public sealed partial class LaunchTests
         await using var job = SkeinProcess.Start("launch", "-n", "2", "--", "sh", "-c", "setsid sleep 600 & echo ready; sleep 600");
         await job.WaitForLinesAsync(2, line => line.Contains("ready", StringComparison.Ordinal));
         job.Signal(SkeinProcess.Kill);
-        await job.ExitAsync(Prompt);
-        await job.NothingLeftAsync(Prompt);
+        await job.ExitAsync(SkeinProcess.Prompt);
+        await job.NothingLeftAsync(SkeinProcess.Prompt);
     }
 
     [Fact]

@@ -11,8 +11,6 @@ public sealed class ModelParallelFailureTests : IDisposable
     private const string Language = "language-model --context 8 --batch-size 12";
     private const string Digits = "digits --batch-size 48";
 
-    private static readonly TimeSpan Prompt = TimeSpan.FromSeconds(10);
-
     private readonly string directory = Directory.CreateTempSubdirectory("skein-model-parallel-failure-").FullName;
 
     private string Run => Path.Combine(directory, "run");
@@ -28,7 +26,7 @@ public sealed class ModelParallelFailureTests : IDisposable
         await using SkeinProcess job = await EndlessAsync($"{arguments} --workers {workers}");
         string[] shared = SharedFiles.MappedBy(job.Descendants);
         SkeinProcess.Signal(job.Worker(rank), SkeinProcess.Kill);
-        Assert.Equal(1, await job.ExitAsync(Prompt));
+        Assert.Equal(1, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Contains(
             job.Errors, line => line.StartsWith($"skein: rank {rank} was ended by signal 9 (SIGKILL)", StringComparison.Ordinal));
         AssertOthersSay($"rank {rank} was lost", rank, workers);
@@ -41,7 +39,7 @@ public sealed class ModelParallelFailureTests : IDisposable
     {
         await using SkeinProcess job = await EndlessAsync($"{Digits} --workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 3");
         job.Signal(SkeinProcess.Interrupt);
-        Assert.Equal(130, await job.ExitAsync(Prompt));
+        Assert.Equal(130, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.DoesNotContain(job.Errors, static line => line.StartsWith("skein:", StringComparison.Ordinal));
         Assert.Empty(job.Descendants);
     }

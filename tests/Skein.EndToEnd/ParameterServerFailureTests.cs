@@ -10,7 +10,6 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     private const string Died = @"its connection closed \(the process died or was killed\)";
     private const int Samples = 1437;
 
-    private static readonly TimeSpan Prompt = TimeSpan.FromSeconds(15);
     private static readonly (string, string?) Secret = ("SKEIN_JOB_SECRET", SkeinProcess.Secret(5));
 
     private readonly string directory = Directory.CreateTempSubdirectory("skein-server-failure-").FullName;
@@ -27,7 +26,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     {
         await using var job = await StartAsync(["--workers", "2", "--epochs", "1000000", .. options]);
         SkeinProcess.Signal(job.Worker(rank), SkeinProcess.Kill);
-        Assert.Equal(1, await job.ExitAsync(Prompt));
+        Assert.Equal(1, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Matches(
             rank == 0
                 ? @"^skein: rank 0 was ended by signal 9 \(SIGKILL\); its output is in .*/rank-0\.log$"
@@ -35,7 +34,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
                 : $@"^skein: (worker {rank} \(process \d+ on .*\) was lost: {Died}; " +
                     $".*--balance.*|rank {rank} was ended by signal 9 .*)$",
             OneError(job));
-        await job.NothingLeftAsync(Prompt);
+        await job.NothingLeftAsync(SkeinProcess.Prompt);
     }
 
     [Fact]
@@ -66,14 +65,14 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
             "--strategy", "parameter-server", "--epochs", $"{Epochs}", "--coordinator", SkeinProcess.Variable(first, "SKEIN_COORDINATOR")!);
 
         // To the coordinator, and to the shard: it is about to ask for work.
-        using (var limit = new CancellationTokenSource(Prompt))
+        using (var limit = new CancellationTokenSource(SkeinProcess.Prompt))
         {
             while (ProcessSockets.Connected(second.Id) < 2) await Task.Delay(20, limit.Token);
         }
 
         SkeinProcess.Signal(first, Continue);
         var result = await TrainingResult.OfAsync(job);
-        var code = await second.ExitAsync(Prompt);
+        var code = await second.ExitAsync(SkeinProcess.Prompt);
         Assert.Empty(second.Errors);
         Assert.Equal(0, code);
         Assert.Equal(2, result.GetProperty("world_size").GetInt32());
@@ -93,7 +92,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
         Assert.Equal(1, await second.ExitAsync());
         MessageAssert.Names($"skein: process {second.Id} on {Environment.MachineName}…2 workers…--balance", Assert.Single(second.Errors));
         job.Signal(SkeinProcess.Interrupt);
-        Assert.Equal(130, await job.ExitAsync(Prompt));
+        Assert.Equal(130, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Empty(job.Descendants);
         Assert.DoesNotContain(job.Errors, line => line.StartsWith("skein:", StringComparison.Ordinal));
     }
@@ -103,12 +102,12 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     {
         await using var job = await StartAsync("--workers", "2", "--servers", "2", "--epochs", "1000000");
         SkeinProcess.Signal(Servers(job)[0], SkeinProcess.Kill);
-        Assert.Equal(1, await job.ExitAsync(Prompt));
+        Assert.Equal(1, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Matches(
             @"^skein: (rank \d exited with code 1: )?server shard [01] \(process \d+ on .*\) was lost and it has no replica; " +
             $@"start with --replicas 2, or restore its checkpoint \({Died}\)(; its output is in .*)?$",
             OneError(job));
-        await job.NothingLeftAsync(Prompt);
+        await job.NothingLeftAsync(SkeinProcess.Prompt);
     }
 
     [Theory]
@@ -139,8 +138,8 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     {
         await using var job = await StartAsync("--workers", "2", "--epochs", "1000000");
         job.Signal(SkeinProcess.Kill);
-        await job.ExitAsync(Prompt);
-        await job.NothingLeftAsync(Prompt);
+        await job.ExitAsync(SkeinProcess.Prompt);
+        await job.NothingLeftAsync(SkeinProcess.Prompt);
     }
 
     [Fact]

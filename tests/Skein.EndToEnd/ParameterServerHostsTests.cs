@@ -5,7 +5,6 @@ namespace Skein.EndToEnd;
 public sealed class ParameterServerHostsTests(TrainingRuns runs) : IDisposable
 {
     private static readonly (string, string?) Secret = ("SKEIN_JOB_SECRET", SkeinProcess.Secret(5));
-    private static readonly TimeSpan Prompt = TimeSpan.FromSeconds(10);
 
     private readonly string directory = Directory.CreateTempSubdirectory("skein-hosts-").FullName;
 
@@ -27,7 +26,7 @@ public sealed class ParameterServerHostsTests(TrainingRuns runs) : IDisposable
         var result = await TrainingResult.OfAsync(rank0);
         foreach (var part in new[] { rank1, first, second, coordinator })
         {
-            int code = await part.ExitAsync(Prompt);
+            int code = await part.ExitAsync(SkeinProcess.Prompt);
             Assert.True(code == 0, $"{code}: {string.Join('\n', part.Errors)}");
             Assert.DoesNotContain(part.Errors, line => line.StartsWith("skein:", StringComparison.Ordinal));
         }
@@ -59,7 +58,7 @@ public sealed class ParameterServerHostsTests(TrainingRuns runs) : IDisposable
         while (ProcessSockets.Accepted(coordinator.Id) == 0) await Task.Delay(20, limit.Token);
         var interrupted = part == "serve" ? server : coordinator;
         interrupted.Signal(SkeinProcess.Interrupt);
-        Assert.Equal(130, await interrupted.ExitAsync(Prompt));
+        Assert.Equal(130, await interrupted.ExitAsync(SkeinProcess.Prompt));
     }
 
     [Fact]

@@ -48,7 +48,7 @@ public sealed class SeveralNodesTests
         Assert.Equal(1, await second.ExitAsync(Soon));
         Assert.Contains(
             second.Errors, line => line.StartsWith($"skein: lost the launcher of node 0 at 127.0.0.1:{port}", StringComparison.Ordinal));
-        await first.NothingLeftAsync(TimeSpan.FromSeconds(5));
+        await first.NothingLeftAsync(SkeinProcess.Prompt);
         Assert.Empty(second.Descendants);
     }
 

@@ -35,6 +35,9 @@ internal sealed class SkeinProcess : IAsyncDisposable
         process.BeginErrorReadLine();
     }
 
+    /// <summary>The limit for a reaction to a signal or a failure: far below a job's timeout, and ample on a busy machine.</summary>
+    public static TimeSpan Prompt { get; } = TimeSpan.FromSeconds(60);
+
     public static string Program { get; } = Path.Combine(AppContext.BaseDirectory, "Skein.Cli.dll");
 
     /// <summary>The command line that starts <c>skein</c> in the current test.</summary>

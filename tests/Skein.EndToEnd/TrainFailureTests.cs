@@ -13,8 +13,6 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     private const int Continue = 18;
     private const int Stop = 19;
 
-    private static readonly TimeSpan Prompt = TimeSpan.FromSeconds(10);
-
     private readonly string directory = Directory.CreateTempSubdirectory("skein-failure-").FullName;
 
     public void Dispose() => Directory.Delete(directory, recursive: true);
@@ -40,7 +38,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
         await using var job = await EndlessAsync("--workers", "3", "--transport", transport);
         string[] shared = SharedFiles.MappedBy(job.Descendants);
         SkeinProcess.Signal(job.Worker(rank), SkeinProcess.Kill);
-        Assert.Equal(1, await job.ExitAsync(Prompt));
+        Assert.Equal(1, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Contains(
             job.Errors, line => line.StartsWith($"skein: rank {rank} was ended by signal 9 (SIGKILL)", StringComparison.Ordinal));
         foreach (var survivor in Enumerable.Range(0, 3).Where(other => other != rank))
@@ -61,7 +59,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     {
         await using var job = await EndlessAsync("--workers", "2");
         SkeinProcess.Signal(job.Worker(1), SkeinProcess.Interrupt);
-        Assert.Equal(1, await job.ExitAsync(Prompt));
+        Assert.Equal(1, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Contains(
             job.Errors, static line => line.StartsWith("skein: rank 1 was ended by signal 2 (SIGINT)", StringComparison.Ordinal));
     }
@@ -87,30 +85,32 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     [Fact]
     public async Task A_rank_that_is_frozen_for_three_seconds_changes_nothing_but_the_time()
     {
-        string[] training = ["digits", "--workers", "2", "--batch-size", "48", "--max-steps", "300"];
-        var undisturbed = await runs.OnceAsync(training);
+        // The job is endless, so the freeze cannot come too late.
+        string[] training = ["digits", "--workers", "2", "--batch-size", "48", "--epochs", "1000000"];
         var run = Path.Combine(directory, "run");
-        await using var job = SkeinProcess.Start(
-            [("SKEIN_TIMEOUT_SECONDS", "60")],
-            ["train", .. training, "--straggler", "0:20", "--json", "--run-dir", run]);
+        await using var job = SkeinProcess.Start(["train", .. training, "--straggler", "0:20", "--run-dir", run]);
         await TrainingResult.FirstStepAsync(run);
         var frozen = job.Worker(1);
         SkeinProcess.Signal(frozen, Stop);
         await Task.Delay(TimeSpan.FromSeconds(3), TestContext.Current.CancellationToken);
-        Assert.True(File.ReadLines(Path.Combine(run, "metrics.jsonl")).Count() < 300, "it was frozen too late");
         long lastBeat = ReadHeartbeat();
         SkeinProcess.Signal(frozen, Continue);
         using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(1));
         while (ReadHeartbeat() - lastBeat < 2.5e9) await Task.Delay(20, limit.Token);
         long beatAfter = ReadHeartbeat();
-        var result = await TrainingResult.OfAsync(job);
-        Assert.Equal(undisturbed.Losses(), result.Losses());
-        Assert.Equal(undisturbed.Checksum(), result.Checksum());
+        job.Signal(SkeinProcess.Terminate);
+        Assert.Equal(75, await job.ExitAsync(SkeinProcess.Prompt));
         // What comes after it depends on what else the machine does.
         Finding found = Diagnosis.Of(run)[0];
         Assert.Equal(("stopped-process", 1), (found.Cause, found.Rank));
         // The pause lies between two of the rank's own heartbeats, however late it was scheduled.
         Assert.InRange(found.CostSeconds!.Value, 2.5, (beatAfter - lastBeat) / 1e9);
+
+        training = [.. training, "--max-steps", $"{TrainingResult.LastSavedStep(run) + 10}"];
+        var result = await runs.AgainAsync([.. training, "--run-dir", run, "--resume"]);
+        var undisturbed = await runs.OnceAsync(training);
+        Assert.Equal(undisturbed.Losses(), result.Losses());
+        Assert.Equal(undisturbed.Checksum(), result.Checksum());
 
         long ReadHeartbeat() => FlightRecording.Read(Path.Combine(run, "rank-1.recorder")).Alive;
     }
@@ -148,7 +148,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     {
         await using var job = await EndlessAsync("--workers", $"{workers}");
         job.Signal(signal);
-        Assert.Equal(code, await job.ExitAsync(Prompt));
+        Assert.Equal(code, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Equal(code == 75, File.Exists(Path.Combine(directory, "run", "checkpoints", "latest")));
         Assert.Empty(job.Descendants);
     }

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Training.Checkpointing;
 
 namespace Skein.EndToEnd;
 
@@ -34,6 +35,9 @@ internal static class TrainingResult
         using var limit = new CancellationTokenSource(TimeSpan.FromSeconds(60));
         while (!File.Exists(metrics) || new FileInfo(metrics).Length == 0) await Task.Delay(20, limit.Token);
     }
+
+    /// <summary>The step of the newest complete checkpoint in a run directory.</summary>
+    public static long LastSavedStep(string run) => Checkpoint.CompletedSteps(new FolderStorage(Path.Combine(run, "checkpoints"))).Max();
 
     public static string? Checksum(this JsonElement result) => result.GetProperty("parameter_checksum").GetString();
 

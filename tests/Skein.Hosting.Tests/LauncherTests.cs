@@ -1,7 +1,9 @@
 using Skein.Collectives.Chaos;
+using Skein.TestKit;
 
 namespace Skein.Hosting.Tests;
 
+[Collection(nameof(RunsAlone))]
 public sealed class LauncherTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-launcher-").FullName;
@@ -72,7 +74,7 @@ public sealed class LauncherTests : IDisposable
         var job = Launcher.RunAsync(Job(2, $"touch {directory}/ready-$RANK; sleep 600"), cancellation.Token);
         while (Directory.GetFiles(directory, "ready-*").Length < 2) await Task.Delay(10, TestContext.Current.CancellationToken);
         await cancellation.CancelAsync();
-        Assert.Equal(130, (await job.WaitAsync(TimeSpan.FromSeconds(5), TestContext.Current.CancellationToken)).ExitCode);
+        Assert.Equal(130, (await job.WaitAsync(TimeSpan.FromMinutes(1), TestContext.Current.CancellationToken)).ExitCode);
     }
 
     [Fact]
@@ -130,7 +132,7 @@ public sealed class LauncherTests : IDisposable
             exit 7
             """);
         Assert.Equal((0, 60), (outcome.ExitCode, said.Count));
-        // Two for each restart, once; other tests beside this one open a few.
+        // A leak would leave two for each restart.
         Assert.InRange(Directory.GetFileSystemEntries("/proc/self/fd").Length - before, -1000, 60);
     }
 
@@ -147,8 +149,15 @@ public sealed class LauncherTests : IDisposable
     [Fact]
     public async Task A_plan_kills_one_rank_and_stops_the_other_for_a_while()
     {
+        // Rank 0 notes the time until it is continued. The stop repeats, because the first may come before its trap.
         var outcome = await Launcher.RunAsync(Job(2, $"""
-            [ $RANK = 0 ] && for _ in $(seq 50); do date +%s%3N; sleep 0.02; done && exit
+            if [ $RANK = 0 ]; then
+                date +%s%3N
+                trap 'continued=yes' CONT
+                until [ "$continued" ]; do sleep 0.02; date +%s%3N; done
+                date +%s%3N
+                exit
+            fi
             [ -e {directory}/lived ] && exit
             touch {directory}/lived
             sleep 600
@@ -156,13 +165,13 @@ public sealed class LauncherTests : IDisposable
         {
             SurvivesLossOf = static rank => rank == 1,
             Restarts = 100,
-            Faults = FaultPlan.Parse("kill:every=400ms,rank=1; stop:at=300ms,for=500ms,rank=0", 1, 2),
+            Faults = FaultPlan.Parse("kill:every=400ms,rank=1; stop:every=1s,for=500ms,rank=0", 1, 2),
         });
         Assert.Equal((0, null, null), (outcome.ExitCode, outcome.FailedRank, outcome.Failure));
         var times = File.ReadLines(Path.Combine(directory, "rank-0.log")).Select(long.Parse).ToArray();
         Assert.True(times.Zip(times[1..], static (one, next) => next - one).Max() >= 490);
         var faults = File.ReadAllLines(Path.Combine(directory, FaultPlan.LogName));
-        Assert.Single(
+        Assert.Contains(
             faults, static line => line.EndsWith(@"""fault"":""stop"",""rank"":0,""for_seconds"":0.5}", StringComparison.Ordinal));
         Assert.Contains(faults, static line => line.EndsWith(@"""fault"":""kill"",""rank"":1}", StringComparison.Ordinal));
     }

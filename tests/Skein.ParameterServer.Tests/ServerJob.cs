@@ -40,6 +40,8 @@ internal sealed class ServerJob : IAsyncDisposable
             Elastic = settings.Elastic,
             Settings = settings.ToJson(),
             Timeout = Limit,
+            // On a busy machine, a healthy server can miss the default of a few seconds.
+            ServerHeartbeatTimeout = Limit,
         }, secret);
         var job = new ServerJob(settings, secret, coordinator);
         for (int i = 0; i < settings.Servers * replicas; i++)

@@ -1,13 +1,10 @@
 using System.Runtime.InteropServices;
 using Skein.Collectives.Files;
+using Skein.TestKit;
 
 namespace Skein.Collectives.Tests;
 
-/// <summary>Tests that change this process's environment, which all others in it have too.</summary>
-[CollectionDefinition(nameof(ChangesTheEnvironment), DisableParallelization = true)]
-public sealed class ChangesTheEnvironment;
-
-[Collection(nameof(ChangesTheEnvironment))]
+[Collection(nameof(RunsAlone))]
 public sealed class UserCacheTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-test-").FullName;

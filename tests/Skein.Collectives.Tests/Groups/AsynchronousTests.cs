@@ -3,6 +3,7 @@ using Skein.TestKit;
 namespace Skein.Collectives.Tests.Groups;
 
 /// <summary>Several calls in flight, subgroups, and groups side by side.</summary>
+[Collection(nameof(RunsAlone))]
 public sealed class AsynchronousTests
 {
     public static TheoryData<TransportKind, int> Jobs()

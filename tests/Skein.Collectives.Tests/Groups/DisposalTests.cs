@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.Collectives.Tests.Groups;
 
 /// <summary>A group that is disposed while others use it, and what calls that never began leave behind.</summary>
+[Collection(nameof(RunsAlone))]
 public sealed class DisposalTests
 {
     [Theory]

@@ -1,9 +1,11 @@
 using System.Net;
 using System.Threading.Channels;
 using Skein.Collectives.Rendezvous;
+using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 
+[Collection(nameof(RunsAlone))]
 public sealed class FailureDetectorTests : IAsyncLifetime
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(20);
@@ -210,9 +212,9 @@ public sealed class FailureDetectorTests : IAsyncLifetime
     {
         using Impostor overloaded = Impostor.StartOverloaded(secret, dropped: int.MaxValue, (_, _) => Task.CompletedTask);
         var error = await Assert.ThrowsAsync<RendezvousException>(
-            () => FailureDetector.ConnectAsync("127.0.0.1", overloaded.Port, 1, 2, secret, TimeSpan.FromSeconds(1)));
+            () => FailureDetector.ConnectAsync("127.0.0.1", overloaded.Port, 1, 2, secret, TimeSpan.FromSeconds(2)));
         Assert.StartsWith(
-            $"rank 1 waited for rank 0 to admit it to the job: could not reach 127.0.0.1:{overloaded.Port} within 1 s", error.Message);
+            $"rank 1 waited for rank 0 to admit it to the job: could not reach 127.0.0.1:{overloaded.Port} within 2 s", error.Message);
         Assert.Contains("closed the connection after the handshake", error.Message);
     }
 

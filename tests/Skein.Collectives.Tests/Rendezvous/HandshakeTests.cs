@@ -6,12 +6,8 @@ using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 
-/// <summary>Tests that measure the memory of the whole process: nothing else runs beside them.</summary>
-[CollectionDefinition(nameof(MeasuresTheProcess), DisableParallelization = true)]
-public sealed class MeasuresTheProcess;
-
 /// <summary>Attacks on a listener and on a connecting client, by somebody without the secret or with a broken program.</summary>
-[Collection(nameof(MeasuresTheProcess))]
+[Collection(nameof(RunsAlone))]
 public sealed class HandshakeTests : IAsyncLifetime
 {
     private const byte Purpose = 42;
@@ -185,8 +181,8 @@ public sealed class HandshakeTests : IAsyncLifetime
     {
         await using AuthenticatedListener impatient = Listen(TimeSpan.FromMilliseconds(500));
         var silent = new List<Socket>();
-        for (int i = 0; i < 50; i++) silent.Add(await Sockets.ConnectAsync(impatient.Endpoint));
         long start = Stopwatch.GetTimestamp();
+        for (int i = 0; i < 50; i++) silent.Add(await Sockets.ConnectAsync(impatient.Endpoint));
         (await ConnectAsync(impatient)).Dispose();
         foreach (Socket socket in silent)
         {
@@ -194,7 +190,7 @@ public sealed class HandshakeTests : IAsyncLifetime
             socket.Dispose();
         }
 
-        Assert.InRange(Stopwatch.GetElapsedTime(start), TimeSpan.FromMilliseconds(100), TimeSpan.FromSeconds(10));
+        Assert.InRange(Stopwatch.GetElapsedTime(start), TimeSpan.FromMilliseconds(400), TimeSpan.FromSeconds(10));
     }
 
     [Fact]
@@ -269,7 +265,7 @@ public sealed class HandshakeTests : IAsyncLifetime
         var error = await Assert.ThrowsAsync<RendezvousException>(
             () =>
                 AuthenticatedConnection.ConnectStreamAsync(
-                    "127.0.0.1", impostor.Port, secret, Purpose, default, TimeSpan.FromMilliseconds(300)));
+                    "127.0.0.1", impostor.Port, secret, Purpose, default, TimeSpan.FromSeconds(2)));
         Assert.Contains("did not finish the handshake", error.Message);
     }
 
@@ -279,8 +275,7 @@ public sealed class HandshakeTests : IAsyncLifetime
     public async Task The_published_address_of_a_rank_that_cannot_be_reached_is_named_long_before_the_jobs_timeout(byte purpose)
     {
         var limit = TimeSpan.FromMilliseconds(300);
-        int port = listener.Endpoint.Port;
-        await listener.DisposeAsync();
+        int port = LoopbackPorts.Free();
         var error = await Assert.ThrowsAsync<RendezvousException>(() => AuthenticatedConnection.ConnectStreamAsync(
             "127.0.0.1", port, secret, purpose, default, TimeSpan.FromHours(1), limit, CancellationToken.None).WaitAsync(Patience));
         Assert.StartsWith($"could not reach 127.0.0.1:{port} within 0.3 s", error.Message, StringComparison.Ordinal);
@@ -292,18 +287,18 @@ public sealed class HandshakeTests : IAsyncLifetime
     public async Task A_rank_that_was_reached_has_the_jobs_timeout_for_the_rest()
     {
         // It serves no purpose but its own, so that whoever connects tries again.
-        var limit = TimeSpan.FromMilliseconds(100);
+        var limit = TimeSpan.FromSeconds(1.5);
         var error = await Assert.ThrowsAsync<RendezvousException>(() => AuthenticatedConnection.ConnectStreamAsync(
-            "127.0.0.1", listener.Endpoint.Port, secret, ConnectionPurpose.Link, default, 10 * limit, limit, CancellationToken.None)
+            "127.0.0.1", listener.Endpoint.Port, secret, ConnectionPurpose.Link, default, 2 * limit, limit, CancellationToken.None)
             .WaitAsync(Patience));
-        Assert.StartsWith($"could not reach 127.0.0.1:{listener.Endpoint.Port} within 1 s", error.Message, StringComparison.Ordinal);
+        Assert.StartsWith($"could not reach 127.0.0.1:{listener.Endpoint.Port} within 3 s", error.Message, StringComparison.Ordinal);
     }
 
     [Fact]
     public async Task A_purpose_that_is_never_served_is_given_up_after_the_timeout()
     {
         var error = await Assert.ThrowsAsync<RendezvousException>(() => AuthenticatedConnection.ConnectStreamAsync(
-            "127.0.0.1", listener.Endpoint.Port, secret, 99, default, TimeSpan.FromMilliseconds(300)));
+            "127.0.0.1", listener.Endpoint.Port, secret, 99, default, TimeSpan.FromSeconds(2)));
         Assert.Contains("purpose 99", error.Message);
     }
 

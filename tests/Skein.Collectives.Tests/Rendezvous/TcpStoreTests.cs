@@ -1,10 +1,12 @@
 using System.Net;
 using System.Net.Sockets;
 using Skein.Collectives.Rendezvous;
+using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 
 [Trait("Platform", "Any")]
+[Collection(nameof(RunsAlone))]
 public sealed class TcpStoreTests : StoreContract
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(20);
@@ -88,11 +90,11 @@ public sealed class TcpStoreTests : StoreContract
     [Fact]
     public async Task A_server_that_never_comes_is_named_with_what_was_tried()
     {
-        await server.DisposeAsync();
+        int port = LoopbackPorts.Free();
         var error = await Assert.ThrowsAsync<RendezvousException>(
-            () => TcpStore.ConnectAsync("127.0.0.1", server.Endpoint.Port, secret, TimeSpan.FromMilliseconds(300)));
-        Assert.Contains($"127.0.0.1:{server.Endpoint.Port}", error.Message);
-        Assert.Contains("0.3 s", error.Message);
+            () => TcpStore.ConnectAsync("127.0.0.1", port, secret, TimeSpan.FromSeconds(1.5)));
+        Assert.Contains($"127.0.0.1:{port}", error.Message);
+        Assert.Contains("1.5 s", error.Message);
         Assert.Contains("attempts", error.Message);
         Assert.Contains("refused", error.Message);
     }
@@ -121,7 +123,7 @@ public sealed class TcpStoreTests : StoreContract
         await stream.WriteAsync(request);
         Assert.True(await Sockets.IsClosedByPeerAsync(stream.Socket));
 
-        // Other tests run beside this one; 2 GiB would stand out.
+        // 2 GiB would stand out.
         Assert.InRange(GC.GetTotalAllocatedBytes(precise: true) - before, 0, 1_000_000_000);
 
         await using TcpStore store = await ConnectAsync();

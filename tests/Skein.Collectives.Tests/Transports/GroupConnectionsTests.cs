@@ -2,9 +2,11 @@ using System.Net;
 using System.Net.Sockets;
 using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Transports.Tcp;
+using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Transports;
 
+[Collection(nameof(RunsAlone))]
 public sealed class GroupConnectionsTests
 {
     [Fact]

@@ -2,10 +2,12 @@ using System.Text;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Texts;
+using Skein.TestKit;
 
 namespace Skein.Data.Tests;
 
 /// <summary>A stored model reads new files as it read its training data, and reports what is unusual in them.</summary>
+[Collection(nameof(RunsAlone))]
 public sealed class TrainedReadingTests : TableTest
 {
     private readonly List<string> notices = [];

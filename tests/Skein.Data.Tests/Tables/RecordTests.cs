@@ -7,6 +7,7 @@ using Skein.TestKit;
 namespace Skein.Data.Tests;
 
 /// <summary>Members of records as columns, and output columns as results.</summary>
+[Collection(nameof(RunsAlone))]
 public sealed class RecordTests
 {
     private static readonly Policy Sample = new(

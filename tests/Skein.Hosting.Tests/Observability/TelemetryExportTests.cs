@@ -9,7 +9,8 @@ using Skein.TestKit;
 
 namespace Skein.Hosting.Tests.Observability;
 
-/// <summary>The exporter is configured by environment variables, which only this class uses and whose tests run one at a time.</summary>
+/// <summary>The exporter is configured by environment variables, which belong to the whole process.</summary>
+[Collection(nameof(RunsAlone))]
 public sealed class TelemetryExportTests : IDisposable
 {
     private const string Protocol = "OTEL_EXPORTER_OTLP_PROTOCOL";

@@ -6,6 +6,7 @@ using Protocol = Skein.ParameterServer.Control.Protocol;
 
 namespace Skein.ParameterServer.Tests.Control;
 
+[Collection(nameof(RunsAlone))]
 public class CoordinatorFailureTests
 {
     [Fact]

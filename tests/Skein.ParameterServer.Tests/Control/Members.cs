@@ -29,7 +29,7 @@ internal sealed class Members : IAsyncDisposable
     public static async Task<Members> StartAsync(Func<CoordinatorOptions, CoordinatorOptions> configure)
     {
         var secret = JobSecret.Generate();
-        CoordinatorOptions options = configure(new CoordinatorOptions { Timeout = Limit });
+        CoordinatorOptions options = configure(new CoordinatorOptions { Timeout = Limit, ServerHeartbeatTimeout = Limit });
         return new Members(await CoordinatorHost.StartAsync(options, secret), secret, options.Roster);
     }
 

@@ -10,6 +10,7 @@ using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests.Shards;
 
+[Collection(nameof(RunsAlone))]
 public sealed class ShardFailureTests
 {
     private static readonly float[] Initial = Numbers.Random(1, 70_000);
@@ -76,9 +77,9 @@ public sealed class ShardFailureTests
         ServerView server = worker.Coordinator.View.Shards[0].Primary;
         await Assert.ThrowsAsync<JobAuthenticationException>(() => AuthenticatedConnection.ConnectStreamAsync(
             server.Host, server.DataPort, JobSecret.Generate(), ConnectionPurpose.Data,
-            new PeerHello(0, 0, worker.Coordinator.Token).ToBytes(), TimeSpan.FromSeconds(5)));
+            new PeerHello(0, 0, worker.Coordinator.Token).ToBytes(), ServerJob.Limit));
         await Assert.ThrowsAsync<JobAuthenticationException>(() => CoordinatorClient.JoinAsync(
-            "127.0.0.1", job.Coordinator.Endpoint.Port, JobSecret.Generate(), new WorkerRegistration(0), TimeSpan.FromSeconds(5)));
+            "127.0.0.1", job.Coordinator.Endpoint.Port, JobSecret.Generate(), new WorkerRegistration(0), ServerJob.Limit));
         worker.PushPull(0, [1f]);
         Assert.Equal(0, worker.Values[0]);
     }

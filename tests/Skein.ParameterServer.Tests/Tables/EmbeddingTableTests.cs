@@ -4,6 +4,7 @@ using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests;
 
+[Collection(nameof(RunsAlone))]
 public class EmbeddingTableTests
 {
     private const int Dimension = 5;

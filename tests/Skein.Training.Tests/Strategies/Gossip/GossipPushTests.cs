@@ -106,11 +106,13 @@ public class GossipPushTests
         await Peers.Run(3, async place =>
         {
             if (place.Rank == 2) return 0;
-            using GossipPush strategy = await GossipPush.JoinAsync(place with { Timeout = TimeSpan.FromSeconds(1 + (9 * place.Rank)) });
+            // Rank 1 has to arrive within rank 0's timeout, and must not give up first.
+            TimeSpan timeout = place.Rank == 0 ? TimeSpan.FromSeconds(5) : place.Timeout;
+            using GossipPush strategy = await GossipPush.JoinAsync(place with { Timeout = timeout });
             using nn.Module<Tensor, Tensor> model = nn.Linear(3, 4);
             SkeinException error = Assert.ThrowsAny<SkeinException>(() => strategy.Attach(model));
             string message = place.Rank == 0
-                ? "rank 0 waited 1 s for rank 2 in the model consistency check"
+                ? "rank 0 waited 5 s for rank 2 in the model consistency check"
                 : "rank 0 was lost (its connection ended) while rank 1 needed it in the model consistency check";
             Assert.StartsWith(message, error.Message, StringComparison.Ordinal);
             return 0;

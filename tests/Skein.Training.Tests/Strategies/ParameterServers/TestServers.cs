@@ -24,6 +24,8 @@ internal sealed class TestServers(JobSecret secret, CoordinatorHost coordinator)
             Elastic = settings.Elastic,
             Settings = settings.ToJson(),
             Timeout = Limit,
+            // On a busy machine, a healthy server can miss the default of a few seconds.
+            ServerHeartbeatTimeout = Limit,
         }, secret));
         for (int i = 0; i < settings.Servers; i++)
         {
