@@ -81,6 +81,22 @@ public class Trainer<TBatch>
     /// </summary>
     public int GradientAccumulation { get; init; } = 1;
 
+    /// <summary>
+    /// Whether each rank's share of the global batch follows its measured speed, so that fast machines do not wait for slow ones. The
+    /// global batches and their mean loss stay the same, apart from batch norm and dropout, but the last bits depend on timing, and a fast
+    /// rank needs memory for more samples. Default false. Must be the same on every rank.
+    /// </summary>
+    /// <remarks>
+    /// It works with <see cref="DataParallel"/>, <see cref="ShardedDataParallel"/> and <see cref="LocalSgd"/>, whose average it weights by
+    /// the shares. With another strategy, a stream, a per-rank dataset or a <see cref="Partition"/>, a fit throws
+    /// <see cref="NotSupportedException"/>. <see cref="StepInfo.OwnSamples"/> shows this rank's share.
+    /// </remarks>
+    public bool Balance
+    {
+        get => Core.Balancer.Mode != BalanceMode.Off;
+        init => Core.Balancer.Mode = value ? BalanceMode.Requested : BalanceMode.Off;
+    }
+
     /// <summary>The number of steps to prefetch on background threads, 0 or more. In-memory data is not prefetched. Default 2.</summary>
     public int StepsAhead { get; init; } = 2;
 
@@ -216,6 +232,12 @@ public class Trainer<TBatch>
     public TimeSpan CheckpointPause => Core.Checkpoints.Total.Pause;
 
     internal TrainerState Core { get; }
+
+    /// <summary>
+    /// Moves the rows of divided training data between the ranks to match new shares, and returns the data to train on, or null if they
+    /// cannot move. Collective. Without it, divided data is not balanced.
+    /// </summary>
+    internal Func<BatchShares, Dataset<TBatch>?>? MoveRows { get; init; }
 
     internal Objective<TBatch> Objective { get; }
 

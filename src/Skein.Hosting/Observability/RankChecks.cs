@@ -20,7 +20,7 @@ internal static class RankChecks
 
     private const string SeeHost =
         "check the rank's host for competing processes, a lower clock speed or fewer cores; or exclude the rank (--elastic, "
-        + "--backup-workers), or give it less work (--strategy parameter-server --balance)";
+        + "--backup-workers), or give it less work (--balance)";
 
     private static readonly (string Name, Func<StepLine, double> Seconds, string Remedy)[] Phases =
     [

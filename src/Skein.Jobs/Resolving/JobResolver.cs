@@ -77,7 +77,7 @@ internal static class JobResolver
         BackendSettings.Check(asked);
         PrecisionSettings.Check(asked, IsInLockstep(spec, strategy));
         TrainOptions job = FitWorkerSettings.Checked(HostData.Checked(WithDefaults(asked, network)));
-        return CheckpointSettings.Checked(PlannedPause.Checked(job));
+        return CheckpointSettings.Checked(PlannedPause.Checked(BalanceSettings.Checked(job)));
     });
 
     /// <summary>Stages 2 and 3: reads and checks the user's data, if the job has any, and fills in the defaults that suit them.</summary>

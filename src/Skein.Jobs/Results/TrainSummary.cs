@@ -42,6 +42,12 @@ public sealed record TrainSummary
     /// <summary>The number of ranks that fitted one model; see <see cref="JobSpec.FitWorkers"/>. Null for a federation.</summary>
     public int? FitWorkers { get; init; }
 
+    /// <summary>
+    /// Each rank's fraction of the batch at the end of the fit; see <see cref="JobSpec.Balance"/>. Null for a model that is not a network,
+    /// and for a strategy that cannot vary the shares.
+    /// </summary>
+    public IReadOnlyList<double>? BatchShares { get; init; }
+
     /// <summary>The kind of device that trained the model: <c>cpu</c> or <c>cuda</c>. Null for a federation.</summary>
     public string? Device { get; init; }
 

@@ -45,7 +45,10 @@ public sealed record ShardServerOptions
 
     /// <summary>The flags that apply only to jobs with parameter servers.</summary>
     public static IReadOnlyList<string> Options { get; } =
-        [.. JobOption.Of(HelpGroup.ParameterServers).Select(static option => option.Name).Except(["--coordinator"]), "--compression"];
+    [
+        .. JobOption.Of(HelpGroup.ParameterServers).Select(static option => option.Name).Except(["--coordinator"]),
+        "--balance", "--compression",
+    ];
 
     /// <summary>Returns a job's options, unchecked.</summary>
     public static ShardServerOptions Of(JobSpec spec) => new()

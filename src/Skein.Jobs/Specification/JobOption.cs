@@ -20,7 +20,7 @@ public sealed class JobOption
     /// <summary>All options.</summary>
     public static IReadOnlyList<JobOption> All { get; } =
     [
-        .. from property in typeof(JobSpec).GetProperties()
+        .. from property in typeof(JobSpec).GetProperties(BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic)
            let declared = property.GetCustomAttribute<JobOptionAttribute>()
            where declared is not null
            orderby declared.Group
@@ -75,8 +75,12 @@ public sealed class JobOption
     public static JobOption Get(string name) =>
         Find(name) ?? throw new UsageException($"unknown option '{name}'; did you mean '{Nearest(name).Name[2..]}'?");
 
-    /// <summary>Returns the option's value in a specification; null if it is not set, or is a flag that is off.</summary>
-    public object? ValueIn(JobSpec spec) => property.GetValue(spec) is { } value and not false ? value : null;
+    /// <summary>Returns the option's value in a specification; null if it is not set, or is a flag that is off, as by default.</summary>
+    public object? ValueIn(JobSpec spec)
+    {
+        object? value = property.GetValue(spec);
+        return value is false && property.PropertyType == typeof(bool) ? null : value;
+    }
 
     /// <summary>Returns the command-line arguments that set this option as the specification does; none if it is not set.</summary>
     public IEnumerable<string> ToArguments(JobSpec spec) => ValueIn(spec) switch
@@ -99,8 +103,13 @@ public sealed class JobOption
     internal bool IsFor(Strategies strategy) => Declared.For.HasFlag(strategy);
 
     /// <summary>Returns a single value as on the command line; null if it is not set.</summary>
-    internal string? TextIn(JobSpec spec) =>
-        ValueIn(spec) is { } value ? value is true ? "true" : Convert.ToString(value, CultureInfo.InvariantCulture) : null;
+    internal string? TextIn(JobSpec spec) => ValueIn(spec) switch
+    {
+        null => null,
+        true => "true",
+        false => "false",
+        var value => Convert.ToString(value, CultureInfo.InvariantCulture),
+    };
 
     /// <exception cref="UsageException">The value is not one of the declared choices, or is outside the declared range.</exception>
     internal void Check(object value)
@@ -173,7 +182,7 @@ public sealed class JobOption
         switch (ValueIn(spec))
         {
             case null: break;
-            case true: json.WriteBoolean(Key, true); break;
+            case bool isOn: json.WriteBoolean(Key, isOn); break;
             case string text: json.WriteString(Key, text); break;
             case int number: json.WriteNumber(Key, number); break;
             case long number: json.WriteNumber(Key, number); break;

@@ -2,8 +2,8 @@ namespace Skein.Jobs;
 
 /// <summary>Declares a property of <see cref="JobSpec"/> as a flag of <c>skein train</c> and a key of <c>job.json</c>.</summary>
 /// <remarks>
-/// The property is a bool, a string, a list of strings (a repeatable flag), or a nullable int, long, float or double. A task
-/// names the data options that it accepts itself, in its own folder.
+/// The property is a bool, a string, a list of strings (a repeatable flag), or a nullable int, long, float or double. A nullable
+/// bool is a flag whose false differs from its default. A task names the data options that it accepts itself, in its own folder.
 /// </remarks>
 [AttributeUsage(AttributeTargets.Property)]
 internal sealed class JobOptionAttribute(HelpGroup group, string name, string? valueName, string description) : Attribute

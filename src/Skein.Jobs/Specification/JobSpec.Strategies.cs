@@ -39,6 +39,21 @@ public sealed partial record JobSpec
         For = Strategies.Single | Strategies.Ddp, Neutral = "auto")]
     public string? FitWorkers { get; init; }
 
+    /// <summary>
+    /// Whether each worker's share of the batch follows its speed. With parameter servers, data is assigned on demand instead, and workers
+    /// can join or leave. Unless this is set, to true or false, a job on several hosts without a <see cref="Strategy"/> and without
+    /// <see cref="Deterministic"/> balances by itself when their speeds clearly differ.
+    /// </summary>
+    public bool Balance { get => RequestedBalance == true; init => RequestedBalance = value; }
+
+    /// <summary>The value of <see cref="Balance"/>, or null if it was not set.</summary>
+    [JobOption(
+        HelpGroup.Communication, "--balance",
+        "Give slow workers less of each batch; false forbids it. With parameter servers it requires --consistency async, and lets workers "
+        + "join or leave [default: on across unequal hosts without --strategy]",
+        For = Strategies.Single | Strategies.Ddp | Strategies.Sharded | Strategies.LocalSgd | Strategies.ParameterServer)]
+    internal bool? RequestedBalance { get; init; }
+
     /// <summary>Finish each step without the gradients of the B slowest workers.</summary>
     [JobOption(
         HelpGroup.Communication, "--backup-workers", "B", "Finish each step without the gradients of the B slowest workers [default: 0]",
@@ -257,12 +272,6 @@ public sealed partial record JobSpec
         HelpGroup.ParameterServers, "--delay-compensation", "LAMBDA",
         "Strength of delay compensation for stale gradients (DC-ASGD); 0 disables it [default: 0]", AtLeast = 0)]
     public float? DelayCompensation { get; init; }
-
-    /// <summary>Assign data to workers on demand, so that slow workers get less and workers can join or leave.</summary>
-    [JobOption(
-        HelpGroup.ParameterServers, "--balance",
-        "Assign data to workers on demand, so that slow workers get less and workers can join or leave; requires --consistency async")]
-    public bool Balance { get; init; }
 
     /// <summary>Sum the gradients of K workers on the same host before pushing them.</summary>
     [JobOption(

@@ -111,7 +111,8 @@ public sealed partial record JobSpec
 
     internal bool Has(string option) => Has(JobOption.Get(option));
 
-    internal bool Has(JobOption option) => option.ValueIn(this) is not null;
+    // A flag that is turned off asks for nothing, so every strategy and task accepts it.
+    internal bool Has(JobOption option) => option.ValueIn(this) is not (null or false);
 
     /// <summary>Returns a copy in which the options have their defaults.</summary>
     internal JobSpec Without(IEnumerable<JobOption> options) =>

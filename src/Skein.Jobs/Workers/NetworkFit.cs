@@ -19,11 +19,12 @@ internal sealed class NetworkFit : WorkerFit
     private readonly DivergenceGuard? guard;
     private readonly QuantizationAwareTraining? quantization;
     private readonly GradualPruning? pruning;
+    private readonly RowLoans? loans;
     private readonly long parameterCount;
     private readonly long? trainableCount;
     private string? accountTable;
 
-    private NetworkFit(Worker worker, JoinedStrategy job)
+    private NetworkFit(Worker worker, JoinedStrategy job, BalanceMode balance)
         : base(worker, job)
     {
         (TrainOptions options, JobSpec spec, int rank) = (Options, Options.Spec, worker.RankIn(job));
@@ -49,12 +50,14 @@ internal sealed class NetworkFit : WorkerFit
         DivergenceGuard? watching = spec.DetectAnomaly ? null : guard;
         bool isOnGpu = worker.Device.type == DeviceType.CUDA;
         if (watching is not null && !isOnGpu) objective = objective.Watched(watching.Watch);
+        loans = WorkerBalance.CreateLoans(worker);
         Trainer = new Trainer(worker.Model, job.CreateOptimizer, objective)
         {
             Strategy = job.Strategy,
             Checkpoints = Saving,
             BatchSize = options.BatchSize,
             GradientAccumulation = options.GradientAccumulation,
+            MoveRows = loans is null ? null : loans.Move,
             MaxSteps = worker.MaxSteps,
             MaxGradientNorm = options.Strategy is ServerTraining ? null : options.Defaults!.MaxGradientNorm,
             Seed = options.Seed,
@@ -75,6 +78,7 @@ internal sealed class NetworkFit : WorkerFit
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;
         Trainer.Core.MemoryRemedy = capacity => MemoryAdvice.ForFullGpu(options, capacity);
         if (Progress is not null) PrecisionSettings.RaiseNotices(options);
+        Trainer.Core.Balancer.Mode = balance;
         ChoiceLog.FollowIfReplaying(job.Strategy);
         job.Configure?.Invoke(Trainer);
     }
@@ -88,7 +92,8 @@ internal sealed class NetworkFit : WorkerFit
     /// <exception cref="UsageException">An option does not suit the model.</exception>
     public static Task<NetworkFit> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
-        return JoinAsync(worker, Adapt, static (joined, job) => new NetworkFit(joined, job), cancellationToken);
+        BalanceMode balance = WorkerBalance.ChooseMode(worker);
+        return JoinAsync(worker, Adapt, (joined, job) => new NetworkFit(joined, job, balance), cancellationToken);
 
         void Adapt(nn.Module<Tensor, Tensor> model)
         {
@@ -126,6 +131,7 @@ internal sealed class NetworkFit : WorkerFit
     {
         Trainer.Optimizer?.Dispose();
         pruning?.Dispose();
+        loans?.Dispose();
         return base.DisposeAsync();
     }
 
@@ -152,6 +158,7 @@ internal sealed class NetworkFit : WorkerFit
             {
                 ParameterCount = parameterCount,
                 TrainableParameters = trainableCount,
+                BatchShares = WorkerBalance.ListShares(Worker, Trainer),
                 ResumedFromStep = Trainer.ResumedFromStep,
                 CheckpointsWritten = Trainer.CheckpointsWritten,
                 CheckpointPauseSeconds = Trainer.CheckpointPause.TotalSeconds,

@@ -1,5 +1,6 @@
 using System.Diagnostics;
 using Skein.Training;
+using Skein.Training.Data;
 
 namespace Skein.Jobs;
 
@@ -15,6 +16,7 @@ internal sealed class TrainProgress(JobRunner runner, string directory, Func<str
     private TimeSpan due = Interval;
     private long start, samples;
     private string? chosen;
+    private BatchShares? shares;
 
     /// <summary>Returns whether a line is a progress line, which a launcher with a live view omits.</summary>
     public static bool IsLine(string line) =>
@@ -33,6 +35,7 @@ internal sealed class TrainProgress(JobRunner runner, string directory, Func<str
         JobHost.Report(new(info.Step, info.Loss) { Epoch = info.Epoch, Epochs = fit.Epochs });
         if (view is not null) return;
         if (choice() is { } now && now != chosen) Messages.Inform($"{chosen = now} after step {info.Step}");
+        ShowShares(((FitState)fit).Trainer.Balancer.Shares, info.Step);
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
         samples += info.Samples;
         if (!IsDue(elapsed)) return;
@@ -53,6 +56,14 @@ internal sealed class TrainProgress(JobRunner runner, string directory, Func<str
 
     /// <summary>Removes the view from the terminal.</summary>
     public ValueTask DisposeAsync() => view?.DisposeAsync() ?? ValueTask.CompletedTask;
+
+    private void ShowShares(BatchShares? current, long step)
+    {
+        if (current == shares) return;
+        shares = current;
+        string division = current is null ? "equal shares of the batch" : $"{string.Join(", ", current.Counts)} samples of each batch";
+        Messages.Inform($"balancing: the workers take {division} from step {step} on");
+    }
 
     private bool IsDue(TimeSpan elapsed)
     {

@@ -86,6 +86,20 @@ public abstract class Dataset<TBatch>
     /// <summary>True if an in-memory batch may draw random numbers, so that prefetching it for a GPU would change the results.</summary>
     internal virtual bool MayBeRandom => true;
 
+    /// <summary>Moves the samples that this rank trains on to the front, in their order, and returns their number.</summary>
+    internal virtual int KeepLocal(Span<long> samples)
+    {
+        (int first, int count) = Owned;
+        int kept = 0;
+        foreach (long sample in samples)
+        {
+            samples[kept] = sample;
+            kept += (ulong)(sample - first) < (ulong)count ? 1 : 0;
+        }
+
+        return kept;
+    }
+
     /// <summary>Returns what ranks that hold the same data have in common, besides their number.</summary>
     internal virtual string Digest() => Checksum is { } sum ? $"samples with checksum {sum:x8}" : "";
 

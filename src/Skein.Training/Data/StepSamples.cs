@@ -67,8 +67,11 @@ internal sealed class SharedSamples<TBatch>(
 
     public override int MicroBatches => Math.Min(accumulation, Count);
 
+    /// <summary>The samples of the rank that has the most; null if the shares are equal.</summary>
+    public int? LargestShare { get; init; }
+
     public override int MostMicroBatches(int ranks) =>
-        Math.Min(accumulation, DistributedSampler.Split(share.GlobalBatchSize, data.Division is null ? ranks : 1, 0).Count);
+        Math.Min(accumulation, LargestShare ?? DistributedSampler.Split(share.GlobalBatchSize, data.Division is null ? ranks : 1, 0).Count);
 
     public override int SizeOf(int index) => index < MicroBatches ? Slice(index).Count : 1;
 
@@ -115,18 +118,8 @@ internal sealed class SharedSamples<TBatch>(
 
     private (int First, int Count) Slice(int index) => DistributedSampler.Split(Count, MicroBatches, index);
 
-    private static long[] OwnedOf(Dataset<TBatch> data, long[] samples)
-    {
-        if (data.Division is null) return samples;
-        ((int first, int count), int kept) = (data.Owned, 0);
-        foreach (long sample in samples)
-        {
-            samples[kept] = sample;
-            kept += (ulong)(sample - first) < (ulong)count ? 1 : 0;
-        }
-
-        return samples[..kept];
-    }
+    private static long[] OwnedOf(Dataset<TBatch> data, long[] samples) =>
+        data.Division is null ? samples : samples[..data.KeepLocal(samples)];
 
     private static long[] IndicesAt(EpochOrder order, int start, int count)
     {

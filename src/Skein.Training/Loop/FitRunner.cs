@@ -22,7 +22,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         using TrainingCheckpoints? storage = state.Checkpoints.Open();
         source.CheckAgreement(
             ("the number of epochs", epochs), ("the validation", trainer.Validation is null ? null : "given"),
-            ("the mixed precision", trainer.MixedPrecision));
+            ("the mixed precision", trainer.MixedPrecision), ("the balancing", state.Balancer.Mode));
         using var modes = TrainingModes.Train(state.Model);
         // Other ranks' shards lay between this rank's, so later allocations do not fit into the gaps.
         if (state.Strategy.DividesParameters) NativePages.TrimHeap();
@@ -57,7 +57,8 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         };
         ITrainerCallback?[] callbacks =
         [
-            state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, new TelemetryCallback(modules), validation,
+            state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, state.Balancer, new TelemetryCallback(modules),
+            validation,
             trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null, .. trainer.Callbacks,
             new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
             trainer.Callbacks.OfType<IRunRecorder>().Any()

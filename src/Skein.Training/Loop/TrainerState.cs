@@ -14,6 +14,7 @@ internal sealed class TrainerState
     {
         (Model, Optimizer) = (model, optimizer);
         (Checkpoints, Replicas) = (new CheckpointCallback(this), new ReplicaCallback(this));
+        Balancer = new BatchBalancer(this);
     }
 
     public nn.Module Model { get; }
@@ -51,6 +52,8 @@ internal sealed class TrainerState
     public CheckpointCallback Checkpoints { get; }
 
     public ReplicaCallback Replicas { get; }
+
+    public BatchBalancer Balancer { get; }
 
     /// <summary>The link to an elastic job; null if the set of ranks is fixed.</summary>
     public IMembershipCallback? Membership { get; set; }

@@ -30,6 +30,12 @@ public abstract partial class Strategy
     internal bool StepsInLockstep =>
         this is SingleProcess or ModelParallelStrategy or (GroupStrategy and not BackupWorkers) && !AveragesParameters;
 
+    /// <summary>Whether the ranks may take unequal shares of a batch, because the step weights each rank by its share.</summary>
+    internal virtual bool AcceptsUnequalShares => this is SingleProcess or DataParallel or ShardedDataParallel or LocalSgd;
+
+    /// <summary>This rank's share of the batch divided by an equal share: the weight of its parameters in a mean over the ranks.</summary>
+    internal double RelativeShare { get; set; } = 1;
+
     /// <summary>The settings that this strategy, or the loop around it, has chosen by timing.</summary>
     internal TimedChoices Choices { get; } = new();
 

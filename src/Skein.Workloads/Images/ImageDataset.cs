@@ -12,7 +12,7 @@ namespace Skein.Workloads.Images;
 /// Augmentation depends only on the seed, the epoch and the sample, so it is the same for any number of workers and after a resume.
 /// </summary>
 internal sealed class ImageDataset(PreparedImages all, LabeledImages images, ImageAugmentation augmentation, long? epochSeed = null)
-    : Dataset<(Tensor Features, Tensor Labels)>
+    : Dataset<(Tensor Features, Tensor Labels)>, IMovableRows
 {
     private const int SidePerShift = 12;
 
@@ -31,14 +31,26 @@ internal sealed class ImageDataset(PreparedImages all, LabeledImages images, Ima
         return Pixels.ToFloat32(pixels).sub_(mean).mul_(scale).permute(0, 3, 1, 2);
     }
 
-    public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
+    public int MeasureRow() => shape.Length;
+
+    // Every rank knows every image's class, so only the pixels travel.
+    public byte[] ReadRows(RowSpan rows)
+    {
+        var pixels = new byte[rows.Count * shape.Length];
+        ScannedImage.Read([.. Enumerable.Range(rows.First, rows.Count).Select(row => images.Scanned[row])], shape, pixels);
+        return pixels;
+    }
+
+    public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device) => Gather(samples, null, device);
+
+    public (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, BorrowedRows? borrowed, Device device)
     {
         using Tensor pixels = empty([samples.Length, shape.Height, shape.Width, shape.Channels], uint8);
         Span<byte> batch = pixels.bytes;
         // A rank without images still takes part in the passes of a sharded model, whose results it discards.
         long[] owned = Owned.Count == 0 ? [] : samples.ToArray();
         if (owned.Length == 0) batch.Clear();
-        ScannedImage.Read(Array.ConvertAll(owned, sample => images.Scanned[(int)sample]), shape, batch);
+        ScannedImage.Read(Array.ConvertAll(owned, sample => FindImage(sample, borrowed)), shape, batch);
         byte[] original = ArrayPool<byte>.Shared.Rent(shape.Length);
         var labels = new long[samples.Length];
         for (int i = 0; i < owned.Length; i++)
@@ -69,6 +81,15 @@ internal sealed class ImageDataset(PreparedImages all, LabeledImages images, Ima
         foreach (ScannedImage image in images.Scanned) starts[image.Entry.Owner + 1]++;
         for (int rank = 0; rank < ranks; rank++) starts[rank + 1] += starts[rank];
         return starts;
+    }
+
+    private ScannedImage FindImage(long sample, BorrowedRows? borrowed)
+    {
+        ScannedImage image = images.Scanned[(int)sample];
+        if (borrowed?.Contains(sample) != true) return image;
+        var pixels = new byte[shape.Length];
+        borrowed.Read(sample, pixels);
+        return image with { Pixels = pixels };
     }
 
     // Shifts by up to a twelfth of each side, repeating the border.

@@ -2,6 +2,7 @@ using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Tests;
 using Skein.Data.Tests.Images;
+using Skein.Training.Data;
 using Skein.Workloads.Images;
 using SkiaSharp;
 using static TorchSharp.torch;
@@ -40,6 +41,31 @@ public sealed class DividedImagesTests : IDisposable
             // Batch normalization needs every class on every rank.
             Assert.Equal([0, 1, 2], rank.Training.Classes.Skip(first).Take(count).Distinct().Order());
         });
+    }
+
+    [Theory]
+    [InlineData(1 << 20)]
+    [InlineData(0)]
+    public void Images_that_follow_the_batch_shares_are_augmented_as_in_one_process(int cacheBytes)
+    {
+        string path = Save("all", 0, 60);
+        float[][] expected = [.. Features(new PreparedImages(path, Large)).Chunk(3 * Side * Side)];
+
+        long[][] held = ThreadGroup.Run(3, group =>
+        {
+            using var scope = NewDisposeScope();
+            ImageDataset images = Training(new PreparedImages(path, Large with { Group = group, CacheBytes = cacheBytes }));
+            using var loans = new RowLoans(images, group, $"{root}/cache");
+            var epoch = loans.Move(BatchShares.CreateEqual(6, 3, 1).Parse("1,2,3"))!.ForEpoch(seed: 1, epoch: 2);
+            long[] all = [.. Enumerable.Range(0, images.Count)];
+            long[] local = all[..epoch.KeepLocal(all)];
+            Assert.Equal(local.SelectMany(image => expected[image]), epoch.Gather(local, CPU).Features.contiguous().data<float>());
+            return local;
+        });
+
+        Assert.Equal([expected.Length / 6, expected.Length / 3, expected.Length / 2], held.Select(static rank => rank.Length));
+        Assert.Equal(Enumerable.Range(0, expected.Length), held.SelectMany(static rank => rank).Order().Select(static image => (int)image));
+        Assert.Empty(Directory.GetFiles($"{root}/cache"));
     }
 
     [Theory]

@@ -119,6 +119,65 @@ public sealed class DividedTableTests : IDisposable
     }
 
     [Theory]
+    [InlineData(false, 1 << 30)]
+    [InlineData(true, 0)]
+    public void Rows_follow_the_batch_shares_and_the_losses_match_one_process(bool isSharded, long memory)
+    {
+        TimedChoice[] choices =
+            [new(5, "batch_shares", "6,24,18"), new(15, "batch_shares", "12,6,30"), new(30, "batch_shares", "16,16,16")];
+        var streaming = new TableStreaming { MayDivide = true, MemoryBytes = memory, Cache = new(Cache) };
+        var samples = new double[3][];
+        double[] alone = Train(null);
+
+        Ranks.Run(3, TransportKind.InProcess, group => Assert.Equal(alone, Train(group), Close(1e-4)));
+
+        Assert.Equal([6, 24, 18], samples.Select(static rank => rank[5..15].Average()), static (a, b) => Math.Abs(a - b) < 2);
+        Assert.Equal([12, 6, 30], samples.Select(static rank => rank[15..24].Average()), static (a, b) => Math.Abs(a - b) < 2);
+
+        double[] Train(ProcessGroup? group)
+        {
+            ReadingGroup peers = SharedReading.Of(group);
+            using TrainingData data = Load(job with { Group = peers }, streaming with { Group = peers });
+            using nn.Module<Tensor, Tensor> model = nn.Linear(ValuesOf(data.Train, (data.Train.Owned.First, 1)).Length - 1, 2);
+            using (no_grad()) model.parameters().ToList().ForEach(static values => values.zero_());
+            using Strategy strategy = group is null ? new SingleProcess() : CreateStrategy(group);
+            strategy.Choices.Follow(choices);
+            using var loans = new RowLoans(data.Train, peers, Cache);
+            List<StepInfo> steps = [];
+            var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.05), ComputeLoss)
+            {
+                Strategy = strategy,
+                BatchSize = 48,
+                GradientAccumulation = 2,
+                MaxSteps = 35,
+                MoveRows = loans.Move,
+                StepCompleted = steps.Add,
+            };
+            Wait(trainer.FitAsync(data.Train, 2, CancellationToken.None));
+            samples[strategy.Rank] = [.. steps.Select(static step => (double)step.OwnSamples)];
+            return [.. steps.Select(static step => (double)step.Loss)];
+        }
+
+        static Tensor ComputeLoss(Tensor output, Tensor labels) => nn.functional.cross_entropy(output, labels);
+
+        Strategy CreateStrategy(ProcessGroup group) => isSharded ? new ShardedDataParallel(group) : new DataParallel(group);
+    }
+
+    [Fact]
+    public void No_row_moves_if_one_rank_cannot_store_them()
+    {
+        Assert.All(ThreadGroup.Run(2, Move), Assert.Null);
+
+        object? Move(ReadingGroup peers)
+        {
+            using TrainingData data = Load(job with { Group = peers }, new() { MayDivide = true, Group = peers });
+            // A file is no folder.
+            using var loans = new RowLoans(data.Train, peers, job.Data);
+            return loans.Move(BatchShares.CreateEqual(4, 2, 1).Parse("1,3"));
+        }
+    }
+
+    [Theory]
     [InlineData("rare", "site", null)]
     [InlineData("amount", null, "time")]
     public void Scores_and_records_match_one_process(string target, string? groups, string? time)

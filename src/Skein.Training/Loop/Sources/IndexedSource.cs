@@ -8,7 +8,11 @@ namespace Skein.Training;
 internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch> data) : BatchSource<TBatch>(trainer.Core)
 {
     private readonly Strategy strategy = trainer.Strategy;
+    private readonly BatchBalancer balancer = trainer.Core.Balancer;
     private int count;
+
+    // The data after its rows have followed the batch shares; null if none has moved.
+    private Dataset<TBatch>? moved;
     private DistributedSampler sampler = null!;
     private OwnShare? ownShare;
     private FitStart start;
@@ -29,6 +33,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     public override void Open()
     {
+        if (FindObstacleToBalance() is { } obstacle) balancer.RuleOut(obstacle);
+        else balancer.Open(Math.Min(trainer.BatchSize, data.Count), trainer.GradientAccumulation);
         State.Checkpoints.ExpectedOrder =
             data.PreprocessingDigest is null ? null : () => SampleOrder.Of(data, data.Count, trainer.Seed, trainer.Shuffle);
         if (!State.IsNew) return;
@@ -77,20 +83,75 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (IsDynamic) sampler.SetEpoch(State.Position.Epoch);
         else sampler.GoTo(State.Position);
         EpochOrder order = OrderOfEpoch();
+        BatchShares? next = ReviewShares(fit);
+        do
+        {
+            // The steps that were prefetched for the old shares have been dropped, so nothing reads the rows while they move.
+            if (next is not null) ChangeShares(next);
+            next = null;
+            foreach (SharedSamples<TBatch> step in ReadSteps(order))
+            {
+                yield return step;
+                if (fit.Steps == stepLimit) yield break;
+                next = ReviewShares(fit);
+                if (next is not null) break;
+            }
+        }
+        while (next is not null);
+
+        isExhausted = true;
+    }
+
+    /// <summary>Enumerates the rest of the epoch with the current shares.</summary>
+    private IEnumerable<SharedSamples<TBatch>> ReadSteps(EpochOrder order)
+    {
         var device = State.Device;
-        Dataset<TBatch> epochData = data.ForEpoch(trainer.Seed, sampler.Epoch);
-        IEnumerable<SharedSamples<TBatch>> steps = strategy.AssignSamples(sampler).Skip(State.Position.Step)
-            .Select(range => new SharedSamples<TBatch>(epochData, device, order, range, trainer.GradientAccumulation));
+        Dataset<TBatch> epochData = (moved ?? data).ForEpoch(trainer.Seed, sampler.Epoch);
+        // Of divided data, a rank takes the samples that it holds.
+        BatchShares? shares = data.Division is null ? balancer.Shares : null;
         bool needsNext = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
         // With dynamic assignment, prefetching would take samples from ranks that are idle.
         int prefetch = IsDynamic ? 0 : !data.IsInMemory ? trainer.StepsAhead : needsNext ? 1 : 0;
-        foreach (SharedSamples<TBatch> step in ReadAhead.Of(steps, prefetch))
+        return ReadAhead.Of(strategy.AssignSamples(sampler).Skip(State.Position.Step).Select(CreateStep), prefetch);
+
+        SharedSamples<TBatch> CreateStep(SampleRange equal)
         {
-            yield return step;
-            if (fit.Steps == stepLimit) yield break;
+            BatchShares? ofStep = shares?.ScaleTo(equal.GlobalBatchSize);
+            SampleRange range = ofStep?.Replace(equal, strategy.Rank) ?? equal;
+            return new(epochData, device, order, range, trainer.GradientAccumulation) { LargestShare = ofStep?.Largest };
+        }
+    }
+
+    private BatchShares? ReviewShares(FitState fit)
+    {
+        // Most of the rows that moved this late would not be read again.
+        bool isTooLate = data.Division is not null && fit.PlannedSteps - fit.Steps < sampler.BatchesPerEpoch / 2;
+        return isTooLate && balancer.Mode == BalanceMode.Automatic ? null : balancer.Review();
+    }
+
+    private void ChangeShares(BatchShares next)
+    {
+        if (data.Division is not null)
+        {
+            Dataset<TBatch>? balanced = trainer.MoveRows!(next);
+            if (balanced is null)
+            {
+                balancer.Freeze();
+                return;
+            }
+
+            moved = balanced;
         }
 
-        isExhausted = true;
+        balancer.Apply(next);
+    }
+
+    private string? FindObstacleToBalance()
+    {
+        if (data.IsOfThisRank) return "each rank has a dataset of its own: pass the same dataset on every rank";
+        if (trainer.Partition is not null) return $"{nameof(trainer.Partition)} fixes each rank's samples: remove it";
+        bool isImmovable = data.Division is not null && trainer.MoveRows is null;
+        return isImmovable ? "the rows of this divided data cannot move between ranks: use fewer ranks" : null;
     }
 
     /// <summary>The only place that decides the order of an epoch's samples.</summary>

@@ -12,7 +12,11 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     public override bool IsEpochComplete => isExhausted;
 
-    public override void Open() => TrainingAgreement.CheckSynchronous(strategy, "streams");
+    public override void Open()
+    {
+        TrainingAgreement.CheckSynchronous(strategy, "streams");
+        State.Balancer.RuleOut("each rank's stream sets the size of its batches: pass a map-style dataset");
+    }
 
     public override void CheckAgreement(params (string What, object? Value)[] settings) => TrainingAgreement.Check(
         strategy,

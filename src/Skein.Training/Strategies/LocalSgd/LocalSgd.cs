@@ -89,7 +89,11 @@ public sealed class LocalSgd : GroupStrategy
     private void Synchronize(List<ParameterFragment> due)
     {
         long start = Stopwatch.GetTimestamp();
-        foreach (ParameterFragment fragment in due) stopAgreed |= fragment.Synchronize(outer.LearningRate, outer.Momentum, stopRequested);
+        foreach (ParameterFragment fragment in due)
+        {
+            stopAgreed |= fragment.Synchronize(outer.LearningRate, outer.Momentum, RelativeShare, stopRequested);
+        }
+
         if (due.Count > 0) GiveParameters();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }

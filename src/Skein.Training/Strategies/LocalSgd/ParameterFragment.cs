@@ -100,13 +100,15 @@ internal sealed class ParameterFragment : IDisposable
     /// <summary>Averages the ranks' differences from the anchor, and applies <see cref="Update"/>. Collective.</summary>
     /// <param name="learningRate">The outer learning rate.</param>
     /// <param name="nesterov">The outer momentum.</param>
+    /// <param name="weight">This rank's weight in the average; the ranks' weights have a mean of 1.</param>
     /// <param name="stop">Whether this rank wants to stop.</param>
     /// <returns>Whether any rank wants to.</returns>
-    public bool Synchronize(double learningRate, double nesterov, bool stop)
+    public bool Synchronize(double learningRate, double nesterov, double weight, bool stop)
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         for (int i = 0; i < views.Count; i++) views[i].Difference.copy_(views[i].Anchor).sub_(optimized(parameters[i]));
+        if (weight != 1) difference.Tensor.mul_(weight);
         difference.ToHost();
         difference.Span[^1] = stop ? 1 : 0;
         if (Compressed is null)

@@ -1,0 +1,21 @@
+namespace Skein.Jobs;
+
+/// <summary>Checks <see cref="JobSpec.Balance"/> for the strategies whose workers share each batch.</summary>
+internal static class BalanceSettings
+{
+    /// <summary>Returns the job, unless it asks for balancing that it cannot have. Parameter servers check the option themselves.</summary>
+    public static TrainOptions Checked(TrainOptions job)
+    {
+        if (!job.Spec.Balance || job.Strategy is ServerTraining || FindObstacle(job.Spec) is not { } obstacle) return job;
+        throw new UsageException($"--balance does not work with {obstacle}: remove one of the two options");
+    }
+
+    /// <summary>Returns the option that rules out unequal shares, with the reason; null if there is none.</summary>
+    public static string? FindObstacle(JobSpec spec)
+    {
+        if (spec.LocalData) return "--local-data, which keeps the rows on their hosts";
+        if (spec.BackupWorkers > 0) return "--backup-workers, which leaves out the slowest workers instead";
+        if (spec.Functions is not null) return "--functions, whose invocations have no lasting speed";
+        return null;
+    }
+}

@@ -1,0 +1,39 @@
+using Skein.Data;
+using Skein.Training;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>Connects <see cref="JobSpec.Balance"/> to a worker's trainer.</summary>
+internal static class WorkerBalance
+{
+    /// <summary>Returns whether the worker's trainer balances the batch. Collective.</summary>
+    public static BalanceMode ChooseMode(Worker worker)
+    {
+        JobSpec spec = worker.Options.Spec;
+        if (worker.Group is not { WorldSize: > 1 } group || spec.RequestedBalance == false) return BalanceMode.Off;
+        if (spec.Balance) return BalanceMode.Requested;
+        // Timing changes a network's last bits, so it needs a job that has left its distribution to Skein.
+        if (spec.Strategy is not null || BalanceSettings.FindObstacle(spec) is not null) return BalanceMode.Off;
+        int workersPerHost = FitPlacement.CountWorkersPerHost(worker, group);
+        if (workersPerHost >= group.WorldSize) return BalanceMode.Off;
+        // Only the hosts with GPUs may have the option.
+        bool[] areDeterministic = SharedReading.Of(group).Concat(spec.Deterministic);
+        return areDeterministic.Contains(true) ? BalanceMode.Off : BalanceMode.Automatic;
+    }
+
+    /// <summary>Returns the mover of the worker's training rows; null unless they are divided and can move.</summary>
+    public static RowLoans? CreateLoans(Worker worker) =>
+        RowLoans.CanMove(worker.Data) ? new RowLoans(worker.Data, SharedReading.Of(worker.Group), DataCache.Default.Folder) : null;
+
+    /// <summary>Returns each rank's fraction of the batch; null if the strategy has no such shares.</summary>
+    public static double[]? ListShares(Worker worker, Trainer trainer)
+    {
+        if (!trainer.Strategy.AcceptsUnequalShares) return null;
+        double[] fractions = trainer.Core.Balancer.ComputeFractions();
+        // The ranks that do not fit have no share.
+        Array.Resize(ref fractions, worker.Everyone?.WorldSize ?? 1);
+        return fractions;
+    }
+}

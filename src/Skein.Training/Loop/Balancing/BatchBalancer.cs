@@ -1,0 +1,158 @@
+using Skein.Training.Data;
+using TorchSharp.Modules;
+
+namespace Skein.Training;
+
+/// <summary>Whether a trainer fits the ranks' shares of the batch to their speeds.</summary>
+internal enum BalanceMode
+{
+    Off,
+
+    /// <summary>The user has asked for it, so a fit that cannot be balanced is refused.</summary>
+    Requested,
+
+    /// <summary>Only where it is possible, and only after a measurement of full length.</summary>
+    Automatic,
+}
+
+/// <summary>
+/// Implements <see cref="Trainer{TBatch}.Balance"/>. It times every step, and at rare reviews the ranks exchange their medians and all
+/// compute the same shares. It spans all fits. A resumed trainer starts with equal shares, because its ranks may be on other machines.
+/// </summary>
+internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
+{
+    private const string ChoiceName = "batch_shares";
+
+    // The fractions of a step that a change must save: to leave settled shares, to refine those that have just changed, and to act on a
+    // window that is too brief to outlast a disturbance.
+    private const double ClearGain = 0.1, RefiningGain = 0.03, ObviousGain = 0.3;
+
+    // A window aims above the length that counts as full, because its steps may be faster than the last window's.
+    private const double FullWindowSeconds = 1, ShortestWindowSeconds = 1.5, LongestWindowSeconds = 30;
+
+    private readonly SpeedWindow window = new();
+    private BatchShares? equal;
+    private string? followed;
+    private bool isActive;
+    private bool isRefining;
+
+    public BalanceMode Mode { get; set; }
+
+    /// <summary>The shares of the running fit, or of the last one; null if they are equal.</summary>
+    public BatchShares? Shares { get; private set; }
+
+    /// <summary>Returns the times of a step. Tests replace it.</summary>
+    public Func<StepInfo, StepPhases> ReadPhases { get; set; } = static step => step.Phases;
+
+    private Strategy Strategy => state.Strategy;
+
+    /// <summary>Prepares a fit whose data can be shared unequally.</summary>
+    /// <param name="batchSize">The size of a full global batch.</param>
+    /// <param name="accumulation">The number of micro-batches of a rank.</param>
+    /// <exception cref="NotSupportedException">Balancing was requested, and the strategy or the batch size rules it out.</exception>
+    public void Open(int batchSize, int accumulation)
+    {
+        if (!Strategy.AcceptsUnequalShares)
+        {
+            RuleOut($"{Strategy.GetType().Name} needs equal shares: use DataParallel, ShardedDataParallel or LocalSgd");
+            return;
+        }
+
+        if (batchSize < Strategy.WorldSize)
+        {
+            RuleOut($"a batch of {batchSize} samples is too small for {Strategy.WorldSize} ranks: raise the batch size");
+            return;
+        }
+
+        isActive = Strategy.WorldSize > 1 && (Mode != BalanceMode.Off || Strategy.Choices.IsFollowing);
+        if (!isActive || equal?.Total == batchSize) return;
+        // Batch normalization needs two samples in every micro-batch.
+        bool normalizesBatches = state.Model.modules().Any(static module => module is BatchNorm or SyncBatchNorm);
+        equal = BatchShares.CreateEqual(batchSize, Strategy.WorldSize, normalizesBatches ? 2 * accumulation : 1);
+        Shares = null;
+        window.Restart(SpeedWindow.FewestSteps);
+    }
+
+    /// <summary>Prepares a fit that cannot be balanced.</summary>
+    /// <param name="reason">The reason, and the remedy.</param>
+    /// <exception cref="NotSupportedException">Balancing was requested.</exception>
+    public void RuleOut(string reason)
+    {
+        if (Mode == BalanceMode.Requested)
+        {
+            throw new NotSupportedException($"{nameof(Trainer.Balance)} (--balance) is set, but {reason}, or turn balancing off");
+        }
+
+        Freeze();
+        Shares = null;
+    }
+
+    /// <summary>Keeps the current shares for the rest of the fit.</summary>
+    public void Freeze() => isActive = false;
+
+    /// <summary>Returns new shares for the next step, or null. All ranks call it between steps; it is rarely collective.</summary>
+    public BatchShares? Review()
+    {
+        if (!isActive) return null;
+        if (Strategy.Choices.IsFollowing) return Follow();
+        return window.IsFull ? Choose() : null;
+    }
+
+    /// <summary>Makes the result of <see cref="Review"/> the current shares.</summary>
+    public void Apply(BatchShares next)
+    {
+        Shares = next.Matches(equal!) ? null : next;
+        Strategy.Choices.Record(state.Position.TotalSteps, ChoiceName, next.ToString());
+        WeighRank();
+    }
+
+    /// <summary>Returns each data-parallel rank's fraction of the batch.</summary>
+    public double[] ComputeFractions() => Shares is { } shares
+        ? [.. shares.Counts.Select(count => (double)count / shares.Total)]
+        : [.. Enumerable.Repeat(1.0 / Strategy.WorldSize, Strategy.WorldSize)];
+
+    public void OnFitStart(FitContext fit) => WeighRank();
+
+    public void OnStepEnd(FitContext fit, StepInfo info)
+    {
+        if (isActive) window.Add(ReadPhases(info), info.OwnSamples);
+    }
+
+    // The strategy may go on to serve a custom training loop.
+    public void OnFitEnd(FitContext fit, TrainingReport report) => Strategy.RelativeShare = 1;
+
+    public void OnFitInterrupted(FitContext fit, Exception? exception) => Strategy.RelativeShare = 1;
+
+    private void WeighRank() =>
+        Strategy.RelativeShare = Shares is null ? 1 : (double)Shares.Counts[Strategy.Rank] * Strategy.WorldSize / Shares.Total;
+
+    private BatchShares? Follow()
+    {
+        string? recorded = Strategy.Choices.Find(state.Position.TotalSteps, ChoiceName);
+        if (recorded == followed) return null;
+        followed = recorded;
+        return recorded is null ? equal : equal!.Parse(recorded);
+    }
+
+    private BatchShares? Choose()
+    {
+        double[][] summaries = Strategy.Gather(window.Summarize());
+        var review = new SpeedReview(summaries);
+        BatchShares proposed = review.Propose(equal!);
+        double seconds = window.Length * review.StepSeconds;
+        bool isBrief = seconds < FullWindowSeconds;
+        bool changes = review.PredictGain(Shares ?? equal!, proposed) >= FindLeastGain(isBrief);
+
+        if (changes || !isBrief) isRefining = changes;
+        // Settled shares are reviewed ever more rarely.
+        double nextSeconds = changes ? ShortestWindowSeconds : Math.Clamp(2 * seconds, ShortestWindowSeconds, LongestWindowSeconds);
+        window.Restart((long)Math.Ceiling(nextSeconds / review.StepSeconds));
+        return changes ? proposed : null;
+    }
+
+    private double FindLeastGain(bool isBrief)
+    {
+        if (isBrief) return Mode == BalanceMode.Requested ? ObviousGain : double.PositiveInfinity;
+        return isRefining ? RefiningGain : ClearGain;
+    }
+}

@@ -1,0 +1,39 @@
+using Skein.Training.Data;
+
+namespace Skein.Training;
+
+/// <summary>The speeds of all ranks over one <see cref="SpeedWindow"/>, and the batch shares that follow from them.</summary>
+/// <remarks>
+/// The prediction takes a rank's time to be proportional to its samples. A step also has a fixed cost, so each proposal falls short of the
+/// best shares rather than overshooting them, and the next reviews close the gap.
+/// </remarks>
+/// <param name="ranks">Each rank's <see cref="SpeedWindow.Summarize"/>.</param>
+internal sealed class SpeedReview(double[][] ranks)
+{
+    // Equal shares are preferred unless they take this much longer than the best ones.
+    private const double EqualEnough = 1.03;
+
+    /// <summary>The median time of a step, with its communication.</summary>
+    public double StepSeconds { get; } = ranks.Max(static rank => rank[SpeedWindow.Parts]);
+
+    /// <summary>Returns the shares that suit the ranks' mean speeds.</summary>
+    public BatchShares Propose(BatchShares equal)
+    {
+        double[] costs = Array.ConvertAll(ranks, static rank => rank.Take(SpeedWindow.Parts).Average());
+        BatchShares best = equal.FitTo(costs, equal.Total);
+        return equal.PredictTime(costs) <= EqualEnough * best.PredictTime(costs) ? equal : best;
+    }
+
+    /// <summary>Returns the fraction of a step that a change would have saved in the part of the window where it saves least.</summary>
+    public double PredictGain(BatchShares current, BatchShares proposed)
+    {
+        double saved = double.PositiveInfinity;
+        for (int part = 0; part < SpeedWindow.Parts; part++)
+        {
+            double[] costs = Array.ConvertAll(ranks, rank => rank[part]);
+            saved = Math.Min(saved, current.PredictTime(costs) - proposed.PredictTime(costs));
+        }
+
+        return saved / StepSeconds;
+    }
+}

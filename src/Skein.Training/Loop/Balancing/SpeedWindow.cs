@@ -1,0 +1,58 @@
+namespace Skein.Training;
+
+/// <summary>
+/// One rank's step times since the last review of the batch shares. The window has consecutive parts, each with its own median, so that a
+/// lasting difference in speed can be told from a passing one.
+/// </summary>
+internal sealed class SpeedWindow
+{
+    public const int Parts = 3;
+
+    /// <summary>Five steps a part, whose median ignores two slow ones, such as the first steps of a fit.</summary>
+    public const int FewestSteps = 5 * Parts;
+
+    // A longer window keeps evenly spaced steps.
+    private const int MostKept = 101 * Parts;
+
+    private readonly double[] costs = new double[MostKept];
+    private readonly double[] stepSeconds = new double[MostKept];
+    private long added;
+
+    /// <summary>The number of steps that fill the window.</summary>
+    public long Length { get; private set; } = FewestSteps;
+
+    public bool IsFull => added >= Length;
+
+    private int Kept => (int)Math.Min(Length, MostKept);
+
+    public void Restart(long length)
+    {
+        Length = Math.Max(FewestSteps, length);
+        added = 0;
+    }
+
+    /// <summary>Adds a step. Validation, callbacks and checkpoints do not count, because no share changes their time.</summary>
+    public void Add(in StepPhases phases, int localSamples)
+    {
+        if (IsFull) return;
+        TimeSpan computing = phases.Data + phases.Forward + phases.Backward + phases.Copies + phases.Optimizer;
+        long slot = added++ * Kept / Length;
+        costs[slot] = Math.Max(1, computing.Ticks) / (double)TimeSpan.TicksPerSecond / Math.Max(1, localSamples);
+        stepSeconds[slot] = (computing + phases.Communication).TotalSeconds;
+    }
+
+    /// <summary>Returns the median seconds of computation for one sample in each part, and then those of a step with its waits.</summary>
+    public double[] Summarize()
+    {
+        var summary = new double[Parts + 1];
+        for (int part = 0; part < Parts; part++) summary[part] = FindMedian(costs[(Kept * part / Parts)..(Kept * (part + 1) / Parts)]);
+        summary[Parts] = FindMedian(stepSeconds[..Kept]);
+        return summary;
+    }
+
+    private static double FindMedian(double[] values)
+    {
+        Array.Sort(values);
+        return values[values.Length / 2];
+    }
+}

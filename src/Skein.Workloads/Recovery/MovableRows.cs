@@ -1,0 +1,59 @@
+using System.Buffers;
+using Skein.Training;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads;
+
+/// <summary>A divided dataset whose rows can travel to another rank as bytes, before any augmentation.</summary>
+internal interface IMovableRows
+{
+    /// <summary>Returns the size of a row, which is the same on every rank.</summary>
+    int MeasureRow();
+
+    /// <summary>Returns the bytes of rows that this rank owns.</summary>
+    byte[] ReadRows(RowSpan rows);
+
+    /// <summary>Collates a batch of owned and borrowed rows.</summary>
+    (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, BorrowedRows borrowed, Device device);
+}
+
+/// <summary>Moves the rows of a dataset that gives the same tensors in every epoch. A row is its features, and then its labels.</summary>
+internal sealed class TensorRows(Dataset<(Tensor Features, Tensor Labels)> source) : IMovableRows
+{
+    public int MeasureRow() => ReadRows(new RowSpan(source.Owned.First, 1)).Length;
+
+    public byte[] ReadRows(RowSpan rows)
+    {
+        using var scope = NewDisposeScope();
+        (Tensor features, Tensor labels) = source.Gather([.. Enumerable.Range(rows.First, rows.Count)], CPU);
+        return cat([ViewBytes(features), ViewBytes(labels)], dim: 1).bytes.ToArray();
+
+        Tensor ViewBytes(Tensor values) => tensor(values.contiguous().bytes.ToArray()).view(rows.Count, -1);
+    }
+
+    public (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, BorrowedRows borrowed, Device device)
+    {
+        if (borrowed.Spans.Count == 0) return source.Gather(samples, device);
+        using var scope = NewDisposeScope();
+        // An owned row stands in for each borrowed one, and is then overwritten.
+        var owned = new long[samples.Length];
+        for (int i = 0; i < owned.Length; i++) owned[i] = borrowed.Contains(samples[i]) ? source.Owned.First : samples[i];
+        (Tensor features, Tensor labels) = source.Gather(owned, CPU);
+        Span<byte> featureBytes = features.bytes;
+        Span<byte> labelBytes = labels.bytes;
+        int featureSize = featureBytes.Length / owned.Length;
+        int labelSize = labelBytes.Length / owned.Length;
+        byte[] row = ArrayPool<byte>.Shared.Rent(featureSize + labelSize);
+        for (int i = 0; i < owned.Length; i++)
+        {
+            if (owned[i] == samples[i]) continue;
+            borrowed.Read(samples[i], row.AsSpan(0, featureSize + labelSize));
+            row.AsSpan(0, featureSize).CopyTo(featureBytes[(i * featureSize)..]);
+            row.AsSpan(featureSize, labelSize).CopyTo(labelBytes[(i * labelSize)..]);
+        }
+
+        ArrayPool<byte>.Shared.Return(row);
+        return scope.MoveToOuter(PinnedMemory.Upload(features, device), PinnedMemory.Upload(labels, device));
+    }
+}
