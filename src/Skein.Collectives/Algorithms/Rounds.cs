@@ -11,9 +11,12 @@ internal static unsafe class Rounds
     private const nint LargestAtOnce = 256 * 1024;
     private const int MostAtOnce = 64;
 
+    // Beyond this mean part the ring is better: only one rank of each host sends over the network, and none needs a second buffer.
+    private const nint LargestMeanPartOfBruck = 64 * 1024;
+
     /// <summary>
-    /// All-gather. Small parts of up to 64 ranks go from each to all others at once; else around a ring, in N - 1 steps in which
-    /// each rank passes on what it got. The counts may differ from rank to rank.
+    /// All-gather. Small parts of up to 64 ranks go from each to all others at once, and those of more ranks in log2 N steps; large ones
+    /// around a ring, in N - 1 steps in which each rank passes on what it got. The counts may differ from rank to rank.
     /// </summary>
     public static void AllGather(Links links, CollectiveCall call)
     {
@@ -24,6 +27,12 @@ internal static unsafe class Rounds
         if (n <= MostAtOnce && counts.Max() * size <= LargestAtOnce)
         {
             AtOnce(links, call, counts, own);
+            return;
+        }
+
+        if (call.Count * size <= n * LargestMeanPartOfBruck)
+        {
+            BruckAllGather.Run(links, call);
             return;
         }
 

@@ -183,6 +183,26 @@ public sealed class CollectiveTests
         Contributions.AssertEqual<int>(all, gathered, "variable all-gather");
     });
 
+    // One long part sends a few ranks down the path that short parts take beyond 64 ranks.
+    [Theory]
+    [InlineData(TransportKind.Tcp, 5)]
+    [InlineData(TransportKind.Tcp, 8)]
+    [InlineData(TransportKind.InProcess, 11)]
+    public void All_gather_in_log_steps_keeps_the_order_of_the_ranks(TransportKind transport, int worldSize)
+    {
+        int[] counts = [.. Enumerable.Range(0, worldSize).Select(rank => rank == 2 ? 70_000 : rank % 3 * 7)];
+        int[] all = [.. Enumerable.Range(1, counts.Sum())];
+        Ranks.Run(worldSize, transport, group =>
+        {
+            int[] gathered = new int[all.Length];
+            int start = counts[..group.Rank].Sum();
+            Span<int> local = gathered.AsSpan(start, counts[group.Rank]);
+            all.AsSpan(start, local.Length).CopyTo(local);
+            group.AllGather<int>(local, gathered, counts);
+            Contributions.AssertEqual<int>(all, gathered, "all-gather in place");
+        });
+    }
+
     private static void AllGather<T>(ProcessGroup group, int length) where T : unmanaged
     {
         T[] Of(int rank) => Contributions.Of<T>(rank, Part(length, group.WorldSize, rank).Count);
