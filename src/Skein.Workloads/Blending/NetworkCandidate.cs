@@ -45,7 +45,8 @@ internal sealed class NetworkCandidate(bool isLinear) : Candidate(isLinear ? "tf
         // Of divided rows, each rank draws the whole batch and takes those that it owns.
         ProcessGroup? slicing = fit.Training.Data.Division is null ? fit.Group : null;
         var sampler = new DistributedSampler(fit.Training.Count, defaults.BatchSize, slicing?.Rank ?? 0, slicing?.WorldSize ?? 1, fit.Seed);
-        (int rowBytes, (int first, int owned)) = (RowFile.RowBytes(fit.Preprocessor.Width), fit.Training.Owned);
+        var order = new RowOrder(fit.Training.Count, RowFile.RowBytes(fit.Preprocessor.Width), fit.IsLarge, fit.Rules);
+        (int first, int owned) = fit.Training.Owned;
         long step = 0, steps = (long)defaults.Epochs * sampler.BatchesPerEpoch;
         double least = fit.IsContinued ? Validate(model, fit, loss) : double.PositiveInfinity, progress = 0;
         double timeUsed = 0;
@@ -56,9 +57,7 @@ internal sealed class NetworkCandidate(bool isLinear) : Candidate(isLinear ? "tf
         for (int epoch = 0, bestEpoch = 0; progress < 1 && epoch - bestEpoch <= defaults.Patience(); epoch++)
         {
             sampler.SetEpoch(epoch);
-            EpochOrder? blocks = fit.IsLarge
-                ? BlockShuffle.Even(fit.Training.Count, rowBytes, fit.Seed, epoch)
-                : BlockShuffle.For(fit.Training.Count, rowBytes, fit.Seed, epoch);
+            EpochOrder? blocks = order.Shuffle(fit.Seed, epoch);
             for (int batch = 0; batch < sampler.BatchesPerEpoch && progress < 1; batch++)
             {
                 (int start, int count) = sampler.LocalSlice(batch);

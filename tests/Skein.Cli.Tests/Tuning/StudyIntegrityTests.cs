@@ -47,11 +47,11 @@ public sealed class StudyIntegrityTests : IDisposable
     {
         (Study study, string journal) = (Grid("0.1,0.3") with { Resume = true }, PathOf("study/study.jsonl"));
         await cluster.Tuner.RunAsync(study with { Trials = 1 }, Job, Token);
-        File.WriteAllText(journal, File.ReadAllText(journal).Replace(",\"default_data_rules\":4", ""));
+        File.WriteAllText(journal, File.ReadAllText(journal).Replace(",\"default_data_rules\":5", ""));
 
         StudyResult result = await cluster.Tuner.RunAsync(study, Job, Token);
 
-        Assert.Equal([4, 2], result.Trials.Select(static trial => JobSpec.Load(Path.Combine(trial.RunDirectory!, "job.json")).DataRules));
+        Assert.Equal([5, 2], result.Trials.Select(static trial => JobSpec.Load(Path.Combine(trial.RunDirectory!, "job.json")).DataRules));
     }
 
     [Fact]

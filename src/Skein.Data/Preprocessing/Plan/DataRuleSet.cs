@@ -7,7 +7,7 @@ namespace Skein.Data;
 /// <param name="Version">From 1 to <see cref="LatestVersion"/>.</param>
 internal sealed record DataRuleSet(int Version)
 {
-    public const int LatestVersion = 4;
+    public const int LatestVersion = 5;
 
     /// <summary>The rules of new runs.</summary>
     public static DataRuleSet Latest { get; } = new(LatestVersion);
@@ -63,6 +63,7 @@ internal sealed record DataRuleSet(int Version)
     public bool RunsFitsSideBySide => Since(4);
     public bool TimesFitWorkers => Since(4);
     public bool ClipsIntervalsAtZero => Since(4);
+    public bool SpreadsBatchesOverManyRanks => Since(5);
 
     // Anomalies
     public bool LearnsUsualLevels => Since(3);

@@ -47,15 +47,13 @@ internal sealed class BlockShuffle
 
     /// <summary>
     /// Like <see cref="For"/>, but the strata take turns. Every range of the rows then has nearly its exact share of every batch, so ranks
-    /// that own such ranges do not wait for each other.
+    /// that own such ranges do not wait for each other. Beyond about a hundred ranks, that takes a <see cref="StratifiedShuffle"/>.
     /// </summary>
     public static EpochOrder Even(int count, int rowBytes, long seed, int epoch, Action<(int First, int Count)[]>? prefetch = null) =>
         new BlockShuffle(count, rowBytes, new(seed, epoch), prefetch, true).Read;
 
-    private static int BlockRows(int rowBytes) => Math.Clamp(BlockBytes / rowBytes, 1, MostBlockRows);
-
-    // Alternates between the halves at every scale, like a scrambled van der Corput sequence (Owen 1995).
-    private static T[] Alternate<T>(T[] items, ref SplitMix64 random)
+    /// <summary>Alternates between the halves at every scale, like a scrambled van der Corput sequence (Owen 1995).</summary>
+    public static T[] Alternate<T>(T[] items, ref SplitMix64 random)
     {
         if (items.Length < 2) return items;
         if (random.Next(2) == 0) Array.Reverse(items);
@@ -64,6 +62,8 @@ internal sealed class BlockShuffle
         for (int i = 0; i < items.Length; i++) items[i] = (i % 2 == 0 ? even : odd)[i / 2];
         return items;
     }
+
+    private static int BlockRows(int rowBytes) => Math.Clamp(BlockBytes / rowBytes, 1, MostBlockRows);
 
     private static int Ceiling(int dividend, int divisor) => ((dividend - 1) / divisor) + 1;
 

@@ -142,7 +142,7 @@ internal sealed class EncodedTable
         {
             if (rows.Count == 0) return null;
             StreamedRows? file = streamed?.Split(split);
-            Func<long, int, EpochOrder?> order = OrderOf(rows, RowFile.RowBytes(Preprocessor.Width), source.IsLarge, file);
+            Func<long, int, EpochOrder?> order = OrderOf(rows, file).Shuffle;
             file?.Order = order;
             Dataset<(Tensor Features, Tensor Labels)> own = file is not null
                 ? file
@@ -158,12 +158,9 @@ internal sealed class EncodedTable
         Group = source.Splits[Math.Min((int)role, source.Splits.Length - 1)].Division is null ? ReadingGroup.Alone : streaming.Group,
     };
 
-    // The same in memory and streamed, divided or not.
-    private static Func<long, int, EpochOrder?> OrderOf(RowPlacement rows, int rowBytes, bool isEven, StreamedRows? file)
-    {
-        Action<(int, int)[]>? prefetch = file is null ? null : blocks => file.Prefetch(blocks, rows.HeldBy(rows.Division?.Rank ?? 0).First);
-        return (seed, epoch) => isEven
-            ? BlockShuffle.Even(rows.Count, rowBytes, seed, epoch, prefetch)
-            : BlockShuffle.For(rows.Count, rowBytes, seed, epoch, prefetch);
-    }
+    private RowOrder OrderOf(RowPlacement rows, StreamedRows? file) =>
+        new(rows.Count, RowFile.RowBytes(Preprocessor.Width), source.IsLarge, streaming.Rules)
+        {
+            Prefetch = file is null ? null : blocks => file.Prefetch(blocks, rows.HeldBy(rows.Division?.Rank ?? 0).First),
+        };
 }

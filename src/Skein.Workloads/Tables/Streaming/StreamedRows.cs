@@ -71,7 +71,7 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, RowF
     public void Prefetch((int First, int Count)[] blocks, int firstRow) => Task.Factory.StartNew(
         () =>
         {
-            var buffer = new byte[blocks[0].Count * rowBytes];
+            var buffer = new byte[blocks.Max(static block => block.Count) * rowBytes];
             foreach ((int start, int end) in blocks.Select(block => RowPlacement.Overlap(firstRow, count, block)))
             {
                 Read(start, buffer.AsSpan(0, (end - start) * rowBytes));
