@@ -22,8 +22,14 @@ public sealed record ParameterShardOptions
     /// <summary>The shared key that authenticates the job's connections.</summary>
     public required JobSecret Secret { get; init; }
 
-    /// <summary>The address to listen on, which is advertised to workers. Default: loopback.</summary>
+    /// <summary>The address to listen on, which workers are given unless a host is advertised. Default: loopback.</summary>
     public IPAddress Address { get; init; } = IPAddress.Loopback;
+
+    /// <summary>The ports to listen on, of which a server needs two. Default: <c>SKEIN_PORTS</c>, or else the system chooses.</summary>
+    public PortRange? Ports { get; init; }
+
+    /// <summary>The name or IP address that workers are given instead of <see cref="Address"/>. Default: <c>SKEIN_ADVERTISE</c>.</summary>
+    public string? AdvertisedHost { get; init; }
 
     /// <summary>
     /// The server's zero-based number, or null for the next free number. The lowest numbers are the shards' primaries, and the rest are
@@ -81,6 +87,7 @@ public sealed class ParameterShard : IAsyncDisposable
         ArgumentNullException.ThrowIfNull(options);
         this.options = options;
         logger = options.Logger ?? NullLogger.Instance;
+        Node = NodeAddress.Read(options.AdvertisedHost, options.Ports);
     }
 
     /// <summary>A task that completes when the job finishes, or faults with the job's failure.</summary>
@@ -89,6 +96,9 @@ public sealed class ParameterShard : IAsyncDisposable
     /// <summary>The gRPC service that other processes call through <see cref="ShardControlClient"/>.</summary>
     public ControlService Service => new ShardControl(Statistics).Service;
 
+    /// <summary>How the other nodes reach this one.</summary>
+    internal NodeAddress Node { get; }
+
     /// <summary>Starts to listen for workers, and registers with the coordinator; to be called once.</summary>
     /// <param name="controlPort">Where, at <see cref="ParameterShardOptions.Address"/>, <see cref="Service"/> is served.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
@@ -96,8 +106,8 @@ public sealed class ParameterShard : IAsyncDisposable
     /// <exception cref="ParameterServerException">The coordinator refused, or the job has failed.</exception>
     public async Task JoinAsync(int controlPort, CancellationToken cancellationToken = default)
     {
-        listener = AuthenticatedListener.Start(new IPEndPoint(options.Address, 0), options.Secret, logger);
-        var registration = new ServerRegistration(options.Address.ToString(), listener.Endpoint.Port, controlPort)
+        listener = AuthenticatedListener.StartWithin(Node.Ports, new IPEndPoint(options.Address, 0), options.Secret, logger);
+        var registration = new ServerRegistration(Node.Advertise(options.Address), listener.Endpoint.Port, controlPort)
         {
             Number = options.Number,
         };
@@ -269,7 +279,7 @@ public sealed class ParameterShard : IAsyncDisposable
         try
         {
             PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
-                backup.Host, backup.DataPort, options.Secret, ConnectionPurpose.Data,
+                Node.Route(backup.Host), backup.DataPort, options.Secret, ConnectionPurpose.Data,
                 new PeerHello(PeerHello.Primary, generation, coordinator!.Token).ToBytes(),
                 options.Timeout, stopping.Token).ConfigureAwait(false);
             Post(() =>

@@ -19,8 +19,21 @@ public sealed class SubmitUsageTests
     [InlineData("the job's --run-dir is a, but that of skein train is b…", "--run-dir a -- skein train --run-dir b")]
     [InlineData("skein launch has no option '--server'", "--launch=--server -- true")]
     [InlineData("the launchers start the parameter servers…", "-- skein train --strategy parameter-server")]
+    [InlineData("--ports (SKEIN_PORTS) is '7000': …", "--ports 7000 -- true")]
+    [InlineData("--ports (SKEIN_PORTS) is 7000-7003, but a node needs 5 ports…", "-n 4 --ports 7000-7003 -- true")]
+    [InlineData("--advertise would give every node the same address…", "--nodes 2 --launch=--advertise=a -- true")]
     public Task A_mistake_is_one_line_and_code_2(string message, string arguments) =>
         InProcess.RefusesAsync(message, ["submit", "slurm", "--dry-run", .. arguments.Split(' ')]);
+
+    [Theory]
+    [InlineData("--ports=7000-7009")]
+    [InlineData("--launch=--ports=7000-7009")]
+    public async Task A_range_of_ports_reaches_the_launchers_and_holds_the_rendezvous(string option)
+    {
+        (_, string[] script, _) = await InProcess.RunAsync("submit", "slurm", "--dry-run", option, "--", "mine");
+        Assert.Contains(script, static line => line.EndsWith(" --ports 7000-7009 --resume -- mine; }", StringComparison.Ordinal));
+        Assert.Contains("port=$((7000 + (SLURM_JOB_ID * 31 + attempt) % 10))", script);
+    }
 
     [Theory]
     [InlineData("kubernetes --image i", "terminationGracePeriodSeconds: 210")]

@@ -69,7 +69,7 @@ public sealed class NodeDepartureTests : IDisposable
 
         await Parallel.ForAsync(0, Additions, new ParallelOptions { MaxDegreeOfParallelism = Clients }, async (addition, token) =>
         {
-            if (addition == Additions / 2) moving = first.MoveAsync(second.Store, second.Endpoint, token);
+            if (addition == Additions / 2) moving = first.MoveAsync(second.Store, $"{second.Endpoint}", token);
             sums.Add(await client.AddAsync("count", 1, token));
         });
         await moving;

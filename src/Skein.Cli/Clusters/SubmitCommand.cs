@@ -1,4 +1,5 @@
 using System.CommandLine;
+using Skein.Cli.Launch;
 using Skein.Collectives;
 using Skein.Hosting.Clusters;
 
@@ -52,7 +53,10 @@ internal static class SubmitCommand
     {
         var submit = new Command("submit", "Run a program on a cluster, follow its output and exit with its code");
         Option[] shared =
-            [Nodes, Workers, Elastic, Preemptible, Name, CheckpointEvery, Resume, Grace, Variables, LaunchOptions, DryRun, Detach];
+        [
+            Nodes, Workers, Elastic, Preemptible, LaunchCommand.Ports, Name, CheckpointEvery, Resume, Grace, Variables, LaunchOptions,
+            DryRun, Detach,
+        ];
         foreach (BackendSyntax syntax in BackendSyntax.All)
         {
             submit.Add(NewCommand.Of(
@@ -109,6 +113,7 @@ internal static class SubmitCommand
             WorkersPerNode = parsed.GetValue(Workers),
             Elastic = parsed.GetValue(Elastic) is { } size ? ElasticSize.Parse(size) : null,
             Preemptible = parsed.GetValue(Preemptible),
+            Ports = LaunchCommand.ReadPorts(parsed),
             RunDirectory = parsed.GetValue(CommonOptions.RunDirectory),
             CheckpointEvery = parsed.GetValue(CheckpointEvery),
             Resume = parsed.GetValue(Resume),

@@ -37,10 +37,17 @@ internal static class SubmittedProgram
         List<string> forLauncher = [];
         ParseResult launch = Parse(submit, ["launch", .. job.LaunchOptions, "--", "program"], "--launch");
         if (launch.GetValue(LaunchCommand.Program) is [var stray, _, ..]) throw new UsageException($"skein launch has no option '{stray}'");
+        if (launch.IsWritten(LaunchCommand.Advertise) && job.Nodes > 1)
+        {
+            throw new UsageException(
+                "--advertise would give every node the same address: set SKEIN_ADVERTISE on each node, or address= in the file of --hosts");
+        }
+
         foreach (OptionResult option in Written(submit).Where(static one => Shared.Contains(one.Option.Name)).Concat(Written(launch)))
         {
             if (Shared.Contains(option.Option.Name)) given = given.With(option.Option.Name, option.GetValueOrDefault<object?>());
             else if (option.Option.Name == "-n") job = job with { WorkersPerNode = option.GetValueOrDefault<int>() };
+            else if (option.Option == LaunchCommand.Ports) job = job with { Ports = LaunchCommand.ReadPorts(launch) };
             else if (option.Option.Name is not ("--nodes" or "--node-rank" or "--rendezvous")) forLauncher.AddRange(WordsOf(option));
             else throw new UsageException($"skein submit sets the {option.Option.Name} of each node's skein launch: remove it");
         }

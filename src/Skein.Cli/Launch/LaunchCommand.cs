@@ -27,6 +27,12 @@ internal static class LaunchCommand
     private static readonly Option<string?> Rendezvous = NewOption.Text(
         "--rendezvous", "HOST:PORT", "Rendezvous address: where node 0 listens and the other nodes connect");
 
+    internal static readonly Option<string?> Ports = NewOption.Text(
+        "--ports", "A-B", "Listen only on these ports, which a firewall must admit, for example 29501-29600 [default: any free ports]");
+
+    internal static readonly Option<string?> Advertise = NewOption.Text(
+        "--advertise", "HOST", "Name or address at which the other nodes reach this one, as behind NAT [default: its own address]");
+
     private static readonly Option<string?> EmulateBandwidth = NewOption.Text(
         "--emulate-bandwidth", "RATE", "Emulate a slow network by limiting each rank's outgoing bandwidth, for example 100Mbit");
 
@@ -59,7 +65,8 @@ internal static class LaunchCommand
     public static Command Create() => NewCommand.Of(
         "launch", "Run a program as N ranks, like torchrun; by default, all ranks stop when one fails",
         [
-            Processes, Nodes, NodeRank, Rendezvous, WaitForNodes, TolerateLosses, Restarts, EmulateBandwidth, EmulateLatency, Show, Program,
+            Processes, Nodes, NodeRank, Rendezvous, Ports, Advertise, WaitForNodes, TolerateLosses, Restarts, EmulateBandwidth,
+            EmulateLatency, Show, Program,
             .. JobFlags.Named("--elastic", "--preemptible", "--grace"), .. LaunchCheckpointSyntax.All, .. ServerSyntax.All,
             .. JobFlags.Named(Watching), LaunchStorage.Endpoint,
         ],
@@ -159,6 +166,8 @@ internal static class LaunchCommand
             NodeRank = nodeRank,
             RendezvousHost = host,
             RendezvousPort = port,
+            Ports = ReadPorts(parsed),
+            AdvertisedHost = parsed.GetValue(Advertise),
             Secret = settings.Secret,
             Timeout = timeout,
             WaitForNodes = parsed.GetValue(WaitForNodes) is { } wait
@@ -180,10 +189,13 @@ internal static class LaunchCommand
             Logger = settings.Logger,
             Environment = ReadEmulation(parsed).Concat(checkpoints).Concat(LaunchStorage.Variables(parsed)).ToDictionary(),
         };
+        launch = NodePorts.Resolve(launch);
         // Only programs that save on SIGTERM need a grace period.
         bool saves = size is not null || checkpoints.Count > 0 || NodeCommand.RunsTraining(program);
         return saves || spec.Grace is not null ? launch with { Grace = LaunchSettings.ReadGrace(spec) } : launch;
     }
+
+    internal static PortRange? ReadPorts(ParseResult parsed) => parsed.GetValue(Ports) is { } range ? PortRange.Parse(range) : null;
 
     private static ServerLaunch? ReadServers(ParseResult parsed, int ranks, TimeSpan timeout, bool canBeJoined)
     {

@@ -69,7 +69,9 @@ public static partial class AuthenticatedConnection
             throw new RendezvousException(
                 $"could not reach {address} within {limit.TotalSeconds:0.###} s, in {failures} attempts; "
                 + $"the last one failed with: {lastError.Message}. "
-                + "Check that the process that listens there is running, that the address is right, and that no firewall blocks it",
+                + "Check that the process that listens there is running, that the address is right, and that no firewall blocks it. "
+                + "Behind a firewall or NAT, set --ports (SKEIN_PORTS) to an open range, and --advertise (SKEIN_ADVERTISE) to the address "
+                + "at which the other nodes reach each node",
                 lastError);
         }
 

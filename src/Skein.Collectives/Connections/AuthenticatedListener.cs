@@ -72,6 +72,35 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
             socket, secret, logger ?? NullLogger.Instance, handshakeTimeout ?? Handshake.DefaultTimeout);
     }
 
+    /// <summary>Starts listening likewise. Port 0 stands for a free port of <paramref name="ports"/>, unless that is null.</summary>
+    /// <exception cref="RendezvousException">The address cannot be listened at, or the range has no free port.</exception>
+    internal static AuthenticatedListener StartWithin(PortRange? ports, IPEndPoint endpoint, JobSecret secret, ILogger? logger)
+    {
+        if (ports is null || endpoint.Port != 0) return Start(endpoint, secret, logger);
+
+        // From a random port on, so that a new process rarely gets the connections meant for one that has just ended.
+        int offset = Random.Shared.Next(ports.Count);
+        SocketException? refusal = null;
+        // Twice, because two processes that try a port at the same moment may both be refused.
+        for (int attempt = 0; attempt < 2 * ports.Count; attempt++)
+        {
+            try
+            {
+                return Start(new IPEndPoint(endpoint.Address, ports.First + ((offset + attempt) % ports.Count)), secret, logger);
+            }
+            // Windows denies access to the ports that it reserves.
+            catch (RendezvousException error) when (error.InnerException
+                is SocketException { SocketErrorCode: SocketError.AddressAlreadyInUse or SocketError.AccessDenied } cause)
+            {
+                refusal = cause;
+            }
+        }
+
+        throw new RendezvousException(
+            $"--ports (SKEIN_PORTS) is {ports}, but none of these ports is free at {endpoint.Address} ({refusal!.Message}): "
+            + "widen the range, or choose one from 1024 up that no other job on this host uses", refusal);
+    }
+
     /// <summary>
     /// Registers <paramref name="handler"/> for connections of <paramref name="purpose"/>; the handler owns each stream. Clients that
     /// connect before this are told to retry.

@@ -108,12 +108,15 @@ public static class LauncherEnvironment
     {
         try
         {
+            var node = NodeAddress.Read(variable: read);
             return options with
             {
                 MasterAddress = read("MASTER_ADDR") ?? options.MasterAddress,
                 // Torchrun's own store holds its port; on several hosts all ranks know the next one without a word.
                 MasterPort = Optional(read, "MASTER_PORT", 1, 65535) is not { } port ? options.MasterPort
                     : options.Agent is null || port == 65535 ? port : port + 1,
+                Ports = node.Ports,
+                AdvertisedHost = node.AdvertisedHost,
                 StoreHostedByLauncher = Optional(read, "SKEIN_LAUNCHER_STORE", 0, 1) == 1,
                 Elastic = read("SKEIN_ELASTIC") is { } size ? ElasticSize.Parse(size) : null,
                 Restarts = Optional(read, "SKEIN_RESTARTS", 0, int.MaxValue) ?? 0,

@@ -50,6 +50,19 @@ public sealed record ProcessGroupOptions
     /// <summary>The port of the rendezvous store.</summary>
     public int MasterPort { get; init; }
 
+    /// <summary>
+    /// The ports at which ranks listen, apart from <see cref="MasterPort"/>; each rank of a host needs one. NCCL and MPI choose their own.
+    /// Null (the default) lets the system choose.
+    /// </summary>
+    public PortRange? Ports { get; init; }
+
+    /// <summary>
+    /// The name or IP address at which other hosts reach this one, such as a router's that forwards <see cref="Ports"/> unchanged. Unless
+    /// it is the IP address of a local interface, the rank listens on all interfaces. Null (the default) is the address of the interface
+    /// that leads to <see cref="MasterAddress"/>.
+    /// </summary>
+    public string? AdvertisedHost { get; init; }
+
     /// <summary>Names the torchrun that started this process, where its own store holds <see cref="MasterPort"/>; else null.</summary>
     internal string? Agent { get; init; }
 

@@ -66,7 +66,7 @@ internal sealed partial class Job
         try
         {
             return await FailureDetector.ConnectAsync(
-                hub.Host, hub.Port, options.Rank, options.WorldSize, options.Secret!, options.Timeout, cancellationToken)
+                member.Node.Route(hub.Host), hub.Port, options.Rank, options.WorldSize, options.Secret!, options.Timeout, cancellationToken)
                     .ConfigureAwait(false);
         }
         catch (RendezvousException error)

@@ -189,7 +189,7 @@ internal sealed partial class Job : IAsyncDisposable
         {
             CancelWhenGone();
             PeerStream stream = AuthenticatedConnection.ConnectStreamAsync(
-                address.Host, address.Port, Options.Secret!, ConnectionPurpose.Link, hello, timeout, gone.Token).Block();
+                member.Node.Route(address.Host), address.Port, Options.Secret!, ConnectionPurpose.Link, hello, timeout, gone.Token).Block();
             Recorder.Watch(Processes[toGlobalRank], stream.Socket);
             return stream;
         }

@@ -24,7 +24,7 @@ internal static class MpiRendezvous
     /// <summary>Blocks until all ranks are here. Where rank 0 cannot host the store, all learn why.</summary>
     /// <returns>The options with the rendezvous filled in, and on rank 0 the store that was started.</returns>
     public static async Task<(ProcessGroupOptions Options, TcpStoreServer? Server)> MeetAsync(
-        ProcessGroupOptions options, CancellationToken cancellationToken)
+        ProcessGroupOptions options, NodeAddress node, CancellationToken cancellationToken)
     {
         OpenMpi mpi = Join(options);
         byte[] message = new byte[MessageBytes];
@@ -35,9 +35,11 @@ internal static class MpiRendezvous
             JobSecret secret = (options.Secret ?? JobSecret.Generate()).WithEncryption(options.Encryption);
             try
             {
-                IPAddress here = await OwnAddressAsync(options, cancellationToken).ConfigureAwait(false);
-                server = TcpStoreServer.Start(new IPEndPoint(here, 0), secret, options.Logger);
-                Write(message, true, $"{here} {server.Endpoint.Port} {secret.ToHex()}");
+                IPAddress here = node.AdvertisedHost is null
+                    ? await OwnAddressAsync(options, cancellationToken).ConfigureAwait(false)
+                    : node.ChooseInterface(IPAddress.Any);
+                server = TcpStoreServer.StartWithin(node.Ports, new IPEndPoint(here, 0), secret, options.Logger);
+                Write(message, true, $"{node.Advertise(here)} {server.Endpoint.Port} {secret.ToHex()}");
             }
             catch (RendezvousException error)
             {

@@ -2,6 +2,7 @@ using System.ComponentModel;
 using System.Diagnostics;
 using System.Globalization;
 using System.Net;
+using Microsoft.Extensions.Logging;
 using Skein.Collectives.Transports.Mpi;
 
 namespace Skein.Collectives.Rendezvous;
@@ -27,6 +28,7 @@ public sealed partial class RankMembership : IAsyncDisposable
         Options = options;
         JobName = options.JobId;
         Address = new RankAddress(options.HostId ?? RankAddress.LocalHostId(), "127.0.0.1", 0);
+        Node = new NodeAddress(options.AdvertisedHost, options.Ports);
         this.givenStore = givenStore;
         IsOnSeveralNodes = options.LocalWorldSize < options.WorldSize;
     }
@@ -54,6 +56,9 @@ public sealed partial class RankMembership : IAsyncDisposable
 
     /// <summary>The listener's address, as the other ranks are to know it.</summary>
     internal RankAddress Address { get; private set; }
+
+    /// <summary>How the other nodes reach this one.</summary>
+    internal NodeAddress Node { get; }
 
     /// <summary>This process's sign of life in an elastic job; else null.</summary>
     internal Heartbeat? Heartbeat { get; private set; }
@@ -143,8 +148,8 @@ public sealed partial class RankMembership : IAsyncDisposable
                     Store!, JobName, rank, rest > TimeSpan.Zero ? rest : TimeSpan.Zero, cancellationToken).ConfigureAwait(false)
                     is not (long number, RankAddress address)) return null;
                 PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
-                    address.Host, address.Port, Options.Secret!, purpose, hello, rest < LongestConnecting ? rest : LongestConnecting,
-                    cancellationToken).ConfigureAwait(false);
+                    Node.Route(address.Host), address.Port, Options.Secret!, purpose, hello,
+                    rest < LongestConnecting ? rest : LongestConnecting, cancellationToken).ConfigureAwait(false);
                 return (stream, number);
             }
             catch (Exception error) when (error is CollectiveTimeoutException or RendezvousException)
@@ -220,9 +225,14 @@ public sealed partial class RankMembership : IAsyncDisposable
 
     private async Task OpenAsync(CancellationToken cancellationToken)
     {
+        if (Node.Ports?.FindShortage(Options.LocalWorldSize, "one for each of its ranks") is { } shortage)
+        {
+            throw new RendezvousException(shortage);
+        }
+
         if (givenStore is null && MpiRendezvous.Applies(Options))
         {
-            (Options, server) = await MpiRendezvous.MeetAsync(Options, cancellationToken).ConfigureAwait(false);
+            (Options, server) = await MpiRendezvous.MeetAsync(Options, Node, cancellationToken).ConfigureAwait(false);
         }
 
         if (givenStore is null && AgentRendezvous.Applies(Options))
@@ -244,6 +254,7 @@ public sealed partial class RankMembership : IAsyncDisposable
                 + "(SKEIN_TRANSPORT)");
         }
 
+        WarnOfForeignListeners();
         JobSecret secret = Options.Secret ?? throw new JobAuthenticationException(
             $"rank {Options.Rank} of {Options.WorldSize} has no job secret: start the job with 'skein launch', or set SKEIN_JOB_SECRET "
             + "(or SKEIN_JOB_SECRET_FILE) to the same value for every rank; make one with: openssl rand -hex 32");
@@ -255,9 +266,25 @@ public sealed partial class RankMembership : IAsyncDisposable
         Store = givenStore ?? await FindStoreAsync(here.Address, secret, cancellationToken).ConfigureAwait(false);
         // The processes of an elastic job come and go, so that its id has to be a new one.
         if (Store is RedisStore && Options.Elastic is null) await FindNameAsync(cancellationToken).ConfigureAwait(false);
-        Listener = AuthenticatedListener.Start(new IPEndPoint(here.Address, 0), secret, Options.Logger);
-        Address = Address with { Host = Listener.Endpoint.Address.ToString(), Port = Listener.Endpoint.Port };
+        var endpoint = new IPEndPoint(Node.ChooseInterface(here.Address), 0);
+        Listener = AuthenticatedListener.StartWithin(Node.Ports, endpoint, secret, Options.Logger);
+        Address = Address with { Host = Node.Advertise(here.Address), Port = Listener.Endpoint.Port };
         if (Options.Elastic is not null) Heartbeat = new Heartbeat(Store, JobName, Options.Rank, Options.Timeout, TimeProvider.System);
+    }
+
+    private void WarnOfForeignListeners()
+    {
+        if (Node == NodeAddress.Default || !IsOnSeveralNodes || Options.Rank != 0) return;
+        const string Problem = "--ports and --advertise do not apply to the connections that";
+        if (Options.Backend == CollectiveBackend.Nccl)
+        {
+            Options.Logger.LogWarning($"{Problem} NCCL opens: behind a firewall or NAT, use the host backend (SKEIN_BACKEND)");
+        }
+
+        if (Options.Transport == TransportKind.Mpi)
+        {
+            Options.Logger.LogWarning($"{Problem} MPI opens: set Open MPI's btl_tcp_port_min_v4 and btl_tcp_port_range_v4");
+        }
     }
 
     private async Task<Store> FindStoreAsync(IPAddress here, JobSecret secret, CancellationToken cancellationToken)
@@ -269,11 +296,12 @@ public sealed partial class RankMembership : IAsyncDisposable
 
         if (server is null && Options is { Rank: 0, StoreHostedByLauncher: false })
         {
-            server = TcpStoreServer.Start(new IPEndPoint(here, Options.MasterPort), secret, Options.Logger);
+            IPAddress address = Options.MasterAddress == Node.AdvertisedHost ? Node.ChooseInterface(here) : here;
+            server = TcpStoreServer.Start(new IPEndPoint(address, Options.MasterPort), secret, Options.Logger);
         }
 
         return await TcpStore.ConnectAsync(
-            Options.MasterAddress, Options.MasterPort, secret, Options.Timeout, cancellationToken).ConfigureAwait(false);
+            Options.MasterAddress, Options.MasterPort, secret, Options.Timeout, Node, moved: null, cancellationToken).ConfigureAwait(false);
     }
 
     // A store that outlives jobs holds what earlier ones left under the same id.

@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using System.Net;
 using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
@@ -14,7 +13,8 @@ public sealed class TcpStore : Store
 
     private readonly JobSecret secret;
     private readonly TimeSpan answerTimeout;
-    private readonly Action<IPEndPoint>? moved;
+    private readonly NodeAddress node;
+    private readonly Action<string>? moved;
     private readonly ConcurrentDictionary<int, PendingRequest> pending = new();
     private readonly CancellationTokenSource closing = new();
     private readonly Lock sending = new();
@@ -24,12 +24,14 @@ public sealed class TcpStore : Store
     private volatile Exception? lost;
     private int lastId;
 
-    private TcpStore(FrameConnection connection, string address, JobSecret secret, TimeSpan answerTimeout, Action<IPEndPoint>? moved)
+    private TcpStore(
+        FrameConnection connection, string address, JobSecret secret, TimeSpan answerTimeout, NodeAddress node, Action<string>? moved)
     {
         this.connection = connection;
         this.address = address;
         this.secret = secret;
         this.answerTimeout = answerTimeout;
+        this.node = node;
         this.moved = moved;
         receiving = Task.Run(ReceiveAsync);
     }
@@ -44,17 +46,18 @@ public sealed class TcpStore : Store
     /// <exception cref="RendezvousException">The server was not reached in time.</exception>
     public static Task<TcpStore> ConnectAsync(
         string host, int port, JobSecret secret, TimeSpan timeout, CancellationToken cancellationToken = default) =>
-        ConnectAsync(host, port, secret, timeout, moved: null, cancellationToken);
+        ConnectAsync(host, port, secret, timeout, NodeAddress.Default, moved: null, cancellationToken);
 
-    /// <summary>Connects likewise, and reports the store's new address whenever it has moved.</summary>
+    /// <summary>Connects likewise from a node, and reports the store's new <c>HOST:PORT</c> whenever it has moved.</summary>
     internal static async Task<TcpStore> ConnectAsync(
-        string host, int port, JobSecret secret, TimeSpan timeout, Action<IPEndPoint>? moved, CancellationToken cancellationToken)
+        string host, int port, JobSecret secret, TimeSpan timeout, NodeAddress node, Action<string>? moved,
+        CancellationToken cancellationToken)
     {
         ArgumentException.ThrowIfNullOrEmpty(host);
         ArgumentNullException.ThrowIfNull(secret);
         CheckTimeout(timeout);
-        FrameConnection connection = await OpenAsync(host, port, secret, timeout, cancellationToken).ConfigureAwait(false);
-        return new TcpStore(connection, AuthenticatedConnection.Name(host, port), secret, timeout, moved);
+        FrameConnection connection = await OpenAsync(node.Route(host), port, secret, timeout, cancellationToken).ConfigureAwait(false);
+        return new TcpStore(connection, AuthenticatedConnection.Name(host, port), secret, timeout, node, moved);
     }
 
     /// <inheritdoc/>
@@ -199,12 +202,11 @@ public sealed class TcpStore : Store
     /// <summary>Connects to the store's new address, and repeats the unanswered requests there.</summary>
     private async Task FollowAsync(string target)
     {
-        if (!IPEndPoint.TryParse(target, out IPEndPoint? endpoint)) throw new InvalidDataException("its new address is not valid");
+        (string host, int port) = HostPort.Read(target) ?? throw new InvalidDataException("its new address is not valid");
         address = target;
-        moved?.Invoke(endpoint);
+        moved?.Invoke(target);
         await connection.DisposeAsync().ConfigureAwait(false);
-        FrameConnection next = await OpenAsync($"{endpoint.Address}", endpoint.Port, secret, answerTimeout, closing.Token)
-            .ConfigureAwait(false);
+        FrameConnection next = await OpenAsync(node.Route(host), port, secret, answerTimeout, closing.Token).ConfigureAwait(false);
         lock (sending)
         {
             connection = next;

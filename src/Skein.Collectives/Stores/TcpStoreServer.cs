@@ -19,8 +19,8 @@ public sealed class TcpStoreServer : IAsyncDisposable
     private readonly ILogger logger;
     private readonly Lock changing = new();
 
-    // Null while the store is here. It completes with the new address, or with null if the move has failed.
-    private volatile Task<IPEndPoint?>? move;
+    // Null while the store is here. It completes with the new HOST:PORT, or with null if the move has failed.
+    private volatile Task<string?>? move;
     private bool disposed;
 
     private TcpStoreServer(AuthenticatedListener listener, ILogger logger)
@@ -48,9 +48,12 @@ public sealed class TcpStoreServer : IAsyncDisposable
     {
         ArgumentNullException.ThrowIfNull(endpoint);
         ArgumentNullException.ThrowIfNull(secret);
-        logger ??= NullLogger.Instance;
-        return new TcpStoreServer(AuthenticatedListener.Start(endpoint, secret, logger), logger);
+        return StartWithin(ports: null, endpoint, secret, logger);
     }
+
+    /// <inheritdoc cref="AuthenticatedListener.StartWithin"/>
+    internal static TcpStoreServer StartWithin(PortRange? ports, IPEndPoint endpoint, JobSecret secret, ILogger? logger) =>
+        new(AuthenticatedListener.StartWithin(ports, endpoint, secret, logger), logger ?? NullLogger.Instance);
 
     /// <summary>Closes every connection: the clients' waiting calls fail at once.</summary>
     public async ValueTask DisposeAsync()
@@ -67,16 +70,16 @@ public sealed class TcpStoreServer : IAsyncDisposable
         await store.DisposeAsync().ConfigureAwait(false);
     }
 
-    /// <summary>Sends all clients to another server from their next request on.</summary>
-    internal void RedirectTo(IPEndPoint address) => move = Task.FromResult<IPEndPoint?>(address);
+    /// <summary>Sends all clients to the server at a <c>HOST:PORT</c> from their next request on.</summary>
+    internal void RedirectTo(string address) => move = Task.FromResult<string?>(address);
 
     /// <summary>
     /// Copies the values to another server while requests wait, and gives the clients a few seconds to follow. If the copy fails, this
     /// server continues.
     /// </summary>
-    internal async Task MoveAsync(Store successor, IPEndPoint address, CancellationToken cancellationToken)
+    internal async Task MoveAsync(Store successor, string address, CancellationToken cancellationToken)
     {
-        var moved = new TaskCompletionSource<IPEndPoint?>(TaskCreationOptions.RunContinuationsAsynchronously);
+        var moved = new TaskCompletionSource<string?>(TaskCreationOptions.RunContinuationsAsynchronously);
         lock (changing) move = moved.Task;
         try
         {
@@ -107,7 +110,7 @@ public sealed class TcpStoreServer : IAsyncDisposable
     {
         while (true)
         {
-            Task<IPEndPoint?>? current;
+            Task<string?>? current;
             // The values change before ReplyAsync first yields, so a move's copy has every change that gets a reply.
             lock (changing)
             {
@@ -116,7 +119,7 @@ public sealed class TcpStoreServer : IAsyncDisposable
             }
 
             if (await current.ConfigureAwait(false) is not { } address) continue;
-            return connection.SendAsync(new StoreReply(request.Id, StoreStatus.Moved, 0, Encoding.UTF8.GetBytes($"{address}")).Encode());
+            return connection.SendAsync(new StoreReply(request.Id, StoreStatus.Moved, 0, Encoding.UTF8.GetBytes(address)).Encode());
         }
     }
 

@@ -41,6 +41,11 @@ public sealed partial record ClusterJob
     public bool Preemptible { get; init; }
 
     /// <summary>
+    /// The ports at which each node listens. Over SSH and under Slurm, the rendezvous takes one of them too. Null (the default) allows any.
+    /// </summary>
+    public PortRange? Ports { get; init; }
+
+    /// <summary>
     /// The run directory as the nodes see it: a path, or a bucket's URL. Null uses the <c>--run-dir</c> of <c>skein train</c>.
     /// Without one, the job has no checkpoints and a restart begins at step 0.
     /// </summary>
@@ -72,6 +77,9 @@ public sealed partial record ClusterJob
 
     internal bool CanResume => Resolution is { CanResume: true };
 
+    /// <summary>The ports from which a back end picks that of the rendezvous; by default below those that Linux assigns itself.</summary>
+    internal PortRange RendezvousPorts => Ports ?? new(20_000, 31_999);
+
     /// <summary>The number of nodes that must run for the job to make progress.</summary>
     internal int FewestNodes => Elastic is { } size ? ((size.Least - 1) / WorkersPerNode) + 1 : Nodes;
 
@@ -94,6 +102,8 @@ public sealed partial record ClusterJob
         Require(WorkersPerNode >= 1, $"-n is {WorkersPerNode}: it must be at least 1");
         Require(CheckpointEvery is not < 1, $"--checkpoint-every is {CheckpointEvery}: it must be at least 1");
         Require(Grace.TotalSeconds is >= 1 and <= 86_400, $"--grace is {Grace.TotalSeconds}: it must be between 1 and 86400");
+        string? shortage = Ports?.FindShortage(WorkersPerNode + 1, "one for each rank, and one for the rendezvous");
+        if (shortage is not null) throw ClusterException.BadRequest(shortage);
         string?[] texts = [Program, RunDirectory, .. Arguments, .. Launcher, .. LaunchOptions, .. Environment.Values];
         Require(!texts.Any(static text => text?.Contains('\0') == true), "an argument contains a NUL character");
         foreach (string name in Environment.Keys)

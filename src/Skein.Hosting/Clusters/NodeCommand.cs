@@ -12,6 +12,9 @@ public sealed record NodePlace(string NodeRank, string Rendezvous)
 {
     /// <summary>The number of nodes, if the engine decides it; null for <see cref="ClusterJob.Nodes"/>.</summary>
     public string? Nodes { get; init; }
+
+    /// <summary>The address at which the other nodes reach this one, if the engine knows it. Unlike the rest, it is escaped.</summary>
+    internal string? AdvertisedHost { get; init; }
 }
 
 /// <summary>Builds the <c>skein launch</c> command and the environment that every back end runs on each node.</summary>
@@ -39,6 +42,8 @@ public static class NodeCommand
         if (job.RunDirectory is { } directory) options.AddRange("--run-dir", directory);
         if (job.Elastic is { } size) options.AddRange("--elastic", size.ToString());
         if (job.Preemptible) options.Add("--preemptible");
+        if (job.Ports is { } ports) options.AddRange("--ports", ports.ToString());
+        if (place.AdvertisedHost is { } host) options.AddRange("--advertise", host);
         options.AddRange(job.LaunchOptions);
 
         List<string> program = [.. job.Program == "skein" ? job.Launcher : [job.Program], .. job.Arguments];

@@ -45,6 +45,19 @@ public sealed record LaunchOptions
     /// <summary>The port at which node 0's launcher listens; 0 (one node only) lets the operating system choose.</summary>
     public int RendezvousPort { get; init; }
 
+    /// <summary>
+    /// The ports of all this node's listeners, apart from the rendezvous. It needs one for each rank, two for each parameter server, one
+    /// for their coordinator, and two if it is <see cref="Preemptible"/>. Default: <c>SKEIN_PORTS</c>, or else the system chooses.
+    /// </summary>
+    public PortRange? Ports { get; init; }
+
+    /// <summary>
+    /// The name or IP address at which the other nodes reach this one, such as a router's that forwards <see cref="Ports"/> unchanged.
+    /// Unless it is the IP address of a local interface, the job listens on all interfaces. Default: <c>SKEIN_ADVERTISE</c>, or else the
+    /// address of the interface that leads to <see cref="RendezvousHost"/>.
+    /// </summary>
+    public string? AdvertisedHost { get; init; }
+
     /// <summary>The shared key that authenticates the job's connections. If null, one is generated; multi-node jobs must set it.</summary>
     public JobSecret? Secret { get; init; }
 
@@ -131,6 +144,8 @@ public sealed record LaunchOptions
 
     /// <summary>Variables that the workers get in addition to this process's environment.</summary>
     public IReadOnlyDictionary<string, string> Environment { get; init; } = new Dictionary<string, string>();
+
+    internal NodeAddress Node => new(AdvertisedHost, Ports);
 }
 
 /// <summary>

@@ -25,12 +25,14 @@ public static partial class Launcher
     /// <param name="options">What to launch.</param>
     /// <param name="cancellationToken">Ends the job as SIGTERM does.</param>
     /// <exception cref="ArgumentOutOfRangeException">A number in <paramref name="options"/> is out of its range.</exception>
+    /// <exception cref="ArgumentException">The advertised host is malformed, or the node needs more ports than it is given.</exception>
+    /// <exception cref="FormatException"><c>SKEIN_PORTS</c> is malformed.</exception>
     /// <exception cref="LaunchException">The job could not be started.</exception>
     public static async Task<LaunchOutcome> RunAsync(LaunchOptions options, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(options);
         Check(options);
-        options = options with { Program = ProgramPath.Find(options.Program) };
+        options = NodePorts.Resolve(options) with { Program = ProgramPath.Find(options.Program) };
         string jobId = JobId();
         // Nodes may share the folder, with logs of their own.
         using RunWriter? run = options is { RunDirectory: { } directory, NodeRank: 0 } ? new RunWriter(directory) : null;

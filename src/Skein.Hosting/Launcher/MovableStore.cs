@@ -27,24 +27,32 @@ internal sealed class MovableStore : IAsyncDisposable
     private readonly JobSecret secret;
     private readonly TcpStoreServer server;
     private readonly TcpStoreServer signpost;
+    private readonly string advertised;
     private readonly CancellationTokenSource closing = new();
     private Task announcing = Task.CompletedTask;
-    private volatile IPEndPoint location;
+    private volatile string location;
 
     private MovableStore(LaunchOptions options, JobSecret secret, IPAddress here)
     {
         this.options = options;
         this.secret = secret;
-        server = TcpStoreServer.Start(new IPEndPoint(here, 0), secret, options.Logger);
-        signpost = TcpStoreServer.Start(new IPEndPoint(here, 0), secret, options.Logger);
-        location = server.Endpoint;
+        server = TcpStoreServer.StartWithin(options.Ports, new IPEndPoint(options.Node.ChooseInterface(here), 0), secret, options.Logger);
+        signpost = TcpStoreServer.StartWithin(options.Ports, new IPEndPoint(here, 0), secret, options.Logger);
+        advertised = AuthenticatedConnection.Name(options.Node.Advertise(here), server.Endpoint.Port);
+        location = advertised;
     }
 
     /// <summary>An address on this node that redirects to the store, wherever it is.</summary>
     public DnsEndPoint WorkerEndpoint => new(signpost.Endpoint.Address.ToString(), signpost.Endpoint.Port);
 
     /// <summary>Whether this node holds the values.</summary>
-    public bool IsHere => location.Equals(server.Endpoint);
+    public bool IsHere => location == advertised;
+
+    /// <summary>
+    /// Returns whether node 0 may leave its job. A scheduler that replaces nodes takes the end of node 0 for that of the job, so such a job
+    /// waits for that node's replacement.
+    /// </summary>
+    public static bool MayMove(LaunchOptions options) => options is { Preemptible: true, WaitForNodes: null };
 
     /// <summary>Finds the store through the lobby. Returns null if the lobby is the store, which then stays on node 0.</summary>
     /// <exception cref="LaunchException">This node 0 seems to replace that of a job that has finished meanwhile.</exception>
@@ -52,9 +60,7 @@ internal sealed class MovableStore : IAsyncDisposable
     public static async Task<MovableStore?> FindAsync(
         Store lobby, LaunchOptions options, JobSecret secret, CancellationToken cancellationToken)
     {
-        // A scheduler that replaces nodes takes the end of node 0 for that of the job, so the job waits for that node's replacement.
-        bool mayMove = options is { Preemptible: true, WaitForNodes: null };
-        if (options.NodeRank == 0 && !mayMove)
+        if (options.NodeRank == 0 && !MayMove(options))
         {
             await lobby.SetAsync(LocationKey, Array.Empty<byte>(), cancellationToken).ConfigureAwait(false);
             return null;
@@ -69,7 +75,7 @@ internal sealed class MovableStore : IAsyncDisposable
         ListenAddress here = await ListenAddress.FindAsync(options.RendezvousHost!, withinHost: false, "--rendezvous", cancellationToken)
             .ConfigureAwait(false);
         var store = new MovableStore(options, secret, here.Address);
-        store.Follow(address is null ? store.server.Endpoint : IPEndPoint.Parse(address));
+        store.Follow(address ?? store.advertised);
         if (store.IsHere) await lobby.SetAsync(LocationKey, store.EncodeAddress(), CancellationToken.None).ConfigureAwait(false);
         store.announcing = store.AnnounceAsync();
         return store;
@@ -77,7 +83,7 @@ internal sealed class MovableStore : IAsyncDisposable
 
     /// <summary>Connects this launcher to the store.</summary>
     public Task<TcpStore> ConnectAsync(TimeSpan timeout, CancellationToken cancellationToken) =>
-        TcpStore.ConnectAsync(location.Address.ToString(), location.Port, secret, timeout, Follow, cancellationToken);
+        ConnectAsync(location, timeout, Follow, cancellationToken);
 
     /// <summary>Offers this node as a later host of the store.</summary>
     public Task OfferAsync(Store store, CancellationToken cancellationToken) =>
@@ -87,10 +93,9 @@ internal sealed class MovableStore : IAsyncDisposable
     /// <exception cref="SkeinException">That node was not reached.</exception>
     public async Task MoveToAsync(int node, CancellationToken cancellationToken)
     {
-        var target = IPEndPoint.Parse(Encoding.UTF8.GetString(
-            await server.Store.GetAsync(OfferKey(node), TimeSpan.Zero, cancellationToken).ConfigureAwait(false)));
-        await using TcpStore successor = await TcpStore.ConnectAsync(
-            target.Address.ToString(), target.Port, secret, options.Timeout, cancellationToken).ConfigureAwait(false);
+        string target = Encoding.UTF8.GetString(
+            await server.Store.GetAsync(OfferKey(node), TimeSpan.Zero, cancellationToken).ConfigureAwait(false));
+        await using TcpStore successor = await ConnectAsync(target, options.Timeout, moved: null, cancellationToken).ConfigureAwait(false);
         await server.MoveAsync(successor, target, cancellationToken).ConfigureAwait(false);
         Follow(target);
     }
@@ -126,9 +131,16 @@ internal sealed class MovableStore : IAsyncDisposable
             + "start all nodes, or choose another --run-dir");
     }
 
-    private byte[] EncodeAddress() => Encoding.UTF8.GetBytes(server.Endpoint.ToString());
+    private byte[] EncodeAddress() => Encoding.UTF8.GetBytes(advertised);
 
-    private void Follow(IPEndPoint address)
+    private Task<TcpStore> ConnectAsync(string address, TimeSpan timeout, Action<string>? moved, CancellationToken cancellationToken)
+    {
+        (string host, int port) = HostPort.Read(address)
+            ?? throw new RendezvousException($"the store's address is '{address}'; check that all nodes run the same version of Skein");
+        return TcpStore.ConnectAsync(host, port, secret, timeout, options.Node, moved, cancellationToken);
+    }
+
+    private void Follow(string address)
     {
         location = address;
         signpost.RedirectTo(address);

@@ -35,6 +35,8 @@ public static partial class WorkerEnvironment
             ["SKEIN_JOB_ID"] = jobId,
         };
         if (options.RunDirectory is { } directory) environment["SKEIN_RUN_DIR"] = Path.GetFullPath(directory);
+        if (options.Ports is { } ports) environment[NodeAddress.PortsVariable] = ports.ToString();
+        if (options.AdvertisedHost is { } host) environment[NodeAddress.HostVariable] = host;
 
         foreach (var (name, value) in Defaults(options))
         {

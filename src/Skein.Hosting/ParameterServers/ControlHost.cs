@@ -10,6 +10,7 @@ using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 
@@ -37,14 +38,20 @@ public sealed class ControlHost : IAsyncDisposable
     public IPEndPoint Endpoint { get; }
 
     /// <summary>Starts hosting the gRPC service of a coordinator or server.</summary>
-    /// <param name="listen">The address to listen on; port 0 picks a free port.</param>
+    /// <param name="listen">The address to listen on; port 0 picks a free port, within <c>SKEIN_PORTS</c> if that is set.</param>
     /// <param name="secret">The job's secret.</param>
     /// <param name="service">The service to host.</param>
     /// <param name="logger">The logger, or null to disable logging.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
-    /// <exception cref="Skein.Collectives.RendezvousException">The address cannot be listened at.</exception>
-    public static async Task<ControlHost> StartAsync(
-        IPEndPoint listen, JobSecret secret, ControlService service, ILogger? logger = null, CancellationToken cancellationToken = default)
+    /// <exception cref="RendezvousException">The address cannot be listened at.</exception>
+    public static Task<ControlHost> StartAsync(
+        IPEndPoint listen, JobSecret secret, ControlService service, ILogger? logger = null,
+        CancellationToken cancellationToken = default) =>
+        StartWithinAsync(NodeAddress.Read().Ports, listen, secret, service, logger, cancellationToken);
+
+    /// <inheritdoc cref="AuthenticatedListener.StartWithin"/>
+    internal static async Task<ControlHost> StartWithinAsync(
+        PortRange? ports, IPEndPoint listen, JobSecret secret, ControlService service, ILogger? logger, CancellationToken cancellationToken)
     {
         ArgumentNullException.ThrowIfNull(listen);
         ArgumentNullException.ThrowIfNull(service);
@@ -54,7 +61,7 @@ public sealed class ControlHost : IAsyncDisposable
         // Who made a call that fails hears why, and tells it; at the end of a job calls are cut off.
         builder.Logging.SetMinimumLevel(LogLevel.Warning).AddFilter("Grpc", LogLevel.Critical)
             .AddProvider(new EmbeddedServer.GivenLogger(logger));
-        builder.Services.AddSingleton<IConnectionListenerFactory>(new ControlTransport(secret, logger));
+        builder.Services.AddSingleton<IConnectionListenerFactory>(new ControlTransport(ports, secret, logger));
         builder.Services.AddRouting();
         builder.Services.AddGrpc(grpc =>
         {

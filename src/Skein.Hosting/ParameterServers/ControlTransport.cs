@@ -2,6 +2,7 @@ using System.Net;
 using Microsoft.AspNetCore.Connections;
 using Microsoft.AspNetCore.Server.Kestrel.Transport.Sockets;
 using Microsoft.Extensions.Logging;
+using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 
@@ -11,11 +12,14 @@ namespace Skein.Hosting.ParameterServers;
 /// Gives Kestrel connections that have proved to know the job's secret, and no others: strangers end in the
 /// <see cref="ControlListener"/>, with its limits, before a byte of HTTP is read.
 /// </summary>
-internal sealed class ControlTransport(JobSecret secret, ILogger logger) : IConnectionListenerFactory
+internal sealed class ControlTransport(PortRange? ports, JobSecret secret, ILogger logger) : IConnectionListenerFactory
 {
     /// <inheritdoc/>
-    public ValueTask<IConnectionListener> BindAsync(EndPoint endpoint, CancellationToken cancellationToken = default) =>
-        ValueTask.FromResult<IConnectionListener>(new Listener(ControlListener.Start((IPEndPoint)endpoint, secret, logger), logger));
+    public ValueTask<IConnectionListener> BindAsync(EndPoint endpoint, CancellationToken cancellationToken = default)
+    {
+        var listener = ControlListener.StartWithin(ports, (IPEndPoint)endpoint, secret, logger);
+        return ValueTask.FromResult<IConnectionListener>(new Listener(listener, logger));
+    }
 
     private sealed class Listener(ControlListener listener, ILogger logger) : IConnectionListener
     {

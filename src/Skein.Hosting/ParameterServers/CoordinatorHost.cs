@@ -1,4 +1,5 @@
 using System.Net;
+using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 
@@ -25,18 +26,24 @@ public sealed class CoordinatorHost : IAsyncDisposable
     /// <summary>Starts the coordinator, which then waits for workers and servers to register.</summary>
     /// <param name="options">The job's size, timeouts and settings.</param>
     /// <param name="secret">Proves that a member belongs to the job.</param>
-    /// <param name="listen">The address to listen on; port 0 picks a free port. Null means loopback.</param>
+    /// <param name="listen">
+    /// The address to listen on; port 0 picks a free port, within <c>SKEIN_PORTS</c> if that is set. Null means loopback.
+    /// </param>
     /// <param name="cancellationToken">Cancels the operation.</param>
-    /// <exception cref="Skein.Collectives.RendezvousException">The address cannot be listened at.</exception>
-    public static async Task<CoordinatorHost> StartAsync(
-        CoordinatorOptions options, JobSecret secret, IPEndPoint? listen = null, CancellationToken cancellationToken = default)
+    /// <exception cref="RendezvousException">The address cannot be listened at.</exception>
+    public static Task<CoordinatorHost> StartAsync(
+        CoordinatorOptions options, JobSecret secret, IPEndPoint? listen = null, CancellationToken cancellationToken = default) =>
+        StartWithinAsync(NodeAddress.Read().Ports, options, secret, listen ?? new IPEndPoint(IPAddress.Loopback, 0), cancellationToken);
+
+    /// <inheritdoc cref="AuthenticatedListener.StartWithin"/>
+    internal static async Task<CoordinatorHost> StartWithinAsync(
+        PortRange? ports, CoordinatorOptions options, JobSecret secret, IPEndPoint listen, CancellationToken cancellationToken)
     {
         var coordinator = new Coordinator(options);
         try
         {
-            ControlHost host = await ControlHost.StartAsync(
-                listen ?? new IPEndPoint(IPAddress.Loopback, 0), secret, coordinator.Service, options.Logger, cancellationToken)
-                .ConfigureAwait(false);
+            ControlHost host = await ControlHost.StartWithinAsync(
+                ports, listen, secret, coordinator.Service, options.Logger, cancellationToken).ConfigureAwait(false);
             return new CoordinatorHost(coordinator, host);
         }
         catch

@@ -14,21 +14,23 @@ internal sealed class LaunchedServers : IAsyncDisposable
     private static readonly TimeSpan ToHear = TimeSpan.FromSeconds(10);
 
     private readonly ServerLaunch launch;
-    private readonly IPEndPoint endpoint;
+    private readonly IPAddress listen;
+    private readonly string coordinatorAddress;
     private readonly JobRoster roster;
     private readonly CoordinatorHost? coordinator;
     private readonly Dictionary<string, int> servers;
     private readonly List<Task> ranks = [];
 
     private LaunchedServers(
-        ServerLaunch launch, LaunchOptions options, IPEndPoint endpoint, JobRoster roster, CoordinatorHost? coordinator)
+        ServerLaunch launch, LaunchOptions options, IPAddress listen, string coordinatorAddress, JobRoster roster,
+        CoordinatorHost? coordinator)
     {
         this.launch = launch;
-        this.endpoint = endpoint;
+        this.listen = listen;
+        this.coordinatorAddress = coordinatorAddress;
         this.roster = roster;
         this.coordinator = coordinator;
-        servers = Enumerable.Range(0, launch.Processes).Where(server => server % options.Nodes == options.NodeRank)
-            .ToDictionary(static server => $"server-{server}");
+        servers = launch.ListNumbers(options).ToDictionary(static server => $"server-{server}");
         Failure = FailAsync();
     }
 
@@ -37,13 +39,13 @@ internal sealed class LaunchedServers : IAsyncDisposable
 
     /// <summary>The servers of this node, to be started.</summary>
     public IEnumerable<CompanionProcess> Processes => servers.Select(server => new CompanionProcess(
-        server.Key, [.. launch.Arguments(server.Value), "--number", $"{server.Value}", "--listen", $"{endpoint.Address}"])
+        server.Key, [.. launch.Arguments(server.Value), "--number", $"{server.Value}", "--listen", $"{listen}"])
     {
         Program = launch.Program,
     });
 
     /// <summary>The variable that the members of the job have in their environment in addition.</summary>
-    public KeyValuePair<string, string> Variable => new(CoordinatorClient.AddressVariable, endpoint.ToString());
+    public KeyValuePair<string, string> Variable => new(CoordinatorClient.AddressVariable, coordinatorAddress);
 
     /// <summary>Starts the coordinator on node 0, and learns on the others where it is.</summary>
     /// <exception cref="LaunchException">
@@ -59,13 +61,19 @@ internal sealed class LaunchedServers : IAsyncDisposable
                 ? IPAddress.Loopback
                 : (await ListenAddress.FindAsync(
                     options.RendezvousHost!, withinHost: false, "--rendezvous", cancellationToken).ConfigureAwait(false)).Address;
+            IPAddress listen = options.Node.ChooseInterface(address);
             var roster = new JobRoster(nodes.Store, nodes.JobId);
-            coordinator = options.NodeRank == 0
-                ? await StartCoordinatorAsync(launch, options, roster, address, secret, cancellationToken).ConfigureAwait(false)
-                : null;
-            string told = await nodes.ShareAsync("coordinator", coordinator?.Endpoint.ToString(), cancellationToken).ConfigureAwait(false);
-            if (coordinator is not null) launch.Started(coordinator.Endpoint);
-            return new LaunchedServers(launch, options, IPEndPoint.Parse(told), roster, coordinator);
+            string? advertised = null;
+            if (options.NodeRank == 0)
+            {
+                coordinator = await StartCoordinatorAsync(launch, options, roster, listen, secret, cancellationToken).ConfigureAwait(false);
+                advertised = AuthenticatedConnection.Name(options.Node.Advertise(address), coordinator.Endpoint.Port);
+                // The callback cannot take an advertised name.
+                launch.Started(IPEndPoint.TryParse(advertised, out IPEndPoint? known) ? known : new(address, coordinator.Endpoint.Port));
+            }
+
+            string told = await nodes.ShareAsync("coordinator", advertised, cancellationToken).ConfigureAwait(false);
+            return new LaunchedServers(launch, options, listen, told, roster, coordinator);
         }
         catch (Exception error)
         {
@@ -103,7 +111,8 @@ internal sealed class LaunchedServers : IAsyncDisposable
     private static Task<CoordinatorHost> StartCoordinatorAsync(
         ServerLaunch launch, LaunchOptions options, JobRoster roster, IPAddress address, JobSecret secret,
         CancellationToken cancellationToken) =>
-        CoordinatorHost.StartAsync(
+        CoordinatorHost.StartWithinAsync(
+            options.Ports,
             new CoordinatorOptions
             {
                 Servers = launch.Settings.Servers,

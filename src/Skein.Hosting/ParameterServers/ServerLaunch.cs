@@ -34,4 +34,8 @@ public sealed record ServerLaunch
 
     /// <summary>The number of server processes.</summary>
     internal int Processes => Settings.Servers * Replicas;
+
+    /// <summary>Returns the numbers of the servers that run on a launcher's node.</summary>
+    internal IEnumerable<int> ListNumbers(LaunchOptions node) =>
+        Enumerable.Range(0, Processes).Where(server => server % node.Nodes == node.NodeRank);
 }

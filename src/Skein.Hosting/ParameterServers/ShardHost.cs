@@ -30,8 +30,9 @@ public sealed class ShardHost : IAsyncDisposable
         ControlHost? control = null;
         try
         {
-            control = await ControlHost.StartAsync(
-                new IPEndPoint(options.Address, 0), options.Secret, shard.Service, options.Logger, cancellationToken).ConfigureAwait(false);
+            control = await ControlHost.StartWithinAsync(
+                shard.Node.Ports, new IPEndPoint(options.Address, 0), options.Secret, shard.Service, options.Logger, cancellationToken)
+                .ConfigureAwait(false);
             await shard.JoinAsync(control.Endpoint.Port, cancellationToken).ConfigureAwait(false);
             return new ShardHost(shard, control);
         }

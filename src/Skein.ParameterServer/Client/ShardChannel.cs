@@ -57,9 +57,9 @@ internal sealed class ShardChannel(
             try
             {
                 var hello = new PeerHello(coordinator.Id, shard.Generation, coordinator.Token);
+                string route = NodeAddress.Read().Route(shard.Primary.Host);
                 PeerStream connection = AuthenticatedConnection.ConnectStreamAsync(
-                    shard.Primary.Host, shard.Primary.DataPort, secret, ConnectionPurpose.Data, hello.ToBytes(), Attempt)
-                    .Block();
+                    route, shard.Primary.DataPort, secret, ConnectionPurpose.Data, hello.ToBytes(), Attempt).Block();
                 generation = shard.Generation;
                 stream = new DataConnection(connection, line) { Waiting = CheckWait };
                 byte[] bytes = layout.ToBytes();

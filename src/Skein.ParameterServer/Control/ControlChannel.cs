@@ -15,6 +15,7 @@ internal static class ControlChannel
     /// <summary>A channel that connects with its first call, and keeps trying to for <paramref name="timeout"/>.</summary>
     public static GrpcChannel Open(string host, int port, JobSecret secret, TimeSpan timeout)
     {
+        string route = NodeAddress.Read().Route(host);
         var handler = new SocketsHttpHandler
         {
             UseProxy = false,
@@ -22,7 +23,7 @@ internal static class ControlChannel
             KeepAlivePingTimeout = PingTimeout,
             KeepAlivePingPolicy = HttpKeepAlivePingPolicy.WithActiveRequests,
             ConnectCallback = async (_, cancellationToken) => await AuthenticatedConnection.ConnectStreamAsync(
-                host, port, secret, ConnectionPurpose.Control, ReadOnlyMemory<byte>.Empty, timeout,
+                route, port, secret, ConnectionPurpose.Control, ReadOnlyMemory<byte>.Empty, timeout,
                 cancellationToken).ConfigureAwait(false),
         };
         return GrpcChannel.ForAddress($"http://{AuthenticatedConnection.Name(host, port)}", new GrpcChannelOptions

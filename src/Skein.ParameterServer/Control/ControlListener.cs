@@ -2,6 +2,7 @@ using System.ComponentModel;
 using System.Net;
 using System.Threading.Channels;
 using Microsoft.Extensions.Logging;
+using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.ParameterServer.Control;
@@ -30,9 +31,13 @@ public sealed partial class ControlListener : IAsyncDisposable
     public IPEndPoint Endpoint => listener.Endpoint;
 
     /// <summary>Starts listening; port 0 picks a free port.</summary>
-    /// <exception cref="Skein.Collectives.RendezvousException">The address cannot be listened at.</exception>
+    /// <exception cref="RendezvousException">The address cannot be listened at.</exception>
     public static ControlListener Start(IPEndPoint endpoint, JobSecret secret, ILogger? logger = null) =>
-        new(AuthenticatedListener.Start(endpoint, secret, logger));
+        StartWithin(ports: null, endpoint, secret, logger);
+
+    /// <inheritdoc cref="AuthenticatedListener.StartWithin"/>
+    internal static ControlListener StartWithin(PortRange? ports, IPEndPoint endpoint, JobSecret secret, ILogger? logger) =>
+        new(AuthenticatedListener.StartWithin(ports, endpoint, secret, logger));
 
     /// <summary>
     /// Waits for the next authenticated connection, which the caller must dispose. Returns null once the listener is disposed.

@@ -65,7 +65,7 @@ internal static class SlurmScript
 
             first=$(scontrol show hostnames "$SLURM_JOB_NODELIST" | head -n 1)
             getent hosts "$first" >/dev/null || first=$(sinfo --noheader --nodes="$first" --format=%o | head -n 1)
-            port=$((20000 + (SLURM_JOB_ID * 31 + attempt) % 12000))
+            port=$(({{job.RendezvousPorts.First}} + (SLURM_JOB_ID * 31 + attempt) % {{job.RendezvousPorts.Count}}))
             srun --nodes="$SLURM_JOB_NUM_NODES" --ntasks="$SLURM_JOB_NUM_NODES" \
                 ${SLURM_CPUS_PER_TASK:+"--cpus-per-task=$SLURM_CPUS_PER_TASK"} \
                 --export=ALL --kill-on-bad-exit=0 --wait={{wait}} {{(job.Elastic is null ? "" : "--no-kill ")}}--quiet \

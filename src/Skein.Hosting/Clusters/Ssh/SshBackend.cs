@@ -44,7 +44,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
     public string Describe(ClusterJob job)
     {
         Deployment deployment = Plan(job);
-        string rendezvous = Bash.Quote($"{hosts[0].Address ?? "FIRST_HOST"}:FREE_PORT");
+        string rendezvous = $"{hosts[0].Address ?? "FIRST_HOST"}:FREE_PORT";
         return string.Join('\n', (string[])
         [
             "# $cache is ~/.cache/skein on each host. The job's secret is sent over the connection.",
@@ -53,7 +53,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
             $"cd {Bash.Quote(Environment.CurrentDirectory)} || cd",
             Bash.Exports(job),
             .. hosts.Take(job.Nodes).Select((host, node) => $"# on {host.Destination}\n"
-                + string.Join(' ', NodeCommand.Build(deployment.Job, new NodePlace($"{node}", rendezvous), false, Deployment.Quote))),
+                + string.Join(' ', NodeCommand.Build(deployment.Job, host.Place(node, rendezvous), false, Deployment.Quote))),
         ]);
     }
 

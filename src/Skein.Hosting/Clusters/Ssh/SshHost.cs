@@ -11,7 +11,10 @@ public sealed partial record SshHost(string Destination)
 {
     private const int MaxFileBytes = 1 << 20;
 
-    /// <summary>The name or address at which the other hosts reach this one. Default: the address at which it accepted the login.</summary>
+    /// <summary>
+    /// The name or address at which the other hosts reach this one, which its launcher advertises. Default: for the first host, the address
+    /// at which it accepted the login; for the others, that of the interface which leads there.
+    /// </summary>
     public string? Address { get; init; }
 
     /// <summary>
@@ -43,6 +46,9 @@ public sealed partial record SshHost(string Destination)
     internal bool IsValid => DestinationPattern().Match(Destination) is { Success: true } match
         && (!match.Groups["port"].Success || int.Parse(match.Groups["port"].Value, CultureInfo.InvariantCulture) is > 0 and <= 65535)
         && (Address is null || Uri.CheckHostName(Address) is not UriHostNameType.Unknown);
+
+    /// <summary>Returns this host's place as a node of a job, quoted for Bash.</summary>
+    internal NodePlace Place(int node, string rendezvous) => new($"{node}", Bash.Quote(rendezvous)) { AdvertisedHost = Address };
 
     /// <summary>Returns the arguments of <c>ssh</c> that name this host.</summary>
     internal string[] ToArguments()

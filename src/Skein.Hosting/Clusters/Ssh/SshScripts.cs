@@ -52,7 +52,10 @@ internal static class SshScripts
         read -r _ _ address _ <<<"${SSH_CONNECTION-}"
         echo "address $address"
         echo "name $HOSTNAME"
-        while port=$((20000 + RANDOM % 12000)); grep -qs ":$(printf %04X "$port") " /proc/net/tcp /proc/net/tcp6; do :; done
+        for _ in {1..100}; do
+            port=$(({{deployment.Job.RendezvousPorts.First}} + RANDOM % {{deployment.Job.RendezvousPorts.Count}}))
+            grep -qs ":$(printf %04X "$port") " /proc/net/tcp /proc/net/tcp6 || break
+        done
         echo "port $port"
         for copy in {{string.Join(' ', deployment.Programs.Select(static copy => copy.Target))}}; do
             [[ -d $cache/$copy ]] || echo "missing $copy"
@@ -84,10 +87,10 @@ internal static class SshScripts
     /// Reads the secret, starts a node's launcher under a supervisor, and prints <c>started</c>. Unless the job is detached, the supervisor
     /// then expects heartbeats on standard input, and stops the launcher when the input ends or falls silent.
     /// </summary>
-    public static string Start(Deployment deployment, SubmittedJob submitted, int node, string rendezvous, string record, TimeSpan silence)
+    public static string Start(Deployment deployment, SubmittedJob submitted, int node, NodePlace place, string record, TimeSpan silence)
     {
         ClusterJob job = deployment.Job;
-        IReadOnlyList<string> command = NodeCommand.Build(job, new NodePlace($"{node}", Bash.Quote(rendezvous)), false, Deployment.Quote);
+        IReadOnlyList<string> command = NodeCommand.Build(job, place, false, Deployment.Quote);
         string listen = job.Detach ? "sleep 0.5" : string.Create(CultureInfo.InvariantCulture, $$"""
             if read -r -t 0.5 _; then heard=$SECONDS; elif (($? <= 128 || SECONDS - heard > {{silence.TotalSeconds:0}})); then
                         [[ -e $node/stop ]] || echo {{Disconnected}} >"$node/stop"

@@ -38,7 +38,8 @@ internal sealed class SshStart(Deployment deployment, IReadOnlyList<SshClient> c
         string secret = JobSecret.Generate().ToHex();
         return Task.WhenAll(clients.Select(async (client, node) =>
         {
-            string script = SshScripts.Start(deployment, job, node, rendezvous, JsonSerializer.Serialize(job), silence);
+            NodePlace place = client.Host.Place(node, rendezvous);
+            string script = SshScripts.Start(deployment, job, node, place, JsonSerializer.Serialize(job), silence);
             // Not the caller's token: a node that is starting could miss the request to stop.
             ClientProcess process = await client.StartAsync(script, CancellationToken.None).ConfigureAwait(false);
             using var limit = new CancellationTokenSource(SshClient.Timeout);
