@@ -87,9 +87,9 @@ public class Trainer<TBatch>
     /// rank needs memory for more samples. Default false. Must be the same on every rank.
     /// </summary>
     /// <remarks>
-    /// It works with <see cref="DataParallel"/>, <see cref="ShardedDataParallel"/> and <see cref="LocalSgd"/>, whose average it weights by
-    /// the shares. With another strategy, a stream, a per-rank dataset or a <see cref="Partition"/>, a fit throws
-    /// <see cref="NotSupportedException"/>. <see cref="StepInfo.OwnSamples"/> shows this rank's share.
+    /// It works with <see cref="DataParallel"/>, <see cref="AutoStrategy"/>, <see cref="ShardedDataParallel"/> and <see cref="LocalSgd"/>,
+    /// whose average it weights by the shares. With another strategy, a stream, a per-rank dataset or a <see cref="Partition"/>, a fit
+    /// throws <see cref="NotSupportedException"/>. <see cref="StepInfo.OwnSamples"/> shows this rank's share.
     /// </remarks>
     public bool Balance
     {

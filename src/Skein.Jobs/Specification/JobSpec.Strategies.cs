@@ -52,7 +52,7 @@ public sealed partial record JobSpec
         HelpGroup.Communication, "--balance",
         "Give slow workers less of each batch; false forbids it. With parameter servers it requires --consistency async, and lets workers "
         + "join or leave [default: on across unequal hosts without --strategy]",
-        For = Strategies.Single | Strategies.Ddp | Strategies.Sharded | Strategies.LocalSgd | Strategies.ParameterServer)]
+        For = Strategies.Single | Strategies.Ddp | Strategies.Auto | Strategies.Sharded | Strategies.LocalSgd | Strategies.ParameterServer)]
     internal bool? RequestedBalance { get; init; }
 
     /// <summary>Finish each step without the gradients of the B slowest workers.</summary>

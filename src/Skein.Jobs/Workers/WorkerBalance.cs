@@ -15,7 +15,7 @@ internal static class WorkerBalance
         if (worker.Group is not { WorldSize: > 1 } group || spec.RequestedBalance == false) return BalanceMode.Off;
         if (spec.Balance) return BalanceMode.Requested;
         // Timing changes a network's last bits, so it needs a job that has left its distribution to Skein.
-        if (spec.Strategy is not null || BalanceSettings.FindObstacle(spec) is not null) return BalanceMode.Off;
+        if (spec.Strategy is not (null or AutoTraining.Auto) || BalanceSettings.FindObstacle(spec) is not null) return BalanceMode.Off;
         int workersPerHost = FitPlacement.CountWorkersPerHost(worker, group);
         if (workersPerHost >= group.WorldSize) return BalanceMode.Off;
         // Only the hosts with GPUs may have the option.

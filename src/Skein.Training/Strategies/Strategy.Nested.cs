@@ -22,6 +22,7 @@ public abstract partial class Strategy
     {
         // The master weights are made after the model is attached.
         ShareCopies(nested);
+        nested.RelativeShare = RelativeShare;
         return nested.Step(step);
     }
 

@@ -54,7 +54,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     {
         if (!Strategy.AcceptsUnequalShares)
         {
-            RuleOut($"{Strategy.GetType().Name} needs equal shares: use DataParallel, ShardedDataParallel or LocalSgd");
+            RuleOut($"{Strategy.GetType().Name} needs equal shares: use DataParallel, AutoStrategy, ShardedDataParallel or LocalSgd");
             return;
         }
 

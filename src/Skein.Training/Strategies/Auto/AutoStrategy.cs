@@ -98,8 +98,9 @@ public sealed class AutoStrategy : GroupStrategy
         this.model = model;
         if (inner is null) Use(Method);
         else AttachNested(inner, model, isChanged);
-        bool hasNetwork = Group.UsesNetwork || (WorldSize > 1 && MeasureLink is not null);
-        if (!isChanged || !hasNetwork) return;
+        if (!isChanged || WorldSize == 1) return;
+        bool isOneHost = Agreement.All(Group, !Group.UsesNetwork && MeasureLink is null);
+        if (isOneHost) return;
         chooser = new SyncChooser(Group, DescribeModel(model, WorldSize), MeasureLink ?? (() => LinkSpeed.Measure(Group)));
     }
 
