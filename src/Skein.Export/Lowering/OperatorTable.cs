@@ -9,6 +9,9 @@ internal delegate Value?[] Rule(Call call);
 /// The rule for each ATen operator. To support another one, add a line to the fitting <c>Rules</c> class and one to operator-rules.txt.
 /// An in-place operator such as <c>add_</c> uses the rule of <c>add</c>.
 /// </summary>
+/// <remarks>
+/// Every rule is tested against LibTorch on zeros, infinities, and tiny and large values.
+/// </remarks>
 internal sealed class OperatorTable
 {
     private readonly Dictionary<string, Rule> rules = [];

@@ -8,7 +8,8 @@ namespace Skein.Export;
 
 /// <summary>
 /// Structured pruning: removes whole channels and neurons from a module's convolutional and linear layers, so that it becomes smaller and
-/// faster. It follows them through residual connections, batch normalization, pooling, flattening and concatenation.
+/// faster. It follows them through residual sums, gates, activations, batch normalization, pooling, flattening, concatenation and
+/// depthwise convolutions.
 /// </summary>
 /// <remarks>
 /// The module is traced as for <see cref="OnnxExporter"/>, and changed in place. Before any fine-tuning, it is verified to equal the

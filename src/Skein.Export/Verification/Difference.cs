@@ -5,6 +5,10 @@ using Skein.Edge;
 namespace Skein.Export.Verification;
 
 /// <summary>Measures how far an export's output is from the model's, in the units of <see cref="OnnxExporter.Tolerance"/>.</summary>
+/// <remarks>
+/// A difference is absolute for outputs up to 1. Above that, it is relative to the value, the output's median magnitude or the regression
+/// target's standard deviation, whichever is largest.
+/// </remarks>
 internal static class Difference
 {
     private const int MedianSamples = 4095;

@@ -9,6 +9,12 @@ namespace Skein.Export.Verification;
 /// Finds the range of one axis's sizes in which an export equals its module. It tries every small size, and then one size for each power
 /// of two. The work is limited by a count of values rather than by time, so a module gets the same range on every machine.
 /// </summary>
+/// <remarks>
+/// The network has been traced at five sizes. An axis is compared at every size up to 300, then once for each power of two up to 4,096. The
+/// larger the model, the earlier both series end, but one size of several times the example's is always included. The batch gets no upper
+/// limit if it matches at every size up to 33 and at some up to 16,384. Afterwards, <c>JointSweep</c> doubles neighboring axes, and all
+/// axes, together while the model stays cheap to run.
+/// </remarks>
 internal sealed class SizeSweep(Verifier verifier, ModuleRunner runner, InputSampler sampler, IReadOnlyList<AxisGroup> axes, AxisGroup axis)
 {
     private const long LastConsecutiveSize = 300, LargestSize = 4096, LastConsecutiveBatch = 33, LargestBatch = 16_384;

@@ -5,6 +5,12 @@ using static TorchSharp.torch;
 namespace Skein.Export.Verification;
 
 /// <summary>Compares an export with its module on values unlike the example's: other masks, integers, scales and zeros.</summary>
+/// <remarks>
+/// Masks are tried full, empty, random and padded on either side. Integer inputs of up to eight elements are tried at every value from -1
+/// to 16 and at some larger ones. A difference refuses the export, unless the trace is the same and the difference is below 1e-2 or
+/// explained by rounding or by the order of ties. Values for which the module returns NaN are skipped, so an overflow that gives NaN on
+/// only some processors refuses no export.
+/// </remarks>
 internal static class ValueSweep
 {
     // Unusual values can be ill-conditioned, such as a fully masked row whose scores are all near -10,000.

@@ -11,12 +11,14 @@ namespace Skein.Training.LibTorch;
 /// <para>
 /// TorchSharp 0.107 passes raw handles to native code, without <see cref="GC.KeepAlive"/>. In optimized code a scalar, tensor or generator
 /// is unreachable as soon as its handle has been read, so a collection on any thread lets its finalizer free it during the call.
+/// Scalars are always at risk, even the hidden <c>alpha</c> of <c>a + b</c>. Tensors and generators are at risk when no dispose scope or
+/// variable holds them. The thread that starts the collection may be a data loader's or a web host's.
 /// </para>
 /// <para>
 /// Unoptimized code keeps every argument and local alive until the method returns. So TorchSharp's methods are marked
 /// <see cref="MethodImplOptions.NoOptimization"/> in the loaded image, before they are compiled. They are thin wrappers, and the arithmetic
 /// is LibTorch's. Deferring the native free instead would have to guess how long an operator runs, and would hold tensors' memory for that
-/// long. docs/explanation/native-memory.md lists the limits.
+/// long. The file on disk is not changed. docs/own-model/loops.md lists the cases that stay unprotected.
 /// </para>
 /// </remarks>
 internal static unsafe class HandleLifetimes

@@ -7,6 +7,12 @@ using Microsoft.Win32.SafeHandles;
 
 namespace Skein.Core.Platform;
 
+/// <summary>File operations on Windows.</summary>
+/// <remarks>
+/// Windows does not let a file be replaced or deleted while some programs have it open. A reader that shares deletion, as the dashboard
+/// does, delays a save by a second at most. On NTFS the file is still replaced atomically. On other file systems, and for the model folder,
+/// the old files are first moved aside.
+/// </remarks>
 [SupportedOSPlatform("windows")]
 internal sealed unsafe partial class WindowsFiles : SystemFiles
 {
