@@ -7,6 +7,10 @@ namespace Skein.Collectives;
 /// The table that <c>auto</c> uses to choose an all-reduce algorithm by message size. All ranks use rank 0's table. It changes only on
 /// calibration (<c>skein bench --calibrate</c>), because measuring at every start would change the rounding from run to run.
 /// </summary>
+/// <remarks>
+/// If every job timed the algorithms, two runs of one command could pick different ones and end with different parameters. Calibration
+/// saves its measured choices in the user's cache.
+/// </remarks>
 public sealed partial class AlgorithmTable
 {
     private static readonly StoredFormat Format = new("skein-algorithms", 1);

@@ -5,6 +5,11 @@ namespace Skein.Collectives;
 /// thread when nothing is ahead of it, which saves two thread switches and takes no lock; all others run on a thread of the
 /// group's own, started with the first of them. Thread-safe.
 /// </summary>
+/// <remarks>
+/// Each collective has a blocking form, because a 4 KiB all-reduce in shared memory takes only 2 to 4 µs, and an asynchronous form for
+/// overlap with computation. A single asynchronous form that starts when awaited was rejected: a program that calls a collective, computes
+/// and then awaits the result would silently get no overlap.
+/// </remarks>
 internal sealed class CallQueue(Action<CollectiveCall, bool> execute, string threadName)
 {
     private readonly object gate = new();

@@ -11,6 +11,13 @@ namespace Skein.Collectives.Rendezvous;
 /// other ranks. A restarted process replaces its rank's previous entry. Process groups are built on it, and so are strategies that survive
 /// rank failures. Thread-safe.
 /// </summary>
+/// <remarks>
+/// The store records each rank's process, address and generation by compare-and-set (<c>Generation</c>, <c>Roster</c>). Process groups,
+/// gossip push, parameter servers and the launcher all read the membership there, and differ in how they handle a failure. A process group
+/// raises an error on all ranks (<c>FailureDetector</c>) or, in an elastic job, re-forms with the ranks that still send heartbeats to the
+/// store (<c>Heartbeat</c>). Gossip push keeps training without the failed worker, and lets a restarted one rejoin (<c>MeetingHost</c>).
+/// Parameter servers use <c>JobRoster</c>.
+/// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed partial class RankMembership : IAsyncDisposable
 {

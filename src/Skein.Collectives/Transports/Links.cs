@@ -9,6 +9,9 @@ namespace Skein.Collectives.Transports;
 /// The streams of one call: puts the call's signature ahead of the first bytes to each peer, checks the one that
 /// comes in, and moves bytes both ways at once. What the algorithms are written on. One call at a time.
 /// </summary>
+/// <remarks>
+/// A signature holds the group, sequence number, collective, dtype, operation, algorithm, root and element count.
+/// </remarks>
 internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] members, TimeSpan timeout) : IDisposable
 {
     private readonly int[] headerSent = new int[members.Length];

@@ -5,6 +5,23 @@ using Skein.Training;
 namespace Skein.Federated.Server.Grains;
 
 /// <summary>The rounds of the training, one after the other.</summary>
+/// <remarks>
+/// <para>
+/// One grain tracks the population of devices, one represents each device, this one runs all rounds, and one per silo holds a partial sum
+/// of updates. Unlike the design of Bonawitz et al. 2019, there is no actor per round and no tree of aggregators. Only one round is open at
+/// a time. When it ends, the model, strategy state, privacy budget and round record change in a single atomic write. A grain per round
+/// would need two writes, and the server could crash between them.
+/// </para>
+/// <para>
+/// Each silo sums the updates that it receives while they are still in memory. This grain adds the partial sums, and reloads a failed
+/// silo's updates from storage. A third level of aggregation would transfer megabytes more between servers and save only a few vector
+/// additions. The sums use exact fixed-point arithmetic, so more levels can be added without changing results.
+/// </para>
+/// <para>
+/// The cost is one small call to this grain for every update, and one partial sum per silo in its memory at the end of a round. That scales
+/// to tens of silos, not thousands.
+/// </para>
+/// </remarks>
 internal interface ITrainingGrain : IRoundsGrain
 {
     /// <summary>Begins or goes on, if it has not.</summary>

@@ -3,9 +3,16 @@ using Skein.Core.Runs;
 namespace Skein.Hosting.Observability;
 
 /// <summary>
-/// Replays a run's steps as they would have been if something were otherwise. A step takes as long as the rank that computes longest, and
-/// what the communication takes that even this one waits for: docs/decisions says why this is not the planner's model.
+/// Recomputes the time of each recorded step as if a problem were fixed. A step takes the longest working time of any rank plus the
+/// shortest communication wait of any rank, which needs only the standard metrics.
 /// </summary>
+/// <remarks>
+/// A diagnosis uses this to estimate how much time fixing a problem would save. It cannot use the planner, which needs the model and
+/// LibTorch and assumes identical ranks and steps: a diagnosis has only the run directory, and must explain why ranks and steps differ. A
+/// run takes only the predicted step time from the planner (<c>--planned-step</c>). The <c>diagnose faults</c> benchmark checks the
+/// estimates by removing each cause of slowness. The replay ignores pipeline schedules, so the gain from fixing a slow pipeline stage is a
+/// rough, unchecked estimate.
+/// </remarks>
 internal sealed class StepReplay
 {
     // The first steps compile code and touch memory.

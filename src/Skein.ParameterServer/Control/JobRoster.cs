@@ -8,6 +8,12 @@ namespace Skein.ParameterServer.Control;
 /// Tracks in the rendezvous store which workers and servers of a parameter-server job have joined or exited. Workers and servers are
 /// numbered separately. If a join races with an exit report, the first write wins. Thread-safe.
 /// </summary>
+/// <remarks>
+/// The coordinator registers its members, and learns here which processes exited before joining. Workers do not register themselves,
+/// because one could then be in the store but unknown to the coordinator. The coordinator detects failures of running members itself, when
+/// their gRPC streams break. It never reuses a worker number, because servers use that number to recognize duplicate pushes. Without a
+/// launcher to host the store, the coordinator keeps it in its own memory.
+/// </remarks>
 /// <param name="store">The job's store.</param>
 /// <param name="jobId">The job's name.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]

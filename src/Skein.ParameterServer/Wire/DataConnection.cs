@@ -11,6 +11,19 @@ namespace Skein.ParameterServer.Wire;
 /// One side of a stream of messages. Large pieces go between user memory and the socket with no copy but the kernel's
 /// and the cipher's; small ones are gathered. One thread at a time writes and one reads; they may be two.
 /// </summary>
+/// <remarks>
+/// <para>
+/// Tensors are large and sent every step, so they go straight from memory to a socket, behind a short header. gRPC would copy them into
+/// messages and split them into HTTP/2 frames. Messages to the coordinator are small and rare, and use gRPC (<c>control.proto</c>): a
+/// broken stream signals a failure, fields can be added later, and health checks and reflection are built in. Both kinds of connection
+/// start with the same authentication handshake. The cost is that servers speak two protocols, and that this one must validate every length
+/// itself.
+/// </para>
+/// <para>
+/// Federated learning is the exception: models and updates use gRPC, in 64 KiB chunks (<c>federation.proto</c>). Devices connect over
+/// untrusted networks with TLS, may run another version, and send only one update per round, so an extra copy does not matter.
+/// </para>
+/// </remarks>
 internal sealed class DataConnection : IDisposable
 {
     private const int GatherBytes = 64 * 1024;

@@ -14,6 +14,11 @@ namespace Skein.Training.Elastic;
 /// <see cref="ShardedDataParallel"/>, is recovered from <see cref="Redundancy"/> or else from the last checkpoint; with neither, training
 /// fails and names the missing state. If the trainers have checkpoint options and too few ranks remain, or the storage or the factory
 /// fails, the survivors save their state before the error is thrown. One call at a time.
+/// <para>
+/// It takes one factory of trainers, because after a membership change every rank needs a new strategy, and a new model since the old one
+/// may be sharded. The optimizer, scheduler, validation and callbacks all belong to one model instance, so an elastic <c>Trainer</c> would
+/// need five factories instead of one. Both classes can take an optimizer factory, because the optimizer is created after sharding.
+/// </para>
 /// </remarks>
 /// <typeparam name="TBatch">What the trainer's loss gets.</typeparam>
 public sealed class ElasticTrainer<TBatch> : IAsyncDisposable

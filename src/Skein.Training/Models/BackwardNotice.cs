@@ -3,6 +3,19 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>TorchSharp has no hooks on tensors, so an identity function tells when a backward pass comes by.</summary>
+/// <remarks>
+/// <para>
+/// To overlap communication with the backward pass, a strategy must know which gradients are complete. A forward hook therefore inserts
+/// this function next to a module. Data parallel, ZeRO, tracing and <c>--detect-anomaly</c> all rely on it. LibTorch runs the backward pass
+/// in reverse order of the forward pass, so data parallel needs only about one such function per gradient bucket (<c>BackwardObserver</c>).
+/// </para>
+/// <para>
+/// The cost is that errors must be held until the pass ends (<c>BackwardFailure</c>). Modules invoked with <c>forward</c> instead of
+/// <c>call</c> skip the hooks, and data parallel cannot observe modules with several inputs or outputs, so their gradients are reduced
+/// after the backward pass, without overlap. A native library that sets LibTorch's hooks was rejected, because it would need a build for
+/// every platform and LibTorch version.
+/// </para>
+/// </remarks>
 internal static class BackwardNotice
 {
     /// <summary>The same tensor for the rest of the forward pass.</summary>

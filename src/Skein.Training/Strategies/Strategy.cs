@@ -18,6 +18,13 @@ namespace Skein.Training;
 /// </summary>
 /// <remarks>
 /// A custom strategy usually derives from <see cref="GroupStrategy"/> and implements only the step; see <c>samples/OwnStrategy</c>.
+/// <para>
+/// This is a class, not an interface, because all strategies share logic that keeps state and must run in a fixed order: attaching the
+/// model and optimizer, keeping FP32 master weights, serving both <c>Trainer</c> and custom loops, tracking consistency and leaving the
+/// job. A class can also keep the trainer's hooks internal. Optional capabilities are internal interfaces (<c>IModelLayout</c>,
+/// <c>IServedModel</c>). Since C# allows only one base class, strategies are combined by wrapping one in another
+/// (<c>ModelParallelStrategy.Inner</c>).
+/// </para>
 /// </remarks>
 public abstract partial class Strategy : IDisposable, IAsyncDisposable
 {

@@ -9,6 +9,11 @@ namespace Skein.Collectives.Transports.Tcp;
 /// Bytes go between user memory and the socket with no copy but the kernel's; a header and its payload go in one call.
 /// An encrypted connection adds the cipher's pass, on the calling thread.
 /// </summary>
+/// <remarks>
+/// If two ranks shared one connection, they would have to either agree on who opens it, which can leave one waiting for a peer that never
+/// connects, or handle both opening it at once. The cost is a second file descriptor for each pair that sends both ways. Several
+/// connections per direction might help on fast networks; that is untested.
+/// </remarks>
 /// <param name="rank">This process's rank in the group.</param>
 /// <param name="isLocal">For each rank whether it is on this host.</param>
 /// <param name="open">Connects to a rank of the group.</param>

@@ -7,6 +7,13 @@ namespace Skein.Core.Platform;
 /// A segment is a memory file without a name, which others open through its owner's <c>/proc</c> entry: it can have huge pages and cannot
 /// be left behind, however the job ends. Waiting threads sleep on a futex.
 /// </summary>
+/// <remarks>
+/// Files in <c>/dev/shm</c> can outlive a killed job, and usually lack huge pages: the page faults on first use of 4 KiB pages can take
+/// tens of times longer than copying data into them. A file from <c>memfd_create</c> gets huge pages according to the kernel's
+/// <c>shmem_enabled</c> setting, which most systems set to <c>advise</c>. The cost is that all ranks must run as the same user and in the
+/// same PID namespace; otherwise they fail with an error that suggests TCP. Other operating systems use a temporary file that is deleted
+/// once all ranks have mapped it.
+/// </remarks>
 internal sealed unsafe partial class LinuxMemory : PosixMemory
 {
     private const int FutexWait = 0, FutexWake = 1;

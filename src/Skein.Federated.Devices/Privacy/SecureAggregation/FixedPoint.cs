@@ -6,6 +6,19 @@ namespace Skein.Federated.Privacy.SecureAggregation;
 /// Quantizes floats to fixed-point integers for secure aggregation, so that sums are exact and independent of order. Values are first
 /// clamped to the range from -clip to clip. Immutable.
 /// </summary>
+/// <remarks>
+/// <para>
+/// The defaults of this class and of <c>SecureSumPlan</c> are those of Flower's SecAgg+ (clip to ±8, 2²² levels, sums modulo 2³²), for
+/// custom sums and for comparison with Flower. Federated training instead masks the 64-bit integers that it also sums without secure
+/// aggregation (<c>FixedPointSum</c>): each value is weighted by the client's sample count, has a resolution of 2⁻³², and is summed modulo
+/// 2⁶⁴.
+/// </para>
+/// <para>
+/// Secure aggregation therefore gives bitwise the same model as plain aggregation, and clips nothing. With 32 bits, a round would be
+/// limited to 1,023 clients, the clients' weights would need a bound known in advance, and differential privacy noise would need its own
+/// quantization step and overflow margin. The cost is that clients upload twice as many bytes.
+/// </para>
+/// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class FixedPoint
 {

@@ -13,6 +13,18 @@ internal sealed record ManagedThread(string Name, IReadOnlyList<string> Frames);
 /// Reads the managed stacks of another process from outside, as a debugger does: it need not answer, and may be stopped. It stands still
 /// meanwhile, for some tenths of a second.
 /// </summary>
+/// <remarks>
+/// <para>
+/// The .NET diagnostics port returns stacks only from a responsive process, but the ranks that matter in a hang are often stopped, or stuck
+/// where the runtime cannot suspend them. So ClrMD is always used, rather than kept as a rarely tested fallback. It needs ptrace
+/// permission.
+/// </para>
+/// <para>
+/// Each launcher reads the ranks of its own node and writes <c>rank-N.stacks</c>. Nothing is sent between nodes, because the network may be
+/// the problem. With a shared run directory, every launcher's diagnosis covers the whole job; otherwise the files must be copied into one
+/// folder. One launcher may stop the job before another has read its ranks' stacks; <c>--on-hang go-on</c> prevents that.
+/// </para>
+/// </remarks>
 internal static class ManagedStacks
 {
     private const int FramesTold = 200;

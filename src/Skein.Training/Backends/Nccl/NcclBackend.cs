@@ -7,6 +7,46 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Sends tensors from GPU to GPU, through the NCCL communicator of one process group.</summary>
+/// <remarks>
+/// <para>
+/// NCCL is not a <c>Transport</c>: transports carry bytes between host buffers, whereas NCCL replaces the copy to the host, the collective
+/// and the copy back. <c>HostBackend</c> is the default and the reference. This class calls NCCL's C API from C#, with no native code of
+/// Skein's own. The process group broadcasts NCCL's unique ID, and carries losses, flags and agreement checks. Three waits order a step:
+/// </para>
+/// <list type="number">
+/// <item>NCCL's stream waits for an event on the compute stream, so that a call's inputs are ready.</item>
+/// <item>The compute stream waits for an event after the call, just before it needs the result. The call's tensors stay referenced until
+/// then, so that LibTorch's allocator cannot reuse them.</item>
+/// <item>Before the update, the host waits for the last event, and then for all ranks. An aborted call also completes its event, and its
+/// rank may have passed garbage on. The ranks also compare a hash of their collectives there, which NCCL does not do.</item>
+/// </list>
+/// <para>
+/// The rules of NCCL's user guide are met as follows:
+/// </para>
+/// <list type="bullet">
+/// <item>A device's communicators need one order of operations. Each group has a communicator, and all those of a rank share one
+/// stream.</item>
+/// <item>Only one thread at a time may call NCCL for a device. The training thread and the watchdog share a lock.</item>
+/// <item>A safe abort needs a nonblocking communicator, and no thread inside NCCL. The abort takes the lock, and goes ahead without it only
+/// if a call has been stuck for 10 seconds.</item>
+/// <item>An abort drops unfinished operations. A rank that ends without an error calls <c>ncclCommDestroy</c>, which completes them.</item>
+/// <item>After <c>ncclInProgress</c>, a kernel may not be on its stream yet. The call is polled before its event is recorded.</item>
+/// <item>A send blocks its stream, and messages have no tags. <c>MessageOrder</c> gives all pipeline stages one order of messages.</item>
+/// <item>After an asynchronous error, a call may never complete, or be wrong. The watchdog polls <c>ncclCommGetAsyncError</c>, and so does
+/// each step before its update.</item>
+/// </list>
+/// <para>
+/// The job's failure detector remains the source of truth, and the watchdog reports NCCL's errors and timeouts to it. Once the job has
+/// failed, a separate thread aborts the rank's communicators, because the watchdog itself can block in CUDA. An abort can wait for the
+/// host's other ranks, so after an error, a rank waits only 10 seconds for it. In an elastic job, a failed step restores batch
+/// normalization's running statistics, and each generation creates new communicators.
+/// </para>
+/// <para>
+/// With one stream, the axes of a mesh do not communicate at the same time. Skein neither authenticates nor encrypts NCCL's traffic, so the
+/// backend is opt-in, and refused for encrypted jobs. NCCL starts a thread for each call of a nonblocking communicator. That cost is
+/// unmeasured; <c>NCCL_COMM_BLOCKING=1</c> avoids it, but gives up the safe abort.
+/// </para>
+/// </remarks>
 internal sealed class NcclBackend : TensorBackend
 {
     private static readonly ConditionalWeakTable<ProcessGroup, NcclBackend> Opened = [];
