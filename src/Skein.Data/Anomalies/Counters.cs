@@ -6,6 +6,7 @@ namespace Skein.Data.Anomalies;
 /// Finds running totals and countdowns in the first rows of a table: numbers that move one way within each series, apart from pauses and
 /// resets.
 /// </summary>
+/// <remarks>It reads the first 20,000 rows, or fewer above 52 columns.</remarks>
 /// <param name="Numbers">The columns that may be counters.</param>
 /// <param name="Keys">The columns that may name the series.</param>
 /// <param name="AreKeysDeclared">Whether they name the series together. Otherwise each is tried alone.</param>

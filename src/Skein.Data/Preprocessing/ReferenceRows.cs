@@ -6,6 +6,10 @@ namespace Skein.Data.Preprocessing;
 /// The rows with which an explanation compares a row. Against a single row, a column would explain nothing wherever the model
 /// treats both values alike. The columns vary independently, so a model stores their quantiles and no training row.
 /// </summary>
+/// <remarks>
+/// There are 16 rows, or down to 4 for more than 64 columns. They combine the quantiles at random, with random words for a text. An anomaly
+/// detector has one reference row of ordinary values.
+/// </remarks>
 internal static class ReferenceRows
 {
     // Each reference row costs two predictions per column.

@@ -5,6 +5,11 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Adds to a summary what it says of a language model.</summary>
+/// <remarks>
+/// <c>model_flops_utilization</c> divides the model's FLOP/s by the machine's peak. Each token counts as 6N + 12 × layers × width × context
+/// FLOPs, where N is the number of non-embedding parameters (Chowdhery et al. 2022). The peak is measured after training, by running FP32
+/// matrix multiplications on all workers at once for half a second.
+/// </remarks>
 internal static class LanguageUsage
 {
     /// <summary>

@@ -3,6 +3,10 @@ using Skein.Data.Prediction;
 namespace Skein.Jobs;
 
 /// <summary>Says whether a model beats its baseline, by the same metric and rule as the report (<c>result.js</c>).</summary>
+/// <remarks>
+/// It compares <c>rmse</c> for a regression, <c>auc</c> for two classes and <c>accuracy</c> for more. If one class has over 80% of the
+/// rows, it compares <c>average_precision</c> for a rare positive class, and <c>f1</c> for more than two classes.
+/// </remarks>
 internal static class Verdict
 {
     // If one class has more than this share of the rows, accuracy rewards ignoring the others.

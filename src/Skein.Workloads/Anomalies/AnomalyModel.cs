@@ -12,6 +12,9 @@ namespace Skein.Workloads.Anomalies;
 /// range, or in a gap within it. That term is not averaged, so that many ordinary columns cannot hide one such number. Any
 /// <see cref="UsualLevels"/> are subtracted first, and any <see cref="Neighbors"/> count as much as the two densities together.
 /// </summary>
+/// <remarks>
+/// The mixture has eight Gaussians. Without a window, the model <c>density</c> also has a mixture of four for each number column.
+/// </remarks>
 internal sealed class AnomalyModel : DetectorModel
 {
     private const int Clusters = 8, Levels = 4, ImputationSteps = 3;

@@ -4,6 +4,11 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Anomalies;
 
 /// <summary>Estimates the tables of <see cref="UsualLevels"/> from a sample of the training rows.</summary>
+/// <remarks>
+/// The sample has up to 200,000 rows, and a machine with fewer than eight of them counts as unseen. An unseen machine may have any level
+/// within the range of the known machines, widened to three standard deviations of their levels. Only the distance beyond that range
+/// counts.
+/// </remarks>
 internal sealed class LevelFit
 {
     private const int FewestRows = 8, MostRows = 200_000, MostSampledValues = 1 << 22, MostCycleValues = 1 << 21, Slots = UsualLevels.Slots;

@@ -6,6 +6,10 @@ namespace Skein.Workloads.Anomalies;
 /// Counts the scores of normal rows in bins that are 0.8 % wide, and finds a threshold for them. Counts of several sites add up.
 /// Not thread-safe.
 /// </summary>
+/// <remarks>
+/// For a false-alarm rate F, a score is an outlier if it is at least 1 / √F times the median of the N held-out scores, and few of those
+/// reach it: at most 3 + 3 F N, and never more than ten rows or 15%.
+/// </remarks>
 internal sealed class ScoreHistogram
 {
     /// <summary>From this number of expected alarms, their own quantile is more precise than a fitted tail.</summary>

@@ -4,6 +4,10 @@ using Skein.Workloads.Pretrained;
 namespace Skein.Workloads.FineTuning;
 
 /// <summary>Tokenizes examples, marks the tokens to learn, and makes sure that each answer ends with a token to stop at.</summary>
+/// <remarks>
+/// A text that starts with the beginning-of-sequence token gets no second one. A prompt whose last token would merge with its completion is
+/// tokenized separately, with a warning.
+/// </remarks>
 /// <param name="model">The base model.</param>
 /// <param name="ownTemplate">Replaces the model's chat template; null keeps it.</param>
 internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTemplate)

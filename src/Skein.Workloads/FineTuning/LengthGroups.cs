@@ -7,6 +7,7 @@ namespace Skein.Workloads.FineTuning;
 /// A random order in which neighbors have similar lengths, so that batches need little padding. It does not depend on the batch size or
 /// the number of ranks.
 /// </summary>
+/// <remarks>A batch is padded to its longest sequence. Pipelines pad all batches to the same length.</remarks>
 internal static class LengthGroups
 {
     private const int GroupSize = 32, GroupsPerPool = 32;

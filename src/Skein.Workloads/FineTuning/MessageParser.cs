@@ -7,6 +7,7 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>
 /// Reads messages in the shapes of transformers, OpenAI, ShareGPT and Gemini. A bad message is a <see cref="FormatException"/>.
 /// </summary>
+/// <remarks>In Parquet and Arrow, a null field of a message or tool counts as absent.</remarks>
 internal static class MessageParser
 {
     private static readonly string[] RoleKeys = ["role", "from", "speaker"], ContentKeys = ["content", "value", "text", "parts"];

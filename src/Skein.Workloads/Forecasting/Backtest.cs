@@ -8,6 +8,11 @@ using Skein.Training.Data;
 namespace Skein.Workloads.Forecasting;
 
 /// <summary>The forecasts from every origin within a span of time, whose true values are known (a rolling origin). Immutable.</summary>
+/// <remarks>
+/// The metrics' 95% intervals come from a jackknife over periods of at least a horizon, or over two halves. With four or more series, a
+/// backtest of under four horizons uses four shorter periods. If only some series have a season, the summary counts them, and the baseline
+/// is the seasonal naive forecast or the last value, whichever was better before the held-out rows.
+/// </remarks>
 internal sealed class Backtest
 {
     // Beyond this many forecasts, each origin gets only some of the steps.

@@ -8,6 +8,10 @@ namespace Skein.Workloads.Forecasting;
 /// All rows of the series that this rank owns, which may be none. The ranks own consecutive ranges of the names in ordinal order, so every
 /// series and forecast has the same index on any number of ranks.
 /// </summary>
+/// <remarks>
+/// Each rank reads a share of the files and sends every row to the owner of its series, which computes that series' features, backtests and
+/// forecasts.
+/// </remarks>
 internal sealed class OwnedSeries
 {
     // For each rank. Their shares then differ by a few percent.

@@ -13,6 +13,11 @@ internal readonly record struct AlsSetting(double Confidence, double Regularizat
 /// score the model take no part. Free teams try the settings that the search may reach next, so the choice does not depend on the number
 /// of ranks. All ranks make the same calls.
 /// </summary>
+/// <remarks>
+/// A log's size is its rows plus 20 for each user and item. Up to a size of 1 million, vectors have 128 factors, or 64 for fewer than 500
+/// items; larger logs get 64. The search scores about ten short fits on a tenth of the training pairs. Above a size of 2 million there is
+/// no search: the confidence is 1 to 40, higher for sparser data, and the regularization is 0.5.
+/// </remarks>
 /// <param name="context">The job.</param>
 /// <param name="log">The interactions.</param>
 /// <param name="pairs">This rank's share of its team's copy of the training pairs.</param>

@@ -11,6 +11,10 @@ namespace Skein.Workloads.Recommending;
 /// it owns whole, and its users' vectors for a smallest part that it shares. So a popular item costs a few matrices for each rank, and a
 /// rare one a vector for each interaction. Thread-safe.
 /// </summary>
+/// <remarks>
+/// With 64 factors, a popular item costs a rank one matrix of 8 KiB if the number of ranks is a power of two, and otherwise several. After
+/// solving the items, the ranks all-gather their vectors.
+/// </remarks>
 /// <param name="group">The ranks. No call is collective.</param>
 /// <param name="users">This rank's users, sorted.</param>
 /// <param name="vectors">Their vectors.</param>

@@ -9,6 +9,11 @@ namespace Skein.Workloads.Tables;
 /// Logistic or linear regression on preprocessed rows, with a weight for every number, category and word, and for every letter at every
 /// position of a sequence. A text with n-grams is read as <see cref="TfIdf"/> instead of as counts of words.
 /// </summary>
+/// <remarks>
+/// A regression without a text or sequence column trains all epochs. Its numbers are only standardized, except that vectors, columns with
+/// extreme outliers and a federation's numbers are clipped smoothly. On text alone, the model trains by SGD with momentum for six epochs or
+/// about 120 steps, whichever is more.
+/// </remarks>
 internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInput
 {
     private readonly FeatureLayout layout;

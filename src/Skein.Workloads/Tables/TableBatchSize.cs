@@ -7,6 +7,11 @@ namespace Skein.Workloads.Tables;
 /// Grows the default network's batch with the table. Every step sends the whole gradient, so few large steps let more machines pay. The
 /// batch never depends on the number of ranks, and so neither does the model.
 /// </summary>
+/// <remarks>
+/// The batch size starts at 96, and is 384 from 30,000 training rows, 1,536 from 300,000 and 6,144 from a million. From 30,000 rows, the
+/// MLP doubles it, up to 6,144, while an epoch keeps 48 steps, and raises the learning rate by the square root of that factor. Tables of
+/// text alone or of episodes keep the smaller batch.
+/// </remarks>
 internal static class TableBatchSize
 {
     private const int FewestRows = 30_000, FewestStepsPerEpoch = 48, LargestBatch = 6144;

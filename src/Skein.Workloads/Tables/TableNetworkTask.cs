@@ -6,6 +6,10 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Tables;
 
 /// <summary>Predicts one column of a table from the others, with a network.</summary>
+/// <remarks>
+/// If the class rarely changes along a date column, the rows are a few long episodes, which a flexible model would memorize. The MLP then
+/// gets no piecewise-linear encoding and ten times the weight decay.
+/// </remarks>
 internal sealed class TableNetworkTask : RowTask
 {
     // A linear model of text has no layers for these to work on.

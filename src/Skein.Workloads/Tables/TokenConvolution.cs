@@ -9,6 +9,7 @@ namespace Skein.Workloads.Tables;
 /// over the positions (Kim 2014, "Convolutional neural networks for sentence classification"). Text adds the pooled embeddings as a bag of
 /// words. A short sequence adds a few features for each position, since in aligned sequences the place of a motif matters.
 /// </summary>
+/// <remarks>A sequence is short if it has at most 512 letters.</remarks>
 internal sealed class TokenConvolution : nn.Module<Tensor, Tensor>
 {
     private const int LongestAligned = 512, PositionFeatures = 2;

@@ -10,6 +10,10 @@ namespace Skein.Workloads.Language;
 /// <see cref="GptConfiguration.Encoder"/> it is a BERT classifier instead (<see cref="EncoderInput"/>, <see cref="ClassifierLayer"/>).
 /// A decoder also takes packed rows; see <see cref="InputLayer"/>.
 /// </summary>
+/// <remarks>
+/// Weights are initialized from N(0, 0.02²), and residual output projections are scaled by 1/√(2 × layers). The query, key and value
+/// projections are separate layers, for tensor parallelism.
+/// </remarks>
 internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
 {
     private const double InitialDeviation = 0.02;

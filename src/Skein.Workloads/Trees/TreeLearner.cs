@@ -8,6 +8,12 @@ namespace Skein.Workloads.Trees;
 /// Fits gradient-boosted trees with LightGBM (Ke et al. 2017), one round in each step, and stops early. The model holds the rounds up to
 /// the best one so far.
 /// </summary>
+/// <remarks>
+/// Of a large table, each rank bins the rows that it has encoded. The ranks exchange rows once if their shares are uneven, or if an option
+/// such as bagging needs a fair sample on each. LightGBM in one process grows the same trees from the same rows, with two exceptions: it
+/// searches categories differently, and it counts a leaf's rows where the distributed learner estimates them, which occasionally changes a
+/// classifier's split.
+/// </remarks>
 internal sealed class TreeLearner : ILearner
 {
     // Sums over ranks differ in their last digits, which must not decide whether a round is better.

@@ -4,7 +4,10 @@ namespace Skein.Data.Series;
 /// Adapts intervals to one series by feedback. It replays the forecasts of the history: each miss widens the later intervals, and each hit
 /// narrows them a quarter as much, so they are in balance at a coverage of 80 %.
 /// </summary>
-/// <remarks>The replay leaves out the trees, whose errors are too small on the times that they were trained on.</remarks>
+/// <remarks>
+/// The replay leaves out the trees, whose errors are too small on the times that they were trained on. The widths change by a factor of up
+/// to 2.7 in all.
+/// </remarks>
 internal static class CoverageTracking
 {
     // Of a longer horizon, so many evenly spaced steps are replayed.

@@ -4,6 +4,10 @@ namespace Skein.Data.Series;
 /// Finds dropouts and spikes while a series is smoothed, from earlier values alone. Values that last, or that return after a season, are
 /// real. Only amounts have outliers: a share of the level means nothing in a series that has been negative.
 /// </summary>
+/// <remarks>
+/// A dropout falls below 60% of the forecast, and a spike exceeds twice the maximum. Zeros within the usual noise count as real values from
+/// the third on.
+/// </remarks>
 /// <param name="targets">The series as it was given.</param>
 /// <param name="values">The series without the effects of its columns.</param>
 /// <param name="season">The steps after which an unusual value may return.</param>

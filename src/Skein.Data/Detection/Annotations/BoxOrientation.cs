@@ -19,6 +19,12 @@ internal sealed record MeasuredAnnotation(Annotation Annotation, ImageEntry Entr
 /// Decides whether boxes were drawn on an image's stored pixels or on the upright ones. No format records that. An image without evidence
 /// of its own, such as one that is stored upside down, follows the others of its dataset.
 /// </summary>
+/// <remarks>
+/// The first rule that applies decides. An annotation that states the upright size of a sideways photo refers to the upright image. Boxes
+/// that fit the photo only one way refer to that way. A file from Label Studio refers to the upright image. If the dataset's other sideways
+/// photos fit only one way, this one follows them. Annotations that state the stored size refer to the stored pixels, with a warning.
+/// Without evidence, as in YOLO files, boxes refer to the upright image, with a note.
+/// </remarks>
 internal sealed class BoxOrientation(IReadOnlyList<MeasuredAnnotation> all, AnnotationFindings findings)
 {
     private readonly bool[] proofs =

@@ -8,6 +8,10 @@ namespace Skein.Data.Preprocessing;
 /// Recognizes a column that is filled in only for some outcomes, such as the lifeboat of a survivor. A regression has two outcomes: its
 /// commonest value, such as a claim of 0, and any other.
 /// </summary>
+/// <remarks>
+/// With up to five classes, a column's commonest value can stand for an empty cell, if it is 0, -1, a word such as <c>none</c>, or far more
+/// frequent than each of five or more other values.
+/// </remarks>
 internal sealed class FillingPattern
 {
     // The rows of the other outcomes that chance would fill, below which their absence proves nothing.

@@ -1,6 +1,10 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>Notes when a split holds out all copies of some <see cref="FrequentInputs"/>.</summary>
+/// <remarks>
+/// It applies to a table of at most five inputs, with text or categories among them, if over 2% of the held-out rows have inputs that occur
+/// ten times or more. In the refit that follows, early stopping sees copies of those inputs too, but the score does not.
+/// </remarks>
 internal sealed class FrequentInputCheck : DecisionStage
 {
     // Of the rows that are not trained on.

@@ -6,6 +6,9 @@ namespace Skein.Data.Preprocessing;
 /// Decides the role of every row, so that no duplicate, group or later time is on both sides of the split. No rank can hold the keys of
 /// all rows, so the ranks exchange them by hash instead of merging a statistic. All methods are collective.
 /// </summary>
+/// <remarks>
+/// Splitting takes about 20 bytes of memory for each of a rank's rows, and several dozen with duplicates, groups, times or test data.
+/// </remarks>
 internal sealed class TableSplitter(TableDraft draft, ScannedTables scanned)
 {
     private readonly ReadingGroup ranks = draft.Table.Group;

@@ -4,6 +4,12 @@ namespace Skein.Data;
 /// Divides files into consecutive shares of equal bytes. A rank surveys its bytes of a divided file from a guessed start, and again if the
 /// previous rank ended elsewhere. So every cut, and its line number, is what one reader finds from the start of the file.
 /// </summary>
+/// <remarks>
+/// A divided text file is first scanned for its line numbers, JSON also for its keys, and an Arrow file for its row counts. A cut may fall
+/// between rows with quoted line breaks, and falls inside a Parquet row group only if the shares would otherwise differ by over 2%. The
+/// rank that finds totals or notes at the end of a CSV file reads that whole file again to confirm them. For a model that was trained with
+/// <c>--encoding</c>, each rank first checks whether its files are UTF-8 as a whole, unless the option is given again.
+/// </remarks>
 internal static class FileDivision
 {
     // A cut moves by up to a fiftieth of a share if that keeps a file or a row group whole.

@@ -3,6 +3,10 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>Writes UTF-8 CSV that Skein reads back unchanged, and in which no text runs as a spreadsheet formula.</summary>
+/// <remarks>
+/// The text <c>-1'</c> is written as <c>"'-1'"</c>: between double quotes the apostrophe is an escape, unless the file also quotes plain
+/// column names, as R does.
+/// </remarks>
 internal static class CsvOutput
 {
     public static void Write(

@@ -9,6 +9,11 @@ namespace Skein.Workloads.Anomalies;
 /// <summary>
 /// Fits the <see cref="SpikeModel.Scales"/> in one pass over the training rows, so that no column raises many more alarms than its share.
 /// </summary>
+/// <remarks>
+/// The threshold meets the false-alarm rate for Gaussian noise. A column's scores are scaled down if it exceeds its share of alarms by more
+/// than three rows, or ten for clear spikes. Retraining makes a column more sensitive only if the new rows are enough to expect ten false
+/// alarms in it.
+/// </remarks>
 internal sealed class SpikeLearner : ILearner
 {
     // The training rows may have so many spikes beyond the expected false alarms, without raising the limit above them.

@@ -5,6 +5,7 @@ using Skein.Workloads.Language;
 namespace Skein.Workloads.Pretrained;
 
 /// <summary>One <c>model_type</c> of transformers, described as a <see cref="Gpt"/>. Immutable.</summary>
+/// <remarks>To add a family, write one record in this folder, and its fixture in <c>make_fixtures.py</c>.</remarks>
 /// <param name="Type">The <c>model_type</c>.</param>
 /// <param name="Classes">The transformers class of the model with its head, then the other classes whose folders load.</param>
 /// <param name="ReadShape">Reads <c>config.json</c>. Missing fields have the defaults of transformers.</param>
