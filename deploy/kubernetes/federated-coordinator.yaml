@@ -1,5 +1,5 @@
 # A federated coordinator with its state on a volume. Set the image and the training options, then: kubectl apply -f THIS_FILE
-# It passes the restricted Pod Security level. See docs/how-to/run-on-kubernetes.md.
+# It passes the restricted Pod Security level. See docs/scale/clusters.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -3,6 +3,7 @@ using System.Text.RegularExpressions;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>The parts of an Azure Storage or OneLake URL.</summary>
+/// <remarks>Only the path of an <c>https://</c> URL is percent-decoded, and messages show such a URL as <c>wasbs://</c>.</remarks>
 /// <param name="Url">The URL of the container.</param>
 /// <param name="Container">The container, or OneLake's workspace.</param>
 /// <param name="Prefix">The path inside it.</param>

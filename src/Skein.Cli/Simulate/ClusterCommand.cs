@@ -6,6 +6,10 @@ using Skein.Collectives.Simulation;
 namespace Skein.Cli.Simulate;
 
 /// <summary><c>skein simulate</c>: how long collectives and training would take on a cluster that is not there.</summary>
+/// <remarks>
+/// In a simulated training step, the forward pass takes one third of the time and the backward pass two thirds. Gradient buckets are
+/// reduced during the backward pass.
+/// </remarks>
 internal static class ClusterCommand
 {
     private static readonly Option<int> Ranks = NewOption.WithDefault(

@@ -4,6 +4,7 @@ using System.Runtime.CompilerServices;
 namespace Skein.Collectives.Reduction;
 
 /// <summary>Reduces buffers of a 16-bit floating-point type in single precision, and rounds once.</summary>
+/// <remarks>An all-reduce therefore rounds once per step, or once in total with the <c>direct</c> algorithm.</remarks>
 internal readonly unsafe struct HalfKernel<TFormat, TReduction> : IKernel<ushort>
     where TFormat : IHalfFormat
     where TReduction : IReduction<float>

@@ -4,6 +4,10 @@ namespace Skein.Collectives.Simulation;
 /// The lines between simulated ranks. What a host sends leaves one after the other, is on its way for the latency, and arrives one after
 /// the other where several send to the same host; contention is served in the order of sending.
 /// </summary>
+/// <remarks>
+/// A host's ranks share one full-duplex link, and reach each other at 10 GB/s by default. A lost packet is resent a round trip later, and
+/// each connection is limited to TCP's throughput at the loss rate.
+/// </remarks>
 internal sealed class SimulatedNetwork(SimulatedCluster cluster, VirtualTime time)
 {
     // Of a packet on Ethernet, without the headers of IP and TCP.

@@ -13,6 +13,10 @@ namespace Skein.Collectives;
 /// rank's gets it), yields, and then blocks in slices, in which it looks out for failures. A wait without progress ends with the job's
 /// timeout. One instance serves one thread at a time.
 /// </summary>
+/// <remarks>
+/// Over shared memory, a rank spins for up to 2 ms (5 µs on the background thread, whose core is needed for computation), and then sleeps
+/// on a futex. It yields at once if ranks outnumber cores, and moves to another core if it shares one with its peer.
+/// </remarks>
 /// <param name="job">The job.</param>
 /// <param name="group">The group's number on the wire.</param>
 /// <param name="groupName">The group's name, for errors.</param>

@@ -3,6 +3,10 @@ using System.IO.Enumeration;
 namespace Skein.Data;
 
 /// <summary>The objects that a URL names: one object, those below a prefix, or those that match a pattern, as for local paths.</summary>
+/// <remarks>
+/// Objects are downloaded into the cache in pieces of 8 MiB. Each process downloads a table's files of up to 8 MiB eight at a time, if the
+/// cache has room for them.
+/// </remarks>
 internal sealed class RemoteFiles
 {
     // An object is listed before the others that start with its name, so one page is enough to find it.

@@ -7,6 +7,7 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Jobs.Functions;
 
 /// <summary>Serves the invocations of <see cref="JobSpec.Functions"/> as a custom runtime of AWS Lambda. It opens no port.</summary>
+/// <remarks><c>skein function</c> detects Lambda by <c>AWS_LAMBDA_RUNTIME_API</c>, and then polls the runtime API.</remarks>
 public static class LambdaRuntime
 {
     /// <summary>The environment variable in which Lambda gives the address of its runtime API.</summary>

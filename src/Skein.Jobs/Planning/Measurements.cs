@@ -6,6 +6,11 @@ using Skein.Training.Planning;
 namespace Skein.Jobs;
 
 /// <summary>Measures the inputs of a plan on this machine, in <c>skein</c> processes.</summary>
+/// <remarks>
+/// Latency and time per byte come from <c>skein bench</c> on a small buffer and a model-sized one (4 to 64 MiB). With <c>--bandwidth</c>
+/// and <c>--latency</c>, the cluster simulator instead predicts the time of all-reduces up to 64 KiB. A pretrained model is timed with two
+/// of its blocks, and its memory follows from its configuration.
+/// </remarks>
 internal static class Measurements
 {
     private const int SmallKib = 4;

@@ -23,6 +23,10 @@ internal sealed record JobOnOneMachine(
     IReadOnlyDictionary<string, double> Phases, double FitSeconds, FitCost Cost, long RowBytes, long RowBudget);
 
 /// <summary>Predicts how a job on a user's table scales, from a short trial of it on this machine.</summary>
+/// <remarks>
+/// A trial cannot know where early stopping will end a longer fit, so the prediction assumes 250 rounds of boosting at a learning rate of
+/// 0.1, and more at a lower one. For <c>--model auto</c>, only the deep trees are timed.
+/// </remarks>
 internal static class ScalingPlanner
 {
     private const double TrialSeconds = 10;

@@ -10,6 +10,10 @@ namespace Skein.Jobs.RemoteRuns;
 /// Replaces a bucket's model in one step, although objects cannot be renamed together. The new model and its records are first uploaded
 /// beside the old one. Writing their index commits them: readers take this copy from then on, until the usual paths are up to date.
 /// </summary>
+/// <remarks>
+/// The copy is in <c>next-model/</c>, and its index is <c>index.json</c>. After the commit, <c>model/</c> is overwritten and
+/// <c>next-model/</c> is deleted. The next job finishes an interrupted replacement.
+/// </remarks>
 /// <param name="storage">The run directory.</param>
 internal sealed class PendingModel(CheckpointStorage storage)
 {

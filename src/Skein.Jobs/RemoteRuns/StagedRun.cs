@@ -11,6 +11,10 @@ namespace Skein.Jobs.RemoteRuns;
 /// One node's part of a run directory in a bucket. The job works in a local staging directory, which is uploaded while it runs and
 /// completely when it ends, however it ends. Checkpoints do not pass through it.
 /// </summary>
+/// <remarks>
+/// Changed files are uploaded every three seconds, or less often as they grow. <c>model/model.json</c> and then <c>summary.json</c> are
+/// uploaded last. A resumed job continues the metrics.
+/// </remarks>
 /// <param name="Url">The run directory.</param>
 /// <param name="Endpoint">The URL of an S3-compatible service; null for the environment's, or Amazon S3.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]

@@ -9,6 +9,7 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>Implements <see cref="JobSpec.FitWorkers"/>: chooses how many ranks fit one model. All ranks make the same calls.</summary>
+/// <remarks>Timing the network and the trial steps takes about a second.</remarks>
 internal static class FitPlacement
 {
     private const string Option = FitWorkerSettings.Option;

@@ -9,7 +9,7 @@ namespace Skein.ParameterServer;
 /// <remarks>
 /// Bulk-synchronous (BSP): Valiant 1990, "A bridging model for parallel computation". Stale synchronous (SSP): Ho et al.
 /// 2013, "More effective distributed ML via a stale synchronous parallel parameter server". Asynchronous: Dean et al.
-/// 2012, "Large scale distributed deep networks".
+/// 2012, "Large scale distributed deep networks", and Recht et al. 2011.
 /// </remarks>
 public readonly record struct Consistency
 {

@@ -20,6 +20,9 @@ public enum ServerOptimizerKind
 }
 
 /// <summary>A server-side optimizer and its hyperparameters. Formulas and defaults are those of <c>torch.optim</c>.</summary>
+/// <remarks>
+/// The default of <c>momentum</c> is 0.9. Adam's bias correction keeps a separate step count for each parameter slice and embedding row.
+/// </remarks>
 public sealed record ServerOptimizerOptions
 {
     private static readonly Dictionary<string, Setting> AllSettings = new()

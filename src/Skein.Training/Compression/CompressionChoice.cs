@@ -8,6 +8,11 @@ namespace Skein.Training.Compression;
 /// The method that <c>auto</c> stands for: the quickest between these ranks, measured at the start, and again when exchanges take half or
 /// twice the time that they took after the last choice.
 /// </summary>
+/// <remarks>
+/// The candidates are <c>none</c>, <c>fp16</c>, <c>int8</c>, <c>qsgd:4</c>, <c>powersgd:4</c> and <c>topk:0.01</c>. A lossier method wins
+/// only if it is 1.2 times faster. The time that triggers a new benchmark is the best of 16 steps, and benchmarks use at most 2% of
+/// training time. Residuals survive a change of method.
+/// </remarks>
 internal sealed class CompressionChoice
 {
     // From the most faithful on; docs/reference/benchmarks.md has the accuracy of each but powersgd:4.

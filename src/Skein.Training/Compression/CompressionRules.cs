@@ -4,6 +4,7 @@ namespace Skein.Training.Compression;
 /// Assigns a compression method to each parameter: a default, plus overrides for parameters whose names contain a given text, for example
 /// <c>topk:0.01;bias,norm=none</c>. Immutable.
 /// </summary>
+/// <remarks>Each method gets its own gradient buckets.</remarks>
 public sealed class CompressionRules
 {
     private readonly (string Text, CompressionSpec Method)[] exceptions;

@@ -16,6 +16,7 @@ internal interface IParallelBody
 /// Otherwise GNU OpenMP puts them to sleep at once, and waking them costs more than a small operator. So only the training thread
 /// should have a team: prefetching uses one thread, as a <c>DataLoader</c> worker does.
 /// Where the functions are not exported, all work runs on the calling thread and teams are left alone.
+/// <para>For the same reason, a trainer ends the team of the thread that starts it.</para>
 /// </remarks>
 internal static unsafe class IntraOpThreads
 {

@@ -14,6 +14,8 @@ namespace Skein.Training.Optimizers;
 /// <remarks>
 /// An element's result depends neither on its position nor on the number of threads, which keeps sharded training bitwise equal to data
 /// parallel. SGD has the bits of TorchSharp's own step; Adam differs from it by rounding.
+/// <para>The same pass divides the gradients by the loss's weight and scale and clips them, so callbacks see clipped gradients; only the
+/// norm takes a pass of its own. Subnormal momentum is flushed to zero, because it would slow down the update.</para>
 /// </remarks>
 internal sealed class FusedOptimizer : IParallelBody
 {

@@ -5,6 +5,15 @@ namespace Skein.Training.Planning;
 /// (<see cref="ActivationMemory"/>), and the buffers that this implementation adds. The allocator keeps what was freed for later, so that
 /// the largest of the phases counts.
 /// </summary>
+/// <remarks>
+/// <para>Let Ψ be the parameters per rank before ZeRO sharding, d the data-parallel ranks, and K the bytes of optimizer state per
+/// parameter. Data parallel takes (4 + K)Ψ bytes, plus 4Ψ for buckets and 4Ψ(d - 1)/d for peers' partial sums. ZeRO stages 1 and 2 take 4Ψ
+/// + KΨ/d, plus 4Ψ/d for gradient shards, and buffers in flight. Stage 3 takes (4 + K)Ψ/d, plus 4Ψ/d for gradient shards, and the largest
+/// gathered unit.</para>
+/// <para>The simulated peak of activations and new gradients is multiplied by the measured allocator fragmentation. In a 1F1B pipeline with
+/// p stages and m micro-batches, stage s holds the activations of min(m, p - s) micro-batches. The prediction is a worker's baseline memory
+/// plus the most demanding phase: training, evaluation or loading.</para>
+/// </remarks>
 internal static class MemoryEstimate
 {
     private const double Element = 4;

@@ -12,6 +12,13 @@ namespace Skein.Training.Planning;
 /// Profiles a model's time and memory per layer at two micro-batch sizes. To capture contention for memory and caches, it runs concurrently
 /// in as many processes as a host has workers, up to the core count. Requires Linux with glibc. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// Each process has a worker's thread settings and measures for 2.5 seconds or 300 passes; other micro-batch sizes are extrapolated
+/// linearly. The profile covers forward and backward time, including the loss and data loading; the memory saved for the backward pass,
+/// each pass's peak and allocator fragmentation; the parameters that tensor parallelism would shard and the activations that it would
+/// exchange; and the optimizer's cost per parameter, the speed of memory copies and a worker's baseline memory. A model that is neither a
+/// <c>Sequential</c> nor an <c>ILayeredModel</c> is profiled as one layer.
+/// </remarks>
 public sealed class ModelProfiler
 {
     private const int Repetitions = 3;

@@ -3,6 +3,11 @@ using System.ComponentModel;
 namespace Skein.Training.Planning;
 
 /// <summary>Enumerates the parallelization plans for a model and a number of ranks.</summary>
+/// <remarks>
+/// It tries every factorization of the ranks into data, pipeline and tensor-parallel sizes, with each ZeRO stage. Pipelines use the
+/// <c>1f1b</c>, <c>interleaved:2</c> or <c>zero-bubble</c> schedule, with 1, 2 or 4 micro-batches per stage. GPipe is omitted because 1F1B
+/// is as fast and never uses more memory.
+/// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class PlanCandidates
 {

@@ -5,6 +5,10 @@ namespace Skein.Training.Planning;
 /// measured layers, following Narayanan et al. 2021 ("Efficient large-scale language model training on GPU clusters using Megatron-LM",
 /// section 3) and Zheng et al. 2022 ("Alpa").
 /// </summary>
+/// <remarks>
+/// A step's time is the sum of computation, communication and the optimizer update. Pipelines are simulated with their schedule and the
+/// measured layer times. If cores are idle, communication overlaps the backward pass.
+/// </remarks>
 public static class Planner
 {
     /// <summary>Predicts and ranks plans: first those that fit in memory, fastest first, then the rest, smallest first.</summary>

@@ -7,6 +7,10 @@ namespace Skein.Workloads.Language;
 /// Causal attention as two batched matrix products, for training on short sequences on a CPU. There LibTorch's flash attention makes
 /// thousands of tiny products and repeats them in the backward pass, while the [t, t] weights still take little memory.
 /// </summary>
+/// <remarks>
+/// It is used for up to 256 tokens, and stores heads × length floats per token and layer. Longer sequences and evaluation use flash
+/// attention.
+/// </remarks>
 internal static class CausalAttention
 {
     private const int LongestSequence = 256;

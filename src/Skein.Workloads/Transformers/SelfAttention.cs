@@ -8,6 +8,10 @@ namespace Skein.Workloads.Language;
 /// but padding in an encoder. The last two take <see cref="MaskedStates"/>. The number of heads follows from the projections' outputs, so
 /// tensor parallelism can shard them.
 /// </summary>
+/// <remarks>
+/// Queries, keys and values have separate layers, because LoRA and tensor parallelism address them by name, and a joint product saves
+/// little. In training, rotary embeddings are one complex multiplication.
+/// </remarks>
 internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
 {
     private readonly nn.Module<Tensor, Tensor> query;

@@ -6,6 +6,10 @@ namespace Skein.Collectives.Transports.Mpi;
 /// Streams cut into MPI messages, which are copied through memory of the stream's own: no request ever refers to a
 /// caller's memory, which may vanish when a call fails, and a fabric registers the same pages only once.
 /// </summary>
+/// <remarks>
+/// MPI carries Skein's own algorithms in point-to-point messages of up to 128 KiB, so results do not depend on the MPI library. The only
+/// MPI collective in use is the broadcast of <c>MpiRendezvous</c>.
+/// </remarks>
 /// <param name="rank">This process's rank in the group.</param>
 /// <param name="worldRanks">The MPI rank of each rank of the group.</param>
 /// <param name="mpi">The MPI world.</param>

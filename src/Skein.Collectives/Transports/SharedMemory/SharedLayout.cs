@@ -7,6 +7,7 @@ namespace Skein.Collectives.Transports.SharedMemory;
 /// The places of things in a group's shared segment: one control block per rank, then its calls with what is short enough to go with
 /// them, then the staging areas, then a ring for each ordered pair of ranks, twice.
 /// </summary>
+/// <remarks>The segment is one anonymous memory file per group and host.</remarks>
 internal sealed unsafe class SharedLayout
 {
     /// <summary>Staging areas in flight per rank: one being filled, one being reduced, one being read.</summary>

@@ -8,6 +8,7 @@ namespace Skein.Training.Compression.Codecs;
 /// Encodes the sign of each value, in one bit. It stands for the mean magnitude of the block (Karimireddy et al. 2019, "Error feedback
 /// fixes signSGD", algorithm 1), or without a scale for +1 and -1 (Bernstein et al. 2018, "signSGD").
 /// </summary>
+/// <remarks>A block has 1,024 values. The unscaled form is <c>signsgd:majority</c> (Bernstein et al. 2019).</remarks>
 /// <param name="scaled">Whether blocks have a scale.</param>
 internal sealed class SignCodec(bool scaled) : Codec
 {

@@ -10,6 +10,10 @@ namespace Skein.Jobs.Functions;
 /// The driver's side of a job on functions. Before the trainer needs a step, this has all workers train the round that contains it. After
 /// every round the trainer saves a checkpoint, which names the workers' files, and older files are deleted.
 /// </summary>
+/// <remarks>
+/// A function saves after 80% of its time limit, and another invocation continues the round. Step metrics have the loss of worker 0, and
+/// each round's wall time spread over its steps.
+/// </remarks>
 internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
 {
     // Checkpoints hold numbers as doubles, which are exact up to 2^53.

@@ -8,6 +8,11 @@ namespace Skein.Jobs.Functions;
 /// answer wins (Dean and Barroso 2013, "The tail at scale"). A throttled one waits for its turn while the job's other invocations
 /// occupy the platform. Thread-safe.
 /// </summary>
+/// <remarks>
+/// An attempt is slow once it takes three times as long as the slowest so far, and at least 10 seconds. A throttled attempt counts as
+/// failed if no other invocation of the job is running. <c>function_seconds</c> adds the durations that the functions measured, or the
+/// driver's measurement for an attempt without an answer.
+/// </remarks>
 /// <param name="client">Makes the attempts.</param>
 /// <param name="timeLimit">The platform's limit for one attempt.</param>
 internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)

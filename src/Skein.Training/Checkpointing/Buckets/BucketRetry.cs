@@ -10,6 +10,10 @@ namespace Skein.Training.Checkpointing;
 /// every final failure into an <see cref="IOException"/>. An SDK's own retries last only seconds and may not cover response bodies.
 /// Not thread-safe.
 /// </summary>
+/// <remarks>
+/// Status 5xx, status 429 and broken connections are transient, and a warning is logged after 5 seconds of retries. An attempt without data
+/// for a third of <c>SKEIN_TIMEOUT_SECONDS</c> counts as stalled. A final failure names the bucket.
+/// </remarks>
 internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
 {
     private static readonly TimeSpan LongestPause = TimeSpan.FromSeconds(10);

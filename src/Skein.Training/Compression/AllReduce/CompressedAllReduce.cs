@@ -8,6 +8,10 @@ namespace Skein.Training.Compression.AllReduce;
 /// Averages a vector over the ranks while less than all of it is sent. Every rank makes the same one and calls it at the
 /// same time; results are bitwise equal on all ranks. Values have to be finite.
 /// </summary>
+/// <remarks>
+/// <c>fp16</c>, <c>bf16</c> and <c>randomk</c> use one all-reduce, <c>powersgd</c> two, and <c>topk</c> an all-gather. <c>int8</c>,
+/// <c>qsgd</c>, both kinds of <c>signsgd</c> and custom codecs use <c>TwoPassAllReduce</c>.
+/// </remarks>
 internal abstract class CompressedAllReduce(ProcessGroup group)
 {
     /// <summary>Measures <see cref="CommunicationTime"/>.</summary>

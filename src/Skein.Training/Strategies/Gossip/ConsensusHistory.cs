@@ -3,6 +3,9 @@ namespace Skein.Training;
 /// <summary>
 /// Decides when to measure, and keeps what was measured: ever rarer, so that the number of values is bounded. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// Each measurement costs one all-reduce of the model, which counts in <c>bytes_sent_per_worker</c> and <c>communication_seconds</c>.
+/// </remarks>
 internal sealed class ConsensusHistory(int every)
 {
     private readonly List<ConsensusDistance> values = [];

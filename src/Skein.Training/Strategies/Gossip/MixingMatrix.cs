@@ -4,6 +4,11 @@ namespace Skein.Training;
 /// The weight matrix W of gossip averaging: peer i replaces its parameters x_i with the weighted average Σ_j W_ij x_j. The matrix is
 /// symmetric and doubly stochastic, which preserves the mean of the peers' parameters. Immutable and thread-safe.
 /// </summary>
+/// <remarks>
+/// The weights are Metropolis-Hastings weights (Xiao and Boyd 2004): an edge has weight 1 / (1 + d), where d is the larger neighbour count
+/// of its two peers. The spectral gap is 1 - max(|λ₂|, |λₙ|), for the second-largest and the smallest eigenvalue. Ignoring gradient
+/// updates, each exchange shrinks the peers' distance from their mean by at least that fraction.
+/// </remarks>
 public sealed class MixingMatrix
 {
     private const double Tolerance = 1e-12;

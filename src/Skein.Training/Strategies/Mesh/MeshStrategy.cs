@@ -30,6 +30,13 @@ public sealed record MeshOptions
 }
 
 /// <summary>Combines data, pipeline and tensor parallelism on a device mesh into one strategy.</summary>
+/// <remarks>
+/// <para>Gradients accumulate over the micro-batches and are reduced across data-parallel ranks once per step. The reduction overlaps the
+/// last backward pass, or follows right after it on later pipeline stages. Gradients of weights shared between stages, and those
+/// accumulated in half precision, are reduced after the last backward pass.</para>
+/// <para>With tensor parallelism, ZeRO over more than two replicas and an unevenly split embedding, rounding can make the copies of
+/// replicated parameters differ slightly.</para>
+/// </remarks>
 public static class MeshStrategy
 {
     /// <summary>

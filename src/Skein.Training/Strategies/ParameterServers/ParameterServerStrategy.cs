@@ -18,6 +18,12 @@ namespace Skein.Training;
 /// The optimizer runs on the servers. The <see cref="Trainer"/>'s optimizer must match it (see <see cref="JobOptimizer"/>) and supplies the
 /// learning rate. Disposing leaves the job cleanly, unless a fit or another call failed or was cancelled, in which case this worker counts
 /// as failed. Not thread-safe.
+/// <para>With <c>bsp</c>, servers sum the gradients in rank order and apply one update. Workers start their first step together, so that
+/// none finishes before the others begin; with <c>--balance</c>, each starts as soon as it joins. If a process exits before joining, its
+/// launcher fails the job at once, unless it is a worker that <c>--balance</c> can do without.</para>
+/// <para>Each worker has one authenticated TCP stream per shard, and control traffic uses gRPC. A push is a 72-byte header and raw
+/// little-endian FP32 values, applied only once complete. A pull returns what has changed, so frozen parameters are transferred only once.
+/// The servers apply momentum even when pushes are compressed.</para>
 /// </remarks>
 public sealed partial class ParameterServerStrategy : Strategy, IServedModel
 {

@@ -15,6 +15,8 @@ namespace Skein.Training;
 /// <see cref="Strategy.Attach(nn.Module)"/> frees the parameters of other stages; use <see cref="Strategy.FullParameters"/> to read them
 /// afterwards. The inner strategy, such as <see cref="DataParallel"/>, synchronizes a stage with its replicas in other pipelines. Do not
 /// use the group for anything else during training. Not thread-safe.
+/// <para>The measured <c>BubbleFraction</c> is the share of a step spent waiting, averaged over the stages and excluding warm-up steps.
+/// <c>PipelineSimulation</c> predicts it from pass times. Accelerator tensors pass through host memory, unless the job uses NCCL.</para>
 /// </remarks>
 public sealed partial class PipelineParallel : ModelParallelStrategy
 {

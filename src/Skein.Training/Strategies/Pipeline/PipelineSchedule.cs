@@ -8,6 +8,19 @@ namespace Skein.Training;
 /// <remarks>
 /// The model is split into stages · <see cref="Chunks"/> consecutive chunks; stage s holds chunks s, s + stages, s + 2 · stages, and so on.
 /// Every operation is scheduled after its dependencies, so the stages cannot deadlock.
+/// <para>Two schedules for 4 stages and 6 micro-batches follow. Each row is a stage, and time runs to the right. Digits are forward passes,
+/// letters backward passes, and dots idle time.</para>
+/// <code>
+/// gpipe   0 1 2 3 4 5 . . . . . . a b c d e f
+///         . 0 1 2 3 4 5 . . . . a b c d e f .
+///         . . 0 1 2 3 4 5 . . a b c d e f . .
+///         . . . 0 1 2 3 4 5 a b c d e f . . .
+///
+/// 1f1b    0 1 2 3 . . . a 4 b 5 c . d . e . f
+///         . 0 1 2 . . a 3 b 4 c 5 d . e . f .
+///         . . 0 1 . a 2 b 3 c 4 d 5 e . f . .
+///         . . . 0 a 1 b 2 c 3 d 4 e 5 f . . .
+/// </code>
 /// </remarks>
 public sealed record PipelineSchedule
 {

@@ -9,6 +9,7 @@ namespace Skein.Training;
 /// Parameters that layers on several stages share, as an embedding and the last layer do in language models (Press and Wolf
 /// 2017). Every one of these stages has a copy; the copies stay equal because their gradients are made so. Not thread-safe.
 /// </summary>
+/// <remarks>The stages sum a tied parameter's gradients, and it counts only once in the norm for gradient clipping.</remarks>
 internal sealed class TiedParameters(ProcessGroup group)
 {
     private readonly List<(int Number, int[] Stages, Parameter Parameter, Parameter Optimized)> tied = [];

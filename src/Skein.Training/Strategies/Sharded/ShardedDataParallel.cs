@@ -20,6 +20,10 @@ namespace Skein.Training;
 /// With stage 3, parameters hold values only while their unit runs and read as NaN otherwise; using them in a loss or writing to them then
 /// raises an error that names them, immediately or at the unit's next gather. To access them, use <see cref="Strategy.FullParameters"/> or
 /// <see cref="GatherParameters"/> before disposing the strategy. Not thread-safe.
+/// <para>A unit's parameters are flattened, padded and split into one shard per rank. Shared parameters and a module's frozen parameters
+/// form separate units. Stages 2 and 3 reduce and free a unit's gradients as soon as its backward pass ends. Stage 3 always gathers a unit
+/// to the same address, so tensors saved by autograd stay valid, and prefetches the next unit if cores are idle. Nested units stay gathered
+/// until the outermost ends. A unit whose output is something other than tensors stays gathered until the backward pass ends.</para>
 /// </remarks>
 public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 {

@@ -7,6 +7,10 @@ namespace Skein.Training;
 /// A linear layer whose output features the ranks divide: Y_i = X A_i (Shoeybi et al. 2019, section 3). From […, inputs] to
 /// […, this rank's part of the outputs].
 /// </summary>
+/// <remarks>
+/// The backward pass sums the input gradients over the ranks. With sequence parallelism, the layer keeps its gathered input for the
+/// backward pass; Megatron-LM saves that memory by gathering it again.
+/// </remarks>
 internal sealed class ColumnParallelLinear : nn.Module<Tensor, Tensor>, IQuantizableLinear
 {
     private readonly ParallelRegion region;

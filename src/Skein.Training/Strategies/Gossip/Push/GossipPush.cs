@@ -23,6 +23,12 @@ namespace Skein.Training;
 /// a fresh optimizer. After a fit, <see cref="Rank"/> and <see cref="WorldSize"/> count only the ranks that finished, which all have the
 /// same parameters. A step's loss covers only this rank's samples, before the update. Use one instance per process. Checkpoints do not
 /// block: they hold rank 0's x / w, optimizer and step, and all ranks resume from them with w = 1. Not deterministic. Not thread-safe.
+/// <para>The weight w starts at 1. A rank scales its optimizer's update by w before adding it to x; the paper omits this factor, without
+/// which a rank with little weight takes oversized steps. A rank skips sending while its previous message is in flight or w is below 0.75.
+/// An undelivered message returns to its sender, so Σx and Σw are conserved, and the final model is Σx / Σw.</para>
+/// <para>After a failure, ranks send to their next surviving neighbour. To make up for lost weight, a rank whose w stays below 0.75 for at
+/// least 16 steps and one second rescales x and w so that w = 1. A restarted rank replaces any earlier process of that rank, even a hung
+/// one. With a Redis store, a rank that is too late to rejoin waits until the timeout.</para>
 /// </remarks>
 public sealed class GossipPush : Strategy
 {
