@@ -3,6 +3,10 @@ using Skein.Federated.Server.Storage;
 namespace Skein.Federated.Server;
 
 /// <summary>Checks a coordinator's options against what its network and its store can handle.</summary>
+/// <remarks>
+/// Models travel to sites in parts of 64 KiB, to Redis in parts of 8 MiB and between servers in parts of 32 MiB, so the value and message
+/// limits of gRPC, Redis and Orleans do not apply to them.
+/// </remarks>
 internal static class CoordinatorLimits
 {
     // A round's roster takes up to 200 bytes per client in one message, between silos (100 MB) and to devices (64 MB).

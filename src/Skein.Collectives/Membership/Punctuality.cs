@@ -5,6 +5,10 @@ namespace Skein.Collectives.Rendezvous;
 /// always been on time, longer after collections, busy cores or a slow network have delayed some (an adaptive failure detector, as in
 /// Chen, Toueg and Aguilera 2002, "On the quality of service of failure detectors"). Thread-safe.
 /// </summary>
+/// <remarks>
+/// A worker is dropped after missing heartbeats for 1/150 of <c>SKEIN_TIMEOUT_SECONDS</c>, clamped to 1–10 seconds. If its heartbeats were
+/// regular and no other worker is missing, the limit is four times its longest recent interval, or about half a second.
+/// </remarks>
 internal sealed class Punctuality
 {
     // Fewer say nothing.

@@ -45,7 +45,7 @@ public sealed partial class FaultPlan
     /// <summary>True if some rank is to be cut off from the others, which only connections can be.</summary>
     internal bool CutsConnections => Array.Exists(rules, static rule => rule.Kind == FaultKind.Partition);
 
-    /// <summary>Parses a fault specification; see docs/how-to/inject-faults.md for the grammar.</summary>
+    /// <summary>Parses a fault specification; see docs/operate/failures.md for the grammar.</summary>
     /// <param name="text">Faults with <c>;</c> between them.</param>
     /// <param name="seed">The same seed draws the same faults.</param>
     /// <param name="ranks">The number of the job's ranks, 1 or more.</param>

@@ -1,6 +1,11 @@
 namespace Skein.Data;
 
 /// <summary>The data that an elastic worker keeps between generations, so that it need not prepare all of it again.</summary>
+/// <remarks>
+/// For series and interactions, each worker holds packed copies of its own shard and of one on the next host, so a recovery reads nothing.
+/// Tables for trees, networks, <c>auto</c> and anomalies read and encode only the lost rows. Image files are listed and sampled again, and
+/// only the lost ones are decoded. Every worker has all texts for a pretrained model.
+/// </remarks>
 internal abstract class KeptData : IDisposable
 {
     /// <summary>Whether the files did not give the lost rows as before; the same on all ranks. Disposing resets it.</summary>

@@ -11,6 +11,7 @@ namespace Skein.Federated.Devices;
 /// <summary>
 /// The TLS channel to a coordinator. Calls are retried with exponential backoff and jitter, so that many devices do not reconnect at once.
 /// </summary>
+/// <remarks>After a broken connection, retries back off from 0.1 to 30 s.</remarks>
 internal sealed class CoordinatorChannel : IDisposable
 {
     /// <summary>The timeout of one attempt. A link may be silent for half a minute and then recover.</summary>

@@ -11,6 +11,9 @@ namespace Skein.Federated.Devices;
 /// Appends a line to a site's <c>sent.jsonl</c> before each message leaves. It intercepts the channel, so no call can bypass it. Lines wait
 /// in memory while the state folder is not open, because a refused command changes no file. Thread-safe.
 /// </summary>
+/// <remarks>
+/// <c>SitePrivacyTests</c> records all messages for sites of unequal sizes, and searches them for planted names and unmasked numbers.
+/// </remarks>
 internal sealed class SentRecord(FederatedClientOptions options) : Interceptor
 {
     private readonly string path = Path.Combine(options.StateDirectory, "sent.jsonl");

@@ -1,6 +1,10 @@
 namespace Skein.Federated.Devices;
 
 /// <summary>The round with the lowest validation loss so far, in a simulation or on a coordinator. Immutable.</summary>
+/// <remarks>
+/// After each round, the sites that delivered an update compare the new model's validation loss with the best one's. With a robust strategy
+/// such as <c>median</c>, they vote instead of adding their losses. The best round survives a restart of the coordinator.
+/// </remarks>
 /// <param name="Round">That round; 0 before the first.</param>
 /// <param name="Stale">The number of later rounds that were no better.</param>
 /// <param name="Excuses">The number of rounds that may still go unmeasured before the latest model replaces it.</param>

@@ -4,6 +4,10 @@ namespace Skein.Federated.Statistics;
 /// Finds a number column's histogram without knowing its range, from counts that add up over devices. Each of at most eight steps divides
 /// some buckets of float32 by their next four bits. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// Every number is located to an eighth of a power of two. A bucket with <c>min_count</c> rows may be divided into 16 again, down to one
+/// value.
+/// </remarks>
 /// <param name="column">The column.</param>
 /// <param name="minimumCount">The values that a bucket needs to be divided beyond an eighth of a power of two.</param>
 internal sealed class HistogramSearch(string column, int minimumCount)

@@ -1,6 +1,7 @@
 namespace Skein.Federated.Server.Grains;
 
 /// <summary>Decides how long a round waits for its clients. Not thread-safe.</summary>
+/// <remarks>The timer restarts whenever a transfer advances by 64 KiB, so sites on slow links are not cut off.</remarks>
 /// <param name="roundTime">The time for which it waits while nothing happens.</param>
 /// <param name="now">The clock.</param>
 internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)

@@ -4,6 +4,10 @@ using static TorchSharp.torch;
 namespace Skein.Federated;
 
 /// <summary>Turns a model's outputs into predicted classes.</summary>
+/// <remarks>
+/// For a binary classifier with one output, the threshold follows from the loss: 0 for a logit, 0.5 for a probability. If the loss treats
+/// both labels equally at neither value, as with class weights, no accuracy is reported. Samples with negative labels are ignored.
+/// </remarks>
 internal static class Predictions
 {
     /// <summary>Returns the predicted class of each sample, or null if the task is not classification.</summary>

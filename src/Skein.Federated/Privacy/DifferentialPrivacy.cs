@@ -9,6 +9,12 @@ namespace Skein.Federated.Privacy;
 /// The differential privacy of one run: its noise and the budget spent so far. It samples clients or records itself, so that the accounting
 /// matches the sampling. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// A round that samples no clients spends as much budget as any other. DP-SGD divides by a public batch size, so the size of the noise
+/// reveals no sample count. The guarantees are checked by <c>CanaryAuditTests</c>, <c>ClientPrivacyTests</c> and <c>HiddenUpdateTests</c>
+/// for clients, <c>GuaranteeTests</c> for updates and samples, <c>DevicePolicyTests</c> for a device's own budget, and
+/// <c>PrivateRunTests</c> and <c>PrivateFederationTests</c> for a run's outputs.
+/// </remarks>
 public abstract class DifferentialPrivacy
 {
     private readonly RenyiAccountant accountant = new();

@@ -12,6 +12,11 @@ namespace Skein.Hosting;
 /// before that node leaves, it moves them to another. The store at <c>--rendezvous</c> is then only a lobby, which tells arriving nodes
 /// where the values are. A replacement of node 0 opens a new lobby, and the store's host fills it in.
 /// </summary>
+/// <remarks>
+/// A preemptible node 0 cannot know whether it replaces one of a running job. Unless all other nodes arrive, it waits for that job to
+/// contact it, for a minute or half of <c>SKEIN_TIMEOUT_SECONDS</c>, whichever is shorter. It then starts a new job, unless its run
+/// directory holds a finished run. A launcher that hangs during the three seconds of the store's move exits, and must be started again.
+/// </remarks>
 internal sealed class MovableStore : IAsyncDisposable
 {
     // In the lobby: the store's address, which is empty if the lobby is the store.

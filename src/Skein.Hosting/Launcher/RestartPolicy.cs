@@ -7,6 +7,11 @@ namespace Skein.Hosting;
 /// against <see cref="LaunchOptions.Restarts"/>. A kill from outside does not, unless it keeps happening right after the start, as when the
 /// worker does not fit into memory. Repeated short lives back off exponentially. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// The delay before a restart doubles from 0.5 s up to 30 s or a quarter of <c>SKEIN_TIMEOUT_SECONDS</c>, and resets once a worker has run
+/// for 30 s. A kill is SIGKILL, SIGTERM, SIGINT or SIGHUP. Of consecutive kills within 30 s of the start, the fourth and later ones are
+/// delayed, and the eleventh and later ones count as crashes. Under <c>--chaos</c>, kills are never delayed or counted.
+/// </remarks>
 internal sealed class RestartPolicy(LaunchOptions options)
 {
     /// <summary>The exit code for bad arguments or input: another attempt would fail the same way.</summary>

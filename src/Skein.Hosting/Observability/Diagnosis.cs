@@ -3,6 +3,12 @@ using Skein.Core.Runs;
 namespace Skein.Hosting.Observability;
 
 /// <summary>Explains why a run is slow, hung or failed, from the files in its run directory. Reports nothing for a healthy run.</summary>
+/// <remarks>
+/// Ranks are compared by their working time, excluding waits for other ranks. Hosts' clocks may differ, so timestamps are aligned by the
+/// collectives that the ranks ran together. A finding's expected gain comes from replaying the measured steps without its delay. For
+/// <c>busy-core</c> it is an estimate over the whole run, because the wait for a core is not recorded per step. The command notes on
+/// standard error if it truncated the metrics, could not read a flight recorder file, or found the whole host overloaded.
+/// </remarks>
 public static class Diagnosis
 {
     /// <summary>Diagnoses a live or finished run.</summary>

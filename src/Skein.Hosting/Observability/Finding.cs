@@ -1,7 +1,7 @@
 namespace Skein.Hosting.Observability;
 
 /// <summary>A problem that diagnosis found in a run, with its evidence and remedy.</summary>
-/// <param name="Cause">The kind of problem, for example <c>straggler</c>; docs/how-to/debug-a-run.md lists all kinds.</param>
+/// <param name="Cause">The kind of problem, for example <c>straggler</c>; docs/operate/monitoring.md lists all kinds.</param>
 /// <param name="Evidence">The observations that show the problem.</param>
 /// <param name="Remedy">What to do.</param>
 public sealed record Finding(string Cause, string Evidence, string Remedy)

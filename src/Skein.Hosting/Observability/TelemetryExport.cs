@@ -11,6 +11,10 @@ namespace Skein.Hosting.Observability;
 /// Exports the metrics and traces of Skein and the .NET runtime with OpenTelemetry: serves a Prometheus endpoint, pushes to an OTLP
 /// collector, or both. A failed export is logged to standard error and never stops training.
 /// </summary>
+/// <remarks>
+/// A failed export is logged at most once a minute per process. Of steps shorter than 0.2 s, only a sample is traced. Duration histograms
+/// are updated after every 64 measurements, and whenever an exporter reads them.
+/// </remarks>
 public sealed class TelemetryExport : IDisposable
 {
     private const string Endpoint = "OTEL_EXPORTER_OTLP_ENDPOINT";

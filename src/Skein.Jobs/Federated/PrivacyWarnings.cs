@@ -6,6 +6,10 @@ using Skein.Federated.Privacy.SecureAggregation;
 namespace Skein.Jobs;
 
 /// <summary>The warnings printed before the first round: what the run's epsilon does not cover, and settings that defeat it.</summary>
+/// <remarks>
+/// With client-level privacy and secure aggregation, a round that samples fewer than three clients is not covered by epsilon. That occurs
+/// less than once in two million rounds with 20 expected clients, but up to once in 360 with 10.
+/// </remarks>
 internal static class PrivacyWarnings
 {
     // Above this size the sparse graph at least halves a client's work.

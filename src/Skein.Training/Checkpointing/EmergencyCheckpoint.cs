@@ -5,6 +5,10 @@ namespace Skein.Training.Checkpointing;
 /// <summary>
 /// Writes a checkpoint from one process's memory, for a job that is told to stop when its ranks can no longer save together.
 /// </summary>
+/// <remarks>
+/// The survivors of an elastic job combine their state and rebuild lost shards from the in-memory mirrors, and one of them writes. Saving
+/// needs no data: a worker of <c>skein train</c> that is still reading a second after the signal saves alone.
+/// </remarks>
 /// <param name="Options">The job's checkpoint settings.</param>
 /// <param name="Describe">Returns the index, without tensors, for a position.</param>
 /// <param name="Parameters">The names of the parameters that ranks hold in shards; a whole pipeline stage may be gone unnoticed.</param>

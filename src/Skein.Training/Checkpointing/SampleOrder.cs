@@ -7,6 +7,10 @@ namespace Skein.Training.Checkpointing;
 /// The inputs that determine a fit's order of samples. A checkpoint stores only a position in that order, which points at other samples
 /// once any of them changes.
 /// </summary>
+/// <remarks>
+/// Changed data is detected by checksum for an <c>InMemoryDataset</c>, which samples evenly spaced rows above 64 MiB, and by the sample
+/// count for other datasets.
+/// </remarks>
 /// <param name="Seed">The trainer's seed.</param>
 /// <param name="Shuffle">Whether epochs are shuffled.</param>
 /// <param name="Samples">The number of training samples.</param>

@@ -6,6 +6,11 @@ namespace Skein.Training.Elastic;
 /// Settings for backing up each rank's state in other ranks' memory, so that a failed rank's state can be recovered without a checkpoint on
 /// disk. Immutable; must be the same on every rank.
 /// </summary>
+/// <remarks>
+/// A rank snapshots its state at the start of a step and sends it while computing; the optimizer update waits for the transfer. With copies
+/// or parity, a mirror that survives R failures sends R times the rank's state. State that is already replicated on more than R ranks is
+/// not sent. The previous mirror is kept while the next is built, which doubles the memory.
+/// </remarks>
 public sealed record Redundancy
 {
     private const string ParityName = "parity";

@@ -5,6 +5,10 @@ using static TorchSharp.torch;
 namespace Skein.Training.Elastic;
 
 /// <summary>The state of those who have outlived a loss, for all ranks of the next generation.</summary>
+/// <remarks>
+/// Every rank briefly holds the whole state, so the job survives a second failure right after the first. Data parallel ranks compare hashes
+/// of their state, and it is broadcast only to ranks that lack it.
+/// </remarks>
 internal static class SurvivingState
 {
     /// <summary>Brings everything that is known after the latest step to every rank. Collective.</summary>

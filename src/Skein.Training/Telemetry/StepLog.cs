@@ -9,6 +9,7 @@ namespace Skein.Training;
 /// is written at the end of its step, so it survives a crash. Call it from <see cref="Trainer{TBatch}.StepCompleted"/>. A program under
 /// <c>skein launch --run-dir</c> does not need one: its trainers record their steps automatically. Not thread-safe.
 /// </summary>
+/// <remarks>The log has no size limit. If it writes to the rank's file in the run directory, Skein leaves that file to it.</remarks>
 public sealed class StepLog
 {
     // Reading the operating system's counters takes as long as a short step.

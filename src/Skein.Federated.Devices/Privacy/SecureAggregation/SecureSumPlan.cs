@@ -4,6 +4,12 @@ using System.Runtime.InteropServices;
 namespace Skein.Federated.Privacy.SecureAggregation;
 
 /// <summary>The parameters of one round of secure aggregation, which the server and all clients know in advance. Immutable.</summary>
+/// <remarks>
+/// Against an active server, every pair of clients agrees on a mask. Of the n selected clients, at least t = ⌊2n/3⌋ + 1 must complete each
+/// step: publishing keys, exchanging the secret shares needed to remove masks, and signing the same list of survivors. A client signs only
+/// if it holds a share from every survivor, and can decrypt shares only from clients that received the same model and settings.
+/// <c>ActiveServerTests</c> checks this guarantee, and <c>SecureSumTests</c> the one against an honest but curious server.
+/// </remarks>
 public sealed class SecureSumPlan
 {
     /// <summary>Creates the plan of a round that sums vectors.</summary>

@@ -1,6 +1,7 @@
 namespace Skein.Hosting.Observability;
 
 /// <summary>Numbers of a run, as they are drawn.</summary>
+/// <remarks>A long curve is drawn as a mean with a min–max band. The chart's axis range excludes outliers, and the chart says so.</remarks>
 /// <param name="Width">How many steps a point stands for.</param>
 /// <param name="Steps">The middle of those steps, for each point.</param>
 /// <param name="Seconds">How long after the beginning they were done; null where the run does not tell.</param>

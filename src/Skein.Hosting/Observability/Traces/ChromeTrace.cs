@@ -8,6 +8,10 @@ using Skein.Core.Runs;
 namespace Skein.Hosting.Observability;
 
 /// <summary>Merges the traces of all ranks into one timeline in Chrome's trace format, which Perfetto also reads.</summary>
+/// <remarks>
+/// Clocks are aligned by collectives, and the trace's summary reports the remaining error. An arrow between ranks is drawn only where the
+/// order of events is certain.
+/// </remarks>
 public static class ChromeTrace
 {
     /// <summary>The file's name in the run's folder.</summary>

@@ -25,6 +25,11 @@ internal sealed record SiteRows(InMemoryDataset Train, InMemoryDataset? Validati
 /// Calibrates and scores any federated model from two vectors of integers that are summed over the sites. The first, over validation rows,
 /// gives the settings that all sites receive, such as the threshold. The second is over test rows. Models must be in evaluation mode.
 /// </summary>
+/// <remarks>
+/// AUC and average precision come from histograms of 1,024 bins, or down to 128 with many classes. The sums take about 0.6 MB per site for
+/// two classes, and a network's <c>bytes_up</c> and <c>bytes_down</c> do not count them. With <c>fedbuff</c>, the score waits up to
+/// <c>--round-time</c> for sites that are still training after the last round.
+/// </remarks>
 internal sealed class PooledScoring
 {
     /// <summary>The confusion matrices of more classes would make the second sum too long.</summary>

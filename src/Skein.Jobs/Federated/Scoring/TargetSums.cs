@@ -9,6 +9,10 @@ internal delegate void RowAction(long row, ReadOnlySpan<float> prediction, doubl
 /// <summary>
 /// The layout of <see cref="PooledScoring"/>'s vectors for one kind of target. Test rows are counted in blocks, for the jackknife.
 /// </summary>
+/// <remarks>
+/// All sites fill a sum by the same rule, and optional parts follow from pooled counts. Each site fills the 32 blocks in a secret order, so
+/// their positions do not tell which blocks only one site reaches.
+/// </remarks>
 internal abstract record TargetSums(Target Target)
 {
     protected const int MostBlocks = 32;

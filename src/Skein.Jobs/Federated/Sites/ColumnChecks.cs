@@ -7,6 +7,12 @@ using Skein.Federated.Statistics;
 namespace Skein.Jobs;
 
 /// <summary>Compares a site's columns with the preprocessing that follows from all sites' statistics. It sends nothing.</summary>
+/// <remarks>
+/// A column seems to have other units if 40% of all sites' values lie outside this site's range, and differ by a factor of 1.8 or more. A
+/// site with most of the rows is therefore not warned, but the others are. That check is skipped under differential privacy and for anomaly
+/// detectors. A column seems to have other codes if the site has none of the schema's values or, if the schema lists none, at most half of
+/// the vocabulary.
+/// </remarks>
 internal static class ColumnChecks
 {
     private const int FewestValues = 20;

@@ -8,6 +8,10 @@ using Skein.Workloads;
 namespace Skein.Jobs;
 
 /// <summary>Fits a table's preprocessing across a federation: what the coordinator asks, what a party answers, and the result.</summary>
+/// <remarks>
+/// Each query has the same protection as an update; <c>SurveyTests</c> and <c>DeviceStatisticsTests</c> check this. With <c>--privacy
+/// clients</c> and no secure aggregation, the trusted coordinator adds the noise.
+/// </remarks>
 internal static class ColumnPooling
 {
     private const int MostNewValues = 5000, LongestCountedVector = 256, SketchValues = 1000;

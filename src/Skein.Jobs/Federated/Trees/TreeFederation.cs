@@ -5,6 +5,11 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>The rules of <c>--model trees</c> that simulations, coordinators and devices share.</summary>
+/// <remarks>
+/// Trees refuse differential privacy because histograms get no noise, and a site whose policy requires noise does not take part. They
+/// refuse the options of rounds and local training because there are no updates to average, and those of site selection because every site
+/// takes part in every split. The refused objectives would need more than sums.
+/// </remarks>
 internal static class TreeFederation
 {
     public const string Model = "trees";

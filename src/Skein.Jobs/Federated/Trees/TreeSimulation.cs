@@ -5,6 +5,7 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Grows the trees of a validated simulation. It owns none of its arguments.</summary>
+/// <remarks>The simulation counts the traffic of real sites, but does not mask the histograms, because masks change no sum.</remarks>
 internal sealed class TreeSimulation(SimulationJob job, FederatedTask task, SimulationData data)
 {
     // Every site finds all splits by itself, so further clients share a thread. The sums are the same.

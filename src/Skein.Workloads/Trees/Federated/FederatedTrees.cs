@@ -5,6 +5,12 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Trees;
 
 /// <summary>Gradient-boosted trees as a federation's learner.</summary>
+/// <remarks>
+/// A tree takes one round trip to the coordinator for each leaf, and a round takes two more; the result counts them in <c>round_trips</c>.
+/// With more than two classes, a round has one tree for each class. A split sends and receives 16 bytes for each bin of each feature.
+/// Objectives other than the default, and class weights, match the pooled trees up to rounding. With bagging or GOSS, each site's sample
+/// needs two rows.
+/// </remarks>
 /// <param name="options">The options that all parties share.</param>
 /// <param name="settings">The checked options of the trees.</param>
 /// <param name="inherited">The trees of an initial model, as a round before the first; or nothing.</param>

@@ -6,6 +6,7 @@ namespace Skein.Workloads.Trees;
 /// The distribution of each feature over all sites, from eight sums of counts. Each sum counts the values by four more of their leading
 /// bits, but only within the cells that held many rows. So frequent values become exact, and rare ones are known to about 1 %.
 /// </summary>
+/// <remarks>A value is known exactly only if at least five rows, and a thousandth of all rows, have almost that value.</remarks>
 internal sealed class PooledValues
 {
     private const int StepBits = 4, Parts = 1 << StepBits, CoarsestBits = 16, FewestRows = 5, Resolution = 1024;
