@@ -15,7 +15,8 @@ namespace Skein.Training;
 /// </summary>
 /// <remarks>
 /// Runs are not bitwise reproducible, because timing decides which ranks finish first, and the samples of a dropped gradient do not count
-/// in that epoch. A frozen or unreachable rank, as opposed to a slow one, is still waited for. Not thread-safe.
+/// in that epoch. Every rank must take part in each all-reduce, and a late one contributes zeros. The job therefore still waits for a rank
+/// that is frozen, unreachable or more than eight steps behind. Not thread-safe.
 /// </remarks>
 public sealed class BackupWorkers : GroupStrategy
 {

@@ -16,6 +16,12 @@ namespace Skein.Training;
 /// A parameter that no rank used in a step gets no gradient, as in a single process; if only some ranks used it, the others contribute
 /// zeros. When communication overlaps the backward pass, do not use the group for anything else between the forward pass and the end of the
 /// step. Compression state is reset when the set of trainable parameters changes. Not thread-safe.
+/// <para>
+/// On one host, each rank copies its gradients into buckets in shared memory and reduces its slice of all ranks' buckets, and the optimizer
+/// reads the average from there. The copy remains because autograd cannot write into a given tensor: it can only add to one, which takes
+/// more passes. Every rank then updates all parameters, so each has the whole optimizer state, and a survivor can save it or continue an
+/// elastic job. To have each rank update only its part, use ZeRO stage 1.
+/// </para>
 /// </remarks>
 public sealed partial class DataParallel : GroupStrategy
 {
