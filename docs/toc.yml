@@ -1,93 +1,65 @@
 # The site's side bar. Pages are listed under their first heading.
 - name: Overview
   href: README.md
-- name: Tutorials
+- name: Start
   items:
-    - href: tutorials/first-run.md
-    - href: tutorials/train-your-model.md
-    - href: tutorials/from-mlnet.md
-    - href: tutorials/from-pytorch.md
-    - href: tutorials/tables.md
-    - href: tutorials/text.md
-    - href: tutorials/federated.md
-- name: How-to guides
+    - href: start/install.md
+    - href: start/first-run.md
+    - href: start/csharp.md
+    - href: start/your-model.md
+    - href: start/migrating.md
+- name: Tasks
   items:
-    - href: how-to/install.md
-    - href: how-to/train-on-gpus.md
-    - href: how-to/run-on-windows.md
-    - href: how-to/upgrade.md
-    - href: how-to/train-on-your-data.md
-    - href: how-to/train-from-csharp.md
-    - href: how-to/large-and-remote-data.md
-    - href: how-to/recommend-items.md
-    - href: how-to/forecast-series.md
-    - href: how-to/detect-anomalies.md
-    - href: how-to/train-on-images.md
-    - href: how-to/detect-objects.md
-    - href: how-to/train-a-language-model.md
-    - href: how-to/fine-tune.md
-    - href: how-to/choose-a-model.md
-    - href: how-to/weight-rows.md
-    - href: how-to/tune-hyperparameters.md
-    - href: how-to/explain-a-model.md
-    - href: how-to/retrain.md
-    - href: how-to/load-data.md
-    - href: how-to/define-a-job.md
-    - href: how-to/use-callbacks.md
-    - href: how-to/custom-loop.md
-    - href: how-to/save-a-model.md
-    - href: how-to/lora-and-mixed-precision.md
-    - href: how-to/export-a-model.md
-    - href: how-to/serve-a-model.md
-    - href: how-to/edge-devices.md
-    - href: how-to/shrink-a-model.md
-    - href: how-to/choose-a-strategy.md
-    - href: how-to/train-large-models.md
-    - href: how-to/run-on-a-cluster.md
-    - href: how-to/use-more-machines.md
-    - href: how-to/run-on-kubernetes.md
-    - href: how-to/use-s3.md
-    - href: how-to/train-on-functions.md
-    - href: how-to/compress-gradients.md
-    - href: how-to/checkpoint-and-resume.md
-    - href: how-to/elastic-training.md
-    - href: how-to/inject-faults.md
-    - href: how-to/monitor-a-run.md
-    - href: how-to/debug-a-run.md
-    - href: how-to/simulate-federation.md
-    - href: how-to/deploy-federation.md
-    - href: how-to/join-a-federation.md
+    - href: tasks/tables.md
+    - href: tasks/models.md
+    - href: tasks/text.md
+    - href: tasks/images.md
+    - href: tasks/forecasts.md
+    - href: tasks/anomalies.md
+    - href: tasks/recommendations.md
+    - href: tasks/tuning.md
+- name: Your own model
+  items:
+    - href: own-model/data.md
+    - href: own-model/loops.md
+    - href: own-model/workloads.md
+    - href: own-model/saving.md
+- name: Scale
+  items:
+    - href: scale/strategies.md
+    - href: scale/large-models.md
+    - href: scale/slow-networks.md
+    - href: scale/parameter-servers.md
+    - href: scale/clusters.md
+    - href: scale/storage.md
+    - href: scale/gpus.md
+- name: Operate
+  items:
+    - href: operate/failures.md
+    - href: operate/monitoring.md
+- name: Deploy
+  items:
+    - href: deploy/export.md
+    - href: deploy/serve.md
+- name: Federate
+  items:
+    - href: federate/simulate.md
+    - href: federate/coordinate.md
+    - href: federate/join.md
+    - href: federate/privacy.md
 - name: Reference
   items:
-    - href: reference/cli.md
-    - href: reference/trainer.md
-    - href: reference/environment.md
-    - href: reference/errors.md
-    - href: reference/job-specification.md
-    - href: reference/run-directory.md
     - href: reference/data-formats.md
-    - href: reference/model-folder.md
-    - href: reference/pretrained-models.md
-    - href: reference/checkpoint-format.md
+    - href: reference/stored-formats.md
     - href: reference/onnx-export.md
+    - href: reference/limits.md
+    - href: reference/errors.md
+    - href: reference/environment.md
+    - href: reference/trainer.md
     - href: reference/support-matrix.md
-    - href: reference/benchmarks.md
-    - href: reference/data-benchmarks.md
-    - href: reference/glossary.md
-- name: Explanation
+    - href: reference/security.md
+- name: Project
   items:
-    - href: explanation/cpu-performance.md
-    - href: explanation/data-parallel.md
-    - href: explanation/sharded.md
-    - href: explanation/pipeline.md
-    - href: explanation/tensor-parallel.md
-    - href: explanation/local-sgd.md
-    - href: explanation/gossip.md
-    - href: explanation/parameter-server.md
+    - href: benchmarks.md
+    - href: upgrade.md
     - href: architecture.md
-    - href: explanation/collectives.md
-    - href: explanation/planner-model.md
-    - href: explanation/native-memory.md
-    - href: explanation/security.md
-    - href: explanation/privacy-model.md
-- href: decisions/README.md
