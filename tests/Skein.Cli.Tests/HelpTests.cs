@@ -1,25 +1,14 @@
 using System.CommandLine;
 using Skein.Cli.Help;
-using Skein.TestKit;
 
 namespace Skein.Cli.Tests;
 
-/// <summary>Help describes everything that can be typed, and the command reference matches it.</summary>
+/// <summary>Help describes everything that can be typed.</summary>
 public sealed class HelpTests
 {
     [Fact]
-    public void Command_reference_is_up_to_date()
-    {
-        string file = Repository.PathOf(CommandReference.Path), generated = CommandReference.Generate();
-        if (Environment.GetEnvironmentVariable(CommandReference.UpdateVariable) == "1") File.WriteAllText(file, generated);
-        Assert.True(
-            File.ReadAllText(file).ReplaceLineEndings("\n") == generated,
-            $"{CommandReference.Path} is stale: run this test with {CommandReference.UpdateVariable}=1 to regenerate it");
-    }
-
-    [Fact]
     public void Every_command_argument_and_option_has_a_description() => Assert.Empty(
-        from page in CommandReference.Pages()
+        from page in ListPages([InProcess.Root])
         from section in page.Sections
         from entry in section.Entries
         where entry.Description.Length == 0
@@ -99,4 +88,9 @@ public sealed class HelpTests
             ["  --size <N>  one two three four five six", "              seven eight nine [default: 10]"],
             ShowHelp.Lines(page, 44).TakeLast(2));
     }
+
+    /// <summary>Returns the help page of a command and of every visible command below it, depth first.</summary>
+    private static IEnumerable<HelpPage> ListPages(Command[] path) =>
+        path[^1].Subcommands.Where(static command => !command.Hidden).SelectMany(command => ListPages([.. path, command]))
+            .Prepend(HelpPage.Of(path));
 }

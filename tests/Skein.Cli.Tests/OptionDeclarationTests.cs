@@ -46,7 +46,7 @@ public sealed class OptionDeclarationTests : IDisposable
     [Fact]
     public void The_reference_lists_exactly_the_options_that_are_not_recorded()
     {
-        string page = File.ReadAllText(Repository.PathOf("docs/reference/job-specification.md"));
+        string page = File.ReadAllText(Repository.PathOf("docs/reference/stored-formats.md"));
         string sentence = page.Split("belong to one execution:")[1].Split('.')[0];
         Assert.Equal(
             JobOption.All.Where(static option => !option.IsRecorded).Select(static option => option.Key).Order(),

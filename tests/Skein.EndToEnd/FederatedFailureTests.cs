@@ -36,7 +36,7 @@ public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
             ]);
         await device.WaitForLinesAsync(1, static line => line.Contains("has trained", StringComparison.Ordinal));
         network.CutOff(1);
-        // docs/reference/benchmarks.md has a longer one.
+        // benchmarks/README.md has a longer one.
         await Task.Delay(TimeSpan.FromSeconds(int.Parse(Environment.GetEnvironmentVariable("SKEIN_TEST_GAP_SECONDS") ?? "5")));
         network.Heal(1);
         Assert.Equal(await SimulateAsync(3), (await TrainingResult.OfAsync(server)).Checksum());

@@ -13,7 +13,7 @@ public sealed partial class SampleTests
     [Theory]
     [InlineData("README.md", "OwnData")]
     [InlineData("README.md", "QuickStart")]
-    [InlineData("docs/explanation/parameter-server.md", "ParameterServers")]
+    [InlineData("docs/scale/parameter-servers.md", "ParameterServers")]
     public void A_documents_example_is_the_sample(string document, string sample) =>
         Assert.Contains(
             File.ReadAllText(Repository.PathOf($"samples/{sample}/Program.cs")),

@@ -34,7 +34,7 @@ public sealed class HostileClientTests : IDisposable
         marked.Labels.Dispose();
     }
 
-    // What docs/how-to/simulate-federation.md says of them.
+    // What benchmarks/README.md says of them.
     [Theory]
     [InlineData("fedavg", 0, 0.7)]
     [InlineData("krum", 0.8, 1)]

@@ -17,8 +17,9 @@ public sealed partial class Document
         InlineCode = [.. Inline().Matches(Block().Replace(text, "")).Select(match => match.Groups[1].Value)];
     }
 
-    /// <summary>README.md, CONTRIBUTING.md and the pages of docs/.</summary>
-    public static IReadOnlyList<Document> All { get; } = [.. ((string[])["README.md", "CONTRIBUTING.md", .. Pages("docs")]).Select(Read)];
+    /// <summary>README.md, CONTRIBUTING.md, benchmarks/README.md and the pages of docs/.</summary>
+    public static IReadOnlyList<Document> All { get; } =
+        [.. ((string[])["README.md", "CONTRIBUTING.md", "benchmarks/README.md", .. Pages("docs")]).Select(Read)];
 
     /// <summary>The pages that packages show, of people who have no checkout.</summary>
     public static IReadOnlyList<Document> OfPackages { get; } =

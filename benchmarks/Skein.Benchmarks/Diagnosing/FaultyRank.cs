@@ -8,7 +8,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Benchmarks.Diagnosing;
 
-/// <summary>A program of a user's own, as docs/how-to/debug-a-run.md has it, with one thing wrong or nothing.</summary>
+/// <summary>A program of a user's own, as docs/operate/monitoring.md has it, with one thing wrong or nothing.</summary>
 internal static class FaultyRank
 {
     private const int Batch = 160;

@@ -17,7 +17,7 @@ internal sealed record HelpEntry(string Syntax, string Description, string? Defa
 /// <summary>A titled list of entries.</summary>
 internal sealed record HelpSection(string Title, IReadOnlyList<HelpEntry> Entries);
 
-/// <summary>The content of a command's help. <c>--help</c> prints it, and the command reference is generated from it.</summary>
+/// <summary>The content of a command's help, which <c>--help</c> prints.</summary>
 internal sealed record HelpPage(
     string Name, string Description, string Usage, IReadOnlyList<HelpExample> Examples, IReadOnlyList<HelpSection> Sections)
 {

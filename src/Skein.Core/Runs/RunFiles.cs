@@ -4,7 +4,7 @@ using Skein.Collectives.Files;
 
 namespace Skein.Core.Runs;
 
-/// <summary>The names of the files in a run directory. docs/reference/run-directory.md describes their contents.</summary>
+/// <summary>The names of the files in a run directory. docs/reference/stored-formats.md describes their contents.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class RunFiles
 {

@@ -34,7 +34,7 @@ public sealed record ModelDescription
 
     /// <summary>
     /// How raw data becomes the network's input, or null if it is passed unchanged. The field <c>kind</c> is <c>table</c>, <c>image</c>,
-    /// <c>standardize</c> or <c>tokens</c>; docs/reference/model-folder.md describes each.
+    /// <c>standardize</c> or <c>tokens</c>; docs/reference/stored-formats.md describes each.
     /// </summary>
     public JsonObject? Preprocessing { get; init; }
 

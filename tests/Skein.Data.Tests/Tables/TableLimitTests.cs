@@ -6,7 +6,7 @@ using Apache.Arrow.Types;
 
 namespace Skein.Data.Tests;
 
-/// <summary>The limits that docs/reference/data-formats.md states.</summary>
+/// <summary>The limits that docs/reference/limits.md states.</summary>
 public sealed class TableLimitTests : TableTest
 {
     private static readonly string LargeCell = new('x', 9 << 20);

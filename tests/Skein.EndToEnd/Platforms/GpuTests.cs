@@ -178,7 +178,7 @@ public sealed class GpuTests : IDisposable
         Assert.Contains(detail, $"{checks["gpu"].GetProperty("detail")}");
     }
 
-    // docs/how-to/train-on-gpus.md quotes these counts.
+    // benchmarks/README.md quotes these counts.
     [Theory]
     [InlineData("{penguins} --target species", "Float")]
     [InlineData("{penguins} --task anomaly --tf32", "Float")]

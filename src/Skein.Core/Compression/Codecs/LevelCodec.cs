@@ -3,7 +3,7 @@ using System.Runtime.Intrinsics;
 namespace Skein.Training.Compression.Codecs;
 
 /// <summary>Encodes every value as a signed whole number, its level, which is multiplied by a scale for every 512 values.</summary>
-/// <remarks><c>int8</c> and <c>qsgd</c> have one scale per 512 values.</remarks>
+/// <remarks>This is the base of <c>int8</c> and <c>qsgd</c>.</remarks>
 internal abstract class LevelCodec : Codec
 {
     private protected const int BlockSize = 512;

@@ -8,7 +8,7 @@ namespace Skein.Workloads.Tables;
 /// the epoch takes one random block from every stratum, so it is a fair sample even of sorted data, and shuffles their rows. Any
 /// position is reached without computing the earlier windows. Not thread-safe.
 /// </summary>
-/// <remarks>A window has up to 32 MiB.</remarks>
+/// <remarks>A window holds up to 32 MiB of rows.</remarks>
 internal sealed class BlockShuffle
 {
     private const int MostStrata = 512, BlockBytes = 64 << 10, MostBlockRows = 1024;
