@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -10,8 +11,8 @@ namespace Skein.Workloads.Scheduling;
 /// </summary>
 internal sealed class FitScheduler
 {
-    // A free team waits at most this long for its next fit.
-    private static readonly TimeSpan BetweenHeartbeats = TimeSpan.FromMilliseconds(25);
+    // A free team waits for its next fit until the busy ranks send a heartbeat. Each takes a millisecond or so from their own fits.
+    private const double ShortestPause = 0.025, LongestPause = 0.5, PauseShare = 0.05;
 
     private readonly Dictionary<string, byte[]> results = [];
     private readonly HashSet<string> begun = [];
@@ -41,8 +42,10 @@ internal sealed class FitScheduler
     public byte[][]? Complete(FitQueue queue, IReadOnlyList<string> needed, CancellationToken stopping)
     {
         threads = get_num_threads();
+        var sinceResult = Stopwatch.StartNew();
         while (true)
         {
+            int known = results.Count;
             CollectFinished();
             var board = FitBoard.Gather(queue.Teams.Everyone, Report(queue, stopping));
             ShareResults(queue, board);
@@ -50,9 +53,20 @@ internal sealed class FitScheduler
             if (needed.All(results.ContainsKey)) return [.. needed.Select(name => results[name])];
             if (board.IsStopping) return null;
 
+            if (results.Count > known) sinceResult.Restart();
+            TimeSpan pause = ChoosePause(sinceResult.Elapsed, queue.Teams.Everyone.Timeout);
             // An idle rank waits in the next heartbeat instead.
-            if (running.Count > 0) Task.WaitAny([.. running.Select(static fit => fit.Task)], BetweenHeartbeats);
+            if (running.Count > 0) Task.WaitAny([.. running.Select(static fit => fit.Task)], pause);
         }
+    }
+
+    /// <summary>Returns the time until the next heartbeat. It grows with the fits, so it delays none by more than a small share.</summary>
+    /// <param name="sinceResult">The time since a fit last ended.</param>
+    /// <param name="timeout">The time that the idle ranks wait for a heartbeat.</param>
+    public static TimeSpan ChoosePause(TimeSpan sinceResult, TimeSpan timeout)
+    {
+        double longest = Math.Clamp(timeout.TotalSeconds / 4, ShortestPause, LongestPause);
+        return TimeSpan.FromSeconds(Math.Clamp(PauseShare * sinceResult.TotalSeconds, ShortestPause, longest));
     }
 
     /// <summary>Ends the fits that cannot outlive the process group, and frees what the fits read once the others have ended too.</summary>

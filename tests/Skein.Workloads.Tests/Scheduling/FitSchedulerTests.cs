@@ -35,6 +35,18 @@ public sealed class FitSchedulerTests
         }
     }
 
+    [Theory]
+    [InlineData(0.1, 600, 0.025)]
+    [InlineData(4, 600, 0.2)]
+    [InlineData(3600, 600, 0.5)]
+    [InlineData(3600, 1, 0.25)]
+    public void Heartbeats_slow_down_during_long_fits_but_stay_within_the_timeout(double sinceResult, double timeout, double expected)
+    {
+        TimeSpan pause = FitScheduler.ChoosePause(TimeSpan.FromSeconds(sinceResult), TimeSpan.FromSeconds(timeout));
+
+        Assert.Equal(expected, pause.TotalSeconds, 1e-6);
+    }
+
     [Fact]
     public void A_free_rank_takes_all_short_fits_while_another_runs_a_long_one()
     {
