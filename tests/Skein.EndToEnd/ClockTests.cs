@@ -34,7 +34,7 @@ public sealed class ClockTests : IDisposable
             [
                 "netns", "exec", network!.NameOf(host), .. clock, "dotnet", SkeinProcess.Program, "launch", "-n", "1", "--nodes", "2",
                 "--node-rank", $"{host}", "--rendezvous", $"{NetworkOfHosts.AddressOf(0)}:29400", "--run-dir", directory, "--trace", "--",
-                "dotnet", SkeinProcess.Program, "train", "digits", "--max-steps", "40",
+                "dotnet", SkeinProcess.Program, "train", "digits", "--strategy", "ddp", "--max-steps", "40",
             ]);
     }
 }

@@ -2,6 +2,7 @@ using System.Text.Json;
 using Skein.Core.Runs;
 using Skein.Jobs;
 using Skein.TestKit;
+using SkiaSharp;
 
 namespace Skein.EndToEnd;
 
@@ -36,6 +37,60 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
         Assert.InRange(placed.GetProperty("wall_seconds").GetDouble(), 0, phases[2].Value.GetDouble() + 0.001);
     }
 
+    [Theory]
+    [InlineData(1, "digits")]
+    [InlineData(2, "language-model --text {text} --context 8")]
+    [InlineData(2, "{texts} --target topic --model {bert} --lora 2")]
+    [InlineData(1, "{texts} --model {gpt2}")]
+    [InlineData(2, "{images}")]
+    [InlineData(1, "{divided-images} --image-size 112 --validation-split 0.01")]
+    [InlineData(1, "{table} --target y --lora 2")]
+    public async Task A_team_trains_any_network_like_a_job_of_its_size(int team, string options)
+    {
+        string[] job = [.. Expand(options), "--batch-size", "6", "--max-steps", "3"];
+
+        JsonElement expected = await runs.AgainAsync([.. job, "--workers", $"{team}"]);
+        JsonElement placed = await runs.AgainAsync([.. job, "--workers", "3", "--fit-workers", $"{team}"]);
+
+        Assert.Equal((team, ReadChecksum(expected)), (placed.GetProperty("fit_workers").GetInt32(), ReadChecksum(placed)));
+        Assert.Equal(expected.GetProperty("test_loss").GetDouble(), placed.GetProperty("test_loss").GetDouble(), 1e-5);
+    }
+
+    [Theory]
+    [InlineData("--strategy ddp")]
+    [InlineData("--strategy sharded --zero 1")]
+    [InlineData("--strategy sharded --zero 2")]
+    [InlineData("--strategy sharded --zero 3")]
+    [InlineData("--strategy pipeline")]
+    [InlineData("--strategy local-sgd")]
+    public async Task Workers_that_score_shares_with_BERT_report_what_one_process_measures_of_the_saved_model(string strategy)
+    {
+        string[] job = Expand($"{{texts}} --test-data {{texts}} --target topic --model {{bert}} --max-steps 3 {strategy}");
+
+        JsonElement trained = await runs.AgainAsync([.. job, "--workers", "2", "--run-dir", Run]);
+
+        string[] output = await runs.CommandAsync("evaluate", Run, job[0], "--json");
+        JsonElement alone = JsonElement.Parse(output[^1]).GetProperty("metrics");
+        Assert.All(
+            trained.GetProperty("test_metrics").EnumerateObject(),
+            metric => Assert.Equal(alone.GetProperty(metric.Name).GetDouble(), metric.Value.GetDouble(), 1e-3));
+        // With this option, the trainer measures the loss instead.
+        JsonElement evaluated = await runs.AgainAsync([.. job, "--workers", "2", "--allow-non-finite"]);
+        Assert.Equal(evaluated.GetProperty("test_loss").GetDouble(), trained.GetProperty("test_loss").GetDouble(), 1e-5);
+    }
+
+    [Fact]
+    public async Task A_run_that_began_without_a_choice_resumes_on_all_hosts_and_says_that_they_wait()
+    {
+        string[] job = ["digits", "--checkpoint-every", "2"];
+        await runs.AgainAsync([.. job, "--workers", "2", "--max-steps", "2", "--run-dir", Run]);
+
+        TrainSummary summary = await TrainOnSlowLinkAsync([.. job, "--max-steps", "12", "--resume"]);
+
+        Assert.Equal(2, summary.FitWorkers);
+        Assert.Contains("waited for", Assert.Single(summary.Notices, static notice => notice.Code == "communication-bound").Text);
+    }
+
     [Fact]
     public async Task Trials_side_by_side_choose_the_recommender_of_one_worker()
     {
@@ -52,16 +107,16 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     }
 
     [Theory]
-    [InlineData("--max-steps 30")]
-    [InlineData("--model trees --trees 10")]
+    [InlineData("{table} --target y --max-steps 30")]
+    [InlineData("{table} --target y --model trees --trees 10")]
+    [InlineData("digits --max-steps 5")]
+    [InlineData("{texts} --target topic --model {bert} --batch-size 4 --max-steps 5")]
     public async Task Hosts_with_a_slow_link_fit_on_one_say_so_and_record_it(string options)
     {
-        string[] job = [WriteTable(600), "--target", "y", .. options.Split(' ')];
-        int port = LoopbackPorts.Free();
-        await using SkeinProcess first = StartNode(0, port, job), second = StartNode(1, port, job);
-        Assert.Equal((0, 0), (await first.ExitAsync(), await second.ExitAsync()));
+        string[] job = Expand(options);
 
-        TrainSummary summary = TrainSummary.Read(Run)!;
+        TrainSummary summary = await TrainOnSlowLinkAsync(job);
+
         Assert.Equal(1, summary.FitWorkers);
         Assert.Contains("1 machine would", Assert.Single(summary.Notices, static notice => notice.Code == "communication-bound").Text);
         Assert.Equal(ReadChecksum(await runs.AgainAsync(job)), summary.ParameterChecksum);
@@ -157,6 +212,14 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     private static double[] ReadMetrics(JsonElement result) =>
         [.. result.GetProperty("test_metrics").EnumerateObject().Select(static metric => metric.Value.GetDouble())];
 
+    private async Task<TrainSummary> TrainOnSlowLinkAsync(string[] job)
+    {
+        int port = LoopbackPorts.Free();
+        await using SkeinProcess first = StartNode(0, port, job), second = StartNode(1, port, job);
+        Assert.Equal((0, 0), (await first.ExitAsync(), await second.ExitAsync()));
+        return TrainSummary.Read(Run)!;
+    }
+
     // The link is so slow that no load on this machine makes a second worker pay.
     private SkeinProcess StartNode(int node, int port, string[] job) => SkeinProcess.Start(
         [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1))],
@@ -164,6 +227,42 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
             "launch", "-n", "1", "--nodes", "2", "--node-rank", $"{node}", "--rendezvous", $"127.0.0.1:{port}", "--run-dir", Run,
             "--emulate-bandwidth", "4Mbit", "--emulate-latency", "5ms", "--", .. SkeinProcess.Command, "train", .. job,
         ]);
+
+    private string[] Expand(string options) => Array.ConvertAll(options.Split(' '), word => word switch
+    {
+        "{table}" => WriteTable(600),
+        "{text}" => runs.Text,
+        "{texts}" => WriteTexts(),
+        "{images}" => WriteImages(60),
+        "{divided-images}" => WriteImages(2000),
+        "{bert}" or "{gpt2}" => Repository.PathOf($"tests/Skein.Workloads.Tests/Pretrained/fixtures/{word[1..^1]}"),
+        _ => word,
+    });
+
+    private string WriteTexts()
+    {
+        string[] words = ["the", "fox", "is", "late", "in", "rain"], topics = ["card", "tea"];
+        var rows = from a in words from b in words from topic in topics select $"{topic} {a} {topic} {b} {topic},{topic}";
+        string path = Path.Combine(folder, "texts.csv");
+        File.WriteAllLines(path, rows.Prepend("text,topic"));
+        return path;
+    }
+
+    private string WriteImages(int count)
+    {
+        var random = new Random(1);
+        string root = Path.Combine(folder, "images");
+        for (int image = 0; image < count; image++)
+        {
+            using var bitmap = new SKBitmap(8, 8);
+            bitmap.Pixels = [.. Enumerable.Range(0, 64).Select(_ => new SKColor((byte)random.Next(100 + (image % 2 * 150)), 40, 90))];
+            using SKData png = bitmap.Encode(SKEncodedImageFormat.Png, 100);
+            string label = Directory.CreateDirectory(Path.Combine(root, image % 2 == 0 ? "dark" : "red")).FullName;
+            File.WriteAllBytes(Path.Combine(label, $"{image}.png"), png.ToArray());
+        }
+
+        return root;
+    }
 
     private string WriteTable(int rows)
     {

@@ -11,7 +11,8 @@ public sealed partial class LossyNetworkTests(TrainingRuns runs) : IDisposable
 {
     private static readonly (string, string?)[] Variables =
         [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1)), ("SKEIN_TIMEOUT_SECONDS", "60"), ("OMP_NUM_THREADS", "1")];
-    private static readonly string[] Training = ["train", "digits", "--max-steps", "40", "--transport", "tcp", "--json"];
+    private static readonly string[] Training =
+        ["train", "digits", "--strategy", "ddp", "--max-steps", "40", "--transport", "tcp", "--json"];
 
     private readonly string[] hosts = [.. Enumerable.Range(0, 2).Select(static host => $"skein-{Environment.ProcessId}-{host}")];
 

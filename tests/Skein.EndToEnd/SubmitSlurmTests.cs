@@ -13,7 +13,7 @@ public sealed class SubmitSlurmTests
     public async Task A_job_that_is_requeued_at_its_time_limit_computes_the_bits_of_an_uninterrupted_run()
     {
         await using TestCluster cluster = await StartAsync();
-        string[] train = ["train", "digits", "--epochs", "100000"];
+        string[] train = ["train", "digits", "--strategy", "ddp", "--epochs", "100000"];
         await using SkeinProcess job = cluster.Skein(
             ["submit", "slurm", "--nodes", "2", "--name", "long", "--grace", "200", "--", "skein", .. train, "--keep", "1000"]);
         string run = Path.Combine(cluster.Work, "runs/long");

@@ -28,8 +28,11 @@ internal static class FitWorkerSettings
     }
 
     /// <summary>Returns whether a model of this job can be fitted by only some of its workers.</summary>
-    public static bool AllowsFewer(TrainOptions job) =>
-        job.Task.Traits.Options.Contains(Option) && job.Strategy is DataParallelTraining && FindReasonForAll(job) is null;
+    public static bool AllowsFewer(TrainOptions job)
+    {
+        bool isAccepted = job.Network is not null || job.Task.Traits.Options.Contains(Option);
+        return isAccepted && job.Strategy is DataParallelTraining && FindReasonForAll(job) is null;
+    }
 
     private static string? FindReasonForAll(TrainOptions job)
     {
@@ -37,6 +40,7 @@ internal static class FitWorkerSettings
         if (job.Compression is not null) return "--compression makes the model depend on their number";
         if (job.Spec.BackupWorkers > 0) return "--backup-workers leaves out the slowest ones in each step";
         if (job is { Elastic: not null, Network: not null }) return "each keeps a copy of the network for --elastic";
+        if (job.Data is { HasRankShards: true }) return "the workload gives each its own samples";
         return null;
     }
 }

@@ -24,7 +24,10 @@ internal static class DataChoice
     public static IReadOnlyList<string> LanguageOptions { get; } = ["--text", "--tokenizer", "--context"];
 
     /// <summary>The options that describe data, and so do not apply to a built-in or registered workload.</summary>
-    public static IEnumerable<string> Options => TaskRegistry.Options.Prepend("--task").Append("--init-from").Except(LanguageOptions);
+    public static IEnumerable<string> Options => OptionsOfTasks.Prepend("--task").Append("--init-from").Except(LanguageOptions);
+
+    // A learner declares --fit-workers, but every network accepts it.
+    private static IEnumerable<string> OptionsOfTasks => TaskRegistry.Options.Except(["--fit-workers"]);
 
     /// <summary>Returns whether a job names data. A plain word that is neither a workload nor a file is a misspelt workload.</summary>
     public static bool NamesData(JobSpec spec) => spec.Workload is { } name && Workload.Find(name) is null
@@ -78,7 +81,7 @@ internal static class DataChoice
     {
         IEnumerable<string> others = task.Learner is not null
             ? JobOption.All.Select(static option => option.Name).Except(LearnerOptions)
-            : TaskRegistry.Options.Concat(LanguageOptions);
+            : OptionsOfTasks.Concat(LanguageOptions);
         return others.Except(task.Options);
     }
 

@@ -29,13 +29,13 @@ public sealed partial record JobSpec
     public double? BucketMib { get; init; }
 
     /// <summary>
-    /// The number of workers that fit one model of a table, 1 or more, or <c>auto</c> (the default). All workers still read and score.
+    /// The number of workers that fit one model, 1 or more, or <c>auto</c> (the default). All workers still read and score a table.
     /// Across hosts, <c>auto</c> times the network and a few steps, uses as many workers as pay, and records that number in
     /// <c>job.json</c>. It can change a network's last bits, but no other model.
     /// </summary>
     [JobOption(
         HelpGroup.Communication, "--fit-workers", "auto|N",
-        "Number of workers that fit one model of a table; all still read and score [default: auto, as many as pay]",
+        "Number of workers that fit one model; all still read and score a table [default: auto, as many as pay]",
         For = Strategies.Single | Strategies.Ddp, Neutral = "auto")]
     public string? FitWorkers { get; init; }
 

@@ -20,6 +20,8 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
 
     public override DataPartition? Partition => partition;
 
+    public override bool ScoresTogether => HasGroup;
+
     public override bool IsElastic => true;
 
     protected GossipOptions Options => options;

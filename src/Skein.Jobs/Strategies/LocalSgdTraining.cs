@@ -11,6 +11,8 @@ internal sealed class LocalSgdTraining(LocalSgdOptions options) : TrainStrategy(
     public static StrategyKind Kind { get; } =
         new(LocalSgd, Strategies.LocalSgd, static (spec, asked) => asked with { Strategy = Read(spec, asked) });
 
+    public override bool ScoresTogether => true;
+
     public override bool IsElastic => true;
 
     public override TrainConfiguration Describe(TrainConfiguration configuration) => configuration with { LocalSgd = options };

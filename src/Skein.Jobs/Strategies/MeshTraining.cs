@@ -68,6 +68,8 @@ internal sealed class MeshTraining : TrainStrategy
 
     public override bool SharesLosses => true;
 
+    public override bool ScoresTogether => !DividesModel;
+
     public override bool LeavesOutNonFinite { get; }
 
     public override bool DividesRows => schedule is null && !DividesLayers && spec.Compression is null;

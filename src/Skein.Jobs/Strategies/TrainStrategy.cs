@@ -121,8 +121,11 @@ internal interface IFirstTeam
 {
     ProcessGroup Everyone { get; }
 
-    /// <summary>The rows, as this team holds them.</summary>
-    TrainingData Splits { get; }
+    /// <summary>This team's copy of the job's rows; null if it uses the worker's data.</summary>
+    TrainingData? Splits { get; }
+
+    /// <summary>Whether the other ranks receive the model and score their shares. Otherwise they wait until it is saved.</summary>
+    bool IsHelpedToScore { get; }
 
     /// <summary>Says that the job has been accepted, and has taken over its run directory.</summary>
     void Begin();

@@ -8,13 +8,16 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>
-/// Trains a network on the job's first ranks, exactly as a job of only those ranks would. The others wait, and then help to score it.
+/// Trains a network on the job's first ranks, exactly as a job of only those ranks would. The others wait. They then help to score the
+/// model of a table, whose rows they hold; any other model is not worth sending over a link that was too slow for its gradients.
 /// </summary>
-internal sealed class FirstTeamFit(ProcessGroup everyone, TrainingData splits, FitWatch watch) : IFirstTeam
+internal sealed class FirstTeamFit(ProcessGroup everyone, TrainingData? splits, FitWatch watch) : IFirstTeam
 {
     public ProcessGroup Everyone => everyone;
 
-    public TrainingData Splits => splits;
+    public TrainingData? Splits => splits;
+
+    public bool IsHelpedToScore => splits is not null;
 
     /// <summary>Trains, scores and saves, and returns the summary on rank 0. All ranks call it.</summary>
     public static async Task<TrainSummary?> RunAsync(Worker worker, Interruption interruption)
@@ -23,17 +26,19 @@ internal sealed class FirstTeamFit(ProcessGroup everyone, TrainingData splits, F
         try
         {
             using var teams = FitTeams.Split(worker.Group!, worker.FitWorkers!.Value);
-            TrainingData? splits = worker.Splits.CopyToFirst(teams, copies);
+            bool isTable = worker.Options.Task.Traits.EncodesRows;
+            TrainingData? splits = isTable ? worker.Splits.CopyToFirst(teams, copies) : null;
             using var watch = FitWatch.Start(teams.Everyone, interruption.Token);
             using IDisposable? save = TrainWorker.SaveOnSignal(watch.RequestCheckpoint, interruption);
-            if (splits is not null)
+            if (teams.IsFirst)
             {
                 var team = new FirstTeamFit(teams.Everyone, splits, watch);
                 return await FitAsync(worker with { Group = teams.Own, FirstTeam = team }, watch);
             }
 
             watch.Finish();
-            HelpToScore(worker);
+            WorkerFit.ShareNotices(worker.Group);
+            if (isTable) HelpToScore(worker);
             return null;
         }
         finally
@@ -65,6 +70,15 @@ internal sealed class FirstTeamFit(ProcessGroup everyone, TrainingData splits, F
     {
         try
         {
+            // The waiting ranks have decoded some of the divided images, so the team divides the files again.
+            bool lacksSamples = worker.FirstTeam!.Splits is null && worker.Data.Division is not null;
+            using TaskData? reread = lacksSamples ? JobResolver.PrepareData(worker.Options, worker.Group).Data : null;
+            if (reread is not null)
+            {
+                await reread.LoadAsync(watch.Token);
+                worker = worker with { Options = worker.Options with { Data = reread } };
+            }
+
             await using NetworkFit training = await NetworkFit.JoinAsync(worker, watch.Token);
             watch.Saving = training.RequestCheckpoint;
             return await TrainAndReportAsync(training, watch);
@@ -96,9 +110,9 @@ internal sealed class FirstTeamFit(ProcessGroup everyone, TrainingData splits, F
         TrainOptions options = worker.Options;
         TaskData data = options.Data!;
         var peers = new SharedReading(worker.Group!);
-        WorkerFit.ShareNotices(worker.Group);
         data.Record(peers);
         using nn.Module<Tensor, Tensor> model = data.CreateModel(options.Model);
+        LoraSettings.Apply(options.Lora, model);
         var context = new ScoreContext(data, data.Describe(options.Model), model, peers) { Folds = worker.Folds };
         SavedModel.Write(null, ShareModel(worker.Group!, context), options.Phases);
     }

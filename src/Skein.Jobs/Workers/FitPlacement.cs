@@ -14,10 +14,11 @@ internal static class FitPlacement
     private const string Option = FitWorkerSettings.Option;
 
     /// <summary>Returns the worker with its <see cref="Worker.FitWorkers"/>. A choice by timing is also in its specification.</summary>
-    /// <exception cref="UsageException">The rows do not fit into the memory of the requested number of workers.</exception>
+    /// <exception cref="UsageException">The requested number of workers cannot have all rows.</exception>
     public static Worker Place(Worker worker)
     {
-        TrainOptions options = worker.Options;
+        // Only the loaded data shows whether each rank has samples of its own.
+        TrainOptions options = FitWorkerSettings.Checked(worker.Options);
         int? asked = FitWorkerSettings.Read(options.Spec);
         if (asked > options.WorldSize && options.Elastic is null && worker.Group is not { Rank: > 0 })
         {
@@ -78,7 +79,9 @@ internal static class FitPlacement
 
     private static int CheckMemory(Worker worker, int workers)
     {
-        if (workers == worker.Options.WorldSize) return workers;
+        // A team decodes any images that it cannot keep whenever it needs them.
+        bool rereads = worker.Options is { Network: not null, Task.Traits.EncodesRows: false };
+        if (workers == worker.Options.WorldSize || rereads) return workers;
         int fewest = CountFewestWorkers(worker, CountDividedBytes(worker));
         // An elastic job that has trained must go on with the memory that it has now.
         if (workers >= fewest || worker.IsSuccessor) return Math.Max(workers, fewest);
@@ -92,6 +95,7 @@ internal static class FitPlacement
     {
         TrainOptions options = worker.Options;
         if (options.Spec.Strategy is not null || !options.Data!.Options.Rules.TimesFitWorkers) return null;
+        if (options.Network is not null && !NetworkCost.MayChoose(options)) return null;
         int workersPerHost = CountWorkersPerHost(worker, group);
         if (workersPerHost >= group.WorldSize) return null;
 
@@ -102,6 +106,12 @@ internal static class FitPlacement
         int resumed = peers.Concat(recorded ?? 0)[0];
         if (resumed >= fewest) return resumed;
         if (options.Elastic is not null && worker.Timed.Find(peers) is { } earlier) return Math.Max(earlier, fewest);
+        if (options.Network is not null)
+        {
+            int fewestForBatch = peers.Concat(WorkerMemory.CountFewestWorkers(options)).Max();
+            fewest = Math.Max(fewest, fewestForBatch);
+            if (fewest == group.WorldSize) return fewest;
+        }
 
         // All ranks take the trial steps, because each would otherwise compile the same code after waiting for the one that does.
         bool hasRows = options.Data.Splits?.Train.Owned.Count != 0;
@@ -109,6 +119,7 @@ internal static class FitPlacement
         if (costs.Length == 0) return null;
         FitCost cost = costs.OrderBy(static one => one.DividedSeconds).ElementAt((costs.Length - 1) / 2);
         var cluster = Cluster.Measure(group, workersPerHost);
+        fewest = Math.Clamp(costs.Max(static one => one.FewestRanks), fewest, group.WorldSize);
         int chosen = cost.ChooseTeamSize(cluster, rowBytes, fewest);
         if (group.Rank == 0) CommunicationAdvice.NoteChoice(chosen, cost, cluster);
         worker.Timed.Record(chosen, group.WorldSize);
@@ -121,7 +132,10 @@ internal static class FitPlacement
         try
         {
             JobSpec earlier = JobSpec.Load(Path.Combine(run, RunFiles.Job));
-            int? chosen = earlier.Workers == options.WorldSize ? FitWorkerSettings.Read(earlier) : null;
+            if (earlier.Workers != options.WorldSize) return null;
+            int? chosen = FitWorkerSettings.Read(earlier);
+            // A network that began without a choice has the rounding and the dropout of all workers.
+            if (options.Network is not null) chosen ??= options.WorldSize;
             return chosen <= options.WorldSize ? chosen : null;
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or JsonException or UsageException)

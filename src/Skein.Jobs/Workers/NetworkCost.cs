@@ -1,49 +1,89 @@
-using Skein.Training.Data;
 using Skein.Workloads.Scheduling;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Estimates the cost of training a network, by timing a scratch copy of it on batches of two sizes.</summary>
+/// <summary>
+/// Estimates the cost of training a network from a <see cref="NetworkTrial"/>. Its batches grow only while they are cheap, so a large
+/// model is timed on a few samples.
+/// </summary>
 internal static class NetworkCost
 {
     // A ring passes every part of the gradient twice: once to add it up, and once to spread the sum.
     private const int RingPasses = 2;
 
+    // Data parallel all-reduces its buckets during the backward pass.
+    private const double OverlappingShare = 0.6;
+
+    // Batch normalization needs two samples.
+    private const int FewestSamples = 2, LeastGrowth = 4;
+
+    // A difference of so many seconds between two batches shows the time of a sample. In a longer step, the fixed costs hardly matter.
+    private const double ClearDifference = 0.05, LongStep = 0.5;
+
+    // The heap fragments, and later samples may be longer.
+    private const double MemoryMargin = 2;
+
+    // Adam's two moments and the all-reduce's buckets, which a trial may lack.
+    private const int FurtherGradientCopies = 3;
+
+    /// <summary>Returns whether trial steps may choose the number of workers for a job's network.</summary>
+    public static bool MayChoose(TrainOptions options)
+    {
+        // Their gradients are tiny beside the frozen model's computation, so all workers pay.
+        bool trainsAdapters = options.Lora is not null && options.Task.Traits.HasLargeModels;
+        // A job that recomputes its activations has no room for a larger share of the batch.
+        return !trainsAdapters && options.Spec is { Deterministic: false, ActivationCheckpointing: false };
+    }
+
     /// <summary>Calls no other rank. This one must own training rows.</summary>
     public static FitCost Measure(TrainOptions options)
     {
-        Dataset<(Tensor Features, Tensor Labels)> rows = options.Data!.Splits!.Train;
-        using nn.Module<Tensor, Tensor> model = options.Data.CreateModel(options.Model);
-        using optim.Optimizer optimizer = OptimizerChoice.Create(options, [.. model.parameters()]);
-        int batch = Math.Min(options.BatchSize, rows.Count);
-        int small = Math.Max(1, batch / 8);
-        double ofBatch = TimeStep(batch);
-        double ofSmall = TimeStep(small);
-        double perRow = Math.Max(0, ofBatch - ofSmall) / Math.Max(1, batch - small);
-        double divided = Math.Min(ofBatch, perRow * batch);
+        using var trial = new NetworkTrial(options);
+        double spareBytes = WorkerMemory.MeasureBudget(options) - Environment.WorkingSet - (FurtherGradientCopies * trial.GradientBytes);
+        int batch = Math.Min(options.BatchSize, options.Data!.Rows);
+        int microBatch = (batch + options.GradientAccumulation - 1) / options.GradientAccumulation;
+        (TrialStep small, TrialStep large) = TimeGrowingBatches(trial.Time, microBatch, spareBytes);
 
+        bool isPartOfBatch = large.Samples < microBatch;
+        double perSample = EstimateSampleSeconds(small, large, isPartOfBatch);
         long steps = Math.Min((long)FoldFit.UnitOfLength(options), options.Spec.MaxSteps ?? long.MaxValue);
-        long values = model.parameters().Where(static parameter => parameter.requires_grad).Sum(static parameter => parameter.numel());
-        return new(steps, divided)
+        return new(steps, trial.WorkFactor * perSample * batch)
         {
-            RepeatedSeconds = ofBatch - divided,
+            RepeatedSeconds = large.Seconds - (perSample * large.Samples),
             HopsPerRank = RingPasses,
-            Bytes = RingPasses * values * sizeof(float),
+            Bytes = RingPasses * trial.GradientBytes,
+            OverlappingShare = OverlappingShare,
+            IsExtrapolated = isPartOfBatch || trial.WorkFactor > 1,
+            FewestRanks = (int)Math.Ceiling(microBatch / CountMostSamples(large, spareBytes)),
         };
-
-        double TimeStep(int count)
-        {
-            (int first, int owned) = rows.Owned;
-            long[] indices = [.. Enumerable.Range(0, count).Select(index => (long)first + (index % owned))];
-            return StepTimer.Measure(() =>
-            {
-                using var scope = NewDisposeScope();
-                (Tensor features, Tensor labels) = rows.Gather(indices, CPU);
-                optimizer.zero_grad();
-                options.Workload.Loss(model.call(features), labels).backward();
-                optimizer.step();
-            });
-        }
     }
+
+    /// <summary>Times batches of up to <paramref name="most"/> samples, and returns the first and the last.</summary>
+    internal static (TrialStep Small, TrialStep Large) TimeGrowingBatches(Func<int, TrialStep> time, int most, double spareBytes)
+    {
+        TrialStep small = time(Math.Min(FewestSamples, most));
+        TrialStep large = small;
+        while (large.Seconds - small.Seconds < ClearDifference && large.Seconds < LongStep)
+        {
+            double wanted = large.Samples * Math.Max(LeastGrowth, ClearDifference / large.Seconds);
+            int samples = (int)Math.Min(Math.Min(wanted, most), CountMostSamples(large, spareBytes));
+            if (samples == large.Samples) break;
+            large = time(samples);
+        }
+
+        return (small, large);
+    }
+
+    /// <summary>Returns the part of a step's time that each further sample adds.</summary>
+    internal static double EstimateSampleSeconds(TrialStep small, TrialStep large, bool isPartOfBatch)
+    {
+        double mean = large.Seconds / large.Samples;
+        if (large.Samples == small.Samples) return mean;
+        double slope = (large.Seconds - small.Seconds) / (large.Samples - small.Samples);
+        // One pause during the small batch must not make a whole batch seem free, and so leave all workers but one idle.
+        return Math.Clamp(slope, isPartOfBatch ? mean / 2 : 0, mean);
+    }
+
+    private static double CountMostSamples(TrialStep step, double spareBytes) =>
+        Math.Floor(step.Samples * Math.Max(1, spareBytes / (MemoryMargin * Math.Max(1, step.Bytes))));
 }

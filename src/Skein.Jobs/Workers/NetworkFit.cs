@@ -130,13 +130,16 @@ internal sealed class NetworkFit : WorkerFit
 
     protected override async Task<Func<TrainSummary, TrainSummary>> MeasureAsync(TrainingReport report, CancellationToken cancellationToken)
     {
-        TrainingData? heldOut =
-            Data.Options is { ValidationMetrics: true, Folds: null } ? Splits with { Test = Splits.Validation!.Data } : null;
+        bool isLeftToScoring = NetworkSaving.MeasuresLoss(Options);
+        // As an evaluation would, in case the fit was skipped because its checkpoint had completed it.
+        if (isLeftToScoring) Job.Strategy.SynchronizeBuffers();
+        bool validates = !isLeftToScoring && Data.Options is { ValidationMetrics: true, Folds: null };
+        TrainingData? heldOut = validates ? Splits with { Test = Splits.Validation!.Data } : null;
         EvaluationReport? validation = heldOut is null ? null : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken), test = null;
         // Otherwise the folds give the test loss.
-        if (Worker.Folds is null || Splits.Test != Splits.Train)
+        if (!isLeftToScoring && (Worker.Folds is null || Splits.Test != Splits.Train))
         {
-            test = await Trainer.EvaluateAsync(Splits.Test, cancellationToken);
+            test = heldOut?.Test == Splits.Test ? validation! : await Trainer.EvaluateAsync(Splits.Test, cancellationToken);
             guard?.Check(test, report.Steps);
             // Scoring gives the loss of weighted rows.
             if (Splits.Target is not { IsWeighted: true }) Recording.Add(test, Trainer.Position.TotalSteps);

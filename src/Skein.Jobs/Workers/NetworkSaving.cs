@@ -15,9 +15,20 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
 {
     private const int RowsPerPull = 1 << 16;
 
+    // Small batches give every rank a share of a few hundred samples, and bound the activations of long texts.
+    private const int CostlyBatch = 32;
+
     private TrainOptions Options => worker.Options;
 
     private TaskData Data => Options.Data!;
+
+    // Waiting ranks are sent a copy on the CPU. A model in bfloat16 is scored as its float32 file, unless that copy would be large.
+    private bool ScoresInPlace => Options.Strategy is SingleTraining or { ScoresTogether: true }
+        && worker.FirstTeam is not { IsHelpedToScore: true }
+        && (Options.Precision != "bf16" || Data.Task.Traits.HasLargeModels);
+
+    /// <summary>Returns whether the task's score includes the loss, which must be finite. That saves the trainer's pass.</summary>
+    public static bool MeasuresLoss(TrainOptions options) => options.Task.Traits.HasCostlySamples && !options.Spec.AllowNonFinite;
 
     /// <summary>Saves a model that its task scores.</summary>
     public SavedModel ScoreAndSave(ModelDescription description)
@@ -32,9 +43,9 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
             return new(folder, description);
         }
 
-        using nn.Module<Tensor, Tensor> whole = Gather();
-        ScoreContext context = CreateContext(description, whole);
-        if (worker.FirstTeam is { } team) context = FirstTeamFit.ShareModel(team.Everyone, context);
+        using nn.Module<Tensor, Tensor>? copy = ScoresInPlace ? null : Gather();
+        ScoreContext context = CreateContext(description, copy ?? worker.Model);
+        if (worker.FirstTeam is { IsHelpedToScore: true } team) context = FirstTeamFit.ShareModel(team.Everyone, context);
         return SavedModel.Write(folder, context, Options.Phases, worker.Device);
     }
 
@@ -84,9 +95,18 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         new(Data, description, model, peers!)
         {
             Folds = worker.Folds,
+            MeasuresLoss = MeasuresLoss(Options),
+            BatchSize = ChooseBatchSize(),
             ChoseEpoch = trainer.Validation is { KeepBest: true },
             Epochs = trainer.Validation?.Judge is EpochChoice { IsCrossFitted: true } epochs ? epochs : null,
         };
+
+    private int? ChooseBatchSize()
+    {
+        if (!Data.Task.Traits.HasCostlySamples) return null;
+        // The ranks of a divided model split each batch, and communicate for it.
+        return Options.Strategy.DividesModel ? BatchScorer.NetworkBatch : CostlyBatch;
+    }
 
     private nn.Module<Tensor, Tensor> LoadDeferred(InitialModel initial)
     {
@@ -121,7 +141,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         nn.Module<Tensor, Tensor> whole = Options.Workload.CreateDeferredModel?.Invoke() ?? Data.CreateModel(Options.Model);
         DeferredWeights.Allocate(whole);
         // Before the adapters, which do not move with their layers.
-        if (worker.FirstTeam is null) whole.MoveToIfItFits(worker.Device);
+        if (worker.FirstTeam is not { IsHelpedToScore: true }) whole.MoveToIfItFits(worker.Device);
         LoraSettings.Apply(Options.Lora, whole);
         Dictionary<string, Tensor> state = whole.state_dict();
         foreach ((string name, Tensor value) in trainer.Strategy.FullState(worker.Model))

@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Workloads;
@@ -31,6 +32,13 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         try
         {
             if (context.Options.Initial is not { } initial) return scored;
+            // A second large model must not fill the memory of every rank.
+            if (context.Data.Task.Traits.HasLargeModels)
+            {
+                if (context.Peers.Rank > 0) return scored;
+                context = context with { Peers = ReadingGroup.Alone };
+            }
+
             using var before = TrainedModel.Load(initial.Folder);
             before.Module.MoveToIfItFits(device ?? CPU);
             return scored.AddInitial(context with { Description = before.Description, Model = before.Module });
@@ -52,7 +60,12 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         context.Model.eval();
         context = context with { Description = task.Calibrate(context) };
         TaskScore test = task.Score(context);
-        if (!double.IsFinite(test.Loss ?? 0)) throw new InvalidOperationException($"{DivergenceGuard.Diverged}: test loss {test.Loss}");
+        if (!double.IsFinite(test.Loss ?? 0))
+        {
+            string remedy = data.Network is null ? "" : "; lower --learning-rate";
+            throw new InvalidOperationException($"{DivergenceGuard.Diverged}: test loss {test.Loss}{remedy}");
+        }
+
         if (context.Description.PreprocessingKind == TablePreprocessor.Kind
             && test.Evaluation is { Target.IsClassification: false, Intervals.Residuals: var residuals })
         {

@@ -58,10 +58,6 @@ internal abstract class WorkerFit : IAsyncDisposable
     /// <summary>The bytes that this rank has sent in subgroups, which its strategy does not count.</summary>
     protected long TeamBytes { get; set; }
 
-    // Each of them needs a further copy of a network. The datasets of a user's own workload may already be each rank's share.
-    private SharedReading? Scorers => Worker.Everyone is { WorldSize: > 1 } group && (Options.Strategy.ScoresTogether || IsDivided)
-        && Data is { IsScored: true, Options.Data.Length: > 0, Task.Traits.HasLargeModels: false } ? new(group) : null;
-
     private bool IsDivided => (Data.Splits?.Train.Division ?? Data.Splits?.Test.Division) is not null;
 
     /// <summary>Compares the ranks' data, chooses how many of them fit one model, and trains any folds. All workers call it.</summary>
@@ -118,13 +114,14 @@ internal abstract class WorkerFit : IAsyncDisposable
         AdviseOnCommunication(usage);
         await ThrowIfCanceledAsync(cancellationToken);
 
-        // From here on, ranks that have not fitted make the same collective calls, in FirstTeamFit.HelpToScore.
-        Worker.FirstTeam?.Finish();
-        ShareNotices(Worker.Everyone);
-
-        ReadingGroup? peers = Scorers ?? (directory is null ? null : ReadingGroup.Alone);
+        // Once they are met, ranks that have not fitted make the same collective calls, in FirstTeamFit.
+        bool scoresWithEveryone = Worker.FirstTeam is not { IsHelpedToScore: false };
+        if (scoresWithEveryone) MeetEveryone();
+        ReadingGroup? scorers = FindScorers(scoresWithEveryone ? Worker.Everyone : Worker.Group);
+        ReadingGroup? peers = scorers ?? (directory is null ? null : ReadingGroup.Alone);
         TrainedSamples? samples = peers is null ? null : Data.Record(peers);
         SavedModel saved = await SaveAsync(directory is null ? null : Path.Combine(directory, ModelFolder.Name), peers);
+        if (!scoresWithEveryone) MeetEveryone();
         if (directory is null) return null;
 
         samples?.Write(directory);
@@ -208,6 +205,19 @@ internal abstract class WorkerFit : IAsyncDisposable
 
     /// <summary>Returns whether this job has saved checkpoints only because that is the default.</summary>
     protected virtual bool HasUnaskedCheckpoints() => Saving!.IsAutomatic && new CheckpointFolder(Saving.Storage).AreAllAutomatic();
+
+    private void MeetEveryone()
+    {
+        Worker.FirstTeam?.Finish();
+        ShareNotices(Worker.Everyone);
+    }
+
+    // Returns the ranks of a group if they divide the scoring; null if rank 0 scores alone.
+    private SharedReading? FindScorers(ProcessGroup? group)
+    {
+        if (group is not { WorldSize: > 1 } || !Data.IsScored || Data.HasRankShards) return null;
+        return Options.Strategy.ScoresTogether || IsDivided ? new(group) : null;
+    }
 
     private void CloseCheckpoints(string directory)
     {

@@ -78,10 +78,26 @@ internal static class WorkerMemory
     }
 
     /// <summary>Returns the settings of a job that its estimate depends on.</summary>
-    public static MemoryUse UseOf(TrainOptions job)
+    public static MemoryUse UseOf(TrainOptions job) =>
+        UseOf(job, Math.Min(FitWorkerSettings.Read(job.Spec) ?? job.WorldSize, job.WorldSize));
+
+    /// <summary>Returns the bytes that one worker on this host may use.</summary>
+    public static double MeasureBudget(TrainOptions job) => Available().Free / LocalWorkers(job);
+
+    /// <summary>Returns the fewest workers whose shares of a batch fit into this one's memory by the estimate; 1 without any.</summary>
+    public static int CountFewestWorkers(TrainOptions job)
+    {
+        if (job.Network?.EstimateMemory is not { } estimate) return 1;
+        double budget = MeasureBudget(job);
+        int workers = 1;
+        while (workers < job.WorldSize && estimate(UseOf(job, workers)) > budget) workers++;
+        return workers;
+    }
+
+    private static MemoryUse UseOf(TrainOptions job, int fitWorkers)
     {
         TrainConfiguration described = TrainConfiguration.Of(job);
-        MeshShape mesh = described.Mesh is { } text ? MeshShape.Parse(text) : new(data: job.WorldSize);
+        MeshShape mesh = described.Mesh is { } text ? MeshShape.Parse(text) : new(data: fitWorkers);
         int samples = (job.BatchSize + mesh[MeshShape.Data] - 1) / mesh[MeshShape.Data];
         return new(samples, job.GradientAccumulation, job.Optimizer switch { "sgd" => 0, "momentum" => 1, _ => 2 })
         {
@@ -102,7 +118,7 @@ internal static class WorkerMemory
 
     private static bool IsShortOfMemory(TrainOptions job) =>
         job.Task.Traits.HasLargeModels && (job.Spec.ActivationCheckpointing || job.Strategy.DividesModel
-        || job.Workload.EstimateMemory?.Invoke(UseOf(job)) > Math.Min(LargeJob, Available().Free / LocalWorkers(job) / Fragmentation));
+        || job.Workload.EstimateMemory?.Invoke(UseOf(job)) > Math.Min(LargeJob, MeasureBudget(job) / Fragmentation));
 
     private static (double Limit, double Free) Available()
     {

@@ -27,6 +27,7 @@ internal sealed class ImageClassificationTask : LearningTask
         Goals = [ModelTasks.Classification],
         Options = [.. TaskOptions.OfTables.Except(["--column"]), "--image-size", "--augment", "--image-column", "--local-data"],
         Partition = "images",
+        HasCostlySamples = true,
         PreprocessingKind = ImagePreprocessing.Kind,
         ExportedInput = ExportedInput.Image,
     };

@@ -11,6 +11,9 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
     // The predictions for larger teams have similar errors, so a smaller difference between them counts.
     private const double LeastFurtherGain = 1.02;
 
+    // An extrapolated time may be far off, so it leaves ranks out only if that promises to be this much faster.
+    private const double LeastExtrapolatedGain = 1.25;
+
     /// <summary>The time of a step that every rank repeats, such as the optimizer's update.</summary>
     public double RepeatedSeconds { get; init; }
 
@@ -22,6 +25,15 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
 
     /// <summary>The bytes that a rank exchanges in a step. Each of k ranks keeps a k-th of them, and sends the rest.</summary>
     public double Bytes { get; init; }
+
+    /// <summary>The share of a rank's divided computation during which the step's communication already runs.</summary>
+    public double OverlappingShare { get; init; }
+
+    /// <summary>Whether the times come from only a part of the model or of a batch.</summary>
+    public bool IsExtrapolated { get; init; }
+
+    /// <summary>The fewest ranks whose memory holds the activations of a step.</summary>
+    public int FewestRanks { get; init; } = 1;
 
     /// <summary>The work of all the job's independent fits, in multiples of this one, which is the longest.</summary>
     public double Fits { get; init; } = 1;
@@ -35,11 +47,13 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
     /// <param name="rowBytes">The size of the divided rows, which must first move to any team that is smaller than the job.</param>
     public double PredictSeconds(int teamSize, Cluster cluster, long rowBytes)
     {
-        double step = RepeatedSeconds + (DividedSeconds / teamSize);
+        double share = DividedSeconds / teamSize;
+        double step = RepeatedSeconds + share;
         if (teamSize > cluster.WorkersPerHost)
         {
-            step += (Hops + (HopsPerRank * (teamSize - 1))) * cluster.Latency;
-            step += Bytes * (teamSize - 1) / teamSize / cluster.BytesPerSecond;
+            double latency = (Hops + (HopsPerRank * (teamSize - 1))) * cluster.Latency;
+            double transfer = Bytes * (teamSize - 1) / teamSize / cluster.BytesPerSecond;
+            step += Math.Max(0, latency + transfer - (OverlappingShare * share));
         }
 
         int teams = cluster.Workers / teamSize;
@@ -53,6 +67,7 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
     {
         int[] sizes = [.. Enumerable.Range(fewest, cluster.Workers - fewest + 1)];
         double fastest = sizes.Min(size => PredictSeconds(size, cluster, rowBytes));
+        if (IsExtrapolated && PredictSeconds(cluster.Workers, cluster, rowBytes) <= LeastExtrapolatedGain * fastest) return cluster.Workers;
         if (PredictSeconds(fewest, cluster, rowBytes) <= LeastGain * fastest) return fewest;
         return sizes.First(size => PredictSeconds(size, cluster, rowBytes) <= LeastFurtherGain * fastest);
     }

@@ -44,10 +44,10 @@ internal sealed class BatchScorer(nn.Module<Tensor, Tensor> model, ReadingGroup 
             using var noGradient = no_grad();
             using var scope = NewDisposeScope();
             (Tensor features, Tensor labels) = rows.Gather(samples, CPU);
-            Tensor outputs = ModelScoring.Run(model, features);
+            Tensor outputs = ModelScoring.Run(model, features).to(float32, CPU);
             (double[] truth, double[]? weights) = RowLabels.Read(labels, target);
             double weight = weights?.Sum() ?? samples.Length;
-            if (loss is not null) losses.Add(((double)loss(outputs.cpu(), labels).item<float>() * samples.Length, weight));
+            if (loss is not null) losses.Add(((double)loss(outputs, labels).item<float>() * samples.Length, weight));
             return new(samples, ModelScoring.Decode(outputs, target), truth, weights);
         }
     }

@@ -10,7 +10,7 @@ internal enum ScorePurpose { Test, Validation, Initial }
 /// <summary>What a task measures. It owns none of it.</summary>
 /// <param name="Data">The job's data.</param>
 /// <param name="Description">The model's description.</param>
-/// <param name="Model">The whole model, on the CPU, in float32 and in evaluation mode.</param>
+/// <param name="Model">The whole model, in evaluation mode.</param>
 /// <param name="Peers">The ranks that score together: each takes its share, and all get the merged result.</param>
 internal sealed record ScoreContext(TaskData Data, ModelDescription Description, nn.Module<Tensor, Tensor> Model, ReadingGroup Peers)
 {
@@ -30,6 +30,15 @@ internal sealed record ScoreContext(TaskData Data, ModelDescription Description,
 
     /// <summary>Whether optional work must be cut short.</summary>
     public bool IsShortOfTime { get; init; }
+
+    /// <summary>Whether the score of a network must include its loss, because no trainer has evaluated it.</summary>
+    public bool MeasuresLoss { get; init; }
+
+    /// <summary>The most rows in a forward pass; null for the default of <see cref="BatchScorer"/>.</summary>
+    public int? BatchSize { get; init; }
+
+    /// <summary>The predictions that chose the threshold. All copies of this context share them.</summary>
+    public KeptPredictions Kept { get; } = new();
 
     /// <summary>The group or period of each test row, for data without a <see cref="TrainingData.Split"/>.</summary>
     public byte[]? Blocks { get; init; }

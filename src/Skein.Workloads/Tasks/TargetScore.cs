@@ -19,7 +19,12 @@ internal static class TargetScore
         if (Evaluation.NeedsThreshold(target) && context.Folds is { } folds) target = folds.Measure(target).TuneThreshold();
         if (Evaluation.NeedsThreshold(target) && !context.Samples.IsCrossValidated)
         {
-            own ??= context.Splits.Validation is { } heldOut ? ScorerOf(context).Evaluate(heldOut.Data, target) : null;
+            if (own is null && context.Splits.Validation is { } heldOut)
+            {
+                ScoredBatch[] batches = context.Kept.Predict(ScorerOf(context), heldOut.Data, target);
+                own = ScoredBatch.Evaluate(batches, target, context.Peers);
+            }
+
             target = target with { Threshold = own?.TuneThreshold().Threshold };
         }
 
@@ -64,28 +69,35 @@ internal static class TargetScore
             RowKeys? keys = isTest ? context.Splits.Split?.Of(RowRole.Test) : null;
             byte[]? blocks = isTest ? context.Blocks ?? keys?.Blocks() : null;
             MetricIntervals? intervals = isTest ? new(target, context.Rows.Count, blocks, owners) : null;
-            IEnumerable<ScoredBatch> batches = scorer.Predict(context.Rows, target);
+            KeptPredictions.Pass? kept = context.Kept.Take(context.Rows);
+            IEnumerable<ScoredBatch> batches = kept?.Batches ?? scorer.Predict(context.Rows, target);
             if (context.Epochs is { } epochs) batches = batches.Select(epochs.Replace);
             if (crossFitsThreshold) batches = new CrossFit(blocks, owners).Decide([.. batches], target, context.Peers);
             UnseenScore? unseen = keys?.Seen is { } seen ? new(target, seen, context.Rows.Owned.First) : null;
             if (unseen is not null) batches = batches.Select(unseen.Observe);
             Evaluation evaluation = ScoredBatch.Evaluate(batches, target, context.Peers, intervals);
             IReadOnlyDictionary<string, double>? unseenMetrics = unseen?.Finish(context.Peers);
-            return new(evaluation) { Loss = scorer.Loss, UnseenMetrics = unseenMetrics };
+            return new(evaluation) { Loss = kept?.Loss ?? scorer.Loss, UnseenMetrics = unseenMetrics };
         }
     }
 
-    // A trainer divides a weighted loss by the number of rows, not by their weight.
-    public static BatchScorer ScorerOf(ScoreContext context) => new(
-        context.Model, context.Peers,
-        context.Samples.Loss ?? (context.Splits.Target is { IsWeighted: true } ? context.Data.Network!.Loss : null));
+    public static BatchScorer ScorerOf(ScoreContext context)
+    {
+        // A trainer divides a weighted loss by the number of rows, not by their weight.
+        bool needsLoss = context.MeasuresLoss || context.Splits.Target is { IsWeighted: true };
+        return CreateScorer(context, context.Samples.Loss ?? (needsLoss ? context.Data.Network!.Loss : null));
+    }
+
+    private static BatchScorer CreateScorer(ScoreContext context, Func<Tensor, Tensor, Tensor>? loss) => context.BatchSize is { } size
+        ? new(context.Model, context.Peers, loss) { BatchSize = size }
+        : new(context.Model, context.Peers, loss);
 
     // With its own classes and threshold, as skein evaluate would measure it.
     private static TaskScore OfInitial(ScoreContext context)
     {
         Target target = context.Description.ReadTarget() with { WeightColumn = context.Splits.Target!.WeightColumn };
         Func<Tensor, Tensor> toInput = context.Data.Task.InputOf(context.Options.Initial!);
-        return new(new BatchScorer(context.Model, context.Peers).Evaluate(context.Rows.Select(AsInitial), target));
+        return new(CreateScorer(context, loss: null).Evaluate(context.Rows.Select(AsInitial), target));
 
         (Tensor Features, Tensor Labels) AsInitial((Tensor Features, Tensor Labels) batch) =>
             (toInput(batch.Features), RowLabels.Map(batch.Labels, target, Known));

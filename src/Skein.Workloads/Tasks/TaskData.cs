@@ -35,6 +35,10 @@ internal abstract class TaskData(LearningTask task, TaskOptions options) : IDisp
     /// <summary>Whether the task scores the model. Otherwise it has only its trainer's loss.</summary>
     public bool IsScored => task.Traits.Metrics.Count > 0 || Splits?.Target is not null;
 
+    /// <summary>Whether a user's workload gives each rank samples of its own, by <c>OfThisRank</c>.</summary>
+    public bool HasRankShards => Splits is { Train.IsOfThisRank: true } or { Test.IsOfThisRank: true }
+        or { Validation.Data.IsOfThisRank: true };
+
     /// <summary>Loads whatever needs LibTorch. Call it once, before the fit.</summary>
     public virtual ValueTask LoadAsync(CancellationToken cancellationToken) => default;
 

@@ -1,3 +1,5 @@
+using Skein.Data.Preprocessing;
+
 namespace Skein.Workloads.Tasks;
 
 /// <summary>What a task declares about itself. Code outside its folder reads these instead of asking for its type.</summary>
@@ -32,6 +34,9 @@ internal sealed record TaskTraits(string Name, string Summary)
     /// <summary>The <c>kind</c> of its models' preprocessing. Several tasks may share one.</summary>
     public string PreprocessingKind { get; init; } = "standardize";
 
+    /// <summary>Whether its samples are a table's encoded rows, which ranks can copy to each other.</summary>
+    public bool EncodesRows => PreprocessingKind == TablePreprocessor.Kind;
+
     /// <summary>The input that its exported ONNX files take.</summary>
     public ExportedInput ExportedInput { get; init; }
 
@@ -43,6 +48,9 @@ internal sealed record TaskTraits(string Name, string Summary)
 
     /// <summary>Whether its models may fill a worker's memory.</summary>
     public bool HasLargeModels { get; init; }
+
+    /// <summary>Whether the forward pass of a single sample is expensive, as for a classifier of images or texts.</summary>
+    public bool HasCostlySamples { get; init; }
 
     /// <summary>The entries that it may write into a model folder beside the weights and the description.</summary>
     public IReadOnlyList<string> Files { get; init; } = [];

@@ -17,6 +17,7 @@ internal sealed class TextClassificationTask : FineTuningTask
     public override TaskTraits Traits { get; } = TraitsOf(Summary) with
     {
         Options = [.. TaskOptions.OfTables, .. TaskOptions.OfSplits, "--context"],
+        HasCostlySamples = true,
         PreprocessingKind = TextPreprocessing.Kind,
         ExportedInput = ExportedInput.Text,
     };

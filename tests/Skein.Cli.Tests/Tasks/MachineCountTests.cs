@@ -9,10 +9,11 @@ public sealed class MachineCountTests
     [InlineData(2, 6, 1, "75 % of the fit: about 1 machine would")]
     [InlineData(3, 5, 1, "about 2 machines would")]
     [InlineData(3, 5, 2, "about 1 machine would")]
-    [InlineData(5, 3, 1, null)]
+    [InlineData(5, 3, 1, "38 % of the fit")]
+    [InlineData(7, 1, 1, null)]
     [InlineData(2, 6, 4, null)]
     [InlineData(0.2, 0.6, 1, null)]
-    public void Four_workers_that_mostly_wait_are_told_how_many_machines_would_do(double compute, double wait, int perHost, string? note)
+    public void Four_workers_that_wait_are_told_so_and_how_many_machines_would_do(double compute, double wait, int perHost, string? note)
     {
         RankUsage[] usage = [.. Enumerable.Range(0, 4).Select(rank => new RankUsage(rank, 0, compute, wait, 0, 0))];
 
@@ -20,6 +21,14 @@ public sealed class MachineCountTests
 
         if (note is null) Assert.Null(notice);
         else Assert.Contains(note, notice!.Text);
+    }
+
+    [Fact]
+    public void Waiting_for_a_slow_worker_is_not_blamed_on_the_network()
+    {
+        RankUsage[] usage = [new(0, 0, 3, 7, 0, 0), new(1, 0, 3, 7, 0, 0), new(2, 0, 3, 7, 0, 0), new(3, 0, 9, 1, 0, 0)];
+
+        Assert.Null(CommunicationAdvice.JudgeWaiting(usage, workersPerHost: 1));
     }
 
     [Fact]

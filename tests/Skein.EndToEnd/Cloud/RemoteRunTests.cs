@@ -27,8 +27,9 @@ public sealed class RemoteRunTests : IDisposable
         string endpoint = $"--s3-endpoint={server.Endpoint}";
         string[] train = ["train", "digits", "--run-dir", Run, "--checkpoint-every", "4", "--json", endpoint];
         string[] launch = ["launch", "-n", "1", "--nodes", "2", $"--rendezvous=127.0.0.1:{LoopbackPorts.Free(1)[0]}", "--run-dir", Run];
+        string[] onBoth = [.. train, "--strategy", "ddp", "--max-steps", "4"];
         await Task.WhenAll(Enumerable.Range(0, 2).Select(node => RunAsync(
-            0, [.. launch, "--node-rank", $"{node}", "--", "dotnet", SkeinProcess.Program, .. train, "--max-steps", "4"])));
+            0, [.. launch, "--node-rank", $"{node}", "--", "dotnet", SkeinProcess.Program, .. onBoth])));
         var before = Objects();
         Assert.Superset(
             new HashSet<string> { "rank-1.log", "rank-1.metrics.jsonl", "rank-1.recorder", "model/model.safetensors", "summary.json" },

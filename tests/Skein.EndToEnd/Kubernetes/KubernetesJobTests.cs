@@ -41,7 +41,7 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLi
     public async Task Evictions_use_no_retries_and_end_with_the_bits_of_an_undisturbed_run()
     {
         int planned = int.Parse(Environment.GetEnvironmentVariable("KUBERNETES_TEST_EVICTIONS") ?? "3");
-        string[] train = ["train", "digits", "--epochs", "1000", "--max-steps", $"{100 + (40 * planned)}", "--json"];
+        string[] train = ["train", "digits", "--strategy", "ddp", "--epochs", "1000", "--max-steps", $"{100 + (40 * planned)}", "--json"];
         string directory = Path.Combine(folder, "run");
         Start(
             new ClusterJob

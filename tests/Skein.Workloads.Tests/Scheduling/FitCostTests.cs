@@ -29,6 +29,21 @@ public sealed class FitCostTests
     public void A_team_is_as_large_as_pays(double bytesPerSecond, double latency, int perHost, int fits, int expected) =>
         Assert.Equal(expected, (Cost with { Fits = fits }).ChooseTeamSize(new(4, perHost, latency, bytesPerSecond), rowBytes: 0));
 
+    [Theory]
+    // Of 10 + 7.5 ms, 12 ms run beside the 20 ms of computation; of 1 + 7.5 ms, all do.
+    [InlineData(0.001, 2.55)]
+    [InlineData(0.0001, 2)]
+    public void Communication_during_the_computation_takes_no_time(double latency, double expected) =>
+        Assert.Equal(expected, (Cost with { OverlappingShare = 0.6 }).PredictSeconds(4, new(4, 1, latency, 1e8), rowBytes: 0), 1e-9);
+
+    [Theory]
+    // One rank takes 80 ms for a step. Four take 77 ms, 93 ms and 105 ms.
+    [InlineData(1.6e7, 4)]
+    [InlineData(1.2e7, 4)]
+    [InlineData(1e7, 1)]
+    public void An_extrapolated_cost_leaves_ranks_out_only_for_a_clear_gain(double bytesPerSecond, int expected) =>
+        Assert.Equal(expected, (Cost with { IsExtrapolated = true }).ChooseTeamSize(new(4, 1, 0.001, bytesPerSecond), rowBytes: 0));
+
     [Fact]
     public void Rows_that_take_longer_to_move_than_to_fit_stay_on_all_ranks() =>
         Assert.Equal(4, Cost.ChooseTeamSize(new(4, 1, Latency: 1e-5, BytesPerSecond: 1e7), rowBytes: 1_000_000_000));

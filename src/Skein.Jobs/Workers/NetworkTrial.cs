@@ -1,0 +1,92 @@
+using Skein.Training;
+using Skein.Training.Data;
+using Skein.Workloads;
+using Skein.Workloads.Scheduling;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>The seconds of a step on so many samples, and the bytes by which the process had grown after its forward pass.</summary>
+internal readonly record struct TrialStep(int Samples, double Seconds, long Bytes);
+
+/// <summary>
+/// Takes steps with a scratch copy of a job's network, or with only the first blocks of a pretrained transformer. The job's own model is
+/// created afterwards, from its seed, so the random numbers that these steps draw change nothing.
+/// </summary>
+internal sealed class NetworkTrial : IDisposable
+{
+    // The update of a larger model takes time and memory to measure, and is the same on any number of ranks.
+    private const long MostUpdatedBytes = 16 << 20;
+
+    private readonly SingleProcess strategy = new();
+    private readonly Dataset<(Tensor Features, Tensor Labels)> rows;
+    private readonly nn.Module<Tensor, Tensor> model;
+    private readonly Parameter[] trained;
+    private readonly OutputObjective objective;
+    private readonly optim.Optimizer? optimizer;
+    private readonly long bytesBefore;
+
+    public NetworkTrial(TrainOptions options)
+    {
+        TrainingData splits = options.Data!.Splits!;
+        // A user's training set may augment with a generator of its own, which must not advance.
+        rows = options.Data.Options.Data.Length > 0 ? splits.Train : splits.Test;
+        var excerpt = options.Workload.CreateExcerpt?.Invoke();
+        model = (excerpt?.Model ?? options.Data.CreateModel(options.Model)).MoveTo(CPU);
+        bool isHalf = options.Precision == "bf16";
+        if (isHalf) DeferredWeights.Cast(model, ScalarType.BFloat16);
+        LoraSettings.Apply(options.Lora, model);
+        if (!model.training) model.train();
+        trained = ModelParameters.Trainable(model);
+        GradientBytes = CountBytes(trained);
+        if (excerpt is { OmittedBlocks: > 0 and var omitted })
+        {
+            // The first layer only looks up embeddings. The time of the others follows the size of their weights.
+            long[] layerBytes = [.. ModuleTree.LayersOf(model).Skip(1).Select(static one => CountBytes(one.Layer.parameters()))];
+            long omittedBytes = omitted * layerBytes[0];
+            GradientBytes += omittedBytes;
+            WorkFactor += (double)omittedBytes / layerBytes.Sum();
+        }
+
+        objective = new(model, options.Workload.Objective);
+        objective.Begin(strategy);
+        optimizer = GradientBytes <= MostUpdatedBytes && !isHalf ? OptimizerChoice.Create(options, trained) : null;
+        bytesBefore = Environment.WorkingSet;
+    }
+
+    /// <summary>The size of the whole model's gradients.</summary>
+    public long GradientBytes { get; }
+
+    /// <summary>The whole model's computation, in multiples of the timed one.</summary>
+    public double WorkFactor { get; } = 1;
+
+    /// <summary>Times a step on some of this rank's samples.</summary>
+    public TrialStep Time(int samples)
+    {
+        (int first, int owned) = rows.Owned;
+        long[] indices = [.. Enumerable.Range(0, samples).Select(index => first + ((long)index * owned / samples))];
+        long? grown = null;
+        using OneDnnMatmul.Scope? products = OneDnnMatmul.For(model)?.TurnOn();
+        double seconds = StepTimer.Measure(() =>
+        {
+            using var scope = NewDisposeScope();
+            foreach (Parameter parameter in trained) parameter.grad = null;
+            Tensor loss = objective.Run(rows.Gather(indices, CPU)).Loss;
+            grown ??= Environment.WorkingSet - bytesBefore;
+            loss.backward();
+            optimizer?.step();
+        });
+        return new(samples, seconds, grown!.Value);
+    }
+
+    public void Dispose()
+    {
+        optimizer?.Dispose();
+        foreach (Parameter parameter in trained) parameter.grad = null;
+        model.Dispose();
+        strategy.Dispose();
+    }
+
+    private static long CountBytes(IEnumerable<Parameter> parameters) => parameters.Sum(static one => one.numel() * one.ElementSize);
+}
