@@ -28,8 +28,8 @@ internal static class PlanCommand
             return 0;
         }
 
-        (IReadOnlyList<PlanPrediction> ranked, IReadOnlyList<ImpossiblePlan> impossible) =
-            await planner.RankAsync(runner, options.MemoryBytes, options.Link);
+        JobPlans plans = await planner.RankAsync(runner, options.MemoryBytes, options.Link);
+        (IReadOnlyList<PlanPrediction> ranked, IReadOnlyList<ImpossiblePlan> impossible) = plans;
         if (PlanSyntax.FindUntimedOption(spec) is { } untimed)
         {
             Console.Error.WriteLine($"note: the memory reflects {untimed}, but times and traffic are those of full training on this CPU");
@@ -45,7 +45,7 @@ internal static class PlanCommand
                 ? [.. impossible.Select(static entry => new ImpossibleRow(entry.Plan.Mesh.ToString(), (int?)entry.Plan.Zero, entry.Reason))]
                 : null,
             check, machines);
-        Write(report, runner);
+        Write(report with { Auto = plans.Auto }, runner);
         return fits
             ? 0
             : throw new InvalidOperationException(

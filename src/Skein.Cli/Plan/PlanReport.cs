@@ -20,6 +20,8 @@ internal sealed record PlanReport(
     // A person reads the first few.
     private const int ShownPlans = 12;
 
+    public AutoForecast? Auto { get; init; }
+
     public static PlanRow Row(PlanPrediction prediction, PlanOptions options) => new(
         prediction.Plan.Mesh.ToString(), (int?)prediction.Plan.Zero, prediction.Plan.Schedule?.ToString(),
         prediction.Plan.Schedule is null ? null : prediction.Plan.MicroBatches,
@@ -60,6 +62,7 @@ internal sealed record PlanReport(
         }
 
         if (Plans[0].Fits) writer.WriteLine($"best: {Plans[0].Command}");
+        if (Auto is not null) writer.WriteLine($"ddp is bound by this network: {Auto}");
         if (Check is not { } check) return;
         double steps = check.PredictedStepSeconds / check.StepSeconds, bytes = (double)check.PredictedMemoryBytes / check.MemoryBytes;
         (string predicted, string measured) = (Quantity.FormatBytes(check.PredictedMemoryBytes), Quantity.FormatBytes(check.MemoryBytes));

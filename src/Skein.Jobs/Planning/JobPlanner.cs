@@ -2,6 +2,7 @@ using System.ComponentModel;
 using Skein.Collectives;
 using Skein.Core;
 using Skein.Core.Runs;
+using Skein.Training;
 using Skein.Training.Planning;
 using Skein.Workloads.Tasks;
 
@@ -10,7 +11,11 @@ namespace Skein.Jobs;
 /// <summary>The plans for a job: the possible ones with their predictions, best first, and the impossible ones with the reason.</summary>
 /// <param name="Ranked">The predictions; plans that fit into memory come first, fastest first.</param>
 /// <param name="Impossible">The plans that the model or batch size rules out.</param>
-public sealed record JobPlans(IReadOnlyList<PlanPrediction> Ranked, IReadOnlyList<ImpossiblePlan> Impossible);
+public sealed record JobPlans(IReadOnlyList<PlanPrediction> Ranked, IReadOnlyList<ImpossiblePlan> Impossible)
+{
+    /// <summary>The gain of <c>--strategy auto</c> over data parallel; null unless that is bound by a given network.</summary>
+    internal AutoForecast? Auto { get; init; }
+}
 
 /// <summary>A plan's predicted costs beside the measured ones.</summary>
 /// <param name="Steps">The number of steps that were run.</param>
@@ -26,6 +31,9 @@ public sealed class JobPlanner
     // The first steps compile code and touch memory for the first time.
     private const int WarmUpSteps = 2;
     private const int UsualMachines = 8;
+
+    // A plan does not load a built-in workload's data, so it does not know the length of the fit.
+    private const int UsualSteps = 2000;
 
     private readonly TrainOptions options;
 
@@ -110,6 +118,9 @@ public sealed class JobPlanner
         IEnumerable<PlanPrediction> predictions = possible.Select(plan => Planner.Predict(profile, collectives, plan, options.BatchSize));
         return possible.Count > 0
             ? new JobPlans(Planner.Order(predictions.Select(WithEstimatedMemory), memoryBytes), impossible)
+            {
+                Auto = link is null ? null : PredictAuto(profile, possible, link),
+            }
             : throw new InvalidOperationException(
                 $"no parallelization plan is possible with {workers} workers: "
                 + $"{string.Join("; ", impossible.Select(static entry => $"{entry.Plan.Mesh}: {entry.Reason}"))}");
@@ -162,6 +173,16 @@ public sealed class JobPlanner
     /// <summary>Profiles the model, in a process that <see cref="RankAsync"/> has started.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public Task ProfileAsRankAsync() => PlanWorker.RunAsync(options, Spec.Workers!.Value);
+
+    private AutoForecast? PredictAuto(ModelProfile profile, IReadOnlyList<ParallelPlan> possible, NetworkEmulation link)
+    {
+        ParallelPlan? replicated = possible.FirstOrDefault(static plan => plan is { Data: > 1, Stages: 1, Tensor: 1, Zero: null });
+        if (replicated is null) return null;
+        var speed = new LinkSpeed(link.Latency.TotalSeconds, link.BytesPerSecond);
+        double floor = Planner.Predict(profile, CollectiveCosts.OfLink(double.MaxValue, 0), replicated, options.BatchSize).StepSeconds;
+        var costs = new SyncCosts(replicated.Data, sizeof(float) * profile.ParameterCount, speed, floor);
+        return AutoForecast.Predict(options, costs, UsualSteps, floor * costs.PredictSlowdown(SyncMethod.Exact));
+    }
 
     private PlanPrediction WithEstimatedMemory(PlanPrediction prediction)
     {

@@ -1,3 +1,5 @@
+using Skein.Collectives;
+using Skein.Training;
 using Skein.Workloads.Scheduling;
 
 namespace Skein.Jobs;
@@ -12,14 +14,27 @@ internal static class CommunicationAdvice
     private const double NotableShare = 0.25;
 
     /// <summary>Explains a measured choice that leaves machines out of the fit.</summary>
-    public static void NoteChoice(int teamSize, FitCost cost, Cluster cluster)
+    public static void NoteChoice(TrainOptions job, int teamSize, FitCost cost, Cluster cluster)
     {
         int machines = CountMachines(teamSize * cost.MostTeams, cluster.WorkersPerHost);
         if (machines >= CountMachines(cluster.Workers, cluster.WorkersPerHost)) return;
+        AutoForecast? forecast = job.Network is null ? null : PredictAuto(job, teamSize, cost, cluster);
         NoticeLog.Raise(NoticeCode.CommunicationBound,
             $"fitting each model on {teamSize} of {cluster.Workers} workers, because more would wait for communication "
             + $"({8 * cluster.BytesPerSecond / 1e6:N0} Mbit/s, {1000 * cluster.Latency:0.0#} ms): {Plural.Count(machines, "machine")} "
-            + "would fit as fast");
+            + $"would fit as fast{Append(forecast)}");
+    }
+
+    /// <summary>Raises a note on rank 0 if the ranks of a finished fit have waited for the network for a notable time. Collective.</summary>
+    public static void NoteWaiting(Worker worker, ProcessGroup group, IReadOnlyList<RankUsage> usage)
+    {
+        int workersPerHost = FitPlacement.CountWorkersPerHost(worker, group);
+        // An emulated link stands for a machine for each rank.
+        if (Agreement.All(group, worker.Place.Emulation is not null)) workersPerHost = 1;
+        if (JudgeWaiting(usage, workersPerHost) is not { } notice) return;
+        bool hasForecast = worker.Options is { Network: not null, Compression: null } && group.Backend == CollectiveBackend.Host;
+        AutoForecast? forecast = hasForecast ? PredictAuto(worker, group, usage) : null;
+        if (group.Rank == 0) NoticeLog.Raise(NoticeCode.CommunicationBound, notice.Text + Append(forecast));
     }
 
     /// <summary>Returns a note if the ranks of a finished fit have waited for the network for a notable time; otherwise null.</summary>
@@ -42,6 +57,26 @@ internal static class CommunicationAdvice
         if (share > 0.5 && enough < machines) text += $": about {Plural.Count(enough, "machine")} would be as fast";
         return new(NoticeCode.CommunicationBound, text);
     }
+
+    private static AutoForecast? PredictAuto(TrainOptions job, int teamSize, FitCost cost, Cluster cluster)
+    {
+        var link = new LinkSpeed(cluster.Latency, cluster.BytesPerSecond);
+        double compute = cost.RepeatedSeconds + (cost.DividedSeconds / cluster.Workers);
+        var costs = new SyncCosts(cluster.Workers, (long)cost.Bytes / NetworkCost.RingPasses, link, compute);
+        return AutoForecast.Predict(job, costs, cost.Steps, cost.PredictSeconds(teamSize, cluster, rowBytes: 0) / cost.Steps);
+    }
+
+    private static AutoForecast? PredictAuto(Worker worker, ProcessGroup group, IReadOnlyList<RankUsage> usage)
+    {
+        var link = LinkSpeed.Measure(group);
+        long steps = Math.Max(1, usage[0].Samples / worker.Options.BatchSize);
+        RankUsage slowest = usage.MaxBy(static rank => rank.ComputeSeconds)!;
+        SyncCosts model = AutoStrategy.DescribeModel(worker.Model, group.WorldSize);
+        SyncCosts costs = model with { Link = link, ComputeSeconds = slowest.ComputeSeconds / steps };
+        return AutoForecast.Predict(worker.Options, costs, steps, (slowest.ComputeSeconds + slowest.CommunicationSeconds) / steps);
+    }
+
+    private static string Append(AutoForecast? forecast) => forecast is null ? "" : $"; {forecast}";
 
     private static int CountMachines(int workers, int workersPerHost) => (workers + workersPerHost - 1) / workersPerHost;
 }

@@ -122,7 +122,7 @@ internal static class FitPlacement
         var cluster = Cluster.Measure(group, workersPerHost);
         fewest = Math.Clamp(costs.Max(static one => one.FewestRanks), fewest, group.WorldSize);
         int chosen = cost.ChooseTeamSize(cluster, rowBytes, fewest);
-        if (group.Rank == 0) CommunicationAdvice.NoteChoice(chosen, cost, cluster);
+        if (group.Rank == 0) CommunicationAdvice.NoteChoice(options, chosen, cost, cluster);
         worker.Timed.Record(chosen, group.WorldSize);
         return chosen;
     }

@@ -1,3 +1,4 @@
+using Skein.Training;
 using Skein.Workloads.Scheduling;
 
 namespace Skein.Jobs;
@@ -9,7 +10,7 @@ namespace Skein.Jobs;
 internal static class NetworkCost
 {
     // A ring passes every part of the gradient twice: once to add it up, and once to spread the sum.
-    private const int RingPasses = 2;
+    public const int RingPasses = 2;
 
     // Data parallel all-reduces its buckets during the backward pass.
     private const double OverlappingShare = 0.6;
@@ -50,7 +51,7 @@ internal static class NetworkCost
         return new(steps, trial.WorkFactor * perSample * batch)
         {
             RepeatedSeconds = large.Seconds - (perSample * large.Samples),
-            HopsPerRank = RingPasses,
+            HopsPerRank = RingPasses * BucketPlan.EstimateRefinedCount(trial.GradientBytes, options.WorldSize),
             Bytes = RingPasses * trial.GradientBytes,
             OverlappingShare = OverlappingShare,
             IsExtrapolated = isPartOfBatch || trial.WorkFactor > 1,

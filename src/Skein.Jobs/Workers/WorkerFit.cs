@@ -72,7 +72,7 @@ internal abstract class WorkerFit : IAsyncDisposable
         ReadingGroup ranks = SharedReading.Of(worker.Group);
         if (worker.Options.Spec.LocalData) DataListing.GatherLocalFiles(ranks);
         bool spansHosts = worker.Place.LocalWorldSize < worker.Place.WorldSize;
-        bool hasReplicas = worker.Options.Strategy is DataParallelTraining;
+        bool hasReplicas = worker.Options.Strategy is DataParallelTraining or AutoTraining;
         if (spansHosts && hasReplicas) SharedOptions.Check(worker.Options.Spec, ranks, hasJoiners: false);
 
         worker.Options.Phases.Enter(JobPhase.Fit);
@@ -242,10 +242,6 @@ internal abstract class WorkerFit : IAsyncDisposable
     private void AdviseOnCommunication(RankUsage[] usage)
     {
         bool fitsTogether = Options.Strategy is DataParallelTraining && (FitWorkers ?? usage.Length) == usage.Length;
-        if (!fitsTogether || Worker.Group is not { WorldSize: > 1 } group) return;
-        int workersPerHost = FitPlacement.CountWorkersPerHost(Worker, group);
-        // An emulated link stands for a machine for each rank.
-        if (Worker.Place.Emulation is not null) workersPerHost = 1;
-        if (group.Rank == 0 && CommunicationAdvice.JudgeWaiting(usage, workersPerHost) is { } notice) NoticeLog.Raise(notice);
+        if (fitsTogether && Worker.Group is { WorldSize: > 1 } group) CommunicationAdvice.NoteWaiting(Worker, group, usage);
     }
 }

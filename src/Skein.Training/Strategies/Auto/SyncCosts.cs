@@ -24,9 +24,6 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     // The backward pass, which can hide transfers, is about this share of a step.
     private const double BackwardShare = 0.6;
 
-    // BucketPlan.Refine makes about this many.
-    private const int RefinedBuckets = 8;
-
     // Uncompressed buckets of at most this size are not reduced around a ring.
     private const int SmallBucketBytes = 64 << 10;
 
@@ -99,8 +96,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     {
         if (method.IsLocal) return 1;
         if (method.BucketBytes > 0) return (int)(GradientBytes / method.BucketBytes) + 1;
-        long refined = Math.Clamp(GradientBytes / BucketPlan.CountFewestBytes(Ranks), 1, RefinedBuckets);
-        return (int)Math.Max(refined, GradientBytes / LargestBucket);
+        return Math.Max(BucketPlan.EstimateRefinedCount(GradientBytes, Ranks), (int)(GradientBytes / LargestBucket));
     }
 
     private double PredictTransfer(SyncMethod method, double bytes, int buckets)

@@ -79,8 +79,10 @@ internal static class BucketPlan
         return refined;
     }
 
-    /// <summary>Returns the size below which <see cref="Refine"/> does not end a bucket.</summary>
-    public static long CountFewestBytes(int ranks) => (long)ranks * FewestBytesPerRank;
+    /// <summary>Returns about how many buckets <see cref="Refine"/> makes of a model with many layers.</summary>
+    public static int EstimateRefinedCount(long bytes, int ranks) => (int)Math.Clamp(bytes / CountFewestBytes(ranks), 1, LargestShare);
+
+    private static long CountFewestBytes(int ranks) => (long)ranks * FewestBytesPerRank;
 
     private static string Layer(NamedParameter entry) => entry.Name[..(entry.Name.LastIndexOf('.') + 1)];
 }
