@@ -59,6 +59,9 @@ internal sealed class CallQueue(Action<CollectiveCall, bool> execute, string thr
             // Else whoever runs now will do it at its end.
             if (Volatile.Read(ref unfinished) == pending.Count) Monitor.PulseAll(gate);
         }
+
+        // Where the caller computes on every core, the group's thread would wait out its time slice, and the link would stay idle.
+        Thread.Yield();
     }
 
     /// <summary>Refuses further calls, and returns when those made before have finished.</summary>

@@ -30,7 +30,7 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
     /// </summary>
     public bool FollowsParameter { get; init; }
 
-    /// <summary>Whether training can continue without this part, if it was lost with the rank that held it. It then keeps its value.</summary>
+    /// <summary>Whether training can continue without this part if the rank that held it is lost. It then keeps its value.</summary>
     internal bool IsExpendable { get; init; }
 
     /// <summary>Takes what was written into <see cref="Value"/>, where that is a copy.</summary>

@@ -69,6 +69,8 @@ internal sealed class CompressedBucket : GradientBucket
         if (inBackground)
         {
             pending = Task.Factory.StartNew(Run, CancellationToken.None, TaskCreationOptions.None, inOrder);
+            // The exchange must start now, even if the backward pass occupies every core.
+            Thread.Yield();
         }
         else
         {
