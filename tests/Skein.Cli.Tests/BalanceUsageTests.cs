@@ -5,7 +5,7 @@ namespace Skein.Cli.Tests;
 public sealed class BalanceUsageTests
 {
     [Theory]
-    [InlineData("--balance does not work with --strategy gossip: use …ddp, sharded, local-sgd…", "--strategy", "gossip")]
+    [InlineData("--balance does not work with --strategy gossip: use …ddp, auto, sharded, local-sgd…", "--strategy", "gossip")]
     [InlineData("--balance does not work with --strategy pipeline…", "--strategy", "pipeline")]
     [InlineData("--balance does not work with --backup-workers…", "--backup-workers", "1")]
     public Task What_cannot_be_balanced_is_refused(string message, params string[] options) =>

@@ -50,6 +50,7 @@ public sealed class PlanTests(TrainingRuns runs)
         Assert.InRange(
             replicas.GetProperty("step_seconds").GetDouble(), replicas.GetProperty("bytes_per_step").GetDouble() / 100_000 * 0.99,
             bytes / 100_000 * 2);
+        Assert.Contains("--strategy local-sgd", report.GetProperty("auto").GetProperty("options").GetString(), StringComparison.Ordinal);
     }
 
     [Fact]

@@ -25,7 +25,7 @@ internal static class CommunicationAdvice
             + $"would fit as fast{Append(forecast)}");
     }
 
-    /// <summary>Raises a note on rank 0 if the ranks of a finished fit have waited for the network for a notable time. Collective.</summary>
+    /// <summary>Raises a note on rank 0 if a finished fit has waited for the network for a notable time. Collective.</summary>
     public static void NoteWaiting(Worker worker, ProcessGroup group, IReadOnlyList<RankUsage> usage)
     {
         int workersPerHost = FitPlacement.CountWorkersPerHost(worker, group);

@@ -130,7 +130,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         observed.Clear();
     }
 
-    /// <summary>Returns a method's step time over the floor: as observed, as far as the network can explain that, or as predicted.</summary>
+    /// <summary>Returns a method's step time over the floor: as predicted, or as observed if the network explains that.</summary>
     private double EstimateSlowdown(SyncMethod method)
     {
         if (!observed.TryGetValue(method, out double slowdown)) return costs!.PredictSlowdown(method);
