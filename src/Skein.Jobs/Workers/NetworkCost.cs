@@ -45,8 +45,7 @@ internal static class NetworkCost
         int microBatch = (batch + options.GradientAccumulation - 1) / options.GradientAccumulation;
         (TrialStep small, TrialStep large) = TimeGrowingBatches(trial.Time, microBatch, spareBytes);
 
-        bool isPartOfBatch = large.Samples < microBatch;
-        double perSample = EstimateSampleSeconds(small, large, isPartOfBatch);
+        double perSample = EstimateSampleSeconds(small, large, isPartOfBatch: large.Samples < microBatch);
         long steps = Math.Min((long)FoldFit.UnitOfLength(options), options.Spec.MaxSteps ?? long.MaxValue);
         return new(steps, trial.WorkFactor * perSample * batch)
         {
@@ -54,7 +53,8 @@ internal static class NetworkCost
             HopsPerRank = RingPasses * BucketPlan.EstimateRefinedCount(trial.GradientBytes, options.WorldSize),
             Bytes = RingPasses * trial.GradientBytes,
             OverlappingShare = OverlappingShare,
-            IsExtrapolated = isPartOfBatch || trial.WorkFactor > 1,
+            // Only a table's step is short enough to be timed whole and many times.
+            PrefersAllRanks = !options.Task.Traits.EncodesRows,
             FewestRanks = (int)Math.Ceiling(microBatch / CountMostSamples(large, spareBytes)),
         };
     }

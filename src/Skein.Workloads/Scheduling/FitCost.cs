@@ -11,8 +11,8 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
     // The predictions for larger teams have similar errors, so a smaller difference between them counts.
     private const double LeastFurtherGain = 1.02;
 
-    // An extrapolated time may be far off, so it leaves ranks out only if that promises to be this much faster.
-    private const double LeastExtrapolatedGain = 1.25;
+    // See PrefersAllRanks.
+    private const double LeastGainOverAll = 1.25;
 
     /// <summary>The time of a step that every rank repeats, such as the optimizer's update.</summary>
     public double RepeatedSeconds { get; init; }
@@ -29,8 +29,8 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
     /// <summary>The share of a rank's divided computation during which the step's communication already runs.</summary>
     public double OverlappingShare { get; init; }
 
-    /// <summary>Whether the times come from only a part of the model or of a batch.</summary>
-    public bool IsExtrapolated { get; init; }
+    /// <summary>Whether ranks are left out only for a clear gain, because the times are too rough to decide a close choice.</summary>
+    public bool PrefersAllRanks { get; init; }
 
     /// <summary>The fewest ranks whose memory holds the activations of a step.</summary>
     public int FewestRanks { get; init; } = 1;
@@ -62,12 +62,12 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
         return (waves * Steps * step) + (movedBytes / cluster.BytesPerSecond);
     }
 
-    /// <summary>Returns the smallest team size, of at least <paramref name="fewest"/>, that is nearly as fast as any other.</summary>
+    /// <summary>Returns a team size of at least <paramref name="fewest"/> that is nearly as fast as any, usually the smallest.</summary>
     public int ChooseTeamSize(Cluster cluster, long rowBytes, int fewest = 1)
     {
         int[] sizes = [.. Enumerable.Range(fewest, cluster.Workers - fewest + 1)];
         double fastest = sizes.Min(size => PredictSeconds(size, cluster, rowBytes));
-        if (IsExtrapolated && PredictSeconds(cluster.Workers, cluster, rowBytes) <= LeastExtrapolatedGain * fastest) return cluster.Workers;
+        if (PrefersAllRanks && PredictSeconds(cluster.Workers, cluster, rowBytes) <= LeastGainOverAll * fastest) return cluster.Workers;
         if (PredictSeconds(fewest, cluster, rowBytes) <= LeastGain * fastest) return fewest;
         return sizes.First(size => PredictSeconds(size, cluster, rowBytes) <= LeastFurtherGain * fastest);
     }

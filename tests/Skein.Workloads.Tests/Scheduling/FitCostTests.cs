@@ -41,8 +41,19 @@ public sealed class FitCostTests
     [InlineData(1.6e7, 4)]
     [InlineData(1.2e7, 4)]
     [InlineData(1e7, 1)]
-    public void An_extrapolated_cost_leaves_ranks_out_only_for_a_clear_gain(double bytesPerSecond, int expected) =>
-        Assert.Equal(expected, (Cost with { IsExtrapolated = true }).ChooseTeamSize(new(4, 1, 0.001, bytesPerSecond), rowBytes: 0));
+    public void A_rough_cost_leaves_ranks_out_only_for_a_clear_gain(double bytesPerSecond, int expected) =>
+        Assert.Equal(expected, (Cost with { PrefersAllRanks = true }).ChooseTeamSize(new(4, 1, 0.001, bytesPerSecond), rowBytes: 0));
+
+    [Fact]
+    public void A_close_choice_between_two_ranks_and_four_uses_four()
+    {
+        // A small convolutional network: two ranks take 28 ms for a step, and four take 31 ms.
+        var cost = new FitCost(Steps: 100, DividedSeconds: 0.045) { RepeatedSeconds = 0.004, Bytes = 1.7e6, OverlappingShare = 0.6 };
+        var cluster = new Cluster(Workers: 4, WorkersPerHost: 1, Latency: 0, BytesPerSecond: 56e6);
+
+        Assert.Equal(2, cost.ChooseTeamSize(cluster, rowBytes: 0));
+        Assert.Equal(4, (cost with { PrefersAllRanks = true }).ChooseTeamSize(cluster, rowBytes: 0));
+    }
 
     [Fact]
     public void Rows_that_take_longer_to_move_than_to_fit_stay_on_all_ranks() =>
