@@ -85,7 +85,7 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
         string[] job = ["digits", "--checkpoint-every", "2"];
         await runs.AgainAsync([.. job, "--workers", "2", "--max-steps", "2", "--run-dir", Run]);
 
-        TrainSummary summary = await TrainOnSlowLinkAsync([.. job, "--max-steps", "12", "--resume"]);
+        TrainSummary summary = await TrainOnSlowLinkAsync([.. job, "--max-steps", "80", "--resume"]);
 
         Assert.Equal(2, summary.FitWorkers);
         Assert.Contains("waited for", Assert.Single(summary.Notices, static notice => notice.Code == "communication-bound").Text);

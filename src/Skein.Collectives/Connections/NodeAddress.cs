@@ -9,6 +9,8 @@ internal sealed record NodeAddress
 {
     public const string HostVariable = "SKEIN_ADVERTISE", PortsVariable = "SKEIN_PORTS";
 
+    private static readonly TimeSpan ResolveTimeout = TimeSpan.FromSeconds(5);
+
     /// <exception cref="ArgumentException">No peer could connect to that host.</exception>
     public NodeAddress(string? advertisedHost, PortRange? ports)
     {
@@ -42,7 +44,7 @@ internal sealed record NodeAddress
         if (AdvertisedHost is null) return usual;
         if (FindAdvertisedInterface() is { } local) return local;
 
-        // Only the peers know what a name resolves to, and only the router knows to which interface it forwards.
+        // Only the router knows to which interface it forwards.
         bool isIPv4 = Uri.CheckHostName(AdvertisedHost) == UriHostNameType.IPv4;
         return isIPv4 || !Socket.OSSupportsIPv6 ? IPAddress.Any : IPAddress.IPv6Any;
     }
@@ -74,10 +76,27 @@ internal sealed record NodeAddress
 
     private IPAddress? FindAdvertisedInterface()
     {
-        if (!IPAddress.TryParse(AdvertisedHost, out IPAddress? advertised)) return null;
+        IPAddress[] advertised = Resolve(AdvertisedHost!);
         return NetworkInterface.GetAllNetworkInterfaces()
             .SelectMany(static card => card.GetIPProperties().UnicastAddresses)
             .Select(static unicast => unicast.Address)
-            .FirstOrDefault(advertised.Equals);
+            .OrderBy(static address => address.AddressFamily != AddressFamily.InterNetwork)
+            .FirstOrDefault(advertised.Contains);
+    }
+
+    private static IPAddress[] Resolve(string host)
+    {
+        if (IPAddress.TryParse(host, out IPAddress? address)) return [address];
+        if (host.Equals("localhost", StringComparison.OrdinalIgnoreCase)) return [IPAddress.Loopback];
+        try
+        {
+            IPAddress[] found = Dns.GetHostAddressesAsync(host).WaitAsync(ResolveTimeout).Block();
+            // Debian resolves a machine's name to a loopback address, which is not what the peers get.
+            return Array.FindAll(found, static one => !IPAddress.IsLoopback(one));
+        }
+        catch (Exception error) when (error is SocketException or TimeoutException)
+        {
+            return [];
+        }
     }
 }

@@ -35,9 +35,11 @@ public sealed partial class RankMembership : IAsyncDisposable
         Options = options;
         JobName = options.JobId;
         Address = new RankAddress(options.HostId ?? RankAddress.LocalHostId(), "127.0.0.1", 0);
-        Node = new NodeAddress(options.AdvertisedHost, options.Ports);
         this.givenStore = givenStore;
         IsOnSeveralNodes = options.LocalWorldSize < options.WorldSize;
+        // A node may have SKEIN_ADVERTISE for all its jobs. One that cannot get peers elsewhere stays on loopback.
+        bool mayHaveRemotePeers = IsOnSeveralNodes || options.Elastic is not null;
+        Node = new NodeAddress(mayHaveRemotePeers ? options.AdvertisedHost : null, options.Ports);
     }
 
     /// <summary>The options that this process joined with, including the rendezvous settings discovered while joining.</summary>

@@ -53,7 +53,7 @@ public sealed record LaunchOptions
 
     /// <summary>
     /// The name or IP address at which the other nodes reach this one, such as a router's that forwards <see cref="Ports"/> unchanged.
-    /// Unless it is the IP address of a local interface, the job listens on all interfaces. Default: <c>SKEIN_ADVERTISE</c>, or else the
+    /// Unless it resolves to a local interface, the job listens on all interfaces. Default: <c>SKEIN_ADVERTISE</c>, or else the
     /// address of the interface that leads to <see cref="RendezvousHost"/>.
     /// </summary>
     public string? AdvertisedHost { get; init; }

@@ -96,11 +96,12 @@ internal static class FitPlacement
     {
         TrainOptions options = worker.Options;
         if (options.Spec.Strategy is not null || !options.Data!.Options.Rules.TimesFitWorkers) return null;
-        if (options.Network is not null && !NetworkCost.MayChoose(options)) return null;
+        ReadingGroup peers = SharedReading.Of(group);
+        // Some of the options that rule trial steps out may differ between hosts.
+        if (options.Network is not null && peers.Concat(NetworkCost.MayChoose(options)).Contains(false)) return null;
         int workersPerHost = CountWorkersPerHost(worker, group);
         if (workersPerHost >= group.WorldSize) return null;
 
-        ReadingGroup peers = SharedReading.Of(group);
         long rowBytes = CountDividedBytes(worker);
         int fewest = CountFewestWorkers(worker, rowBytes);
         int? recorded = group.Rank == 0 ? ReadResumedChoice(options) : null;

@@ -46,6 +46,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         ValidationCallback<TBatch>? validation = trainer.Validation is { } settings ? new(settings, trainer.Evaluator, state) : null;
         FitProgress progress = source.Start(epochs);
         state.Schedules.GoTo(state.Optimizer.Current!, state.Position);
+        state.Strategy.ObstacleToLocalSteps = FindObstacleToLocalSteps();
         var fit = new FitState(state, epochs, progress, new FitTally(state.Strategy, trainer.Objective.IsSum), clock, cancellationToken)
         {
             Evaluations = validation?.Evaluations,
@@ -68,6 +69,14 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         ];
         fit.Callbacks = [.. callbacks.OfType<ITrainerCallback>()];
         return Train(fit, CreateStep(batch), validation);
+    }
+
+    private string? FindObstacleToLocalSteps()
+    {
+        if (!source.MixesSamples) return "local steps need ranks that draw their samples from one shuffled dataset";
+        // During local steps each rank has its own loss, and would lower its learning rate at another time.
+        bool followsLoss = state.Schedules.FollowsTrainingLoss(validates: trainer.Validation is not null);
+        return followsLoss ? "local steps need a learning rate that does not follow the training loss" : null;
     }
 
     private void CheckPrecision()

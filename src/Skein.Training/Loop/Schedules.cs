@@ -68,6 +68,9 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         foreach (optim.ILearningRateController group in optimizer.ParamGroups) group.LearningRate = rate;
     }
 
+    /// <summary>Returns whether a scheduler reacts to the training loss; after <see cref="GoTo"/>.</summary>
+    public bool FollowsTrainingLoss(bool validates) => step is optim.lr_scheduler.impl.ReduceLROnPlateau || (WaitsForPlateau && !validates);
+
     /// <summary>A step is done.</summary>
     public void EndStep(TrainingPosition position, double loss)
     {

@@ -36,7 +36,8 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     public void OnComplete()
     {
         // Other strategies build one model from the ranks' parts or copies, so a comparison would show nothing.
-        bool areReplicas = strategy is GroupStrategy { DividesParameters: false } && (strategy.StepsInLockstep || !hasStepped);
+        bool sharesGradients = strategy.StepsInLockstep || strategy is AutoStrategy;
+        bool areReplicas = strategy is GroupStrategy { DividesParameters: false } && (sharesGradients || !hasStepped);
         if (strategy.WorldSize == 1 || !areReplicas)
         {
             WarnIfNeverStepped();

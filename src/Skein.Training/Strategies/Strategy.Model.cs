@@ -57,8 +57,8 @@ public abstract partial class Strategy
     /// <summary>Whether the ranks' parameters may differ now. A strategy that changes its method may average them only at times.</summary>
     internal virtual bool HasLocalParameters => AveragesParameters;
 
-    /// <summary>Whether the current fit's ranks draw from one shuffled dataset, so that each rank's samples are typical of all.</summary>
-    internal bool SamplesAreMixed { get; set; }
+    /// <summary>Why the current fit would be harmed if the strategy chose local steps by itself; null if it would not.</summary>
+    internal string? ObstacleToLocalSteps { get; set; }
 
     /// <summary>
     /// Whether <see cref="AssignSamples"/> hands out an epoch's samples on demand, so that ranks take different numbers of steps. The

@@ -53,6 +53,7 @@ public sealed class NodeAddressTests
         var local = new NodeAddress("127.0.0.1", null);
         Assert.Equal(IPAddress.Loopback, local.ChooseInterface(usual));
         Assert.Equal("127.0.0.1", local.Route("127.0.0.1"));
+        Assert.Equal(IPAddress.Loopback, new NodeAddress("localhost", null).ChooseInterface(usual));
         Assert.Equal(usual, NodeAddress.Default.ChooseInterface(usual));
     }
 
@@ -86,12 +87,12 @@ public sealed class NodeAddressTests
             MasterPort = store.Endpoint.Port,
             StoreHostedByLauncher = true,
             Ports = new(port, port),
-            AdvertisedHost = "203.0.113.5",
+            AdvertisedHost = "localhost",
         });
 
         (_, RankAddress address) = (await Generation.FindAsync(store.Store, member.JobName, 0, Patience, CancellationToken.None))!.Value;
 
-        Assert.Equal(("203.0.113.5", port), (address.Host, address.Port));
+        Assert.Equal(("localhost", port), (address.Host, address.Port));
     }
 
     [Fact]

@@ -11,6 +11,9 @@ internal abstract class BatchSource<TBatch>(TrainerState state)
     /// <summary>Where the next fit starts, once this one has ended.</summary>
     public virtual TrainingPosition NextFitStart => state.Position;
 
+    /// <summary>Whether the ranks draw from one shuffled dataset, and so have like samples; after <see cref="Start"/>.</summary>
+    public virtual bool MixesSamples => false;
+
     protected TrainerState State => state;
 
     /// <summary>Called first, before the model is attached.</summary>

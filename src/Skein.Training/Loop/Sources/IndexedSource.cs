@@ -26,6 +26,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     // A resumed run may be further on than this fit goes. The next fit then starts where this one would have ended.
     public override TrainingPosition NextFitStart => start.Rank.TotalSteps > plannedEnd.TotalSteps ? plannedEnd : State.Position;
 
+    public override bool MixesSamples => trainer.Shuffle && data.Division is null && ownShare is null;
+
     private bool IsDynamic => strategy.AssignsSamplesDynamically;
 
     // Such a fit also ends within an epoch, after as many samples as its epochs have.
@@ -60,7 +62,6 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         ownShare = data.IsOfThisRank ? OwnShare.Of(data.Count, strategy.Rank, trainer.Seed)
             : trainer.Partition is { } partition ? OwnShare.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed)
             : null;
-        strategy.SamplesAreMixed = trainer.Shuffle && data.Division is null && ownShare is null;
 
         // With other data, the epoch may have fewer steps than were done. It is then over, unless earlier batches were smaller.
         TrainingPosition at = State.Position;

@@ -27,7 +27,6 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     public override FitProgress Start(int epochs)
     {
-        State.Strategy.SamplesAreMixed = false;
         TrainingPosition start = State.IsContinuation ? State.NextFitStart : State.Position;
         return new FitProgress(start.TotalSteps, State.Position.Epoch - start.Epoch, trainer.MaxSteps);
     }

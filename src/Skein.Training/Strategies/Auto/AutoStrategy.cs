@@ -15,7 +15,8 @@ namespace Skein.Training;
 /// </summary>
 /// <remarks>
 /// Local steps need a <see cref="Trainer"/> whose ranks share one shuffled dataset. Their interval grows with the fit, up to an eighth of
-/// the steps that are done with SGD, and a 128th with other optimizers. It is halved if averaging the models raises the loss. The choices
+/// the steps that are done with SGD, and a 128th with other optimizers. It is halved if averaging the models raises the loss. During
+/// local steps, <see cref="StepInfo.Loss"/> is this rank's alone, so a callback must not derive the learning rate from it. The choices
 /// depend on timing, so two runs may differ. Checkpoints hold the current choice. Like <see cref="LocalSgd"/>, it does not support NCCL,
 /// float16 loss scaling, pruning or <see cref="Trainer{TBatch}.VerifyReplicas"/>. Not thread-safe.
 /// </remarks>
@@ -151,7 +152,7 @@ public sealed class AutoStrategy : GroupStrategy
     {
         long start = Stopwatch.GetTimestamp();
         long done = step.Position?.TotalSteps ?? steps;
-        var fit = new FitTraits(SamplesAreMixed && step.Batch is not null, HasPlainSgd: step.Optimizer is SGD);
+        var fit = new FitTraits(FindObstacleToLocalSteps(step), HasPlainSgd: step.Optimizer is SGD);
         SyncMethod next = Choose(done, fit);
         if (next != Method)
         {
@@ -170,10 +171,17 @@ public sealed class AutoStrategy : GroupStrategy
             Compression);
     }
 
+    private string? FindObstacleToLocalSteps(TrainingStep step)
+    {
+        if (step.Batch is null) return "local steps need a Trainer";
+        return step.Optimizer is OptimizerHelper ? ObstacleToLocalSteps : "local steps need an optimizer whose state can be averaged";
+    }
+
     private SyncMethod Choose(long done, FitTraits fit)
     {
         if (Choices.IsFollowing) return Choices.Find(done, ChoiceName) is { } text ? SyncMethod.Parse(text) : SyncMethod.Exact;
-        if (!ReplicasAreEqual) return Method;
+        // A new strategy would forget an agreed stop, and so delay it by a round.
+        if (!ReplicasAreEqual || inner is LocalSgd { IsStopAgreed: true }) return Method;
         // A job can resume on one host, where nothing is gained from a lossy method.
         return chooser?.Review(Method, done, fit) ?? SyncMethod.Exact;
     }

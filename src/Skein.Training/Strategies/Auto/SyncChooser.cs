@@ -3,9 +3,9 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>The properties of a fit that decide whether local steps keep its quality.</summary>
-/// <param name="SamplesAreMixed">Whether all ranks draw their samples from one shuffled dataset.</param>
+/// <param name="Obstacle">Why the fit must not take local steps at all; null if it may.</param>
 /// <param name="HasPlainSgd">Whether the update is linear in the gradients, so that its mean over the ranks is the exact one.</param>
-internal readonly record struct FitTraits(bool SamplesAreMixed, bool HasPlainSgd);
+internal readonly record struct FitTraits(string? Obstacle, bool HasPlainSgd);
 
 /// <summary>
 /// Chooses the method of an <see cref="AutoStrategy"/> from the link and the times of recent steps. It uses only values that the ranks have
@@ -50,7 +50,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     /// <summary>Returns the longest interval that is expected to keep the quality, after a number of steps.</summary>
     public static int CountSafeLocalSteps(long steps, FitTraits fit)
     {
-        if (!fit.SamplesAreMixed) return 1;
+        if (fit.Obstacle is not null) return 1;
         long allowed = steps / (fit.HasPlainSgd ? SgdStepsPerLocalStep : AdaptiveStepsPerLocalStep);
         return (int)Math.Clamp(allowed, 1, SyncCosts.MostLocalSteps);
     }
@@ -73,7 +73,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     /// <param name="fit">The current fit.</param>
     public SyncMethod Review(SyncMethod current, long steps, FitTraits fit)
     {
-        bool isAllowed = fit.SamplesAreMixed || !current.IsLocal;
+        bool isAllowed = fit.Obstacle is null || !current.IsLocal;
         if (costs is null)
         {
             costs = model with { Link = measureLink(), ComputeSeconds = AssumedComputeSeconds };
@@ -142,7 +142,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
 
     private string ExplainRestraint(long steps, FitTraits fit)
     {
-        if (!fit.SamplesAreMixed) return "local steps need ranks that draw their samples from one shuffled dataset";
+        if (fit.Obstacle is not null) return fit.Obstacle;
         if (harmlessLocalSteps < CountSafeLocalSteps(steps, fit))
         {
             return $"averaging the models after {2 * harmlessLocalSteps} local steps raised the loss";

@@ -15,6 +15,9 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     /// <summary>The most local steps. Longer intervals gain little, and delay a requested checkpoint or stop.</summary>
     public const int MostLocalSteps = 64;
 
+    // A stop takes effect after a round, and the save must still fit into the 30 s that schedulers usually grant after SIGTERM.
+    private const double LongestRoundSeconds = 10;
+
     // A method within this factor of the floor is fast enough, so no lossier one is worth its risk.
     private const double NearFloor = 1.1;
 
@@ -46,7 +49,8 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         }
 
         // With error feedback, int8 costs no quality, and it shortens the interval that the link needs.
-        for (int steps = 2; steps <= mostLocalSteps; steps *= 2) yield return new(SyncMethod.Int8, steps);
+        double most = Math.Min(mostLocalSteps, LongestRoundSeconds / ComputeSeconds);
+        for (int steps = 2; steps <= most; steps *= 2) yield return new(SyncMethod.Int8, steps);
     }
 
     /// <summary>Returns exact data parallelism, with few buckets if the latency of more would outweigh their overlap.</summary>

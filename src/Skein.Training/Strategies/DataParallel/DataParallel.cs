@@ -135,6 +135,8 @@ public sealed partial class DataParallel : GroupStrategy
         tails = new float[buckets.OfType<CompressedBucket>().Sum(static bucket => bucket.Tail.Length)];
         choice?.Expect(buckets.Count);
         if (!overlaps || buckets.Count <= 1) return;
+        // Compressed buckets call the group from another thread, which would race with the all-reduces of these layers' backward pass.
+        if (options.Compression is not null && model.modules().OfType<SyncBatchNorm>().Any()) return;
         observer = new BackwardObserver(model, [.. buckets.Select(static bucket => bucket.Parameters)], StartCompleteBuckets);
     }
 

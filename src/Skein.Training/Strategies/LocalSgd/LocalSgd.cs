@@ -38,6 +38,8 @@ public sealed class LocalSgd : GroupStrategy
 
     internal bool HasUnsynchronizedSteps => outer.HasPending;
 
+    internal bool IsStopAgreed => stopAgreed;
+
     /// <summary>Cumulative compression statistics of this rank: bytes sent, compute time and error.</summary>
     public CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. outer.Fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);

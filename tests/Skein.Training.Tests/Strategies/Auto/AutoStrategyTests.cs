@@ -153,6 +153,28 @@ public sealed class AutoStrategyTests : IDisposable
         });
     }
 
+    [Theory]
+    [InlineData(true, false, null)]
+    [InlineData(false, false, "shuffled")]
+    [InlineData(true, true, "training loss")]
+    public async Task A_fit_names_what_rules_local_steps_out(bool shuffles, bool hasPlateau, string? expected)
+    {
+        using var strategy = new SingleProcess();
+        using nn.Module<Tensor, Tensor> model = Models.Mlp();
+        using var optimizer = optim.SGD(model.parameters(), Rate);
+        var trainer = new Trainer(model, optimizer, Models.CrossEntropy)
+        {
+            Strategy = strategy,
+            Shuffle = shuffles,
+            EpochScheduler = hasPlateau ? static one => optim.lr_scheduler.ReduceLROnPlateau(one) : null,
+        };
+
+        await trainer.FitAsync(data);
+
+        if (expected is null) Assert.Null(strategy.ObstacleToLocalSteps);
+        else Assert.Contains(expected, strategy.ObstacleToLocalSteps, StringComparison.Ordinal);
+    }
+
     private static AutoStrategy Follow(ProcessGroup group, params (int Step, string Method)[] script)
     {
         var strategy = new AutoStrategy(group);

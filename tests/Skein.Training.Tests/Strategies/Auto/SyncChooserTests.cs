@@ -81,12 +81,19 @@ public sealed class SyncChooserTests
         cluster =>
         {
             cluster.Link = Slow;
-            cluster.Fit = cluster.Fit with { SamplesAreMixed = false };
+            cluster.Fit = cluster.Fit with { Obstacle = "not shuffled" };
             cluster.Train(500);
             Assert.All(cluster.Methods, static method => Assert.True(method.IsExact));
             Assert.Contains("shuffled", cluster.Chooser.Restraint, StringComparison.Ordinal);
         },
         canCompress: false);
+
+    [Fact]
+    public void A_round_of_slow_steps_stays_short_enough_to_save_after_a_signal()
+    {
+        var costs = new SyncCosts(Ranks: 4, GradientBytes: 44_000_000, Slow with { Latency = 1 }, ComputeSeconds: 1);
+        Assert.Equal(8, costs.Choose(SyncCosts.MostLocalSteps).LocalSteps);
+    }
 
     [Theory]
     [InlineData("int8 0 0")]
@@ -128,7 +135,7 @@ public sealed class SyncChooserTests
 
         public double Jitter { get; set; }
 
-        public FitTraits Fit { get; set; } = new(SamplesAreMixed: true, HasPlainSgd: true);
+        public FitTraits Fit { get; set; } = new(Obstacle: null, HasPlainSgd: true);
 
         public int HarmfulLocalSteps { get; set; } = int.MaxValue;
 
