@@ -55,7 +55,7 @@ public abstract partial class Strategy
     protected internal bool AveragesParameters { get; protected init; }
 
     /// <summary>Whether the ranks' parameters may differ now. A strategy that changes its method may average them only at times.</summary>
-    internal virtual bool HasLocalParameters => AveragesParameters;
+    internal bool HasLocalParameters => this is AutoStrategy auto ? auto.Method.IsLocal : AveragesParameters;
 
     /// <summary>Why the current fit would be harmed if the strategy chose local steps by itself; null if it would not.</summary>
     internal string? ObstacleToLocalSteps { get; set; }
@@ -188,9 +188,6 @@ public abstract partial class Strategy
     /// <param name="model">The attached model.</param>
     /// <param name="names">The names of the restored tensors (<see cref="StateTensor.Name"/>); none if only the best model was.</param>
     protected internal virtual void OnRestored(nn.Module model, IReadOnlySet<string> names) => GiveParameters();
-
-    /// <summary>Called on every rank before <see cref="State"/> lists the tensors that <paramref name="saved"/> will fill.</summary>
-    internal virtual void PrepareToRestore(TrainingState saved) { }
 
     /// <summary>Implements <see cref="SynchronizeBuffers"/>. The default uses <see cref="Sum"/>.</summary>
     protected virtual void BroadcastBuffers()

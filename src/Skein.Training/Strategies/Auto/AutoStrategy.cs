@@ -59,8 +59,6 @@ public sealed class AutoStrategy : GroupStrategy
     /// <summary>Replaces the measurement of the link, also for ranks on one host.</summary>
     internal Func<LinkSpeed>? MeasureLink { get; init; }
 
-    internal override bool HasLocalParameters => Method.IsLocal;
-
     /// <inheritdoc/>
     protected internal override TimeSpan GradientCopyTime => earlierCopyTime + (inner?.GradientCopyTime ?? TimeSpan.Zero);
 
@@ -84,8 +82,8 @@ public sealed class AutoStrategy : GroupStrategy
         static long CountBytes(Parameter parameter) => parameter.numel() * parameter.ElementSize;
     }
 
-    // The saved state has the parts of the saved method.
-    internal override void PrepareToRestore(TrainingState saved)
+    /// <summary>Changes to the saved method, so that <see cref="State"/> lists the tensors that were saved. Collective.</summary>
+    internal void PrepareToRestore(TrainingState saved)
     {
         long[] numbers = saved.Numbers(StateKind);
         SyncMethod method = numbers.Length == 0 ? SyncMethod.Exact : SyncMethod.FromNumbers(numbers);
