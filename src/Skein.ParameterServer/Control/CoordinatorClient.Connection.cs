@@ -65,6 +65,22 @@ public sealed partial class CoordinatorClient
         }
     }
 
+    /// <summary>Ends this side of the stream, and returns when the coordinator has read all of it and ended its side.</summary>
+    private async Task CloseInOrderAsync()
+    {
+        await writing.WaitAsync(lifetime.Token).ConfigureAwait(false);
+        try
+        {
+            await stream.RequestStream.CompleteAsync().ConfigureAwait(false);
+        }
+        finally
+        {
+            writing.Release();
+        }
+
+        await receiving.ConfigureAwait(false);
+    }
+
     private async Task<TReply> CallAsync<TRequest, TReply>(
         Func<TRequest, CallOptions, AsyncUnaryCall<TReply>> call, TRequest request, CancellationToken cancellationToken)
     {

@@ -43,6 +43,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     private readonly Signal changed = new();
     private volatile JobView view;
     private volatile bool leaving;
+    private volatile bool hasReason;
 
     private CoordinatorClient(
         string address, JobSecret secret, GrpcChannel channel, Protocol.Coordination.CoordinationClient calls,
@@ -277,16 +278,21 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     /// </summary>
     public async Task ExplainLeavingAsync(Exception? error)
     {
+        hasReason = error is not null;
         var leaving = new Protocol.Leaving { Reason = error is null ? "" : LeavingReason.Of(error, secret) };
         await Task.WhenAny(SayAsync(new Protocol.MemberMessage { Leaving = leaving }), Task.Delay(GoodbyeTimeout)).ConfigureAwait(false);
     }
 
-    /// <summary>Closes the connection.</summary>
+    /// <summary>Closes the connection. After <see cref="ExplainLeavingAsync"/>, it waits at most 5 s for the reason to be read.</summary>
     public async ValueTask DisposeAsync()
     {
         if (lifetime.IsCancellationRequested) return;
         leaving = true;
+        // Cancelling resets the stream, and the coordinator then discards the messages that it has not read yet.
+        Task closing = hasReason ? CloseInOrderAsync() : Task.CompletedTask;
+        await closing.WaitAsync(GoodbyeTimeout).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         await lifetime.CancelAsync().ConfigureAwait(false);
+        await closing.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         await Task.WhenAll(receiving, beating).ConfigureAwait(false);
         stream.Dispose();
         channel.Dispose();
