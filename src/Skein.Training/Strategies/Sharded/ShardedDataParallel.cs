@@ -162,7 +162,12 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
     private StepOutcome Backward(TrainingStep step)
     {
         // Stage 1 keeps whole gradients in any case, so that it sends them once.
-        if (options.Stage == ZeroStage.OptimizerState) return step.Backward(WorldSize);
+        if (options.Stage == ZeroStage.OptimizerState)
+        {
+            // The other axes of a mesh complete the gradients only after the pass.
+            return step.Backward(WorldSize, CompleteGradients is null ? passes!.BeginLastBackward : null);
+        }
+
         // So do the many micro-batches of a pipeline; but the last pass sends them, on all ranks in the same order.
         if (CompleteGradients is not null) return step.Backward(WorldSize, null, step.MostPasses);
         return step.Run(

@@ -19,12 +19,15 @@ internal sealed class UnitPasses : IDisposable
     private readonly Action[] unhook;
     private readonly GradientReducer reducer;
     private readonly BackwardFailure failure = new();
+    private readonly BackwardObserver? observer;
     private int paused;
+    private bool isLastBackward;
+    private int reducedEarly;
 
     /// <param name="backend">Connects the ranks.</param>
     /// <param name="model">The model, whose modules are called from now on.</param>
     /// <param name="units">Its units.</param>
-    /// <param name="follows">Whether anything happens within a pass; if not, all does at its end.</param>
+    /// <param name="follows">Whether units follow their modules through a pass; if not, only a step's last pass reduces them.</param>
     /// <param name="overlaps">Whether ranks exchange values and gradients while they compute.</param>
     /// <param name="waited">Told how long this rank has waited for others.</param>
     public UnitPasses(
@@ -41,6 +44,9 @@ internal sealed class UnitPasses : IDisposable
         ];
         unhook = [.. uses.Select((use, index) => Hook(index, use.Visit, use.Module, model))];
         reducer = new GradientReducer(backend, units, overlaps, waited);
+        if (follows || !overlaps || units.Count == 1) return;
+        IReadOnlyList<NamedParameter>[] buckets = [.. units.Reverse().Select(static unit => unit.Parameters.Reverse().ToArray())];
+        observer = new BackwardObserver(model, buckets, call => failure.Run(() => ReduceComplete(call)));
     }
 
     /// <summary>Told before a unit is reduced; where it says no, that is left to a later call.</summary>
@@ -56,7 +62,13 @@ internal sealed class UnitPasses : IDisposable
     public void Begin()
     {
         foreach (Visit visit in visits) visit.Calls = 0;
+        observer?.Reset();
+        isLastBackward = false;
+        reducedEarly = 0;
     }
+
+    /// <summary>Announces the only backward pass of a step, during which complete units may be reduced.</summary>
+    public void BeginLastBackward() => isLastBackward = true;
 
     /// <summary>Throws what went wrong in a backward pass, which cannot throw it itself.</summary>
     public void ThrowIfFailed() => failure.ThrowIfAny();
@@ -78,6 +90,7 @@ internal sealed class UnitPasses : IDisposable
     /// <summary>Ends a backward pass: everything is reduced, and what is gathered still is freed.</summary>
     public void End()
     {
+        isLastBackward = false;
         Reduce();
         using var noGradient = no_grad();
         foreach (Visit visit in visits)
@@ -102,6 +115,7 @@ internal sealed class UnitPasses : IDisposable
     public void Dispose()
     {
         foreach (Action remove in unhook) remove();
+        observer?.Dispose();
         reducer.Dispose();
     }
 
@@ -154,6 +168,18 @@ internal sealed class UnitPasses : IDisposable
         using var noGradient = no_grad();
         if (isLast && paused == 0) Reduce(visit);
         if (visit.InBackward.Count == 0) visit.Unit.Release();
+    }
+
+    // In the order of Reduce, so that a rank whose pass completes nothing, or that has no samples, makes the same calls.
+    private void ReduceComplete(int call)
+    {
+        using var noGradient = no_grad();
+        for (; isLastBackward && reducedEarly < visits.Length - 1; reducedEarly++)
+        {
+            Visit visit = visits[^(reducedEarly + 1)];
+            if (visit.Unit.IsTrained && !observer!.IsComplete(reducedEarly, call)) return;
+            Reduce(visit);
+        }
     }
 
     private void Reduce(Visit visit)

@@ -31,6 +31,27 @@ public sealed class RefinedBucketTests
     }
 
     [Fact]
+    public async Task Sharded_stage_1_reduces_its_last_layer_during_the_pass_and_equals_one_process()
+    {
+        var options = new ShardedOptions { Stage = ZeroStage.OptimizerState, Overlap = true };
+        int sent = 0;
+        // The last batch has two samples, so that one rank has no pass.
+        var training = new Strategies.Training { Model = static () => Models.Mlp(), Data = static () => Models.Data(98), Epochs = 1 };
+        Strategies.Training observed = training with { Fits = [Observe] };
+
+        Strategies.AssertSame(
+            await training.Run(new SingleProcess()),
+            await RankThreads.Run(3, group => observed.Run(new ShardedDataParallel(group, options))));
+
+        Assert.Equal((6 * 3) + 2, sent);
+
+        void Observe(nn.Module<Tensor, Tensor> model, Strategy strategy) =>
+            model.children().OfType<Linear>().First().register_forward_hook((_, _, output) => !output.requires_grad
+                ? output
+                : BackwardNotice.At(output, () => Interlocked.Add(ref sent, model.parameters().Last().grad is null ? 1 : 0)));
+    }
+
+    [Fact]
     public async Task A_weight_that_is_also_used_before_its_layer_gets_its_whole_gradient()
     {
         var training = new Strategies.Training { Model = static () => new EarlyUse(), Data = static () => Models.Data() };
