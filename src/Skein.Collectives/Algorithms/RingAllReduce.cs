@@ -7,12 +7,16 @@ namespace Skein.Collectives.Algorithms;
 /// once around the ring and is reduced on the way, and in N - 1 more the results travel around.
 /// </summary>
 /// <remarks>
-/// Pipelined: the 2(N - 1) steps form one stream to the right and one from the left, cut into pieces. A piece goes
-/// out as soon as it has been reduced, so that neighbours work on different steps at once and only pieces wait.
+/// Pipelined: the 2(N - 1) steps form one stream to the right and one from the left. Bytes are reduced and passed on
+/// as they arrive, so the socket always has a segment's worth to send. The link then stays busy during the network's
+/// delay, and while this thread waits for a core that the backward pass uses.
 /// Each segment is summed in ring order, starting with its own rank: the same on all ranks, whatever the timing.
 /// </remarks>
 internal static unsafe class RingAllReduce
 {
+    // Large enough for a system call of its own. As a multiple of every vector's size, it cannot change the result.
+    private const int GranuleBytes = 32 << 10;
+
     /// <param name="links">The streams of this call.</param>
     /// <param name="call">The buffer to reduce in place is its output.</param>
     /// <param name="ring">The ranks that take part, in ring order.</param>
@@ -27,6 +31,9 @@ internal static unsafe class RingAllReduce
         byte* scratch = links.Scratch;
         nint piece = links.PieceBytes;
         int sendStep = 0, receiveStep = 0, arrivingRanks = Held(me - 1);
+
+        // The bytes of the arriving segment that are ready to be passed on.
+        nint ready = 0;
         Links.Stream outgoing = Segment(me, right, false), arriving = Segment(me - 1, left, true);
         while (sendStep < steps || receiveStep < steps)
         {
@@ -36,7 +43,7 @@ internal static unsafe class RingAllReduce
             {
                 // A step sends the segment that the step before received; the first sends the own one.
                 if (sendStep == 0 || sendStep <= receiveStep) available = outgoing.Length;
-                else if (sendStep == receiveStep + 1) available = CompletePieces(arriving);
+                else if (sendStep == receiveStep + 1) available = ready;
                 moved = links.Push(ref outgoing, available);
                 if (available == outgoing.Length && links.Sent(outgoing))
                 {
@@ -47,17 +54,19 @@ internal static unsafe class RingAllReduce
 
             if (receiveStep < steps)
             {
-                nint before = arriving.Done;
                 moved |= links.Pull(ref arriving);
-                if (arriving.Wraps && arriving.Done != before && arriving.AtPieceEnd(piece))
+                nint arrived = CountWholeGranules(arriving, piece);
+                if (arriving.Wraps && arrived > ready)
                 {
-                    nint start = (arriving.Done - 1) / piece * piece;
-                    links.Accumulate(call, Address(me - receiveStep - 1) + start, scratch, arriving.Done - start, Held(me), arrivingRanks);
+                    byte* accumulator = Address(me - receiveStep - 1) + ready;
+                    links.Accumulate(call, accumulator, scratch + (ready % piece), arrived - ready, Held(me), arrivingRanks);
                 }
 
+                ready = arrived;
                 if (links.Received(arriving))
                 {
                     moved = true;
+                    ready = 0;
                     if (++receiveStep < steps) arriving = Segment(me - receiveStep - 1, left, receiveStep < n - 1);
                     arrivingRanks += Held(me - receiveStep - 1);
                 }
@@ -66,9 +75,6 @@ internal static unsafe class RingAllReduce
             if (moved) links.Progressed();
             else links.Idle(available > outgoing.Done ? right : -1, receiveStep < steps ? left : -1);
         }
-
-        nint CompletePieces(in Links.Stream stream) =>
-            stream.Done == stream.Length ? stream.Length : stream.Done / piece * piece;
 
         int Wrap(int segment) => (segment + (2 * n)) % n;
 
@@ -82,4 +88,8 @@ internal static unsafe class RingAllReduce
             return new Links.Stream(peer, reducing ? scratch : Address(segment), length) { Wraps = reducing };
         }
     }
+
+    // The end of a piece counts in any case, because the next piece overwrites it.
+    private static nint CountWholeGranules(in Links.Stream stream, nint piece) =>
+        stream.AtPieceEnd(piece) ? stream.Done : stream.Done - (stream.Done % piece % GranuleBytes);
 }
