@@ -58,14 +58,14 @@ public static partial class WorkerEnvironment
         yield return ("MALLOC_MMAP_MAX_", "0");
         yield return ("MALLOC_TRIM_THRESHOLD_", "4294967296");
         yield return ("MALLOC_TOP_PAD_", "67108864");
+
+        // Otherwise the thread pool spins after every heartbeat and prefetched batch, on the cores that train.
+        yield return ("DOTNET_ThreadPool_UnfairSemaphoreSpinLimit", "0");
         if (options.Elastic is null) yield break;
 
         // .NET compiles anew what has been called 30 times, as is most of what a start or a meeting does: that took as long as the rest
         // of a recovery. It pays from some 10,000 calls on, which this says in hexadecimal.
         yield return ("DOTNET_TC_CallCountThreshold", "2710");
-
-        // Else threads of the pool spin after every sign of life, on the cores that train.
-        yield return ("DOTNET_ThreadPool_UnfairSemaphoreSpinLimit", "0");
     }
 
     private static string Number(int value) => value.ToString(CultureInfo.InvariantCulture);
