@@ -50,7 +50,7 @@ internal static class NetworkCost
         return new(steps, trial.WorkFactor * perSample * batch)
         {
             RepeatedSeconds = large.Seconds - (perSample * large.Samples),
-            HopsPerRank = RingPasses * BucketPlan.EstimateRefinedCount(trial.GradientBytes, options.WorldSize),
+            HopsPerRank = RingPasses * trial.CountBuckets(options.WorldSize),
             Bytes = RingPasses * trial.GradientBytes,
             OverlappingShare = OverlappingShare,
             // Only a table's step is short enough to be timed whole and many times.

@@ -61,6 +61,9 @@ internal sealed class NetworkTrial : IDisposable
     /// <summary>The whole model's computation, in multiples of the timed one.</summary>
     public double WorkFactor { get; } = 1;
 
+    /// <summary>Returns the number of all-reduces in a step. That of an excerpt is close to the whole model's.</summary>
+    public int CountBuckets(int ranks) => BucketPlan.CountRefined(model, ranks);
+
     /// <summary>Times a step on some of this rank's samples.</summary>
     public TrialStep Time(int samples)
     {

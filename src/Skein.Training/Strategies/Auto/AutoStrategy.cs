@@ -76,6 +76,7 @@ public sealed class AutoStrategy : GroupStrategy
         return new(ranks, trained.Sum(CountBytes), new LinkSpeed(0, double.PositiveInfinity), ComputeSeconds: 0)
         {
             LastGradientBytes = trained.Take(1).Sum(CountBytes),
+            DefaultBuckets = BucketPlan.CountRefined(model, ranks),
             CanCompress = trained.All(static parameter => parameter.dtype == ScalarType.Float32),
         };
 

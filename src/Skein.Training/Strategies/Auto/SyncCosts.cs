@@ -35,6 +35,9 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     /// <summary>The size of the gradients that are complete only at the end of the backward pass, such as an embedding's.</summary>
     public long LastGradientBytes { get; init; }
 
+    /// <summary>The number of the default buckets; null to estimate it from the model's size.</summary>
+    public int? DefaultBuckets { get; init; }
+
     /// <summary>Whether gradients can be compressed, which needs FP32.</summary>
     public bool CanCompress { get; init; } = true;
 
@@ -100,7 +103,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     {
         if (method.IsLocal) return 1;
         if (method.BucketBytes > 0) return (int)(GradientBytes / method.BucketBytes) + 1;
-        return Math.Max(BucketPlan.EstimateRefinedCount(GradientBytes, Ranks), (int)(GradientBytes / LargestBucket));
+        return DefaultBuckets ?? Math.Max(BucketPlan.EstimateRefinedCount(GradientBytes, Ranks), (int)(GradientBytes / LargestBucket));
     }
 
     private double PredictTransfer(SyncMethod method, double bytes, int buckets)

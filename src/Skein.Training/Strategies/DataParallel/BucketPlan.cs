@@ -82,6 +82,9 @@ internal static class BucketPlan
     /// <summary>Returns about how many buckets <see cref="Refine"/> makes of a model with many layers.</summary>
     public static int EstimateRefinedCount(long bytes, int ranks) => (int)Math.Clamp(bytes / CountFewestBytes(ranks), 1, LargestShare);
 
+    /// <summary>Returns the number of a model's default buckets across hosts.</summary>
+    public static int CountRefined(nn.Module model, int ranks) => Refine(Of(model, new(), smallFirst: true), ranks).Count;
+
     private static long CountFewestBytes(int ranks) => (long)ranks * FewestBytesPerRank;
 
     private static string Layer(NamedParameter entry) => entry.Name[..(entry.Name.LastIndexOf('.') + 1)];
