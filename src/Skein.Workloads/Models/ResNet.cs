@@ -73,11 +73,11 @@ internal sealed class ResidualBlock : nn.Module<Tensor, Tensor>
         residual = layout.HasBottlenecks
             ? nn.Sequential(
                 nn.Conv2d(inputs, width, 1, bias: false), nn.BatchNorm2d(width), nn.ReLU(),
-                nn.Conv2d(width, width, 3, stride, padding: 1, bias: false), nn.BatchNorm2d(width), nn.ReLU(),
+                new Conv3x3(width, width, stride), nn.BatchNorm2d(width), nn.ReLU(),
                 nn.Conv2d(width, outputs, 1, bias: false), nn.BatchNorm2d(outputs))
             : nn.Sequential(
-                nn.Conv2d(inputs, outputs, 3, stride, padding: 1, bias: false), nn.BatchNorm2d(outputs), nn.ReLU(),
-                nn.Conv2d(outputs, outputs, 3, padding: 1, bias: false), nn.BatchNorm2d(outputs));
+                new Conv3x3(inputs, outputs, stride), nn.BatchNorm2d(outputs), nn.ReLU(),
+                new Conv3x3(outputs, outputs, step: 1), nn.BatchNorm2d(outputs));
         if (stride != 1 || inputs != outputs)
         {
             shortcut = nn.Sequential(nn.Conv2d(inputs, outputs, 1, stride, bias: false), nn.BatchNorm2d(outputs));

@@ -1,0 +1,44 @@
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Models;
+
+/// <summary>
+/// A 3×3 convolution with a padding of 1 and no bias, which has the weights and the results of <c>nn.Conv2d</c> up to rounding.
+/// </summary>
+/// <remarks>
+/// On a CPU, oneDNN rearranges the filters in every pass. In a network's last layers, and with a worker's small share of the batch, that
+/// costs nearly as much as the arithmetic. Such a layer trains as one matrix product of the image patches and the filters (im2col).
+/// </remarks>
+internal sealed class Conv3x3(int inputs, int outputs, int step) : Convolution(
+    nameof(Conv2d), inputs, outputs, kernel_size: [Side, Side], stride: [step, step], padding: [1, 1], padding_type: null, dilation: [1, 1],
+    transposed: false, output_padding: [0, 0], groups: 1, bias: false, PaddingModes.Zeros)
+{
+    private const int Side = 3;
+
+    /// <inheritdoc/>
+    public override Tensor forward(Tensor input)
+    {
+        // A traced model must keep its convolutions, and is never in training mode.
+        bool prefersProduct = training && input is { device_type: DeviceType.CPU, dtype: ScalarType.Float32 } && HasFewPatches(input);
+        return prefersProduct ? MultiplyPatches(input) : nn.functional.conv2d(input, weight, null, stride, padding);
+    }
+
+    // The patches then take less memory than the filters.
+    private bool HasFewPatches(Tensor images) => images.size(0) * images.size(2) * images.size(3) <= out_channels * stride[0] * stride[1];
+
+    private Tensor MultiplyPatches(Tensor images)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Tensor padded = nn.functional.pad(images.permute(0, 2, 3, 1), [0, 0, 1, 1, 1, 1]);          // [n, h + 2, w + 2, in]
+        Tensor pixels = padded.flatten(0, 2);
+        Tensor pixelNumbers = arange(pixels.size(0), int64, CPU).view(padded.shape[..3]);
+        Tensor windows = pixelNumbers.unfold(1, Side, stride[0]).unfold(2, Side, stride[1]);        // [n, h', w', 3, 3]
+
+        // Whole pixels are gathered, because the backward pass of unfold would be several times as slow.
+        Tensor gathered = pixels.index_select(0, windows.flatten()).view([.. windows.shape[..3], Side * Side, pixels.size(1)]);
+        Tensor patches = gathered.transpose(3, 4).flatten(3);                                       // [n, h', w', in × 9]
+        return nn.functional.linear(patches, weight.flatten(1)).permute(0, 3, 1, 2).MoveToOuterDisposeScope();
+    }
+}
