@@ -30,6 +30,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     private readonly FlightRecorder recorder;
     private readonly AlgorithmTable table;
     private readonly bool ownsJob;
+    private ProcessGroup[] lanes = [];
     private long sequence;
     private long busyNanoseconds;
     private int splits;
@@ -59,7 +60,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
 
     /// <summary>
     /// The group's name in errors and the flight recorder: <c>world</c>, or for a subgroup <c>PARENT.SPLIT:COLOR</c>, such as
-    /// <c>world.1:0</c>, where SPLIT is the zero-based index of the parent's split.
+    /// <c>world.1:0</c>, where SPLIT is the zero-based index of the parent's split. Gradients that travel beside each other use
+    /// <c>PARENT.lane1</c> and so on.
     /// </summary>
     public string Name => context;
 
@@ -145,12 +147,29 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     public TimeSpan Timeout => job.Options.Timeout;
 
     /// <summary>The total bytes this rank has sent, or exposed through shared memory, since the group was created.</summary>
-    public long BytesSent => connections?.BytesSent ?? 0;
+    public long BytesSent
+    {
+        get
+        {
+            long bytes = connections?.BytesSent ?? 0;
+            foreach (ProcessGroup lane in lanes) bytes += lane.BytesSent;
+            return bytes;
+        }
+    }
 
     /// <summary>
     /// The total time this rank has spent in collectives, including waits for other ranks and collectives running in the background.
     /// </summary>
-    public TimeSpan CollectiveTime => new(Volatile.Read(ref busyNanoseconds) / TimeSpan.NanosecondsPerTick);
+    public TimeSpan CollectiveTime
+    {
+        get
+        {
+            // Lanes run at the same time, so their sum could exceed the time that has passed.
+            long nanoseconds = Volatile.Read(ref busyNanoseconds);
+            foreach (ProcessGroup lane in lanes) nanoseconds = Math.Max(nanoseconds, Volatile.Read(ref lane.busyNanoseconds));
+            return new(nanoseconds / TimeSpan.NanosecondsPerTick);
+        }
+    }
 
     /// <summary>
     /// Joins the job started by the launcher, like <c>init_process_group</c> in PyTorch. Without a launcher, returns a single-rank group.
@@ -211,6 +230,22 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     }
 
     /// <summary>
+    /// Returns this group and further ones of the same ranks, its lanes. Each has its own connections and thread, so their collectives run
+    /// at the same time and wait for the network's delay together. The lanes stay open until this group is disposed. Collective.
+    /// </summary>
+    /// <param name="count">The number of groups, this one included.</param>
+    internal async Task<ProcessGroup[]> OpenLanesAsync(int count)
+    {
+        while (lanes.Length < count - 1)
+        {
+            ProcessGroup lane = await CreateAsync(job, $"{context}.lane{lanes.Length + 1}", members, ownsJob: false).ConfigureAwait(false);
+            lanes = [.. lanes, lane];
+        }
+
+        return [this, .. lanes.Take(count - 1)];
+    }
+
+    /// <summary>
     /// Allocates a buffer that collectives can use without a staging copy. Every rank must call it, in the same order and with the same
     /// length.
     /// </summary>
@@ -242,6 +277,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     {
         if (Interlocked.Exchange(ref disposed, true)) return;
         Disposing?.Invoke();
+        foreach (ProcessGroup lane in lanes) await lane.DisposeAsync().ConfigureAwait(false);
         queue.Close();
         messages?.Dispose();
         if (ownsJob) await job.DisposeAsync().ConfigureAwait(false);

@@ -50,8 +50,8 @@ internal static class NetworkCost
         return new(steps, trial.WorkFactor * perSample * batch)
         {
             RepeatedSeconds = large.Seconds - (perSample * large.Samples),
-            HopsPerRank = RingPasses * trial.CountBuckets(options.WorldSize),
-            Bytes = RingPasses * trial.GradientBytes,
+            HopsPerRank = RingPasses * BucketLanes.CountTurns(trial.CountBuckets(options.WorldSize)),
+            Bytes = RingPasses * (trial.GradientBytes - trial.EmbeddingBytes),
             OverlappingShare = OverlappingShare,
             // Only a table's step is short enough to be timed whole and many times.
             PrefersAllRanks = !options.Task.Traits.EncodesRows,

@@ -40,6 +40,7 @@ internal sealed class NetworkTrial : IDisposable
         if (!model.training) model.train();
         trained = ModelParameters.Trainable(model);
         GradientBytes = CountBytes(trained);
+        EmbeddingBytes = CountBytes(trained.Where(new EmbeddingRows(model).Contains));
         if (excerpt is { OmittedBlocks: > 0 and var omitted })
         {
             // The first layer only looks up embeddings. The time of the others follows the size of their weights.
@@ -57,6 +58,9 @@ internal sealed class NetworkTrial : IDisposable
 
     /// <summary>The size of the whole model's gradients.</summary>
     public long GradientBytes { get; }
+
+    /// <summary>The part of <see cref="GradientBytes"/> in tables of which a step sends only a few rows.</summary>
+    public long EmbeddingBytes { get; }
 
     /// <summary>The whole model's computation, in multiples of the timed one.</summary>
     public double WorkFactor { get; } = 1;

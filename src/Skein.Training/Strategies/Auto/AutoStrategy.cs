@@ -73,9 +73,12 @@ public sealed class AutoStrategy : GroupStrategy
     internal static SyncCosts DescribeModel(nn.Module model, int ranks)
     {
         Parameter[] trained = ModelParameters.Trainable(model);
-        return new(ranks, trained.Sum(CountBytes), new LinkSpeed(0, double.PositiveInfinity), ComputeSeconds: 0)
+        var embeddings = new EmbeddingRows(model);
+        Parameter[] bucketed = Array.FindAll(trained, parameter => !embeddings.Contains(parameter));
+        return new(ranks, bucketed.Sum(CountBytes), new LinkSpeed(0, double.PositiveInfinity), ComputeSeconds: 0)
         {
-            LastGradientBytes = trained.Take(1).Sum(CountBytes),
+            EmbeddingBytes = trained.Where(embeddings.Contains).Sum(CountBytes),
+            LastGradientBytes = bucketed.Take(1).Sum(CountBytes),
             DefaultBuckets = BucketPlan.CountRefined(model, ranks),
             CanCompress = trained.All(static parameter => parameter.dtype == ScalarType.Float32),
         };
@@ -206,7 +209,7 @@ public sealed class AutoStrategy : GroupStrategy
     {
         CompressionOptions? compression = method.IsCompressed ? new() { Rules = new(method.Compression), Seed = Seed } : null;
         if (method.IsLocal) return new LocalSgd(Group, new() { LocalSteps = method.LocalSteps, Compression = compression });
-        var options = new DataParallelOptions { Compression = compression };
+        var options = new DataParallelOptions { Compression = compression, SendsUsedRows = true };
         if (method.BucketBytes == 0) return new DataParallel(Group, options);
         // Without a small first bucket, the buckets do not depend on the machine, so a replay has the same ones.
         int bytes = method.BucketBytes;

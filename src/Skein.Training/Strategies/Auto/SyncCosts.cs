@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// most faithful to the least.
 /// </summary>
 /// <param name="Ranks">The number of ranks, 2 or more.</param>
-/// <param name="GradientBytes">The size of the trained parameters.</param>
+/// <param name="GradientBytes">The size of the trained parameters, without <see cref="EmbeddingBytes"/>.</param>
 /// <param name="Link">The network.</param>
 /// <param name="ComputeSeconds">The time of a step without any communication: the floor.</param>
 internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, double ComputeSeconds)
@@ -34,6 +34,9 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
 
     /// <summary>The size of the gradients that are complete only at the end of the backward pass, such as an embedding's.</summary>
     public long LastGradientBytes { get; init; }
+
+    /// <summary>The size of the tables of which a step sends only a few rows. Local steps send them whole.</summary>
+    public long EmbeddingBytes { get; init; }
 
     /// <summary>The number of the default buckets; null to estimate it from the model's size.</summary>
     public int? DefaultBuckets { get; init; }
@@ -88,7 +91,9 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
 
     /// <summary>Returns the seconds that a method's transfers and codecs would add to the average step, if nothing were hidden.</summary>
     public double PredictWork(SyncMethod method) =>
-        (PredictTransfer(method, GradientBytes, CountBuckets(method)) + PredictOverhead(method)) / method.LocalSteps;
+        (PredictTransfer(method, CountBytes(method), CountBuckets(method)) + PredictOverhead(method)) / method.LocalSteps;
+
+    private long CountBytes(SyncMethod method) => method.IsLocal ? GradientBytes + EmbeddingBytes : GradientBytes;
 
     private SyncMethod ChooseBuckets(CompressionSpec compression)
     {
@@ -126,7 +131,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
             hops = bytes / buckets > SmallBucketBytes ? 2 * (Ranks - 1) : CountTreeHops();
         }
 
-        return (sent / Link.BytesPerSecond) + (buckets * hops * Link.Latency);
+        return (sent / Link.BytesPerSecond) + (BucketLanes.CountTurns(buckets) * hops * Link.Latency);
     }
 
     // The codecs' time on a current core, and the all-reduce of the loss and flags, which cannot travel with compressed values.
@@ -134,7 +139,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     {
         if (!method.IsCompressed) return 0;
         double secondsPerByte = method.Compression == SyncMethod.Qsgd ? 1.5e-9 : 0.5e-9;
-        return (secondsPerByte * GradientBytes) + (CountTreeHops() * Link.Latency);
+        return (secondsPerByte * CountBytes(method)) + (CountTreeHops() * Link.Latency);
     }
 
     private int CountTreeHops() => (int)Math.Ceiling(Math.Log2(Ranks));

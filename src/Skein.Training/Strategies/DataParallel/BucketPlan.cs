@@ -19,12 +19,15 @@ internal static class BucketPlan
     /// <param name="model">The model.</param>
     /// <param name="options">The sizes.</param>
     /// <param name="smallFirst">Whether the first bucket is small, so that it can be sent early.</param>
-    public static IReadOnlyList<IReadOnlyList<NamedParameter>> Of(nn.Module model, DataParallelOptions options, bool smallFirst)
+    /// <param name="isLeftOut">Finds the parameters that are averaged in another way; null for none.</param>
+    public static IReadOnlyList<IReadOnlyList<NamedParameter>> Of(
+        nn.Module model, DataParallelOptions options, bool smallFirst, Predicate<Tensor>? isLeftOut = null)
     {
         var plan = new List<IReadOnlyList<NamedParameter>>();
         var open = new Dictionary<(ScalarType, string, CompressionSpec?), (List<NamedParameter> Members, long Bytes)>();
         foreach (NamedParameter entry in ModelParameters.Of(model).Reverse().Where(static entry => entry.Parameter.requires_grad))
         {
+            if (isLeftOut?.Invoke(entry.Parameter) == true) continue;
             (ScalarType, string, CompressionSpec?) kind =
                 (entry.Parameter.dtype, entry.Parameter.device.ToString(), options.Compression?.Rules.Of(entry.Name));
             int limit = smallFirst && plan.Count == 0 ? Math.Min(options.FirstBucketBytes, options.BucketBytes) : options.BucketBytes;
@@ -83,7 +86,8 @@ internal static class BucketPlan
     public static int EstimateRefinedCount(long bytes, int ranks) => (int)Math.Clamp(bytes / CountFewestBytes(ranks), 1, LargestShare);
 
     /// <summary>Returns the number of a model's default buckets across hosts.</summary>
-    public static int CountRefined(nn.Module model, int ranks) => Refine(Of(model, new(), smallFirst: true), ranks).Count;
+    public static int CountRefined(nn.Module model, int ranks) =>
+        Math.Max(1, Refine(Of(model, new(), smallFirst: true, new EmbeddingRows(model).Contains), ranks).Count);
 
     private static long CountFewestBytes(int ranks) => (long)ranks * FewestBytesPerRank;
 

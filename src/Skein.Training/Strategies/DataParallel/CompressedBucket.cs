@@ -89,6 +89,8 @@ internal sealed class CompressedBucket : GradientBucket
 
     public override void Dispose()
     {
+        // After an error, the call may still use the buffer.
+        if (pending is not null) Task.WaitAny(pending);
         base.Dispose();
         buffer.Dispose();
     }

@@ -28,6 +28,8 @@ public sealed partial class DataParallel : GroupStrategy
     private readonly DataParallelOptions options;
     private readonly List<GradientBucket> buckets = [];
     private float[] tails = [];
+    private BucketLanes? lanes;
+    private EmbeddingRows? embeddings;
     private bool isPrepared;
     private CompressionChoice? choice;
     private BackwardObserver? observer;
@@ -121,15 +123,20 @@ public sealed partial class DataParallel : GroupStrategy
     private void MakeBuckets(nn.Module model)
     {
         DropBuckets();
-        TaskScheduler inOrder = new ConcurrentExclusiveSchedulerPair().ExclusiveScheduler;
         BucketLayout layout = BucketLayouts.Choose(Group, options, overlaps, Choices);
-        IReadOnlyList<IReadOnlyList<NamedParameter>> plan = BucketPlan.Of(model, options, smallFirst: layout != BucketLayout.Plain);
+        bool sendsUsedRows = !Group.SharesMemory && (layout == BucketLayout.Refined || options.SendsUsedRows);
+        embeddings = sendsUsedRows ? new EmbeddingRows(model) : null;
+        IReadOnlyList<IReadOnlyList<NamedParameter>> plan = BucketPlan.Of(
+            model, options, smallFirst: layout != BucketLayout.Plain, parameter => embeddings?.Contains(parameter) == true);
         if (layout == BucketLayout.Refined) plan = BucketPlan.Refine(plan, WorldSize);
+        // Automatic compression times each bucket's exchange, which must therefore have the link to itself.
+        lanes = BucketLanes.Open(Group, plan.Count, mayOverlap: overlaps && choice is null);
         foreach (IReadOnlyList<NamedParameter> parameters in plan)
         {
+            (ProcessGroup lane, TaskScheduler inOrder) = lanes[buckets.Count];
             buckets.Add(options.Compression is { } chosen
-                ? new CompressedBucket(Group, parameters, Compression!.Of(parameters[0].Name), chosen, buckets.Count, inOrder)
-                : GradientBucket.Create(Group, parameters));
+                ? new CompressedBucket(lane, parameters, Compression!.Of(parameters[0].Name), chosen, buckets.Count, inOrder)
+                : GradientBucket.Create(lane, parameters));
         }
 
         tails = new float[buckets.OfType<CompressedBucket>().Sum(static bucket => bucket.Tail.Length)];
@@ -158,7 +165,8 @@ public sealed partial class DataParallel : GroupStrategy
             using var noGradient = no_grad();
             GradientBucket? carrier = buckets.Count > 0 && buckets[^1].CarriesScalars ? buckets[^1] : null;
             carrier?.SetScalars(own);
-            while (started < buckets.Count) Start(inBackground: false);
+            while (started < buckets.Count) Start(inBackground: lanes!.AreSeveral && started < buckets.Count - 1);
+            AverageEmbeddings();
             foreach (GradientBucket bucket in buckets)
             {
                 long start = Stopwatch.GetTimestamp();
@@ -179,13 +187,26 @@ public sealed partial class DataParallel : GroupStrategy
         }
     }
 
+    private void AverageEmbeddings()
+    {
+        long start = Stopwatch.GetTimestamp();
+        embeddings?.Average(Group);
+        CommunicationTime += Stopwatch.GetElapsedTime(start);
+    }
+
     // Without gradients an optimizer does nothing.
     private void GiveIfFinite(TrainingStep? step)
     {
         AverageTails();
         bool finite = buckets.Cast<CompressedBucket>().All(static bucket => bucket.IsFinite);
+        finite &= embeddings is not { AreFinite: false };
         finite = step?.CanAll(finite) ?? finite;
-        if (!finite) SkippedSteps++;
+        if (!finite)
+        {
+            SkippedSteps++;
+            embeddings?.DropGradients();
+        }
+
         foreach (CompressedBucket bucket in buckets.Cast<CompressedBucket>())
         {
             bucket.Average.Settle(finite);

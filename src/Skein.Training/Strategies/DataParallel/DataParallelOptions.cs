@@ -22,10 +22,14 @@ public sealed record DataParallelOptions
 
     /// <summary>
     /// Whether uncompressed buckets are cut finer than <see cref="BucketBytes"/>, so that the backward pass hides most of their transfer.
-    /// Default true. Every bucket pays the network's latency, so false is faster where that is several milliseconds.
+    /// Across hosts, only the used rows of embedding tables of 4 MiB or more are then sent. Default true. Four buckets at a time pay the
+    /// network's latency, so false is faster where that is several milliseconds.
     /// </summary>
     public bool RefinesBuckets { get; init; } = true;
 
     /// <summary>The gradient compression, which requires Float32 gradients. Null (the default) disables compression.</summary>
     public CompressionOptions? Compression { get; init; }
+
+    /// <summary>Whether <see cref="EmbeddingRows"/> averages the large embedding tables, whatever the buckets and compression.</summary>
+    internal bool SendsUsedRows { get; init; }
 }

@@ -226,6 +226,8 @@ internal abstract class GradientBucket : IDisposable
 
         public override void Dispose()
         {
+            // After an error, the call may still use the buffer.
+            if (pending is not null) Task.WaitAny(pending.AsTask());
             base.Dispose();
             buffer.Dispose();
         }

@@ -1,0 +1,92 @@
+using System.Runtime.InteropServices;
+using Skein.Collectives;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Averages the dense gradients of a model's large embedding tables, which are in no bucket. A batch uses few of a table's rows, and all
+/// others have a gradient of zero. So the ranks agree on the rows that any of them has used, and all-reduce only those. The result is
+/// exact, however the model uses the table. Not thread-safe.
+/// </summary>
+/// <remarks>
+/// The table is half of a small BERT, and its gradient is the last to be complete, so no computation could hide its transfer.
+/// </remarks>
+internal sealed class EmbeddingRows
+{
+    // For smaller tables, and for narrower rows, agreeing on the rows would cost about as much as it saves.
+    private const long FewestBytes = 4 << 20, FewestColumns = 16;
+
+    // For each table: a flag for each row, and then one that says whether it has a gradient at all.
+    private readonly (Parameter Weight, byte[] Flags)[] tables;
+
+    /// <summary>Finds the trained float32 tables on the CPU.</summary>
+    public EmbeddingRows(nn.Module model)
+    {
+        ILookup<Tensor, nn.Module> owners = ModuleTree.All(model)
+            .SelectMany(static module => module.parameters(recurse: false).Select(parameter => (parameter, module)))
+            .ToLookup(static entry => entry.parameter, static entry => entry.module, ModelParameters.Identity);
+        // An output layer that shares the table gives every row a gradient.
+        IEnumerable<Parameter> weights = ModelParameters.Trainable(model)
+            .Where(weight => owners[weight].All(static owner => owner is Embedding or EmbeddingBag) && IsWorthwhile(weight));
+        tables = [.. weights.Select(static weight => (weight, new byte[weight.size(0) + 1]))];
+    }
+
+    /// <summary>Whether the last averages have no NaN or infinity; the same on all ranks.</summary>
+    public bool AreFinite { get; private set; } = true;
+
+    public bool Contains(Tensor parameter) => Array.Exists(tables, table => ModelParameters.Identity.Equals(table.Weight, parameter));
+
+    /// <summary>Replaces the tables' gradients by their means over the ranks. Collective.</summary>
+    public void Average(ProcessGroup group)
+    {
+        AreFinite = true;
+        foreach ((Parameter weight, byte[] flags) in tables) Average(group, weight, flags);
+    }
+
+    public void DropGradients()
+    {
+        foreach ((Parameter weight, _) in tables) weight.grad = null;
+    }
+
+    private static bool IsWorthwhile(Parameter weight) =>
+        weight is { dtype: ScalarType.Float32, shape: [_, >= FewestColumns] }
+        && weight.numel() * sizeof(float) is >= FewestBytes and <= int.MaxValue
+        && HostStaging.IsAddressable(weight);
+
+    private static Span<float> ValuesOf(Tensor tensor) => MemoryMarshal.Cast<byte, float>(tensor.bytes);
+
+    private static void FlagUsedRows(Tensor? gradient, Span<byte> flags)
+    {
+        flags.Clear();
+        if (gradient is null) return;
+        flags[^1] = 1;
+        ReadOnlySpan<int> bits = MemoryMarshal.Cast<byte, int>(gradient.bytes);
+        int width = (int)gradient.size(1);
+        for (int row = 0; row < flags.Length - 1; row++)
+        {
+            if (bits.Slice(row * width, width).ContainsAnyExcept(0)) flags[row] = 1;
+        }
+    }
+
+    private void Average(ProcessGroup group, Parameter weight, byte[] flags)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Tensor? gradient = weight.grad is { is_sparse: true } sparse ? sparse.to_dense() : weight.grad?.contiguous();
+        FlagUsedRows(gradient, flags);
+        group.AllReduce(flags.AsSpan(), ReduceOperation.Max);
+        if (flags[^1] == 0) return;
+
+        gradient ??= zeros(weight.shape, weight.dtype, weight.device);
+        weight.grad = gradient;
+        Tensor used = tensor(flags, device: CPU).narrow(0, 0, weight.size(0)).nonzero().flatten();
+        if (used.numel() == 0) return;
+        Tensor rows = gradient.index_select(0, used);
+        group.AllReduce(ValuesOf(rows), ReduceOperation.Average);
+        AreFinite &= TensorPrimitives.IsFiniteAll<float>(ValuesOf(rows));
+        gradient.index_copy_(0, used, rows);
+    }
+}
