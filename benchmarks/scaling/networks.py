@@ -1,24 +1,28 @@
 """Times whole `skein train` commands for networks on four slow emulated hosts, against their floor and PyTorch's DDP.
 
-The floor is four hosts that never communicate, each with a quarter of the batch. Needs root, iproute2, cgroup v1, pyarrow, Pillow and an
-idle machine. The case `pytorch` needs PyTorch and torchvision, and the workload `bert` needs --bert and --banking77.
+The floor is four hosts that never communicate, each with a quarter of the batch. Each of them scores all test samples, so the report also
+gives the time with a quarter of that scoring. Needs root, iproute2, cgroup v1, pyarrow, Pillow and an idle machine. The case `pytorch`
+needs PyTorch and torchvision, and the workload `bert` needs --bert and --banking77.
 Round r has the seed r. Every run is appended to --output as a line of JSON, which plot_networks.py draws.
 """
 
 import argparse
+import csv
 import gzip
 import json
 import shlex
 import statistics
 import subprocess
 import sys
+import tempfile
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from generated import dataset
 from hosts import Host, create_hosts
-from jobs import Measurement, launch, run_job
+from jobs import TIMEOUT_SECONDS, Measurement, launch, run_job
 from PIL import Image
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -39,39 +43,38 @@ class Workload:
 
 @dataclass(frozen=True)
 class Case:
-    """The options of a job, and its cluster. Links are in Mbit/s for each whole core."""
+    """The options of a job, and its cluster. Links are in Mbit/s for each whole core. A case that measures only a speed is shorter."""
 
     flags: str = ""
     mbit: float = 1000
     latency: str | None = None
     last_speed: float = 1
-    hosts: int = HOSTS
     batch_factor: float = 1
+    length: float = 1
 
 
 WORKLOADS = {
     "cnn": Workload("fashion-mnist --model cnn --epochs 2", 96, 1250, peer="cnn"),
-    "gpt-tiny": Workload("language-model --model gpt-tiny", 24, 250, peer="gpt-tiny"),
-    "resnet18": Workload("{images} --model resnet18 --epochs 1", 48, 40, peer="resnet18"),
-    "bert": Workload("{banking77}/train.csv --target category --model {bert} --epochs 1", 32, 120),
+    "gpt-tiny": Workload("language-model --text {text} --model gpt-tiny", 24, 250, peer="gpt-tiny"),
+    "resnet18": Workload("{images} --model resnet18 --epochs 1", 48, 20, peer="resnet18"),
+    "bert": Workload("{intents} --target category --model {bert} --epochs 3", 32, 80),
     "table": Workload("{table} --target y --model mlp", 1024, 3000),
 }
 CASES = {
-    "one": Case(hosts=1),
+    # One process on the whole machine, for the quality that the others should keep.
+    "one": Case(),
     "floor": Case(batch_factor=1 / HOSTS),
-    "default": Case(),
-    "pytorch": Case(),
+    "default": Case(length=0.5),
+    "pytorch": Case(length=0.5),
     "auto": Case("--strategy auto"),
     "auto-slow": Case("--strategy auto", mbit=100, latency="5ms"),
-    "sharded": Case("--strategy sharded"),
-    "fast": Case(mbit=20_000),
-    "unequal": Case(mbit=20_000, last_speed=0.5),
-    # Horovod's scaling efficiency gives every host the batch that one host has alone.
-    "weak": Case(batch_factor=HOSTS),
+    "sharded": Case("--strategy sharded", length=0.5),
+    "fast": Case(mbit=20_000, length=0.5),
+    "unequal": Case(mbit=20_000, last_speed=0.5, length=0.5),
 }
 
 
-def write_fashion_folder(folder: Path, count: int = 2400) -> Path:
+def write_fashion_folder(folder: Path, count: int = 1200) -> Path:
     """Returns a folder with the first images of Fashion-MNIST as PNG files, which the first call writes."""
     if folder.exists():
         return folder
@@ -84,9 +87,32 @@ def write_fashion_folder(folder: Path, count: int = 2400) -> Path:
     return partial.rename(folder)
 
 
+def write_text(path: Path, characters: int = 1 << 20) -> Path:
+    """Writes the start of the King James Bible."""
+    path.write_bytes(gzip.decompress((ROOT / "data" / "kjv.txt.gz").read_bytes())[:characters])
+    return path
+
+
+def write_intents(banking77: Path, path: Path, count: int = 10) -> Path:
+    """Writes the training texts of Banking77's first intents, which a short fine-tune can learn."""
+    with (banking77 / "train.csv").open(newline="") as source:
+        rows = list(csv.DictReader(source))
+    kept = list(dict.fromkeys(row["category"] for row in rows))[:count]
+    with path.open("w", newline="") as target:
+        writer = csv.DictWriter(target, list(rows[0]))
+        writer.writeheader()
+        writer.writerows(row for row in rows if row["category"] in kept)
+    return path
+
+
 def list_arguments(options: argparse.Namespace, name: str) -> list[str]:
     """Returns a workload's data and options. The first call writes any generated data."""
-    paths = {"bert": options.bert, "banking77": options.banking77}
+    options.data.mkdir(parents=True, exist_ok=True)
+    paths = {"bert": options.bert}
+    if name == "gpt-tiny":
+        paths["text"] = write_text(options.data / "kjv-start.txt")
+    if name == "bert":
+        paths["intents"] = write_intents(options.banking77, options.data / "intents.csv")
     if name == "resnet18":
         paths["images"] = write_fashion_folder(options.data / "fashion-png")
     if name == "table":
@@ -94,16 +120,25 @@ def list_arguments(options: argparse.Namespace, name: str) -> list[str]:
     return [word.format(**paths) for word in WORKLOADS[name].arguments.split()]
 
 
+def run_alone(train: list[str]) -> Measurement:
+    with tempfile.TemporaryDirectory() as folder:
+        start = time.perf_counter()
+        done = subprocess.run([*train, "--run-dir", folder, "--json"], check=True, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        return Measurement(time.perf_counter() - start, 0, json.loads(done.stdout.splitlines()[-1]), done.stderr)
+
+
 def measure(options: argparse.Namespace, name: str, case_name: str, seed: int, hosts: list[Host]) -> Measurement:
     workload, case = WORKLOADS[name], CASES[case_name]
     batch = int(workload.batch * case.batch_factor)
-    steps = int(workload.steps * options.length / max(1, case.batch_factor))
+    steps = int(workload.steps * options.length * case.length)
     if case_name == "pytorch":
         peer = [sys.executable, str(ROOT / "benchmarks" / "peers" / "train_torch.py"), str(workload.peer)]
-        return run_job(hosts, lambda _, __: [*PEER_ALLOCATOR, *peer, "--batch-size", str(batch), "--steps", str(steps // 2)])
+        return run_job(hosts, lambda _, __: [*PEER_ALLOCATOR, *peer, "--batch-size", str(batch), "--steps", str(steps)])
 
     sizes = ["--batch-size", str(batch), "--max-steps", str(steps), "--seed", str(seed)]
     train = [*options.skein, "train", *list_arguments(options, name), *sizes, *case.flags.split(), *options.flags]
+    if case_name == "one":
+        return run_alone(train)
     if case_name == "floor":
         return run_job(hosts, lambda index, run: [*train, "--run-dir", f"{run}{index or ''}"])
     return run_job(hosts, lambda index, run: launch(options.skein, train, hosts, index, run, case.latency))
@@ -111,7 +146,7 @@ def measure(options: argparse.Namespace, name: str, case_name: str, seed: int, h
 
 def run_case(options: argparse.Namespace, name: str, case_name: str, seed: int) -> dict[str, Any]:
     case = CASES[case_name]
-    with create_hosts(case.hosts, CORE_SHARE, case.mbit * CORE_SHARE, case.last_speed) as hosts:
+    with create_hosts(HOSTS, CORE_SHARE, case.mbit * CORE_SHARE, case.last_speed) as hosts:
         run = measure(options, name, case_name, seed, hosts)
     if options.verbose:
         print(run.output)
@@ -127,6 +162,9 @@ def report(name: str, case_name: str, runs: list[dict[str, Any]]) -> None:
     speeds = [run["samples_per_second"] for run in runs]
     quality = " ".join(
         f"{field} {statistics.mean(run[field] for run in runs):.4f}" for field in ("test_loss", "test_accuracy") if field in runs[0])
+    if case_name == "floor":
+        divided = [run["seconds"] - run["phase_seconds"]["score"] * (HOSTS - 1) / HOSTS for run in runs]
+        quality = f"{statistics.median(divided):.1f} s with a quarter of the scoring"
     print(f"{name}, {case_name}: {statistics.median(times):.1f} s (worst {max(times):.1f}), "
           f"{statistics.median(speeds):.1f} samples/s (worst {min(speeds):.1f}); {quality}", flush=True)
 
@@ -134,7 +172,7 @@ def report(name: str, case_name: str, runs: list[dict[str, Any]]) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("workloads", nargs="+", choices=WORKLOADS)
-    parser.add_argument("--cases", nargs="+", choices=CASES, default=["floor", "default", "pytorch", "auto", "auto-slow"])
+    parser.add_argument("--cases", nargs="+", choices=CASES, default=["one", "floor", "default", "pytorch", "auto", "auto-slow"])
     parser.add_argument("--seeds", type=int, nargs="+", default=[0, 1, 2], help="one round for each")
     parser.add_argument("--length", type=float, default=1, help="multiplies the number of steps")
     parser.add_argument("--flags", type=shlex.split, default=[], help="further options of skein train")
