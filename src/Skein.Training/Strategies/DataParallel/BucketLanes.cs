@@ -6,16 +6,16 @@ namespace Skein.Training;
 /// The process groups over which the buckets travel in turn. A ring waits for every rank at every hop: for the network's delay, and for a
 /// core that the backward pass uses. With several buckets under way, these waits overlap. A bucket's sum is the same on any lane.
 /// </summary>
-internal sealed class BucketLanes
+internal sealed class BucketLanes : IDisposable
 {
     private const int Most = 4;
 
-    private readonly (ProcessGroup Group, TaskScheduler InOrder)[] lanes;
+    private readonly (ProcessGroup Group, SerialScheduler InOrder)[] lanes;
     private readonly int buckets;
 
     private BucketLanes(ProcessGroup[] groups, int buckets)
     {
-        lanes = Array.ConvertAll(groups, static group => (group, new ConcurrentExclusiveSchedulerPair().ExclusiveScheduler));
+        lanes = Array.ConvertAll(groups, static group => (group, new SerialScheduler($"skein codec {group.Name}")));
         this.buckets = buckets;
     }
 
@@ -36,4 +36,10 @@ internal sealed class BucketLanes
 
     /// <summary>Returns the most buckets that follow each other on one lane.</summary>
     public static int CountTurns(int buckets) => (buckets + Most - 1) / Most;
+
+    /// <summary>Ends the schedulers' threads. The groups belong to the caller's group.</summary>
+    public void Dispose()
+    {
+        foreach ((_, SerialScheduler scheduler) in lanes) scheduler.Dispose();
+    }
 }

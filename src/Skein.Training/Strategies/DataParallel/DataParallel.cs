@@ -153,6 +153,8 @@ public sealed partial class DataParallel : GroupStrategy
         observer = null;
         foreach (GradientBucket bucket in buckets) bucket.Dispose();
         buckets.Clear();
+        lanes?.Dispose();
+        lanes = null;
     }
 
     // Waits for what the backward pass has started, and sends the rest.
