@@ -23,7 +23,7 @@ internal sealed class ReviewWindow
     /// <returns>The slowest rank's computation, and the shortest wait: any longer one was for another rank, not for the network.</returns>
     public (double Compute, double Wait) Agree(ProcessGroup group)
     {
-        // The slowest step is left out, because a method's first one compiles code and touches new memory.
+        // The slowest step is left out, because one pause of a host says nothing about the next steps.
         Span<double> values = stackalloc double[2];
         values[0] = (computing - slowest) / (Steps - 1);
         values[1] = -waiting / Steps;

@@ -43,6 +43,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     private double secondsSinceMeasurement;
     private DriftCheck drift = new();
     private double? lossBeforeAverage;
+    private bool isFirstStepOfMethod = true;
 
     /// <summary>Why a faster method is not used; null if there is none.</summary>
     public string? Restraint { get; private set; }
@@ -62,7 +63,9 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     /// <param name="endsRound">Whether the ranks have averaged their models after it.</param>
     public void Add(double computeSeconds, double waitSeconds, double loss, bool endsRound)
     {
-        window.Add(computeSeconds, waitSeconds);
+        // That step also compiles code and opens connections, and would make its method seem slow for the rest of the fit.
+        if (!isFirstStepOfMethod) window.Add(computeSeconds, waitSeconds);
+        isFirstStepOfMethod = false;
         if (lossBeforeAverage is { } before) drift.Add(before, loss);
         lossBeforeAverage = endsRound ? loss : null;
     }
@@ -91,12 +94,13 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         }
 
         int mostLocalSteps = Math.Min(CountSafeLocalSteps(steps, fit), harmlessLocalSteps);
-        SyncMethod next = costs.Choose(mostLocalSteps, EstimateSlowdown);
-        bool isRestrained = next != costs.Choose(SyncCosts.MostLocalSteps, EstimateSlowdown);
+        SyncMethod next = costs.Choose(mostLocalSteps, method => EstimateAfter(current, method));
+        bool isRestrained = next != costs.Choose(SyncCosts.MostLocalSteps, method => EstimateAfter(current, method));
         Restraint = isRestrained ? ExplainRestraint(steps, fit) : null;
-        if (next == current) return current;
+        if (next == current || HasNearlyTheSameCost(current, next)) return current;
         drift = new DriftCheck();
         lossBeforeAverage = null;
+        isFirstStepOfMethod = true;
         return next;
     }
 
@@ -139,6 +143,20 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         double explained = 1 + (blame * costs!.PredictWork(method) / costs.ComputeSeconds);
         return Math.Min(slowdown, Math.Max(explained, costs.PredictSlowdown(method)));
     }
+
+    // The waits that the prediction of the current method has missed would also slow down any method that sends more. Without them, an
+    // untried method would look better than the current one, and the choice would swing back and forth.
+    private double EstimateAfter(SyncMethod current, SyncMethod method)
+    {
+        if (costs!.PredictWork(method) <= costs.PredictWork(current)) return EstimateSlowdown(method);
+        double missed = Math.Max(0, EstimateSlowdown(current) - costs.PredictSlowdown(current));
+        return Math.Max(EstimateSlowdown(method), costs.PredictSlowdown(method) + missed);
+    }
+
+    // A change drops the compression's residual, which other buckets alone are rarely worth.
+    private bool HasNearlyTheSameCost(SyncMethod current, SyncMethod next) =>
+        next with { BucketBytes = current.BucketBytes } == current
+        && costs!.PredictSlowdown(current) <= SyncCosts.WorthwhileGain * costs.PredictSlowdown(next);
 
     private string ExplainRestraint(long steps, FitTraits fit)
     {

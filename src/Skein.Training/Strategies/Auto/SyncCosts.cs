@@ -15,14 +15,14 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     /// <summary>The most local steps. Longer intervals gain little, and delay a requested checkpoint or stop.</summary>
     public const int MostLocalSteps = 64;
 
+    /// <summary>Where no method is near the floor, a lossier one must be this much faster than a more faithful one.</summary>
+    public const double WorthwhileGain = 1.05;
+
     // A stop takes effect after a round, and the save must still fit into the 30 s that schedulers usually grant after SIGTERM.
     private const double LongestRoundSeconds = 10;
 
     // A method within this factor of the floor is fast enough, so no lossier one is worth its risk.
     private const double NearFloor = 1.1;
-
-    // Where none is, a lossier method must be this much faster than a more faithful one.
-    private const double WorthwhileGain = 1.05;
 
     // The backward pass, which can hide transfers, is about this share of a step.
     private const double BackwardShare = 0.6;

@@ -48,6 +48,16 @@ public sealed class SyncChooserTests
     });
 
     [Fact]
+    public Task Waits_that_every_method_has_do_not_lead_back_to_one_that_sends_more() => RunAsync(cluster =>
+    {
+        cluster.Link = Slow with { BytesPerSecond = 12e6 };
+        cluster.Jitter = Cluster.Compute;
+        cluster.Fit = cluster.Fit with { HasPlainSgd = false };
+        cluster.Train(250);
+        Assert.Single(cluster.Methods.SkipWhile(static method => method.Compression != SyncMethod.Qsgd).Distinct());
+    });
+
+    [Fact]
     public Task The_choice_follows_the_link_in_both_directions_and_ignores_noise() => RunAsync(cluster =>
     {
         cluster.Link = Fast;
