@@ -56,25 +56,25 @@ class Case:
 WORKLOADS = {
     "cnn": Workload("fashion-mnist --model cnn --epochs 2", 96, 1250, peer="cnn"),
     "gpt-tiny": Workload("language-model --text {text} --model gpt-tiny", 24, 250, peer="gpt-tiny"),
-    "resnet18": Workload("{images} --model resnet18 --epochs 1", 48, 20, peer="resnet18"),
-    "bert": Workload("{intents} --target category --model {bert} --epochs 3", 32, 80),
-    "table": Workload("{table} --target y --model mlp", 1024, 3000),
+    "resnet18": Workload("{images} --model resnet18 --epochs 1", 48, 15, peer="resnet18"),
+    "bert": Workload("{intents} --target category --model {bert} --epochs 3", 32, 50),
+    "table": Workload("{table} --target y --model mlp", 1024, 2000),
 }
 CASES = {
     # One process on the whole machine, for the quality that the others should keep.
     "one": Case(),
     "floor": Case(batch_factor=1 / HOSTS),
-    "default": Case(length=0.5),
-    "pytorch": Case(length=0.5),
+    "default": Case(length=0.4),
+    "pytorch": Case(length=0.4),
     "auto": Case("--strategy auto"),
     "auto-slow": Case("--strategy auto", mbit=100, latency="5ms"),
-    "sharded": Case("--strategy sharded", length=0.5),
-    "fast": Case(mbit=20_000, length=0.5),
-    "unequal": Case(mbit=20_000, last_speed=0.5, length=0.5),
+    "sharded": Case("--strategy sharded", length=0.4),
+    "fast": Case(mbit=20_000, length=0.4),
+    "unequal": Case(mbit=20_000, last_speed=0.5, length=0.4),
 }
 
 
-def write_fashion_folder(folder: Path, count: int = 1200) -> Path:
+def write_fashion_folder(folder: Path, count: int = 1000) -> Path:
     """Returns a folder with the first images of Fashion-MNIST as PNG files, which the first call writes."""
     if folder.exists():
         return folder
