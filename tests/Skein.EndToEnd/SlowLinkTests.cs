@@ -37,6 +37,14 @@ public sealed class SlowLinkTests : IDisposable
         Assert.Equal(job.Checksum(), await ReplayAsync());
     }
 
+    [Fact]
+    public async Task A_network_that_a_smaller_team_has_fitted_is_replayed_bit_for_bit()
+    {
+        JsonElement job = await LaunchAsync(2, "10Gbit", "digits", "--fit-workers", "1", "--max-steps", "10");
+
+        Assert.Equal(job.Checksum(), await ReplayAsync());
+    }
+
     private async Task<JsonElement> LaunchAsync(int ranks, string bandwidth, params string[] training)
     {
         await using SkeinProcess process = SkeinProcess.Start(

@@ -137,11 +137,13 @@ public sealed class JobReplay
         JobSpec spec = options.Spec;
         if (spec.ElasticBatch is not null) spec = spec with { BatchSize = sized.BatchSize, LearningRate = sized.LearningRate };
         spec = spec.Without(JobOption.Of(HelpGroup.Elastic, HelpGroup.Faults)) with { VerifyReplicas = null };
+        // An elastic job's network cannot be fitted by a smaller team.
+        bool hasSmallerTeam = options.Elastic is null && FitWorkerSettings.Read(spec) < segment.Workers;
         return spec with
         {
             Workers = segment.Workers,
             // Only an elastic job accepts a batch size that its workers cannot share equally.
-            Elastic = sized.Strategy.IsElastic ? $"{segment.Workers}:{segment.Workers}" : null,
+            Elastic = sized.Strategy.IsElastic && !hasSmallerTeam ? $"{segment.Workers}:{segment.Workers}" : null,
             MaxSteps = end ?? spec.MaxSteps,
             CheckpointEvery = end is null ? null : OnlyAtEnd,
             Keep = end is null ? null : 1,
