@@ -190,7 +190,8 @@ internal sealed partial class Job : IAsyncDisposable
             CancelWhenGone();
             PeerStream stream = AuthenticatedConnection.ConnectStreamAsync(
                 member.Node.Route(address.Host), address.Port, Options.Secret!, ConnectionPurpose.Link, hello, timeout, gone.Token).Block();
-            Recorder.Watch(Processes[toGlobalRank], stream.Socket);
+            // The socket behind an emulated link knows nothing of that link's speed.
+            if (Link is null) Recorder.Watch(Processes[toGlobalRank], stream.Socket);
             return stream;
         }
         catch (Exception error) when (error is RendezvousException or OperationCanceledException)

@@ -255,7 +255,7 @@ internal sealed unsafe class RecorderFile
         if (path is not null) new Thread(ShowLife) { IsBackground = true, Name = "skein recorder" }.Start();
     }
 
-    // A job has several connections to a rank, one for each group.
+    // A job has several connections to a rank, one for each group. Those of lanes are busy at the same time.
     private void MeasureLinks()
     {
         var table = (LinkRecord*)(start + RecordLayout.LinksOffset);
@@ -266,7 +266,8 @@ internal sealed unsafe class RecorderFile
             foreach (LinkMeter meter in peer)
             {
                 (long sent, long took) = meter.Read();
-                (bytes, busy) = (bytes + sent, busy + took);
+                bytes += sent;
+                busy = Math.Max(busy, took);
             }
 
             if (bytes > 0) table[count++] = new LinkRecord { Peer = peer.Key + 1, Bytes = bytes, BusyNanoseconds = busy };
