@@ -20,6 +20,14 @@ public sealed class BalanceUsageTests
     }
 
     [Fact]
+    public void Shares_by_timing_are_refused_in_a_deterministic_job()
+    {
+        var spec = new JobSpec { Workload = "digits", Workers = 2, Deterministic = true, Balance = true };
+
+        Assert.StartsWith("--balance does not work with --deterministic", Assert.Throws<UsageException>(spec.Validate).Message);
+    }
+
+    [Fact]
     public void False_differs_from_the_default_in_flags_and_files_and_suits_every_job()
     {
         JobSpec off = TrainSyntax.Read(InProcess.Root.Parse(["train", "digits", "--balance", "false"]));
