@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Core.Runs;
 using Skein.Training;
 
 namespace Skein.Jobs;
@@ -51,6 +52,12 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
                 NoticeLog.Raise(NoticeCode.CommunicationBound,
                     $"--strategy auto {choice} although the workers wait for the network, because a faster method would cost quality: "
                     + reason);
+            }
+
+            if (strategy is { Method.IsExact: true, LossySteps: > 0 and var lossy })
+            {
+                NoticeLog.Raise(NoticeCode.OptionEffect,
+                    $"--strategy auto ended exact, but took {Plural.Count(lossy, "step")} with a lossy method: see {RunFiles.Choices}");
             }
 
             return summary with { ChosenStrategy = options };

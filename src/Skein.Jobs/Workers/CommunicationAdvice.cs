@@ -72,7 +72,13 @@ internal static class CommunicationAdvice
         long steps = Math.Max(1, usage[0].Samples / worker.Options.BatchSize);
         RankUsage slowest = usage.MaxBy(static rank => rank.ComputeSeconds)!;
         SyncCosts model = AutoStrategy.DescribeModel(worker.Model, group.WorldSize);
-        SyncCosts costs = model with { Link = link, ComputeSeconds = slowest.ComputeSeconds / steps };
+        double reducedBytes = (double)slowest.BytesSent / steps * group.WorldSize / (NetworkCost.RingPasses * (group.WorldSize - 1));
+        SyncCosts costs = model with
+        {
+            Link = link,
+            ComputeSeconds = slowest.ComputeSeconds / steps,
+            UsedRowBytes = (long)Math.Clamp(reducedBytes - model.GradientBytes, 0, model.EmbeddingBytes),
+        };
         return AutoForecast.Predict(worker.Options, costs, steps, (slowest.ComputeSeconds + slowest.CommunicationSeconds) / steps);
     }
 

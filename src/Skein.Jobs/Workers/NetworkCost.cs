@@ -51,7 +51,7 @@ internal static class NetworkCost
         {
             RepeatedSeconds = large.Seconds - (perSample * large.Samples),
             HopsPerRank = RingPasses * BucketLanes.CountTurns(trial.CountBuckets(options.WorldSize)),
-            Bytes = RingPasses * (trial.GradientBytes - trial.EmbeddingBytes),
+            Bytes = RingPasses * trial.EstimateSentBytes((double)batch / large.Samples),
             OverlappingShare = OverlappingShare,
             // Only a table's step is short enough to be timed whole and many times.
             PrefersAllRanks = !options.Task.Traits.EncodesRows,

@@ -25,6 +25,8 @@ internal sealed class NetworkTrial : IDisposable
     private readonly Parameter[] trained;
     private readonly OutputObjective objective;
     private readonly optim.Optimizer? optimizer;
+    private readonly EmbeddingRows embeddings;
+    private readonly long embeddingBytes;
     private readonly long bytesBefore;
 
     public NetworkTrial(TrainOptions options)
@@ -40,7 +42,8 @@ internal sealed class NetworkTrial : IDisposable
         if (!model.training) model.train();
         trained = ModelParameters.Trainable(model);
         GradientBytes = CountBytes(trained);
-        EmbeddingBytes = CountBytes(trained.Where(new EmbeddingRows(model).Contains));
+        embeddings = new EmbeddingRows(model);
+        embeddingBytes = CountBytes(trained.Where(embeddings.Contains));
         if (excerpt is { OmittedBlocks: > 0 and var omitted })
         {
             // The first layer only looks up embeddings. The time of the others follows the size of their weights.
@@ -59,14 +62,15 @@ internal sealed class NetworkTrial : IDisposable
     /// <summary>The size of the whole model's gradients.</summary>
     public long GradientBytes { get; }
 
-    /// <summary>The part of <see cref="GradientBytes"/> in tables of which a step sends only a few rows.</summary>
-    public long EmbeddingBytes { get; }
-
     /// <summary>The whole model's computation, in multiples of the timed one.</summary>
     public double WorkFactor { get; } = 1;
 
     /// <summary>Returns the number of all-reduces in a step. That of an excerpt is close to the whole model's.</summary>
     public int CountBuckets(int ranks) => BucketPlan.CountRefined(model, ranks);
+
+    /// <summary>Returns the size of the gradients that a step sends, given its batch as a multiple of the last timed one.</summary>
+    public double EstimateSentBytes(double batchFactor) =>
+        GradientBytes - embeddingBytes + Math.Min(embeddingBytes, batchFactor * embeddings.CountLocalBytes());
 
     /// <summary>Times a step on some of this rank's samples.</summary>
     public TrialStep Time(int samples)

@@ -56,6 +56,9 @@ public sealed class AutoStrategy : GroupStrategy
 
     internal SyncMethod Method { get; private set; } = SyncMethod.Exact;
 
+    /// <summary>The number of this object's steps with compression or local SGD.</summary>
+    internal long LossySteps { get; private set; }
+
     /// <summary>Replaces the measurement of the link, also for ranks on one host.</summary>
     internal Func<LinkSpeed>? MeasureLink { get; init; }
 
@@ -116,6 +119,7 @@ public sealed class AutoStrategy : GroupStrategy
         TimeSpan before = inner!.CommunicationTime;
         StepOutcome outcome = StepNested(inner, step);
         steps++;
+        if (!Method.IsExact) LossySteps++;
 
         TimeSpan waited = inner.CommunicationTime - before;
         CommunicationTime += waited;
@@ -123,6 +127,7 @@ public sealed class AutoStrategy : GroupStrategy
         TimeSpan elapsed = step.Batch is null && lastStepEnd > 0 ? Stopwatch.GetElapsedTime(lastStepEnd) : Stopwatch.GetElapsedTime(start);
         lastStepEnd = Stopwatch.GetTimestamp();
         double loss = step.IsSum && outcome.Weight > 0 ? outcome.Loss / outcome.Weight : outcome.Loss;
+        if (inner is DataParallel parallel) chooser?.UsedRowBytes = parallel.UsedRowBytes;
         chooser?.Add((elapsed - waited).TotalSeconds, waited.TotalSeconds, loss, endsRound: Method.IsLocal && ReplicasAreEqual);
         return outcome;
     }

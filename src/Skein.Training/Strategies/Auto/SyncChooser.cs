@@ -36,6 +36,8 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     private const double RealChange = 1.5;
 
     private readonly ReviewWindow window = new();
+
+    // The seconds that a step of each tried method has waited.
     private readonly Dictionary<SyncMethod, double> observed = [];
     private SyncCosts? costs;
     private int stepsPerReview;
@@ -47,6 +49,9 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
 
     /// <summary>Why a faster method is not used; null if there is none.</summary>
     public string? Restraint { get; private set; }
+
+    /// <summary>The latest <see cref="SyncCosts.UsedRowBytes"/>; the same on all ranks.</summary>
+    public long UsedRowBytes { get; set; }
 
     /// <summary>Returns the longest interval that is expected to keep the quality, after a number of steps.</summary>
     public static int CountSafeLocalSteps(long steps, FitTraits fit)
@@ -109,15 +114,12 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         int steps = window.Steps;
         (double compute, double wait) = window.Agree(group);
         if (current.IsLocal && drift.FindsHarm(group)) harmlessLocalSteps = current.LocalSteps / 2;
-        if (Differ(compute, costs!.ComputeSeconds))
-        {
-            costs = costs with { ComputeSeconds = compute };
-            observed.Clear();
-        }
+        if (Differ(compute, costs!.ComputeSeconds)) costs = costs with { ComputeSeconds = compute };
+        if (Differ(UsedRowBytes, costs.UsedRowBytes)) costs = costs with { UsedRowBytes = UsedRowBytes };
 
         double slowdown = 1 + (wait / compute);
         bool isSurprising = slowdown > RealChange * EstimateSlowdown(current);
-        observed[current] = slowdown;
+        observed[current] = wait;
         secondsSinceMeasurement += steps * (compute + wait);
         if (secondsSinceMeasurement * (isSurprising ? UrgentReviewShare : ReviewShare) >= costs.Link.MeasurementSeconds) MeasureAgain();
 
@@ -137,10 +139,11 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     /// <summary>Returns a method's step time over the floor: as predicted, or as observed if the network explains that.</summary>
     private double EstimateSlowdown(SyncMethod method)
     {
-        if (!observed.TryGetValue(method, out double slowdown)) return costs!.PredictSlowdown(method);
+        if (!observed.TryGetValue(method, out double wait)) return costs!.PredictSlowdown(method);
+        double slowdown = 1 + (wait / costs!.ComputeSeconds);
         // Ranks also wait for each other's jitter. That alone must never make a run lossy, but it counts once the link has done so.
         double blame = method.IsExact ? 0.5 : 3;
-        double explained = 1 + (blame * costs!.PredictWork(method) / costs.ComputeSeconds);
+        double explained = 1 + (blame * costs.PredictWork(method) / costs.ComputeSeconds);
         return Math.Min(slowdown, Math.Max(explained, costs.PredictSlowdown(method)));
     }
 

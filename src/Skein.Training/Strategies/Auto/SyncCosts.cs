@@ -38,6 +38,9 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     /// <summary>The size of the tables of which a step sends only a few rows. Local steps send them whole.</summary>
     public long EmbeddingBytes { get; init; }
 
+    /// <summary>The size of those rows, which are sent uncompressed after the backward pass.</summary>
+    public long UsedRowBytes { get; init; }
+
     /// <summary>The number of the default buckets; null to estimate it from the model's size.</summary>
     public int? DefaultBuckets { get; init; }
 
@@ -86,12 +89,18 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         double hidden = BackwardShare * ComputeSeconds * (buckets - 1) / buckets;
         double last = PredictTransfer(method, LastGradientBytes, buckets: 1);
         double exposed = Math.Max(last, PredictTransfer(method, GradientBytes, buckets) - hidden);
-        return 1 + ((exposed + PredictOverhead(method)) / ComputeSeconds);
+        return 1 + ((exposed + PredictUsedRows(method) + PredictOverhead(method)) / ComputeSeconds);
     }
 
     /// <summary>Returns the seconds that a method's transfers and codecs would add to the average step, if nothing were hidden.</summary>
-    public double PredictWork(SyncMethod method) =>
-        (PredictTransfer(method, CountBytes(method), CountBuckets(method)) + PredictOverhead(method)) / method.LocalSteps;
+    public double PredictWork(SyncMethod method)
+    {
+        double transfer = PredictTransfer(method, CountBytes(method), CountBuckets(method)) + PredictUsedRows(method);
+        return (transfer + PredictOverhead(method)) / method.LocalSteps;
+    }
+
+    private double PredictUsedRows(SyncMethod method) =>
+        method.IsLocal || UsedRowBytes == 0 ? 0 : PredictTransfer(SyncMethod.Exact, UsedRowBytes, buckets: 1);
 
     private long CountBytes(SyncMethod method) => method.IsLocal ? GradientBytes + EmbeddingBytes : GradientBytes;
 

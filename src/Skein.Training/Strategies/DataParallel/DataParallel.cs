@@ -66,6 +66,9 @@ public sealed partial class DataParallel : GroupStrategy
     public CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. buckets.OfType<CompressedBucket>().Select(static bucket => bucket.Average)]);
 
+    /// <inheritdoc cref="EmbeddingRows.UsedBytes"/>
+    internal long UsedRowBytes => embeddings?.UsedBytes ?? 0;
+
     /// <inheritdoc/>
     protected internal override TimeSpan GradientCopyTime => copyTime;
 

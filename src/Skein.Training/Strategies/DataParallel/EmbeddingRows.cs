@@ -38,12 +38,30 @@ internal sealed class EmbeddingRows
     /// <summary>Whether the last averages have no NaN or infinity; the same on all ranks.</summary>
     public bool AreFinite { get; private set; } = true;
 
+    /// <summary>The size of the rows in the last averages; the same on all ranks.</summary>
+    public long UsedBytes { get; private set; }
+
+    /// <summary>Returns the size of the rows that have a gradient on this rank. Calls no other rank.</summary>
+    public long CountLocalBytes()
+    {
+        long bytes = 0;
+        foreach ((Parameter weight, byte[] flags) in tables)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            FlagUsedRows(ReadDenseGradient(weight), flags);
+            bytes += flags.AsSpan(..^1).Count((byte)1) * weight.size(1) * sizeof(float);
+        }
+
+        return bytes;
+    }
+
     public bool Contains(Tensor parameter) => Array.Exists(tables, table => ModelParameters.Identity.Equals(table.Weight, parameter));
 
     /// <summary>Replaces the tables' gradients by their means over the ranks. Collective.</summary>
     public void Average(ProcessGroup group)
     {
         AreFinite = true;
+        UsedBytes = 0;
         foreach ((Parameter weight, byte[] flags) in tables) Average(group, weight, flags);
     }
 
@@ -58,6 +76,9 @@ internal sealed class EmbeddingRows
         && HostStaging.IsAddressable(weight);
 
     private static Span<float> ValuesOf(Tensor tensor) => MemoryMarshal.Cast<byte, float>(tensor.bytes);
+
+    private static Tensor? ReadDenseGradient(Parameter weight) =>
+        weight.grad is { is_sparse: true } sparse ? sparse.to_dense() : weight.grad?.contiguous();
 
     private static void FlagUsedRows(Tensor? gradient, Span<byte> flags)
     {
@@ -75,7 +96,7 @@ internal sealed class EmbeddingRows
     private void Average(ProcessGroup group, Parameter weight, byte[] flags)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor? gradient = weight.grad is { is_sparse: true } sparse ? sparse.to_dense() : weight.grad?.contiguous();
+        Tensor? gradient = ReadDenseGradient(weight);
         FlagUsedRows(gradient, flags);
         group.AllReduce(flags.AsSpan(), ReduceOperation.Max);
         if (flags[^1] == 0) return;
@@ -86,6 +107,7 @@ internal sealed class EmbeddingRows
         if (used.numel() == 0) return;
         Tensor rows = gradient.index_select(0, used);
         group.AllReduce(ValuesOf(rows), ReduceOperation.Average);
+        UsedBytes += rows.numel() * sizeof(float);
         AreFinite &= TensorPrimitives.IsFiniteAll<float>(ValuesOf(rows));
         gradient.index_copy_(0, used, rows);
     }

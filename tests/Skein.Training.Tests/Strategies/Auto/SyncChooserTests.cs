@@ -105,6 +105,14 @@ public sealed class SyncChooserTests
         Assert.Equal(8, costs.Choose(SyncCosts.MostLocalSteps).LocalSteps);
     }
 
+    [Fact]
+    public void A_batch_that_uses_most_of_an_embedding_table_needs_local_steps()
+    {
+        var costs = new SyncCosts(Ranks: 4, GradientBytes: 1000, Medium, ComputeSeconds: 0.1) { EmbeddingBytes = 8 << 20 };
+        Assert.True((costs with { UsedRowBytes = 50_000 }).Choose(SyncCosts.MostLocalSteps).IsExact);
+        Assert.True((costs with { UsedRowBytes = 7 << 20 }).Choose(SyncCosts.MostLocalSteps).IsLocal);
+    }
+
     [Theory]
     [InlineData("int8 0 0")]
     [InlineData("topk:0.5 1 0")]
