@@ -11,11 +11,13 @@ internal sealed class InputSampler
     private readonly Tensor[] examples;
     private readonly Generator random;
     private readonly bool[] masks, variesFreely;
+    private readonly BagOffsets?[] offsets;
 
     public InputSampler(Tensor[] examples, ModuleRunner runner, Generator random)
     {
         (this.examples, this.random) = (examples, random);
         using (NewDisposeScope()) masks = Array.ConvertAll(examples, IsMask);
+        offsets = [.. examples.Select((_, input) => BagOffsets.Find(examples, input, runner))];
         // An example of zeros, or of one row, has too few values to draw from. It is varied freely if the module accepts that.
         variesFreely = new bool[examples.Length];
         for (int input = 0; input < examples.Length; input++)
@@ -31,6 +33,9 @@ internal sealed class InputSampler
     public long[][] Shapes => [.. examples.Select(static example => example.shape)];
 
     public static bool IsFinite(Tensor tensor) => !tensor.is_floating_point() || tensor.isfinite().all().item<bool>();
+
+    /// <summary>Returns whether an input holds the offsets of bags.</summary>
+    public bool IsOffsets(int input) => offsets[input] is not null;
 
     /// <summary>Returns the size that a group's axes have in the examples.</summary>
     public long SizeOf(AxisGroup group) => examples[group.Members[0].Input].shape[group.Members[0].Axis];
@@ -63,7 +68,13 @@ internal sealed class InputSampler
         && (values.is_floating_point() || values.to(int64).max().item<long>() == 1);
 
     private Tensor[] Create(long[][] shapes, HashSet<(int Input, int Axis)> dynamic) =>
-        [.. shapes.Select((shape, input) => Create(input, shape, axis => dynamic.Contains((input, axis))))];
+    [
+        .. shapes.Select((shape, input) => offsets[input] is { } bags
+            ? CreateOffsets(bags, shape, shapes[bags.Packed][0]).to(examples[input].dtype)
+            : Create(input, shape, axis => dynamic.Contains((input, axis)))),
+    ];
+
+    private Tensor CreateOffsets(BagOffsets bags, long[] shape, long elements) => bags.Create(Below(elements, shape), elements);
 
     private Tensor Create(int input, long[] shape, Func<int, bool> isDynamic)
     {

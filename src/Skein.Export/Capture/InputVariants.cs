@@ -15,7 +15,7 @@ internal sealed class InputVariants(Tensor[] examples, IReadOnlyList<string> nam
     /// <param name="includesExtremes">Whether to include NaN and huge values, which a module may filter out.</param>
     public IEnumerable<(string Name, Tensor[] Inputs)> Of(Tensor[] inputs, bool includesExtremes) =>
         from input in inputs.Index()
-        where input.Item.numel() > 0
+        where input.Item.numel() > 0 && !sampler.IsOffsets(input.Index)
         from variant in Vary(examples[input.Index], input.Item, includesExtremes)
         select (
             $"{variant.Name} in '{names[input.Index]}'",

@@ -26,6 +26,21 @@ public sealed class ExporterTests : ExportTest
         AssertComputes([input], module.call(input));
     }
 
+    [Theory]
+    [InlineData(new long[] { 0 })]
+    [InlineData(new long[] { 0, 2, 7 })]
+    public void An_EmbeddingBag_classifier_takes_any_number_of_texts_and_words(long[] offsets)
+    {
+        using var scope = NewDisposeScope();
+        using var module = new BagClassifier();
+
+        OnnxExportResult result = OnnxExporter.Export(module, OnnxPath, [arange(12) * 7 % 30, tensor(offsets)]);
+
+        Assert.Equal([[-1], [-1]], result.Inputs.Select(input => input.Shape));
+        Tensor[] inputs = [arange(25), tensor((long[])[0, 1, 9, 9, 20])];
+        AssertComputes(inputs, module.call(inputs[0], inputs[1]));
+    }
+
     [Fact]
     public void Several_inputs_and_outputs_find_their_shared_axes()
     {
@@ -215,6 +230,17 @@ public sealed class ExporterTests : ExportTest
         Assert.True(failure == error.Failure, $"{error.Failure}: {error.Message}");
         Assert.Equal("earlier", File.ReadAllText(Assert.Single(Directory.GetFiles(Folder))));
         return error.Message;
+    }
+
+    private sealed class BagClassifier : nn.Module<Tensor, Tensor, Tensor>
+    {
+        private readonly EmbeddingBag words = nn.EmbeddingBag(30, 8);
+        private readonly Linear head = nn.Linear(8, 4);
+
+        public BagClassifier()
+            : base(nameof(BagClassifier)) => RegisterComponents();
+
+        public override Tensor forward(Tensor text, Tensor offsets) => head.call(words.call(text, offsets));
     }
 
     private sealed class Tagger : nn.Module<Tensor, Tensor, Tensor, (Tensor Tags, Tensor Pooled)>
