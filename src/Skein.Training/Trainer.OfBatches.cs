@@ -25,7 +25,7 @@ public class Trainer<TBatch>
     /// <param name="optimizer">An optimizer over the model's parameters. A tied parameter is updated once per step.</param>
     /// <param name="loss">Runs the model on a batch, and returns the mean loss over its samples.</param>
     public Trainer(nn.Module model, optim.Optimizer optimizer, Func<TBatch, Tensor> loss)
-        : this(model, Checked(optimizer), null, new BatchObjective<TBatch>(Checked(loss), null)) { }
+        : this(model, Checked(optimizer), null, new OneTermObjective<TBatch>(Checked(loss), null)) { }
 
     /// <inheritdoc cref="Trainer{TBatch}(nn.Module, optim.Optimizer, Func{TBatch, Tensor})"/>
     /// <param name="model">The model; training runs on the device of its parameters.</param>
@@ -34,7 +34,14 @@ public class Trainer<TBatch>
     /// Runs the model on a batch and returns a loss sum and its weight; the mean over the whole step is minimized.
     /// </param>
     public Trainer(nn.Module model, optim.Optimizer optimizer, Func<TBatch, LossSum> loss)
-        : this(model, Checked(optimizer), null, new BatchObjective<TBatch>(null, Checked(loss))) { }
+        : this(model, Checked(optimizer), null, new OneTermObjective<TBatch>(null, Checked(loss))) { }
+
+    /// <inheritdoc cref="Trainer{TBatch}(nn.Module, optim.Optimizer, Func{TBatch, Tensor})"/>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
+    /// <param name="optimizer">An optimizer over the model's parameters.</param>
+    /// <param name="loss">Runs the model on a batch and returns several terms; the sum of their means over the step is minimized.</param>
+    public Trainer(nn.Module model, optim.Optimizer optimizer, Func<TBatch, LossTerms> loss)
+        : this(model, Checked(optimizer), null, new TermsObjective<TBatch>(model, Checked(loss))) { }
 
     /// <summary>
     /// Creates a trainer with an optimizer factory, which receives the parameters that this rank updates. Use it with sharding strategies,
@@ -47,7 +54,7 @@ public class Trainer<TBatch>
     /// </param>
     /// <param name="loss">Runs the model on a batch, and returns the mean loss over its samples.</param>
     public Trainer(nn.Module model, Func<OptimizedParameters, optim.Optimizer> createOptimizer, Func<TBatch, Tensor> loss)
-        : this(model, null, Checked(createOptimizer), new BatchObjective<TBatch>(Checked(loss), null)) { }
+        : this(model, null, Checked(createOptimizer), new OneTermObjective<TBatch>(Checked(loss), null)) { }
 
     /// <inheritdoc cref="Trainer{TBatch}(nn.Module, Func{OptimizedParameters, optim.Optimizer}, Func{TBatch, Tensor})"/>
     /// <param name="model">The model; training runs on the device of its parameters.</param>
@@ -56,7 +63,14 @@ public class Trainer<TBatch>
     /// Runs the model on a batch and returns a loss sum and its weight; the mean over the whole step is minimized.
     /// </param>
     public Trainer(nn.Module model, Func<OptimizedParameters, optim.Optimizer> createOptimizer, Func<TBatch, LossSum> loss)
-        : this(model, null, Checked(createOptimizer), new BatchObjective<TBatch>(null, Checked(loss))) { }
+        : this(model, null, Checked(createOptimizer), new OneTermObjective<TBatch>(null, Checked(loss))) { }
+
+    /// <inheritdoc cref="Trainer{TBatch}(nn.Module, Func{OptimizedParameters, optim.Optimizer}, Func{TBatch, Tensor})"/>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
+    /// <param name="createOptimizer">Makes the optimizer over the given parameters; called once, in the first fit.</param>
+    /// <param name="loss">Runs the model on a batch and returns several terms; the sum of their means over the step is minimized.</param>
+    public Trainer(nn.Module model, Func<OptimizedParameters, optim.Optimizer> createOptimizer, Func<TBatch, LossTerms> loss)
+        : this(model, null, Checked(createOptimizer), new TermsObjective<TBatch>(model, Checked(loss))) { }
 
     private protected Trainer(
         nn.Module model, optim.Optimizer? optimizer, Func<OptimizedParameters, optim.Optimizer>? createOptimizer,
@@ -97,8 +111,11 @@ public class Trainer<TBatch>
         init => Core.Balancer.Mode = value ? BalanceMode.Requested : BalanceMode.Off;
     }
 
-    /// <summary>The number of steps to prefetch on background threads, 0 or more. In-memory data is not prefetched. Default 2.</summary>
-    public int StepsAhead { get; init; } = 2;
+    /// <summary>
+    /// The number of steps to prefetch on background threads, 0 or more. In-memory data is not prefetched. Default 2. Unless it is set, a
+    /// fit does not prefetch a dataset that draws from LibTorch's global generator, so that the fit is reproducible.
+    /// </summary>
+    public int StepsAhead { get => GivenStepsAhead ?? 2; init => GivenStepsAhead = value; }
 
     /// <summary>The norm to clip the whole model's gradient to, like <c>clip_grad_norm_</c>. Null disables clipping.</summary>
     public double? MaxGradientNorm { get; init; }
@@ -127,6 +144,15 @@ public class Trainer<TBatch>
 
     /// <summary>Seeds the order of the samples; the same on every rank.</summary>
     public long Seed { get; init; }
+
+    /// <summary>
+    /// Whether to seed LibTorch before every step from <see cref="Seed"/>, the step and the rank, so that each rank draws its own dropout
+    /// masks and noise. Default false: ranks that were seeded alike draw the same numbers.
+    /// </summary>
+    public bool RandomPerRank { get; init; }
+
+    /// <summary>The value with which predictions of varying length are padded at their ends to the longest. Default 0.</summary>
+    public double PredictionPadding { get; init; }
 
     /// <summary>Whether to reshuffle the samples every epoch. Default true. Must be the same on every rank.</summary>
     public bool Shuffle { get; init; } = true;
@@ -233,6 +259,8 @@ public class Trainer<TBatch>
 
     internal TrainerState Core { get; }
 
+    internal int? GivenStepsAhead { get; private init; }
+
     /// <summary>
     /// Moves the rows of divided training data between the ranks to match new shares, and returns the data to train on, or null if they
     /// cannot move. Collective. Without it, divided data is not balanced.
@@ -253,7 +281,8 @@ public class Trainer<TBatch>
     /// Some rank's token was cancelled: all ranks end after the same step, with equal parameters.
     /// </exception>
     /// <exception cref="InvalidOperationException">
-    /// No parameter of the model requires a gradient, or the optimizer has one that is not the model's.
+    /// No parameter of the model requires a gradient, the optimizer has one that is not the model's, or the fit has left a parameter or
+    /// buffer NaN or infinite.
     /// </exception>
     public Task<TrainingReport> FitAsync(Dataset<TBatch> trainingData, int epochs = 1, CancellationToken cancellationToken = default)
     {
@@ -291,13 +320,13 @@ public class Trainer<TBatch>
     /// <see cref="BatchSize"/> samples is split across the ranks. The model may be frozen or untrained.
     /// </summary>
     /// <param name="data">The same dataset on every rank. All ranks must call this method.</param>
-    /// <param name="predict">Runs the model on a batch, and returns a row for each of its samples, of the same shape for all.</param>
+    /// <param name="predict">Runs the model on a batch, and returns a row for each of its samples.</param>
     /// <param name="cancellationToken">Cancels the prediction on all ranks.</param>
     /// <returns>
-    /// A CPU tensor with one row per sample, in dataset order, on every rank. The caller disposes it.
+    /// A CPU tensor with one row per sample, in dataset order, on every rank; see <see cref="PredictionPadding"/>. The caller disposes it.
     /// </returns>
     /// <exception cref="NotSupportedException">The strategy runs the model itself: use <see cref="Trainer"/>'s overload.</exception>
-    /// <exception cref="InvalidOperationException">The rows differ in dtype or shape.</exception>
+    /// <exception cref="InvalidOperationException">The rows differ in dtype or number of dimensions.</exception>
     public Task<Tensor> PredictAsync<TInput>(
         Dataset<TInput> data, Func<TInput, Tensor> predict, CancellationToken cancellationToken = default)
     {
@@ -364,7 +393,7 @@ public class Trainer<TBatch>
         Dataset<TInput> data, Action begin, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
     {
         DatasetPredictor.Check(data);
-        var predictor = new DatasetPredictor(Core, BatchSize, StepsAhead);
+        var predictor = new DatasetPredictor(Core, BatchSize, StepsAhead, PredictionPadding);
         return calls.Run("predict", token => predictor.Predict(data, begin, predict, token), cancellationToken);
     }
 

@@ -1,5 +1,6 @@
 using System.CommandLine;
 using Skein.Cli.LibTorch;
+using Skein.Training;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Checkpoints;
@@ -35,6 +36,13 @@ internal static class ConvertCommand
             await LibTorchFetch.EnsureLoadedAsync();
             Checkpoint read = source.Open();
             SafeTensors.Write(to, read.ReadModel());
+            foreach (string table in ServerState.TablesIn(read.State))
+            {
+                Messages.Report(
+                    $"{to} lacks the embedding table '{table}', because a checkpoint holds only its updated rows: use the run's model "
+                    + "folder, or save Strategy.FullState");
+            }
+
             return Print(parsed, read, to, $"from {read.Name} to {to}");
         }
 

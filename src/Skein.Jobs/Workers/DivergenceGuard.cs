@@ -21,6 +21,10 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
     private bool began;
     private long steps;
 
+    /// <summary>Returns the advice for a run that has diverged; null if it may.</summary>
+    public static string? RemedyFor(double learningRate, bool allowsNonFinite) =>
+        allowsNonFinite ? null : $"use a --learning-rate below {learningRate}, or pass --allow-non-finite to continue anyway";
+
     /// <summary>Looks at the loss of each batch.</summary>
     /// <exception cref="InvalidOperationException">
     /// It is NaN or infinite in training, and other ranks do not hear of it otherwise.
@@ -58,7 +62,7 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
             $"{Diverged}: the loss on the test data is {evaluation.Loss} after step {steps}; {Remedy}");
     }
 
-    private string Remedy => $"use a --learning-rate below {learningRate}, or pass --allow-non-finite to continue anyway";
+    private string Remedy => RemedyFor(learningRate, allowsNonFinite: false)!;
 
     private InvalidOperationException Error(double value, long step) =>
         new($"{Diverged}: the loss is {value} in step {step}{Where()}; {Remedy}");

@@ -60,6 +60,7 @@ internal static class FoldFit
             Validation = NetworkFit.ValidationOf(options, data),
             Callbacks = pruning is null ? [new NoRecorder()] : [pruning, new NoRecorder()],
         };
+        trainer.Core.DivergenceRemedy = DivergenceGuard.RemedyFor(options.LearningRate, options.Spec.AllowNonFinite);
         trainer.Core.MemoryRemedy = capacity => MemoryAdvice.ForFullGpu(options, capacity);
         using Strategy strategy = trainer.Strategy;
         try

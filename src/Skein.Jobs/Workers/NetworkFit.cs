@@ -76,6 +76,9 @@ internal sealed class NetworkFit : WorkerFit
         };
         // Reading each loss at once would make the host wait for the GPU.
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;
+        Trainer.Core.DivergenceRemedy = DivergenceGuard.RemedyFor(options.LearningRate, spec.AllowNonFinite);
+        // Finding out would rewind the generator, which workers that are threads share.
+        Trainer.Core.CallsCollectives = false;
         Trainer.Core.MemoryRemedy = capacity => MemoryAdvice.ForFullGpu(options, capacity);
         if (Progress is not null) PrecisionSettings.RaiseNotices(options);
         Trainer.Core.Balancer.Mode = balance;

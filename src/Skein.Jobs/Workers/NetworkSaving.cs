@@ -39,7 +39,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         if (peers is null)
         {
             Options.Phases.Enter(JobPhase.Save);
-            foreach (var _ in trainer.Strategy.FullState(worker.Model)) { }
+            foreach (var _ in trainer.Strategy.StateOfRanks(worker.Model)) { }
             return new(folder, description);
         }
 
@@ -144,7 +144,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         if (worker.FirstTeam is not { IsHelpedToScore: true }) whole.MoveToIfItFits(worker.Device);
         LoraSettings.Apply(Options.Lora, whole);
         Dictionary<string, Tensor> state = whole.state_dict();
-        foreach ((string name, Tensor value) in trainer.Strategy.FullState(worker.Model))
+        foreach ((string name, Tensor value) in trainer.Strategy.StateOfRanks(worker.Model))
         {
             using var noGradient = no_grad();
             state[name].copy_(value);

@@ -101,7 +101,7 @@ public static class ModelFiles
         string path, IEnumerable<(string Name, Tensor Value)> state, (string Name, RemoteEmbedding Table)[] tables)
     {
         using var writer = new SafeTensorsWriter(path);
-        List<SafeTensor> tensors = writer.Stage(state);
+        List<SafeTensor> tensors = writer.Stage(state.Where(entry => !tables.Any(table => table.Name == entry.Name)));
         foreach ((string name, RemoteEmbedding table) in tables)
         {
             tensors.Add(writer.Defer(name, [table.Spec.Rows, table.Spec.Dimension], table.WriteRows));

@@ -34,7 +34,8 @@ public static class ParameterChecksum
         ArgumentNullException.ThrowIfNull(model);
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
         HashSet<string> hashed = [.. model.named_parameters().Select(static entry => entry.name)];
-        IEnumerable<(string Name, Tensor Value)> state = Read(strategy.FullState(model), hashed, hash);
+        IEnumerable<(string Name, Tensor Value)> state =
+            Read(file is null ? strategy.StateOfRanks(model) : strategy.FullState(model), hashed, hash);
         if (file is null) foreach (var _ in state) { }
         else SafeTensors.Write(file, Lora.MergedState(model, state));
 

@@ -1,6 +1,3 @@
-using System.Collections.Concurrent;
-using TorchSharp;
-using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Data;
@@ -47,6 +44,22 @@ public abstract class Dataset<TBatch>
     public virtual Dataset<TBatch> Subset(ReadOnlySpan<long> samples) => new Part(this, CheckedIndices(samples));
 
     /// <summary>
+    /// Returns this dataset with sample weights, like PyTorch's <c>WeightedRandomSampler</c>. Each epoch of a fit draws <see cref="Count"/>
+    /// samples with replacement. The draws depend only on the trainer's seed, the epoch and the weights, so they are the same on any number
+    /// of ranks and after a resume. Evaluation and prediction read each sample once.
+    /// </summary>
+    /// <param name="weights">One weight per sample: finite, 0 or more, and not all 0. They need not sum to 1.</param>
+    /// <exception cref="ArgumentException">The weights are not such.</exception>
+    /// <exception cref="NotSupportedException">The samples are divided among the ranks.</exception>
+    public Dataset<TBatch> Weighted(ReadOnlySpan<double> weights)
+    {
+        if (weights.Length != Count) throw new ArgumentException($"got {weights.Length} weights for {Count} samples", nameof(weights));
+        return Division is null
+            ? new WeightedSamples(this, new SampleWeights(weights.ToArray())) { PreprocessingDigest = PreprocessingDigest }
+            : throw new NotSupportedException("each rank holds only its part of this dataset: load all of it on every rank to weight it");
+    }
+
+    /// <summary>
     /// Returns this dataset marked as the local rank's shard, so that the trainer does not shard it again. Shards may differ in size, but
     /// ranks that hold parts of one model replica must supply the same samples. An epoch is as long as all shards combined. Every rank
     /// takes the same number of samples per step, so samples in a small shard repeat more often. Evaluation counts each sample once.
@@ -73,6 +86,9 @@ public abstract class Dataset<TBatch>
 
     /// <summary>True if the other ranks have different samples.</summary>
     internal virtual bool IsOfThisRank => false;
+
+    /// <summary>The weights with which a fit draws the samples; null if it takes each once.</summary>
+    internal virtual SampleWeights? Weights => null;
 
     /// <summary>The samples that each rank holds; null if this one holds all.</summary>
     internal virtual Division? Division => null;
@@ -125,6 +141,8 @@ public abstract class Dataset<TBatch>
 
         internal override Division? Division => source.Division?.Among(indices);
 
+        internal override SampleWeights? Weights => source.Weights?.Among(indices);
+
         internal override bool IsOfThisRank => source.IsOfThisRank;
 
         internal override bool IsInMemory => source.IsInMemory;
@@ -144,11 +162,34 @@ public abstract class Dataset<TBatch>
 
         internal override bool IsOfThisRank => true;
 
+        internal override SampleWeights? Weights => source.Weights;
+
         internal override bool IsInMemory => source.IsInMemory;
 
         internal override bool MayBeRandom => source.MayBeRandom;
 
         public override TBatch Gather(ReadOnlySpan<long> samples, Device device) => source.Gather(samples, device);
+    }
+
+    private sealed class WeightedSamples(Dataset<TBatch> source, SampleWeights weights) : Dataset<TBatch>
+    {
+        public override int Count => source.Count;
+
+        public override TBatch Gather(ReadOnlySpan<long> samples, Device device) => source.Gather(samples, device);
+
+        protected internal override Dataset<TBatch> ForEpoch(long seed, int epoch) => source.ForEpoch(seed, epoch);
+
+        internal override SampleWeights Weights => weights;
+
+        internal override bool IsOfThisRank => source.IsOfThisRank;
+
+        internal override bool IsInMemory => source.IsInMemory;
+
+        internal override bool MayBeRandom => source.MayBeRandom;
+
+        internal override string Digest() => $"{source.Digest()} with weights of checksum {weights.Checksum:x8}".TrimStart();
+
+        internal override uint? Fingerprint() => weights.Checksum ^ (source.Fingerprint() ?? 0);
     }
 
     private sealed class Selected<TOther>(Dataset<TBatch> source, Func<TBatch, TOther> transform) : Dataset<TOther>
@@ -163,85 +204,12 @@ public abstract class Dataset<TBatch>
 
         internal override Division? Division => source.Division;
 
+        internal override SampleWeights? Weights => source.Weights;
+
         internal override bool IsOfThisRank => source.IsOfThisRank;
 
         internal override string Digest() => source.Digest();
 
         internal override uint? Fingerprint() => source.Fingerprint();
-    }
-}
-
-/// <summary>Factory methods that create a <see cref="Dataset{TBatch}"/> from a list or a TorchSharp data loader.</summary>
-public static class Dataset
-{
-    /// <summary>Creates a dataset from a list of samples, which may differ in length, and a collate function.</summary>
-    /// <param name="samples">One or more. Read by several threads at once.</param>
-    /// <param name="collate">Makes a batch on the given device, by padding for example. Called by several threads at once.</param>
-    public static Dataset<TBatch> Of<TSample, TBatch>(IReadOnlyList<TSample> samples, Func<IReadOnlyList<TSample>, Device, TBatch> collate)
-    {
-        ArgumentNullException.ThrowIfNull(samples);
-        ArgumentNullException.ThrowIfNull(collate);
-        return new Collated<TSample, TBatch>(samples.Count, i => samples[checked((int)i)], collate);
-    }
-
-    /// <summary>
-    /// Creates a dataset from the samples and collate function of a TorchSharp data loader. The loader's batch size, order and sampler are
-    /// ignored, because the trainer shards each batch across the ranks.
-    /// </summary>
-    /// <param name="loader">The loader; the caller remains responsible for disposing it.</param>
-    /// <param name="readers">
-    /// The number of threads that read a batch's samples, 1 or more. With more than 1, the loader's dataset must be thread-safe.
-    /// </param>
-    public static Dataset<TBatch> Of<TSample, TBatch>(DataLoader<TSample, TBatch> loader, int readers = 1)
-    {
-        ArgumentNullException.ThrowIfNull(loader);
-        ArgumentOutOfRangeException.ThrowIfLessThan(readers, 1);
-        var reading = new Lock();
-        return new Collated<TSample, TBatch>(
-            loader.dataset.Count, readers == 1 ? ReadAlone : loader.dataset.GetTensor,
-            (samples, device) => loader.collate_fn(samples, device), readers);
-
-        TSample ReadAlone(long index)
-        {
-            lock (reading) return loader.dataset.GetTensor(index);
-        }
-    }
-
-    private sealed class Collated<TSample, TBatch>(
-        long count, Func<long, TSample> read, Func<IReadOnlyList<TSample>, Device, TBatch> collate, int readers = 1) : Dataset<TBatch>
-    {
-        public override int Count { get; } = count is > 0 and <= int.MaxValue
-            ? (int)count
-            : throw new ArgumentException(
-                $"the dataset has {count} samples, but must have between 1 and {int.MaxValue}", nameof(count));
-
-        public override TBatch Gather(ReadOnlySpan<long> samples, Device device)
-        {
-            if (readers > 1) return collate(ReadTogether(samples.ToArray()), device);
-            var rows = new TSample[samples.Length];
-            for (int i = 0; i < rows.Length; i++) rows[i] = read(samples[i]);
-            return collate(rows, device);
-        }
-
-        private TSample[] ReadTogether(long[] samples)
-        {
-            var rows = new TSample[samples.Length];
-            var made = new ConcurrentBag<IDisposable>();
-            Parallel.For(0, rows.Length, new ParallelOptions { MaxDegreeOfParallelism = readers }, i =>
-            {
-                using DisposeScope own = NewDisposeScope();
-                using var noGradient = no_grad();
-                rows[i] = read(samples[i]);
-                IReadOnlyList<IDisposable> tensors = own.DisposablesView;
-                own.Detach(tensors);
-                foreach (IDisposable tensor in tensors) made.Add(tensor);
-            });
-
-            // A scope belongs to a thread: whoever has asked for the batch frees them with it.
-            using DisposeScope scope = NewDisposeScope();
-            scope.Attach(made);
-            scope.MoveToOuter(made);
-            return rows;
-        }
     }
 }

@@ -9,9 +9,10 @@ internal static class ReadAhead
 {
     /// <summary>
     /// The same steps, of which so many as <paramref name="depth"/> are being read while one is used. Each is disposed when the next is
-    /// asked for.
+    /// asked for. If <paramref name="watch"/> finds that reading draws random numbers, each step is read just before it is used.
     /// </summary>
-    public static IEnumerable<SharedSamples<TBatch>> Of<TBatch>(IEnumerable<SharedSamples<TBatch>> steps, int depth)
+    public static IEnumerable<SharedSamples<TBatch>> Of<TBatch>(
+        IEnumerable<SharedSamples<TBatch>> steps, int depth, GeneratorWatch? watch = null)
     {
         var underWay = new Queue<SharedSamples<TBatch>>();
         using IEnumerator<SharedSamples<TBatch>> rest = steps.GetEnumerator();
@@ -19,10 +20,11 @@ internal static class ReadAhead
         {
             while (true)
             {
-                while (underWay.Count <= depth && rest.MoveNext())
+                while (underWay.Count <= (watch?.Draws == true ? 0 : depth) && rest.MoveNext())
                 {
                     SharedSamples<TBatch> next = rest.Current;
-                    if (depth > 0) next.BeginReading();
+                    if (depth > 0 && watch is not null) watch.BeginReading(next);
+                    else if (depth > 0) next.BeginReading();
                     if (underWay.Count > 0) underWay.Last().Next = next;
                     underWay.Enqueue(next);
                 }

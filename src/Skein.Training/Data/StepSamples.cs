@@ -16,6 +16,9 @@ internal abstract class StepSamples<TBatch> : IDisposable
     /// <summary>Whether the ranks' samples should be alike. Ranges of sorted data are not, so their losses may differ.</summary>
     public virtual bool IsComparable => true;
 
+    /// <summary>Whether <see cref="Read"/> is sure to find a sample beyond the last micro-batch.</summary>
+    public virtual bool HasDummy => false;
+
     /// <summary>The number of micro-batches on this rank.</summary>
     public abstract int MicroBatches { get; }
 
@@ -62,6 +65,8 @@ internal sealed class SharedSamples<TBatch>(
     public ReadOnlySpan<long> Indices => indices;
 
     public override bool IsComparable => data.Division is null;
+
+    public override bool HasDummy => data.Division is null;
 
     public override int GlobalCount => share.GlobalBatchSize;
 
@@ -132,18 +137,20 @@ internal sealed class SharedSamples<TBatch>(
 /// <summary>The samples that the streams of the ranks have given for a step.</summary>
 /// <param name="batches">This rank's, one a micro-batch; may be none.</param>
 /// <param name="globalCount">The samples of all ranks.</param>
-/// <param name="accumulation">The most micro-batches that a rank may have.</param>
+/// <param name="mostBatches">The number of micro-batches on the rank that has the most.</param>
 /// <param name="last">One that was used before, for passes that count nothing; null where this rank has had none.</param>
 internal sealed class StreamedSamples<TBatch>(
-    IReadOnlyList<ReadBatch<TBatch>> batches, int globalCount, int accumulation, ReadBatch<TBatch>? last) : StepSamples<TBatch>
+    IReadOnlyList<ReadBatch<TBatch>> batches, int globalCount, int mostBatches, ReadBatch<TBatch>? last) : StepSamples<TBatch>
 {
     public override int Count { get; } = batches.Sum(static batch => batch.Size);
 
     public override int GlobalCount => globalCount;
 
+    public override bool HasDummy => last is not null || batches.Count > 0;
+
     public override int MicroBatches => batches.Count;
 
-    public override int MostMicroBatches(int ranks) => accumulation;
+    public override int MostMicroBatches(int ranks) => mostBatches;
 
     public override int SizeOf(int index) => At(index).Size;
 
@@ -151,7 +158,7 @@ internal sealed class StreamedSamples<TBatch>(
 
     private ReadBatch<TBatch> At(int index) => index < batches.Count
         ? batches[index]
-        : last ?? throw new InvalidOperationException(
+        : last ?? (batches is [var first, ..] ? first : null) ?? throw new InvalidOperationException(
             "this rank's data stream is empty: every rank needs at least one batch to participate in the collectives");
 }
 

@@ -6,7 +6,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Runs a trainer's model over a dataset, shared among the ranks, and gathers the outputs in dataset order.</summary>
-internal sealed class DatasetPredictor(TrainerState state, int batchSize, int prefetch)
+internal sealed class DatasetPredictor(TrainerState state, int batchSize, int prefetch, double padding)
 {
     private const int MostDimensions = 8;
     private const int PieceElements = 1 << 20;
@@ -70,42 +70,51 @@ internal sealed class DatasetPredictor(TrainerState state, int batchSize, int pr
         return own;
     }
 
-    /// <summary>Puts the ranks' rows together.</summary>
+    /// <summary>Puts the ranks' rows together, padded to the largest size of each dimension.</summary>
     private Tensor Gather(List<(int Start, Tensor Rows)> own, int count, CancellationToken cancellationToken)
     {
-        // Whether it was cancelled, and what rows are like: ranks without any have to know it.
-        double[] like = new double[3 + MostDimensions];
-        like[0] = cancellationToken.IsCancellationRequested ? 1 : 0;
-        if (own.Count > 0)
-        {
-            Tensor first = own[0].Rows;
-            (like[1], like[2]) = (first.dim(), (int)first.dtype);
-            foreach ((int i, long length) in first.shape.Skip(1).Take(MostDimensions).Index()) like[3 + i] = length;
-        }
-
-        double[][] all = Strategy.Gather(like);
-        if (all.Any(static rank => rank[0] > 0)) throw Preemption.SaveTogether(state, "the prediction", cancellationToken);
-        double[][] kinds =
-        [
-            .. all.Where(static rank => rank[1] > 0).Select(static rank => rank[1..]).DistinctBy(static kind => string.Join(' ', kind)),
-        ];
-        if (kinds is not [double[] kind] || kind[0] > 1 + MostDimensions)
-        {
-            throw new InvalidOperationException(
-                $"the ranks' predictions have {kinds.Length} different dtypes or row shapes: return one dtype and shape, " +
-                $"with at most {MostDimensions} dimensions");
-        }
-
-        long[] shape = [.. kind.Skip(2).Take((int)kind[0] - 1).Select(static length => (long)length)];
-        Tensor rows = zeros([count, .. shape], (ScalarType)(int)kind[1]);
+        (long[] shape, ScalarType type) = AgreeOnRows([.. own.Select(static part => part.Rows)], cancellationToken);
+        Tensor rows = zeros([count, .. shape], type);
         foreach ((int start, Tensor part) in own)
         {
-            using Tensor place = rows.narrow(0, start, part.shape[0]);
+            using DisposeScope scope = NewDisposeScope();
+            Tensor place = rows.narrow(0, start, part.shape[0]);
+            if (place.numel() > part.numel()) place.fill_(padding);
+            for (int dimension = 1; dimension < part.dim(); dimension++) place = place.narrow(dimension, 0, part.shape[dimension]);
             place.copy_(part);
         }
 
         AddUp(rows.view(-1));
         return rows;
+    }
+
+    /// <summary>Returns the shape and type of a padded row, which ranks without rows need too. Collective.</summary>
+    private (long[] Shape, ScalarType Type) AgreeOnRows(Tensor[] parts, CancellationToken cancellationToken)
+    {
+        const int Cancelled = 0, Kinds = 1, Dimensions = 2, Type = 3, Sizes = 4;
+        var own = new double[Sizes + MostDimensions];
+        own[Cancelled] = cancellationToken.IsCancellationRequested ? 1 : 0;
+        own[Kinds] = parts.DistinctBy(static part => (part.dim(), part.dtype)).Count();
+        foreach (Tensor part in parts)
+        {
+            own[Dimensions] = part.dim() - 1;
+            own[Type] = (int)part.dtype;
+            foreach ((int i, long size) in part.shape.Skip(1).Take(MostDimensions).Index()) own[Sizes + i] = Math.Max(own[Sizes + i], size);
+        }
+
+        double[][] all = Strategy.Gather(own);
+        if (all.Any(static rank => rank[Cancelled] > 0)) throw Preemption.SaveTogether(state, "the prediction", cancellationToken);
+        double[][] distinct = [.. all.Where(static rank => rank[Kinds] > 0).DistinctBy(static rank => (rank[Dimensions], rank[Type]))];
+        double kinds = Math.Max(distinct.Length, all.Max(static rank => rank[Kinds]));
+        if (kinds != 1 || distinct[0][Dimensions] > MostDimensions)
+        {
+            throw new InvalidOperationException(
+                $"the predictions have {kinds} different dtypes or numbers of dimensions: return rows of one dtype and one number of "
+                + $"dimensions, at most {MostDimensions}");
+        }
+
+        long[] shape = [.. Enumerable.Range(Sizes, (int)distinct[0][Dimensions]).Select(index => (long)all.Max(rank => rank[index]))];
+        return (shape, (ScalarType)(int)distinct[0][Type]);
     }
 
     // Each row is on one of the ranks that count, and zero on the others.

@@ -7,6 +7,7 @@ namespace Skein.Training;
 internal sealed class EvaluationTotals
 {
     private readonly SortedDictionary<string, (double Sum, double Weight)> metrics = new(StringComparer.Ordinal);
+    private (string Name, double Factor)[] terms = [];
     private double loss;
     private double weight;
     private double correct;
@@ -35,11 +36,22 @@ internal sealed class EvaluationTotals
     {
         LossTerm term = LossTerm.Of(sum);
         Add(term.Value, term.Weight!.Value, samples);
-        foreach ((string name, Func<(double, double)> measure) in sum.Metrics ?? [])
+        AddMetrics(sum);
+    }
+
+    /// <summary>Adds the terms of a loss as metrics. A dummy batch, of 0 samples, only tells their names and factors.</summary>
+    public void Add(LossTerms sums, int samples)
+    {
+        terms = [.. sums.All.Select(static term => (term.Name, term.Factor))];
+        if (samples == 0) return;
+        Samples += samples;
+        foreach ((string name, LossSum sum, _) in sums.All)
         {
-            (double value, double itsWeight) = measure();
-            (double before, double weightBefore) = metrics.GetValueOrDefault(name);
-            metrics[name] = (before + value, weightBefore + itsWeight);
+            LossTerm term = LossTerm.Of(sum);
+            double value = term.Value;
+            loss += value;
+            AddMetric(name, (value, sum.Weight));
+            AddMetrics(sum);
         }
     }
 
@@ -83,13 +95,27 @@ internal sealed class EvaluationTotals
     /// <summary>Returns the result, once all is added up.</summary>
     public EvaluationReport Report()
     {
-        var report = new EvaluationReport(loss / weight, hasOthers || labelled == 0 ? null : correct / labelled, (long)Samples);
+        double mean = terms.Length == 0 ? loss / weight : terms.Sum(term => term.Factor * MeanOfTerm(term.Name));
+        var report = new EvaluationReport(mean, hasOthers || labelled == 0 ? null : correct / labelled, (long)Samples);
         return metrics.Count == 0
             ? report
             : report with
             {
                 Metrics = metrics.ToDictionary(static entry => entry.Key, static entry => entry.Value.Sum / entry.Value.Weight),
             };
+    }
+
+    private double MeanOfTerm(string name) => metrics.GetValueOrDefault(name) is { Weight: > 0 } term ? term.Sum / term.Weight : 0;
+
+    private void AddMetrics(LossSum sum)
+    {
+        foreach ((string name, Func<(double, double)> measure) in sum.Metrics ?? []) AddMetric(name, measure());
+    }
+
+    private void AddMetric(string name, (double Sum, double Weight) part)
+    {
+        (double before, double weightBefore) = metrics.GetValueOrDefault(name);
+        metrics[name] = (before + part.Sum, weightBefore + part.Weight);
     }
 
     // Ranks that had no output do not know what is measured: those that do tell them the names, letter by letter.

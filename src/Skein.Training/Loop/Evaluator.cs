@@ -33,11 +33,15 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         Device device = state.Device;
         int[] counts = TrainingAgreement.CountsOfRanks(Strategy, data);
         var totals = new EvaluationTotals();
+        bool canJoin = Strategy.JointRanks > 1 && data.Division is null;
+        var collectives = new PassCollectives { AreCalled = canJoin ? state.CallsCollectives : false };
+        bool mayNeedDummies = NeedsAllRanks();
         judge?.Begin();
         foreach (SharedSamples<TBatch> step in ReadAhead.Of(Steps(), data.IsInMemory ? 0 : prefetch))
         {
             // Where a forward pass needs other ranks, they would wait for this one.
-            if (cancellationToken.IsCancellationRequested && !Strategy.Layout.ForwardIsCollective) break;
+            if (cancellationToken.IsCancellationRequested && !NeedsAllRanks()) break;
+            if (step.Count == 0 && !NeedsAllRanks()) continue;
             if (judge is not null) totals.OutputsComputed = (outputs, labels) => judge.Add(step.Indices, outputs, labels);
             Measure(step, totals);
         }
@@ -58,14 +62,18 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         TrainingInstruments.Record(report);
         return report;
 
+        bool NeedsAllRanks() => Strategy.Layout.ForwardIsCollective || collectives.AreCalled != false;
+
         IEnumerable<SharedSamples<TBatch>> Steps() => Shares(data, counts.Max())
-            .Where(share => share.Count > 0 || Strategy.Layout.ForwardIsCollective)
+            .Where(share => share.Count > 0 || mayNeedDummies)
             .Select(share => new SharedSamples<TBatch>(data, device, EpochOrders.Sequential, share, 1));
 
         void Measure(SharedSamples<TBatch> step, EvaluationTotals sums)
         {
             using DisposeScope scope = NewDisposeScope();
+            using PassCollectives.Scope pass = collectives.Begin(isDummy: step.Count == 0);
             objective.Measure(Strategy, step.Read(0), step.Count, sums);
+            collectives.AreCalled ??= false;
         }
 
         bool IsFinite()

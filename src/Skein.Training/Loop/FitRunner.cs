@@ -36,6 +36,9 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         var batch = new StepBatch<TBatch>(trainer.Objective)
         {
             Trained = state.Optimizer.WithGradients,
+            JointRanks = state.Strategy.JointRanks,
+            KeepsSparseGradients = state.Strategy.KeepsSparseGradients,
+            Collectives = { AreCalled = state.CallsCollectives },
             Clock = clock,
             Precision = trainer.MixedPrecision is { } mixed ? (mixed.Type, state.Device.type) : null,
             Scaler = state.Scaler,
@@ -58,6 +61,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         };
         ITrainerCallback?[] callbacks =
         [
+            new LastBatchCallback(batch, trainer.BatchSize), trainer.RandomPerRank ? new RankSeedCallback(trainer.Seed) : null,
             state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, state.Balancer, new TelemetryCallback(modules),
             validation,
             trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null, .. trainer.Callbacks,
@@ -135,6 +139,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         state.Checkpoints.SaveFinal(fit);
         state.Strategy.CompleteFit();
         fit.CommonModel?.Restore();
+        if (fit.End != FitEnd.Cancellation && state.DivergenceRemedy is { } remedy) state.Strategy.CheckFinite(remedy);
         FitEnd end = fit.End ?? (fit.Steps == trainer.MaxSteps && fit.CompletedEpochs < epochs ? FitEnd.MaxSteps : FitEnd.Epochs);
         return fit.Report(fit.Steps, fit.CompletedEpochs, end);
     }

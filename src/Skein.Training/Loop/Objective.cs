@@ -15,6 +15,9 @@ internal abstract class Objective<TBatch>
     /// <summary>Takes over how <paramref name="strategy"/> wants the loss computed. Before each fit or evaluation.</summary>
     public abstract void Begin(Strategy strategy);
 
+    /// <summary>Called before the passes of each training step. Collective.</summary>
+    public virtual void BeginStep(Strategy strategy, StepBatch<TBatch> step) { }
+
     /// <summary>Runs the model, and gives its loss with a graph.</summary>
     public abstract LossTerm Run(TBatch batch);
 
@@ -31,11 +34,9 @@ internal abstract class Objective<TBatch>
     public abstract LossTerm Of(Tensor output, Tensor labels);
 }
 
-/// <summary>A loss that is computed of the whole batch, by a function that calls the model. One of the two is null.</summary>
-internal sealed class BatchObjective<TBatch>(Func<TBatch, Tensor>? mean, Func<TBatch, LossSum>? sum) : Objective<TBatch>
+/// <summary>A loss that is computed of the whole batch, by a function that calls the model.</summary>
+internal abstract class BatchObjective<TBatch> : Objective<TBatch>
 {
-    public override bool IsSum => sum is not null;
-
     public override void Begin(Strategy strategy)
     {
         if (!strategy.Layout.RunsModel) return;
@@ -43,6 +44,16 @@ internal sealed class BatchObjective<TBatch>(Func<TBatch, Tensor>? mean, Func<TB
             $"{strategy.GetType().Name} runs the model itself, so it cannot use a loss function that also runs the model: use the "
             + $"non-generic {nameof(Trainer)}, whose loss takes the model's outputs and the labels");
     }
+
+    public override (Tensor Features, Tensor Labels) Split(TBatch batch) => throw new NotSupportedException();
+
+    public override LossTerm Of(Tensor output, Tensor labels) => throw new NotSupportedException();
+}
+
+/// <summary>Such a loss of one term: a mean, or a sum with its weight. One of the two functions is null.</summary>
+internal sealed class OneTermObjective<TBatch>(Func<TBatch, Tensor>? mean, Func<TBatch, LossSum>? sum) : BatchObjective<TBatch>
+{
+    public override bool IsSum => sum is not null;
 
     public override LossTerm Run(TBatch batch) => mean is not null ? LossTerm.Of(mean(batch)) : LossTerm.Of(sum!(batch));
 
@@ -59,8 +70,4 @@ internal sealed class BatchObjective<TBatch>(Func<TBatch, Tensor>? mean, Func<TB
             if (samples > 0) totals.Add(loss, samples);
         }
     }
-
-    public override (Tensor Features, Tensor Labels) Split(TBatch batch) => throw new NotSupportedException();
-
-    public override LossTerm Of(Tensor output, Tensor labels) => throw new NotSupportedException();
 }

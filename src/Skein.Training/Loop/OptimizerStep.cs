@@ -34,7 +34,7 @@ public sealed class OptimizerStep<TBatch>
         strategy = new SingleProcess();
         strategy.Attach(model);
         (Optimizer, optimized) = (optimizer, strategy.Trained);
-        Batch = new StepBatch<TBatch>(new BatchObjective<TBatch>(loss, null)) { Trained = optimized };
+        Batch = new StepBatch<TBatch>(new OneTermObjective<TBatch>(loss, null)) { Trained = optimized };
     }
 
     internal OptimizerStep(Strategy strategy, optim.Optimizer optimizer, IReadOnlyList<Parameter> optimized, StepBatch<TBatch> batch) =>
@@ -96,6 +96,7 @@ public sealed class OptimizerStep<TBatch>
             AdjustGradients = AdjustGradients,
         };
         using OneDnnMatmul.Scope? products = OneDnn?.TurnOn();
+        Batch.BeginStep(strategy);
         StepOutcome outcome = strategy.Run(step);
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();
         GradientNorm = step.GradientNorm;

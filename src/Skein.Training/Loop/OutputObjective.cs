@@ -45,11 +45,20 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
     {
         Tensor labels = OnDevice(batch.Labels);
         using var offer = ChunkedCrossEntropy.Begin(OffersLabels ? labels : null);
-        if (strategy.Layout.Predict(model, Input(batch.Features)) is not { } output || samples == 0) return;
+        if (strategy.Layout.Predict(model, Input(batch.Features)) is not { } output) return;
         Tensor wide = LossTerm.Wide(output);
+        if (samples == 0)
+        {
+            // The loss may call collectives too.
+            Of(wide, labels);
+            return;
+        }
+
         totals.OutputsComputed?.Invoke(wide, labels);
         if (here!.Mean is { } mean) totals.Add(LossTerm.Of(mean(wide, labels), labels).Value * samples, samples, samples);
         else totals.Add(here.Sum!(wide, labels), samples);
+        // Finding the threshold calls the loss, at a time that depends on this rank's labels.
+        using PassCollectives.Scope alone = PassCollectives.BeginAlone();
         if (binary!.Of(wide, labels) is { } threshold) totals.Classify(wide, labels, threshold);
         else totals.Classify(output, labels);
     }

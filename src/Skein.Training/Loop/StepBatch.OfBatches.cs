@@ -23,6 +23,8 @@ internal sealed class StepBatch<TBatch>(Objective<TBatch> objective) : StepBatch
 
     internal override bool OffersLabels => objective.OffersLabels;
 
+    internal override bool HasDummy => samples!.HasDummy;
+
     /// <inheritdoc/>
     public override int SizeOf(int index) => samples!.SizeOf(index);
 
@@ -63,15 +65,19 @@ internal sealed class StepBatch<TBatch>(Objective<TBatch> objective) : StepBatch
         Restart();
     }
 
-    private protected override LossTerm Run(int index) => objective.Run(Read(index));
+    /// <summary>Lets the loss prepare a step. Collective.</summary>
+    public void BeginStep(Strategy strategy) => objective.BeginStep(strategy, this);
 
-    private TBatch Read(int index)
+    /// <summary>Returns a micro-batch; beyond the last one, a dummy.</summary>
+    public TBatch Read(int index)
     {
         StepPhase before = Clock?.Enter(StepPhase.Data) ?? default;
         TBatch batch = samples!.Read(index);
         Clock?.Enter(before);
         return batch;
     }
+
+    private protected override LossTerm Run(int index) => objective.Run(Read(index));
 
     private protected override LossTerm LossOf(Tensor output, Tensor labels) => objective.Of(output, labels);
 }

@@ -26,6 +26,12 @@ internal sealed class TrainerState
     public Func<long?, string> MemoryRemedy { get; set; } = static _ =>
         "lower BatchSize, raise GradientAccumulation, or use MixedPrecision, ActivationCheckpointing or ShardedDataParallel";
 
+    /// <summary>The advice when a fit ends with a model that is NaN or infinite; null lets such a fit succeed.</summary>
+    public string? DivergenceRemedy { get; set; } = FiniteModelCheck.DefaultRemedy;
+
+    /// <summary>Whether the model and the loss call collectives; null if a fit has to find out.</summary>
+    public bool? CallsCollectives { get; set; }
+
     /// <inheritdoc cref="StepBatch.LossRead"/>
     public Action<double>? LossRead { get; set; }
 

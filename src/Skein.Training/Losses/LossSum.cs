@@ -37,22 +37,58 @@ public readonly record struct LossSum(Tensor Sum, double Weight)
 
     /// <summary>Computes the cross-entropy over the non-ignored labels, weighted as in <c>torch.nn.functional.cross_entropy</c>.</summary>
     /// <param name="output">The logits: [n, classes], [n, …, classes] or [n, classes, …].</param>
-    /// <param name="labels">
-    /// Class indices, [n] or [n, …]. If both layouts of the logits fit, the class dimension is taken to be last.
-    /// </param>
+    /// <param name="labels">Class indices, [n] or [n, …].</param>
     /// <param name="classWeights">The weight of each class, [classes]; null for equal weights.</param>
     /// <param name="ignoredLabel">The label value to ignore, like <c>ignore_index</c> in PyTorch.</param>
+    /// <exception cref="ArgumentException">
+    /// Both layouts fit, as when a sequence is as long as there are classes: use the overload that takes the class dimension.
+    /// </exception>
     public static LossSum CrossEntropy(Tensor output, Tensor labels, Tensor? classWeights = null, long ignoredLabel = -100)
     {
         ArgumentNullException.ThrowIfNull(output);
         ArgumentNullException.ThrowIfNull(labels);
-        long[] sizes = output.shape;
-        bool isLast = labels.shape.AsSpan().SequenceEqual(sizes.AsSpan()[..^1]);
-        if (sizes.Length > 2 && !isLast && labels.shape.SequenceEqual(sizes.Where(static (_, i) => i != 1)))
+        if (output.dim() <= 2 || !Fits(output, labels, 1)) return OverLastDimension(output, labels, classWeights, ignoredLabel);
+        if (output.shape[1] > 1 && Fits(output, labels, (int)output.dim() - 1))
         {
-            output = output.flatten(2).transpose(1, 2);
+            throw new ArgumentException(
+                $"the classes of logits of shape [{string.Join(", ", output.shape)}] may be in the second dimension or in the last: pass "
+                + "classDimension: 1 or classDimension: -1",
+                nameof(output));
         }
 
+        return CrossEntropy(output, labels, 1, classWeights, ignoredLabel);
+    }
+
+    /// <summary>Computes the cross-entropy over the non-ignored labels, for logits whose classes are in a given dimension.</summary>
+    /// <param name="output">The logits.</param>
+    /// <param name="labels">Class indices, with the logits' other dimensions.</param>
+    /// <param name="classDimension">1 for PyTorch's layout [n, classes, …], or -1 for [n, …, classes].</param>
+    /// <param name="classWeights">The weight of each class, [classes]; null for equal weights.</param>
+    /// <param name="ignoredLabel">The label value to ignore, like <c>ignore_index</c> in PyTorch.</param>
+    /// <exception cref="ArgumentException">The shapes do not fit.</exception>
+    public static LossSum CrossEntropy(
+        Tensor output, Tensor labels, int classDimension, Tensor? classWeights = null, long ignoredLabel = -100)
+    {
+        ArgumentNullException.ThrowIfNull(output);
+        ArgumentNullException.ThrowIfNull(labels);
+        int dimension = classDimension < 0 ? classDimension + (int)output.dim() : classDimension;
+        if (dimension < 0 || dimension >= output.dim() || !Fits(output, labels, dimension))
+        {
+            throw new ArgumentException(
+                $"logits of shape [{string.Join(", ", output.shape)}] with the classes in dimension {classDimension} do not fit labels of "
+                + $"shape [{string.Join(", ", labels.shape)}]",
+                nameof(classDimension));
+        }
+
+        Tensor classesLast = dimension == output.dim() - 1 ? output : output.movedim([dimension], [-1]);
+        return OverLastDimension(classesLast, labels, classWeights, ignoredLabel);
+    }
+
+    private static bool Fits(Tensor output, Tensor labels, int classDimension) =>
+        labels.shape.SequenceEqual(output.shape.Where((_, dimension) => dimension != classDimension));
+
+    private static LossSum OverLastDimension(Tensor output, Tensor labels, Tensor? classWeights, long ignoredLabel)
+    {
         Tensor flat = labels.reshape(-1);
         Tensor sum = nn.functional.cross_entropy(output.reshape(-1, output.shape[^1]), flat, classWeights, ignoredLabel, nn.Reduction.Sum);
         using DisposeScope scope = NewDisposeScope();

@@ -68,7 +68,7 @@ public static class ChunkedCrossEntropy
 
     private static LossSum SumOf(Tensor output, Tensor labels)
     {
-        if (output.dim() > 0) return LossSum.CrossEntropy(output, labels);
+        if (output.dim() > 0) return LossSum.CrossEntropy(output, labels, classDimension: -1);
         using DisposeScope scope = NewDisposeScope();
         return new(output, PinnedMemory.PreferHost(labels).ne(Ignored).sum().ToInt64());
     }

@@ -18,10 +18,10 @@ internal sealed class GradientSums : IDisposable
     /// <summary>Takes the gradients of those parameters that need it.</summary>
     public void Take(IReadOnlyList<Parameter> parameters)
     {
-        DenseGradients.Make(parameters);
         foreach (Parameter parameter in parameters)
         {
             if (!MasterWeights.IsNeededFor(parameter)) continue;
+            DenseGradients.Make([parameter]);
             using Tensor? gradient = parameter.grad;
             if (gradient is null) continue;
             if (sums.TryGetValue(parameter, out Tensor? sum)) sum.add_(gradient);

@@ -64,14 +64,15 @@ internal sealed class CustomLoopCheck(Strategy strategy)
         }
     }
 
+    /// <summary>Logs a warning on the main rank.</summary>
+    public void Warn(string message)
+    {
+        if (strategy.IsMain) (Logger ?? LauncherEnvironment.CreateLogger()).LogWarning("{Message}", message);
+    }
+
     private static bool HasGradient(Parameter parameter)
     {
         using var scope = TorchSharp.torch.NewDisposeScope();
         return !parameter.IsInvalid && parameter.grad is { is_sparse: false } gradient && gradient.any().item<bool>();
-    }
-
-    private void Warn(string message)
-    {
-        if (strategy.IsMain) (Logger ?? LauncherEnvironment.CreateLogger()).LogWarning("{Message}", message);
     }
 }

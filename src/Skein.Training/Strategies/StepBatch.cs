@@ -34,7 +34,19 @@ public abstract class StepBatch
     internal IReadOnlyList<Parameter> Trained { get; init; } = [];
 
     /// <summary>The micro-batch that is being run.</summary>
-    internal int AtWork { get; set; }
+    internal int AtWork { get; private set; }
+
+    /// <summary>The number of ranks whose passes can call collectives together.</summary>
+    internal int JointRanks { get; init; } = 1;
+
+    /// <summary>Whether the model or the loss calls collectives.</summary>
+    internal PassCollectives Collectives { get; } = new();
+
+    /// <summary>Whether this rank can read a sample for a dummy micro-batch.</summary>
+    internal abstract bool HasDummy { get; }
+
+    /// <inheritdoc cref="Strategy.KeepsSparseGradients"/>
+    internal bool KeepsSparseGradients { get; init; }
 
     /// <summary>The places of its samples in the data; none where these have no places.</summary>
     internal abstract ReadOnlySpan<long> SamplesAtWork { get; }
@@ -167,6 +179,22 @@ public abstract class StepBatch
         return value;
     }
 
+    /// <summary>Marks a pass over micro-batch <paramref name="index"/> until the result is disposed.</summary>
+    internal PassCollectives.Scope BeginPass(int index)
+    {
+        AtWork = index;
+        return Collectives.Begin(isDummy: index >= MicroBatches);
+    }
+
+    /// <summary>Returns the number of passes: one per micro-batch, and dummy passes if other ranks may wait in a collective.</summary>
+    internal int CountPasses() => JointRanks == 1 ? MicroBatches : Collectives.AreCalled switch
+    {
+        true => MostMicroBatches(JointRanks),
+        // A rank that has had no sample yet runs a forward pass to find out.
+        null when HasDummy && !OffersLabels => Math.Max(1, MicroBatches),
+        _ => MicroBatches,
+    };
+
     /// <summary>Opens the scope of a forward pass and its loss; null without mixed precision.</summary>
     internal Autocast? BeginForward() => Precision is var (type, device) ? new Autocast(type, device) : null;
 
@@ -186,25 +214,36 @@ public abstract class StepBatch
         ArgumentNullException.ThrowIfNull(backward);
         long begin = Stopwatch.GetTimestamp();
         double total = 0;
-        passes = Math.Max(passes, MicroBatches);
-        for (int i = 0; i < passes; i++)
+        for (int i = 0; i < Math.Max(passes, CountPasses()); i++)
         {
             using DisposeScope scope = NewDisposeScope();
-            AtWork = i;
+            using PassCollectives.Scope pass = BeginPass(i);
             Clock?.Enter(StepPhase.Forward);
-            LossTerm term;
-            using (BeginForward()) term = Run(i);
+            LossTerm term = Forward(i, isTrial: Math.Max(passes, MicroBatches) == 0 && Collectives.AreCalled is null);
+            int count = Math.Max(passes, CountPasses());
+            if (count == 0) break;
             (Tensor part, double value) = Part(term, i, scale);
             Clock?.Enter(StepPhase.Backward);
-            backward(part, i == passes - 1);
+            backward(part, i == count - 1);
             total += value;
         }
 
-        DenseGradients.Make(Trained);
+        if (!KeepsSparseGradients) DenseGradients.Make(Trained);
         total += ReadLosses();
         if (Slowdown > 1) Thread.Sleep(Stopwatch.GetElapsedTime(begin) * (Slowdown - 1));
         Clock?.Enter(StepPhase.Other);
         return (float)total;
+    }
+
+    // A trial that finds no collective must not use up random numbers, because a resumed fit makes it where an uninterrupted one does not.
+    private LossTerm Forward(int index, bool isTrial)
+    {
+        using Tensor? generator = isTrial ? random.get_rng_state() : null;
+        using Autocast? precision = BeginForward();
+        LossTerm term = Run(index);
+        Collectives.AreCalled ??= false;
+        if (generator is not null && Collectives.AreCalled == false) DeviceGenerator.RestoreAll(generator);
+        return term;
     }
 
     /// <summary>The factor by which the computation is made to last longer.</summary>

@@ -143,9 +143,14 @@ public abstract partial class Strategy
 
     /// <summary>
     /// Enumerates <see cref="FullParameters"/> followed by the model's persistent buffers, such as running statistics, ready to save with
-    /// <see cref="SafeTensors"/>. All ranks must call it.
+    /// <see cref="SafeTensors"/>. All ranks must call it. The tables of <see cref="RemoteEmbedding"/> layers come last, named like local
+    /// tables; one above 1 GiB is omitted with a warning.
     /// </summary>
-    public IEnumerable<(string Name, Tensor Value)> FullState(nn.Module model) => FullParameters(model).Concat(Layout.Buffers(model));
+    public IEnumerable<(string Name, Tensor Value)> FullState(nn.Module model) =>
+        StateOfRanks(model).Concat(RemoteEmbedding.ReadAll(model, LoopCheck.Warn));
+
+    /// <summary>Enumerates <see cref="FullState"/> without the tables that only parameter servers hold.</summary>
+    internal IEnumerable<(string Name, Tensor Value)> StateOfRanks(nn.Module model) => FullParameters(model).Concat(Layout.Buffers(model));
 
     /// <summary>
     /// All-gathers <paramref name="values"/> in rank order, omitting failed ranks if the strategy tolerates failures. All ranks must call

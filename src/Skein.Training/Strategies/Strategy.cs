@@ -124,6 +124,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         if (!ReadsDeferredWeights) DeferredWeights.Load(model);
         Parameter[] trained = ModelParameters.Trainable(model);
         masters?.Of(trained);
+        if (CompleteGradients is null) Inspect(model, trained);
         Prepare(model, this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));
         Trained = ModelParameters.Trainable(model);
         this.model = model;
@@ -227,7 +228,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
 
         LoopCheck.OnStep(isCustom: true);
         if (weight > 0) probe?.CheckAnyCalled();
-        DenseGradients.Make(Trained);
+        if (!KeepsSparseGradients) DenseGradients.Make(Trained);
         long began = Stopwatch.GetTimestamp();
         modules?.EndBackward(began);
         bool ends = Run(new TrainingStep(optimizer, [.. updated], (float)weight, stop) { MaxNorm = maxNorm, MaxValue = maxValue }).Stop;
@@ -243,12 +244,14 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// custom training loop.
     /// </summary>
     /// <exception cref="InvalidOperationException">
-    /// The ranks' parameters differ, as they do after a loop that calls <c>optimizer.step()</c> itself.
+    /// The ranks' parameters differ, as they do after a loop that calls <c>optimizer.step()</c> itself, or a parameter or buffer has become
+    /// NaN or infinite.
     /// </exception>
     public void Complete()
     {
         CompleteFit();
         LoopCheck.OnComplete();
+        CheckFinite(FiniteModelCheck.DefaultRemedy);
     }
 
     internal CustomLoopCheck LoopCheck => field ??= new(this);
@@ -272,6 +275,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
             BackwardThread.UseCaller(Trained[0]);
         }
 
+        foreach ((string name, BatchNormHooks hooks) in synchronizedNorms) hooks.CheckCalled(name);
         BackwardFailure.Cause = null;
         // The passes of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : probe;
@@ -291,6 +295,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         finally
         {
             step.Probe?.End();
+            DifferentiableCollectives.EndStep();
         }
     }
 

@@ -133,6 +133,15 @@ public class TrainingStep
         }
     }
 
+    /// <summary>
+    /// Lets a rank that has no samples, and so skips its own update, take part in the collectives of the other ranks' passes.
+    /// </summary>
+    internal void JoinOtherPasses()
+    {
+        Backward(1);
+        foreach (Parameter parameter in Owner.Trained) parameter.grad = null;
+    }
+
     /// <summary>The number of micro-batches on the rank that has the most.</summary>
     internal int MostPasses => batch?.MostMicroBatches(Owner.WorldSize) ?? 0;
 
@@ -177,6 +186,7 @@ public class TrainingStep
         Agreed?.Invoke(agreed);
         StepPhase before = batch?.Clock?.Enter(StepPhase.Optimizer) ?? default;
         LossScaler? scaler = batch?.Scaler;
+        if (Owner.KeepsSparseGradients) PrepareSparseGradients();
         double divisor = (IsSum ? agreed.Weight : 1) * (scaler?.Scale ?? 1);
         if (!(divisor > 0))
         {
@@ -189,6 +199,12 @@ public class TrainingStep
         if (scaler?.Update(double.IsFinite(squaredNorm!.Value)) != false) Optimize(divisor > 0 ? 1 / divisor : 1, squaredNorm);
         batch?.Clock?.Enter(before);
         return agreed;
+    }
+
+    private void PrepareSparseGradients()
+    {
+        if (AdjustGradients is null && MaxValue is null) DenseGradients.MakeFor(Optimizer, updated);
+        else DenseGradients.Make(updated);
     }
 
     /// <summary>

@@ -40,7 +40,7 @@ internal static class LanguageModel
             Defaults = Sizes[0].Defaults,
             Loss = CrossEntropy,
             // Over positions that count, however many each window has.
-            Objective = new Objective(static (logits, labels) => LossSum.CrossEntropy(logits, labels)),
+            Objective = new Objective(static (logits, labels) => LossSum.CrossEntropy(logits, labels, classDimension: -1)),
             NaturalClients = chosen.TextFile is null
                 ? windows => BibleBooks.Divide(windows, TextTokenizer.Create(chosen.Tokenizer!))
                 : null,

@@ -83,7 +83,7 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
                 options.CancellationToken.ThrowIfCancellationRequested();
                 using var scope = NewDisposeScope();
                 (Tensor features, Tensor labels) = dataset.Gather([sequence], device);
-                LossSum loss = LossSum.CrossEntropy(module.call(features), labels);
+                LossSum loss = LossSum.CrossEntropy(module.call(features), labels, classDimension: -1);
                 (sequences, sum, tokens) = (sequences + 1, sum + loss.Sum.item<float>(), tokens + loss.Weight);
                 options.Progress?.Invoke(sequences);
             }

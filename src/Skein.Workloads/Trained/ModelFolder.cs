@@ -46,12 +46,12 @@ public static class ModelFolder
         ArgumentNullException.ThrowIfNull(description);
         if (folder is not null)
         {
-            Save(folder, description, model, () => strategy.FullState(model));
+            Save(folder, description, model, () => strategy.StateOfRanks(model));
             return;
         }
 
         int passes = TaskRegistry.Of(description).CountStatePasses(description, model);
-        foreach (var _ in Enumerable.Range(0, passes).SelectMany(_ => strategy.FullState(model))) { }
+        foreach (var _ in Enumerable.Range(0, passes).SelectMany(_ => strategy.StateOfRanks(model))) { }
     }
 
     /// <summary>

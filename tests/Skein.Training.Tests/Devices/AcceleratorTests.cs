@@ -146,7 +146,7 @@ public sealed class AcceleratorTests : IDisposable
 
     [Fact]
     public async Task Collectives_on_tensors_return_results_on_their_device() => await TestDevices.RunAsync(
-        2, new("Replicas ProcessGroupExtensions"), static on => RankThreads.Run(2, group =>
+        2, new("Replicas UnevenRows"), static on => RankThreads.Run(2, group =>
         {
             using var scope = NewDisposeScope();
             Tensor own = tensor([1f + group.Rank, 10], device: on(group.Rank)), sum = own.clone(), all = group.AllGather(own);

@@ -37,6 +37,29 @@ public sealed class PredictionTests
             return true;
         });
 
+    [Theory]
+    [InlineData(1, 0)]
+    [InlineData(3, 0)]
+    [InlineData(3, -100)]
+    public async Task Rows_of_varying_length_are_padded_to_the_longest(int ranks, long padding) =>
+        await RankThreads.Run(ranks, async group =>
+        {
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
+            using var strategy = new DataParallel(group);
+            var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), Models.CrossEntropy)
+            {
+                Strategy = strategy,
+                BatchSize = 3,
+                PredictionPadding = padding,
+            };
+            Dataset<Tensor> data = Dataset.Of((long[])[1, 2, 1, 3, 1], (lengths, _) => nn.utils.rnn.pad_sequence(
+                lengths.Select(static length => full(length, length, int64)), batch_first: true, padding_value: padding));
+            using Tensor rows = await trainer.PredictAsync(data, static batch => batch);
+            Assert.Equal([5, 3], rows.shape);
+            Assert.Equal([1, padding, padding, 2, 2, padding, 1, padding, padding, 3, 3, 3, 1, padding, padding], rows.data<long>());
+            return true;
+        });
+
     [Fact]
     public async Task A_function_may_predict_anything_with_a_row_for_each_sample()
     {
@@ -50,9 +73,9 @@ public sealed class PredictionTests
                 data, static rows => tensor(rows.Select(static row => (long)row.Length).ToArray()));
             Assert.Equal(Enumerable.Range(0, 10).Select(static i => (long)i), lengths.data<long>().ToArray());
 
-            // Rank 2 has none of the last batch, and the others rows of another length there.
+            // Rank 2 has none of the last batch, and the others rows with other dimensions there.
             var error = await Assert.ThrowsAsync<InvalidOperationException>(() => trainer.PredictAsync(
-                data, rows => zeros(rows.Length, strategy.Rank == 1 ? 3 : 2)));
+                data, rows => strategy.Rank == 1 ? zeros(rows.Length, 2, 1) : zeros(rows.Length, 2)));
             Assert.Contains(" 2 ", error.Message, StringComparison.Ordinal);
             return true;
         });

@@ -85,6 +85,8 @@ internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
                 ? heldOut with { Patience = defaults.Patience(), KeepBest = true }
                 : null,
         };
+        // A site's model is only compared with, so its divergence must not end the run.
+        trainer.Core.DivergenceRemedy = null;
         using Strategy strategy = trainer.Strategy;
         try
         {

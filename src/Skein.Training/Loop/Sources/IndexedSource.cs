@@ -9,6 +9,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 {
     private readonly Strategy strategy = trainer.Strategy;
     private readonly BatchBalancer balancer = trainer.Core.Balancer;
+    private readonly GeneratorWatch? watch = trainer.GivenStepsAhead is null && !data.IsInMemory ? new() : null;
     private int count;
 
     // The data after its rows have followed the batch shares; null if none has moved.
@@ -114,7 +115,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         bool needsNext = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
         // With dynamic assignment, prefetching would take samples from ranks that are idle.
         int prefetch = IsDynamic ? 0 : !data.IsInMemory ? trainer.StepsAhead : needsNext ? 1 : 0;
-        return ReadAhead.Of(strategy.AssignSamples(sampler).Skip(State.Position.Step).Select(CreateStep), prefetch);
+        return ReadAhead.Of(strategy.AssignSamples(sampler).Skip(State.Position.Step).Select(CreateStep), prefetch, watch);
 
         SharedSamples<TBatch> CreateStep(SampleRange equal)
         {
@@ -157,7 +158,9 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     }
 
     /// <summary>The only place that decides the order of an epoch's samples.</summary>
-    private EpochOrder OrderOfEpoch() =>
+    private EpochOrder OrderOfEpoch() => data.Weights?.Draw(OrderOfPlaces(), trainer.Seed, sampler.Epoch) ?? OrderOfPlaces();
+
+    private EpochOrder OrderOfPlaces() =>
         ownShare is not null ? EpochOrders.Of(ownShare.Arrange(sampler))
         : !trainer.Shuffle ? EpochOrders.Sequential
         : data.Shuffle(trainer.Seed, sampler.Epoch) ?? EpochOrders.Of(sampler.Order);

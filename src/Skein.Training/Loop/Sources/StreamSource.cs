@@ -54,7 +54,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
                 isExhausted = round.IsOver && !round.IsCancelled;
                 if (round.IsCancelled || round.IsOver || isAtLimit) yield break;
                 cursor = cursor.After(round.Batches, round.Checksum);
-                yield return new StreamedSamples<TBatch>(own, Math.Max(1, (int)round.Samples.Sum()), accumulation, last);
+                int mostBatches = Math.Max(1, (int)round.Batches.Max());
+                yield return new StreamedSamples<TBatch>(own, Math.Max(1, (int)round.Samples.Sum()), mostBatches, last);
                 Release(own, ref last);
             }
         }

@@ -101,7 +101,7 @@ internal sealed class BackwardObserver : IDisposable
         int current = generation;
         return BackwardNotice.At(input, () =>
         {
-            if (current == generation) reached(call);
+            if (current == generation && !DifferentiableCollectives.AwaitsBackward) reached(call);
         });
     }
 }

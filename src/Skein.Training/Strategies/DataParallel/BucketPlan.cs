@@ -19,12 +19,15 @@ internal static class BucketPlan
     /// <param name="model">The model.</param>
     /// <param name="options">The sizes.</param>
     /// <param name="smallFirst">Whether the first bucket is small, so that it can be sent early.</param>
-    public static IReadOnlyList<IReadOnlyList<NamedParameter>> Of(nn.Module model, DataParallelOptions options, bool smallFirst)
+    /// <param name="sparse">The tables to leave out.</param>
+    public static IReadOnlyList<IReadOnlyList<NamedParameter>> Of(
+        nn.Module model, DataParallelOptions options, bool smallFirst, SparseTables? sparse = null)
     {
         var plan = new List<IReadOnlyList<NamedParameter>>();
         var open = new Dictionary<(ScalarType, string, CompressionSpec?), (List<NamedParameter> Members, long Bytes)>();
         foreach (NamedParameter entry in ModelParameters.Of(model).Reverse().Where(static entry => entry.Parameter.requires_grad))
         {
+            if (sparse?.Contains(entry.Parameter) == true) continue;
             (ScalarType, string, CompressionSpec?) kind =
                 (entry.Parameter.dtype, entry.Parameter.device.ToString(), options.Compression?.Rules.Of(entry.Name));
             int limit = smallFirst && plan.Count == 0 ? Math.Min(options.FirstBucketBytes, options.BucketBytes) : options.BucketBytes;

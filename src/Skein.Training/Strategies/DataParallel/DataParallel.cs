@@ -28,6 +28,7 @@ public sealed partial class DataParallel : GroupStrategy
     private readonly DataParallelOptions options;
     private readonly List<GradientBucket> buckets = [];
     private float[] tails = [];
+    private SparseTables? sparse;
     private bool isPrepared;
     private CompressionChoice? choice;
     private BackwardObserver? observer;
@@ -123,7 +124,8 @@ public sealed partial class DataParallel : GroupStrategy
         DropBuckets();
         TaskScheduler inOrder = new ConcurrentExclusiveSchedulerPair().ExclusiveScheduler;
         BucketLayout layout = BucketLayouts.Choose(Group, options, overlaps, Choices);
-        IReadOnlyList<IReadOnlyList<NamedParameter>> plan = BucketPlan.Of(model, options, smallFirst: layout != BucketLayout.Plain);
+        sparse = KeepsSparseGradients ? new SparseTables(model) : null;
+        IReadOnlyList<IReadOnlyList<NamedParameter>> plan = BucketPlan.Of(model, options, smallFirst: layout != BucketLayout.Plain, sparse);
         if (layout == BucketLayout.Refined) plan = BucketPlan.Refine(plan, WorldSize);
         foreach (IReadOnlyList<NamedParameter> parameters in plan)
         {
@@ -136,7 +138,7 @@ public sealed partial class DataParallel : GroupStrategy
         choice?.Expect(buckets.Count);
         if (!overlaps || buckets.Count <= 1) return;
         // Compressed buckets call the group from another thread, which would race with the all-reduces of these layers' backward pass.
-        if (options.Compression is not null && model.modules().OfType<SyncBatchNorm>().Any()) return;
+        if (options.Compression is not null && SyncBatchNorm.IsIn(model)) return;
         observer = new BackwardObserver(model, [.. buckets.Select(static bucket => bucket.Parameters)], StartCompleteBuckets);
     }
 
@@ -167,6 +169,7 @@ public sealed partial class DataParallel : GroupStrategy
                 if (options.Compression is null) bucket.Give();
             }
 
+            sparse?.Average(Group);
             if (options.Compression is not null) GiveIfFinite(step);
             return carrier?.GetScalars() ?? Average(own);
         }

@@ -139,6 +139,7 @@ public sealed class Gossip : GroupStrategy
         }
 
         if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
+        else step.JoinOtherPasses();
         step.Update(last);
         MeetAfterUpdate(Mix);
         return last with { Stop = stop };

@@ -65,6 +65,7 @@ public sealed class LocalSgd : GroupStrategy
         stopRequested = step.StopRequested;
         bool stops = stopAgreed;
         if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
+        else step.JoinOtherPasses();
         step.Update(last);
         List<ParameterFragment> due = outer.Advance();
         MeetAfterUpdate(() => Synchronize(due));

@@ -20,6 +20,9 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
 {
     private const int ValuesPerPull = 1 << 20;
 
+    // Servers store only the rows that were trained, so a table may be far larger than a worker's memory.
+    private const long MostValuesInMemory = 1 << 28;
+
     private readonly List<(long[] Ids, Tensor Rows)> pulled = [];
     private readonly List<BatchView> inputs = [];
     private ParameterServerClient? client;
@@ -94,20 +97,28 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
         : [.. model.named_modules().Where(static entry => entry.module is RemoteEmbedding)
             .Select(static entry => ($"{entry.name}.weight", (RemoteEmbedding)entry.module))];
 
-    /// <summary>Writes all rows as float32, pulling a few megabytes at a time.</summary>
-    internal void WriteRows(Stream destination)
+    /// <summary>Pulls a model's remote tables as float32. Each tensor is valid until the next one is requested.</summary>
+    /// <param name="model">The model.</param>
+    /// <param name="warn">Is told of each table that is too large, and is left out.</param>
+    internal static IEnumerable<(string Name, Tensor Value)> ReadAll(nn.Module model, Action<string> warn)
     {
-        var ids = new long[Math.Min(Spec.Rows, Math.Max(1, ValuesPerPull / Spec.Dimension))];
-        var values = new float[ids.Length * Spec.Dimension];
-        for (long first = 0; first < Spec.Rows; first += ids.Length)
+        foreach ((string name, RemoteEmbedding table) in In(model))
         {
-            int count = (int)Math.Min(ids.Length, Spec.Rows - first);
-            for (int i = 0; i < count; i++) ids[i] = first + i;
-            Span<float> rows = values.AsSpan(0, count * Spec.Dimension);
-            Servers.PullRows(table, ids.AsSpan(0, count), rows);
-            destination.Write(MemoryMarshal.AsBytes(rows));
+            if (table.Spec.Rows > MostValuesInMemory / table.Spec.Dimension)
+            {
+                warn($"{nameof(Strategy.FullState)} omits the table '{name}', because it takes more than 1 GiB: save the model with "
+                    + "ModelFolder.Write, which streams tables from the servers");
+                continue;
+            }
+
+            using Tensor rows = empty([table.Spec.Rows, table.Spec.Dimension], float32).DetachFromDisposeScope();
+            table.PullRows((first, values) => values.CopyTo(TensorMemory.Span<float>(rows)[(int)(first * table.Spec.Dimension)..]));
+            yield return (name, rows);
         }
     }
+
+    /// <summary>Writes all rows as float32.</summary>
+    internal void WriteRows(Stream destination) => PullRows((_, values) => destination.Write(MemoryMarshal.AsBytes(values)));
 
     internal void Bind(ParameterServerClient servers, int index)
     {
@@ -149,6 +160,21 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     }
 
     private static Tensor Flat(Tensor indices) => indices.reshape(-1).to(ScalarType.Int64).cpu();
+
+    // A few megabytes at a time, each with the index of its first row.
+    private void PullRows(Action<long, ReadOnlySpan<float>> take)
+    {
+        var ids = new long[Math.Min(Spec.Rows, Math.Max(1, ValuesPerPull / Spec.Dimension))];
+        var values = new float[ids.Length * Spec.Dimension];
+        for (long first = 0; first < Spec.Rows; first += ids.Length)
+        {
+            int count = (int)Math.Min(ids.Length, Spec.Rows - first);
+            for (int i = 0; i < count; i++) ids[i] = first + i;
+            Span<float> rows = values.AsSpan(0, count * Spec.Dimension);
+            Servers.PullRows(table, ids.AsSpan(0, count), rows);
+            take(first, rows);
+        }
+    }
 
     /// <summary>Copies rows from those that have come ahead.</summary>
     /// <param name="ids">Ascending, each once.</param>

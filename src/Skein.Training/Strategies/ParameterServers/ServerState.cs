@@ -30,6 +30,13 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
 
     private bool CountsSteps => optimizer.Kind is ServerOptimizerKind.Adam or ServerOptimizerKind.Adagrad;
 
+    /// <summary>Returns the names of the tables whose rows a saved state holds.</summary>
+    public static IEnumerable<string> TablesIn(TrainingState saved)
+    {
+        string prefix = $"{StateTensor.NameOf(Rows)}.";
+        return saved.Names.Where(name => name.StartsWith(prefix, StringComparison.Ordinal)).Select(name => name[prefix.Length..]);
+    }
+
     /// <summary>Reads all of it into this worker's memory.</summary>
     public IEnumerable<StateTensor> Pull()
     {

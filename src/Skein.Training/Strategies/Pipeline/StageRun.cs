@@ -46,7 +46,7 @@ internal sealed class StageRun(
         for (int i = 0; i < operations.Count; i++)
         {
             PipelineOperation operation = operations[i];
-            batch.AtWork = operation.MicroBatch;
+            using PassCollectives.Scope pass = batch.BeginPass(operation.MicroBatch);
             int chunk = ChunkOf(operation);
             if (i + 1 < operations.Count) Announce(operations[i + 1], batch);
             TimeSpan waited = exchange.Waited;

@@ -113,12 +113,13 @@ public class OutsideUseTests
     }
 
     [Fact]
-    public async Task A_loss_that_is_NaN_for_another_reason_stays_a_loss()
+    public async Task A_loss_that_is_NaN_for_another_reason_is_reported_as_divergence()
     {
         Strategies.Training training =
             Using(Use.LastLayer) with { Loss = static (output, labels) => Models.CrossEntropy(output, labels) * float.NaN, Epochs = 1 };
-        Strategies.Outcome[] ranks = await RankThreads.Run(2, group => training.Run(new ShardedDataParallel(group, Linears())));
-        Assert.All(ranks, static rank => Assert.All(rank.Losses, static loss => Assert.True(float.IsNaN(loss))));
+        var errors = await Assert.ThrowsAsync<AggregateException>(
+            () => RankThreads.Run(2, group => training.Run(new ShardedDataParallel(group, Linears()))));
+        Assert.All(errors.InnerExceptions, static error => Assert.StartsWith("training diverged", error.Message, StringComparison.Ordinal));
     }
 
     private static Strategies.Training Using(Use use) => new()

@@ -1,0 +1,43 @@
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Keeps an incomplete batch from making a running variance NaN. <see cref="BatchNormHooks"/> prevent that too, but not for a layer that
+/// is run with <c>forward</c>.
+/// </summary>
+internal sealed class LastBatchCallback(StepBatch batch, int batchSize) : ITrainerCallback
+{
+    private readonly List<(Tensor Variance, Tensor Before)> saved = [];
+    private BatchNorm[] layers = [];
+
+    public void OnFitStart(FitContext fit) => layers = [.. ModuleTree.All(fit.Model).OfType<BatchNorm>()];
+
+    public void OnStepStart(FitContext fit)
+    {
+        if (batch.GlobalSize >= batchSize) return;
+        foreach (BatchNorm layer in layers)
+        {
+            if (layer.running_var is { } variance) saved.Add((variance, variance.clone().DetachFromDisposeScope()));
+        }
+    }
+
+    public void OnStepEnd(FitContext fit, StepInfo info)
+    {
+        foreach ((Tensor variance, Tensor before) in saved)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            variance.copy_(where(variance.isnan(), before, variance));
+            before.Dispose();
+        }
+
+        saved.Clear();
+    }
+
+    public void OnFitInterrupted(FitContext fit, Exception? exception)
+    {
+        foreach ((_, Tensor before) in saved) before.Dispose();
+    }
+}

@@ -1,0 +1,74 @@
+using Skein.Training.Checkpointing;
+using Skein.Training.LibTorch;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Checks at the end of training that the model's values are finite. It reads this rank's shards, never parameters that a strategy has
+/// released. It skips frozen parameters. Buffers may be masks, so they may hold −∞, and +∞ if they did from the start.
+/// </summary>
+internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
+{
+    /// <summary>The advice to a program whose training has diverged.</summary>
+    public const string DefaultRemedy = "lower the learning rate, clip the gradients, or set Trainer.DetectAnomaly to find the source";
+
+    private readonly HashSet<string> unbounded =
+        [.. model.named_buffers().Where(static entry => double.IsInfinity(FindRange(entry.buffer).Max)).Select(static entry => entry.name)];
+
+    /// <summary>Runs the check, after the strategy has completed the model. Collective if the ranks divide the model.</summary>
+    /// <exception cref="InvalidOperationException">A tensor is NaN or infinite; the same on every rank.</exception>
+    public void Run(string remedy)
+    {
+        string? fault = FindParameter(remedy) ?? FindBuffer(remedy);
+        // Replicas are equal by now, and so come to the same result.
+        if (strategy.DividesParameters) fault = Agreement.Gather(strategy.Others.Groups, fault).All.OfType<string>().FirstOrDefault();
+        if (fault is not null) throw new InvalidOperationException($"training diverged: {fault}");
+    }
+
+    private static bool IsFinite(Tensor tensor)
+    {
+        (double min, double max) = FindRange(tensor);
+        return double.IsFinite(min) && double.IsFinite(max);
+    }
+
+    // Both are NaN if any element is. Unlike isfinite, they need no memory of the tensor's size.
+    private static (double Min, double Max) FindRange(Tensor tensor)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        using var noGradient = no_grad();
+        Tensor values = tensor.is_sparse ? tensor.SparseValues : tensor;
+        return values.is_floating_point() && values.numel() > 0 ? (values.min().ReadNumber(), values.max().ReadNumber()) : (0, 0);
+    }
+
+    private string? FindParameter(string remedy)
+    {
+        foreach (ParameterHolder holder in strategy.Layout.Holders(model).Where(static holder => holder.IsTrained))
+        {
+            foreach (StateTensor part in holder.Parts("model", holder.Parameter))
+            {
+                using Tensor values = part.Value;
+                if (!IsFinite(values)) return $"the parameter '{part.Parameter}' has NaN or infinite values; {remedy}";
+            }
+        }
+
+        return null;
+    }
+
+    private string? FindBuffer(string remedy)
+    {
+        foreach ((string name, Tensor buffer) in model.named_buffers())
+        {
+            double max = FindRange(buffer).Max;
+            bool hasOverflowed = double.IsPositiveInfinity(max) && !unbounded.Contains(name);
+            if (!double.IsNaN(max) && !hasOverflowed) continue;
+            string advice = name.EndsWith("running_var", StringComparison.Ordinal)
+                ? $"if a batch norm layer gets one row at a time, run it with call(), not forward(); otherwise {remedy}"
+                : remedy;
+            return $"the buffer '{name}' has NaN or infinite values; {advice}";
+        }
+
+        return null;
+    }
+}

@@ -1,0 +1,33 @@
+using Skein.Training.Optimizers;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <content>The safeguards and special cases that the outermost strategy derives from the whole model.</content>
+public abstract partial class Strategy
+{
+    private FiniteModelCheck? finiteCheck;
+    private (string Name, BatchNormHooks Hooks)[] synchronizedNorms = [];
+
+    /// <summary>Whether sparse gradients stay sparse until the update, so that no table needs a second copy of its size.</summary>
+    internal bool KeepsSparseGradients { get; private set; }
+
+    /// <summary>The number of data-parallel ranks that run their passes at the same time, and so can call collectives in them.</summary>
+    internal int JointRanks => Others.Groups.Count > 0 && this is not BackupWorkers ? WorldSize : 1;
+
+    /// <inheritdoc cref="FiniteModelCheck.Run"/>
+    internal void CheckFinite(string remedy) => finiteCheck?.Run(remedy);
+
+    // Before the strategy shards the model.
+    private void Inspect(nn.Module attached, Parameter[] trained)
+    {
+        synchronizedNorms = BatchNormHooks.InstallAll(attached);
+        KeepsSparseGradients = this is SingleProcess or DataParallel { Compression: null }
+            && trained.All(static parameter => parameter.device_type == DeviceType.CPU && !MasterWeights.IsNeededFor(parameter));
+        if (finiteCheck is not null) return;
+        finiteCheck = new FiniteModelCheck(this, attached);
+        if (UninitializedNorms.Describe(attached) is { } warning) LoopCheck.Warn(warning);
+    }
+}

@@ -1,0 +1,45 @@
+using Skein.ParameterServer;
+using Skein.Training.Checkpointing;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>Tables on parameter servers are part of the model's full state.</summary>
+[Trait("Tier", "Full")]
+public sealed class SavedTableTests
+{
+    private static Strategies.Training Remote => Of(static spec => new RemoteEmbedding(spec));
+
+    [Fact]
+    public async Task The_full_state_has_the_trained_rows_under_the_name_of_a_local_table()
+    {
+        Strategies.Outcome expected = await Of(LocalEmbedding.Create).Run(new SingleProcess());
+        await using TestServers servers = await StartAsync();
+        Strategies.Outcome actual = await Remote.Run(await ParameterServerStrategy.JoinAsync(servers.Options(0)));
+        Strategies.AssertSame(expected, [actual]);
+    }
+
+    [Fact]
+    public async Task The_tables_of_a_training_state_can_be_named()
+    {
+        await using TestServers servers = await StartAsync();
+        using var strategy = await ParameterServerStrategy.JoinAsync(servers.Options(0));
+        using InMemoryDataset data = Remote.Data();
+        using nn.Module<Tensor, Tensor> model = Remote.Model();
+        var trainer = new Trainer(model, Remote.Optimizer, Models.CrossEntropy) { Strategy = strategy };
+        await trainer.FitAsync(data);
+        using optim.Optimizer optimizer = trainer.Optimizer!;
+        Assert.Equal(["scores"], ServerState.TablesIn(new TrainingState([trainer.State()])));
+    }
+
+    private static Task<TestServers> StartAsync() => TestServers.StartAsync(
+        new JobSettings { Servers = 2, Workers = 1, Consistency = "bsp", Optimizer = ServerOptimizerOptions.Parse("sgd") });
+
+    private static Strategies.Training Of(Func<EmbeddingSpec, nn.Module<Tensor, Tensor>> table) => new()
+    {
+        Model = () => nn.Sequential(table(new("scores", 20, 5, 0))),
+        Data = static () => new InMemoryDataset(arange(32) % 15, arange(32) % 5),
+        Optimizer = static parameters => optim.SGD(parameters, 0.5),
+    };
+}
