@@ -25,7 +25,10 @@ internal static class ElasticRank
             if (!isUnderWay && step.Epoch > 0) Console.WriteLine("under way");
             isUnderWay |= step.Epoch > 0;
             if (!File.Exists(Path.Combine(directory, "go"))) Thread.Sleep(200);
-        }));
+        }))
+        {
+            Redundancy = Redundancy.None,
+        };
         await trainer.FitAsync(data, Epochs, _ =>
         {
             if (!trainer.Trainer!.Strategy.IsMain) return Task.CompletedTask;

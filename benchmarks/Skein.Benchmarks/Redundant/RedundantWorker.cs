@@ -70,7 +70,7 @@ internal static class RedundantWorker
             };
         })
         {
-            Redundancy = work.Redundancy == "none" ? null : Redundancy.Parse(work.Redundancy),
+            Redundancy = work.Redundancy == "none" ? Redundancy.None : Redundancy.Parse(work.Redundancy),
         };
         await training.FitAsync(data, int.MaxValue, cancellationToken: cancellationToken);
         if (isFirst) await File.WriteAllTextAsync(parsed.GetValue(Result)!, JsonSerializer.Serialize(result), cancellationToken);

@@ -60,7 +60,8 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
 
     /// <summary>
     /// Settings for backing up each rank's state in other ranks' memory, for strategies that shard the state. After a failure, training
-    /// resumes from the last backed-up step. Null (the default) keeps no backups, so only the surviving ranks' own state is available.
+    /// resumes from the last backed-up step. Null (the default) means <c>new Redundancy(1)</c> if the strategy divides the model or its
+    /// optimizer state, and otherwise <see cref="Redundancy.None"/>.
     /// </summary>
     public Redundancy? Redundancy { get; init; }
 
@@ -264,11 +265,14 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         if (group is not null) leaving = Task.WhenAll(leaving, group.DisposeAsync().AsTask());
         group = next;
         log ??= new GenerationLog(GenerationBegan);
-        if (Redundancy is not null) mirror ??= new StateMirror(Redundancy);
+        if (Redundancy is { Losses: > 0 }) mirror ??= new StateMirror(Redundancy);
         TrainingState? memory = await TrainingThread.Run($"skein-meet-{group.Rank}", () =>
         {
             log.Meet(group, interruption?.Message);
             Resting.Rank = group.Rank;
+            // A newcomer has no strategy yet that would tell it to mirror by default.
+            bool othersMirror = Redundancy is null && !Agreement.All(group, mirror is null);
+            if (othersMirror) mirror ??= new StateMirror(new Redundancy(1));
             // The mirror frees what it held before.
             if (mirror is not null) Resting.Release();
             TrainingState? state = mirror is null
@@ -282,6 +286,12 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         if (mirror is not null) await mirror.MeetAsync(group).ConfigureAwait(false);
 
         Trainer = await create(group).ConfigureAwait(false);
+        if (Redundancy is null && mirror is null && Trainer.Strategy.DividesParameters)
+        {
+            mirror = new StateMirror(new Redundancy(1));
+            await mirror.MeetAsync(group).ConfigureAwait(false);
+        }
+
         TrainerState core = Trainer.Core;
         core.Membership = new ElasticCallback(core, log, mirror, Resting);
         core.Checkpoints.Earlier = log.Saved;

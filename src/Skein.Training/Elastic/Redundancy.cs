@@ -24,7 +24,12 @@ public sealed record Redundancy
         (Losses, UseParity) = (losses, useParity);
     }
 
-    /// <summary>The number of simultaneous rank failures that the in-memory backups can recover from.</summary>
+    private Redundancy() { }
+
+    /// <summary>Keeps no backups, so that sharded state survives a failure only in a checkpoint.</summary>
+    public static Redundancy None { get; } = new();
+
+    /// <summary>The number of simultaneous rank failures that the in-memory backups can recover from; 0 for <see cref="None"/>.</summary>
     public int Losses { get; }
 
     /// <summary>

@@ -17,6 +17,8 @@ public sealed class RepeatedLossTests : IDisposable
 
     [Theory]
     [InlineData("ddp", null, 2)]
+    [InlineData("zero3", null, 2)]
+    [InlineData("pipeline", null, 2)]
     [InlineData("zero3", "1", 2)]
     [InlineData("zero3", "1:parity", 3)]
     public async Task Losing_two_ranks_and_then_the_one_with_the_result_changes_no_bit(string kind, string? redundancy, int workers)
