@@ -1,5 +1,6 @@
 using System.Reflection;
 using Skein.Export.Graphs;
+using Skein.Training;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -123,6 +124,7 @@ internal sealed class ModuleRunner : IDisposable
     {
         using var scope = NewDisposeScope();
         string? problem = tensor.device_type != DeviceType.CPU ? $"is on {tensor.device}: call module.cpu() first"
+            : MissingWeights.IsSharded(tensor) ? $"is sharded (ZeRO stage 3): {MissingWeights.Remedy}"
             : tensor.is_sparse ? "is sparse: make it dense first"
             : tensor.dtype is ScalarType.BFloat16 or ScalarType.Float16 ? $"is {tensor.dtype}: call module.to(float32) first"
             : null;

@@ -25,6 +25,7 @@ internal static class LearnedState
         [
             .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)),
             .. strategy.State(model),
+            .. strategy.AddedState.SelectMany(static list => list()),
             .. strategy.FrozenBase is { } frozen ? [frozen.State()] : (StateTensor[])[],
             .. strategy is not IServedModel served ? OptimizerState.Of(optimizer, holders, saved?.OptimizerFields)
                 // Its names are known once it is read.

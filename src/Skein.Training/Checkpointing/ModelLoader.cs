@@ -41,6 +41,9 @@ internal static class ModelLoader
         Refuse(path, [.. groups.SelectMany(static group => group.Skip(1).Where(other => !AreEqual(group.First(), other)).Select(other =>
             $"the model ties {other.Name} to {group.First().Name}, but their stored values differ"))]);
 
+        foreach (IGrouping<Tensor, StoredTensor> group in groups) MissingWeights.Check(group.First().Name, group.Key);
+        HashSet<Tensor> loaded = groups.Select(static group => group.Key).ToHashSet(ModelParameters.Identity);
+        DeferredWeights.Allocate(model.parameters().Where(loaded.Contains));
         using var noGradient = no_grad();
         foreach (IGrouping<Tensor, StoredTensor> group in groups)
         {

@@ -33,6 +33,7 @@ internal sealed class SafeTensorsWriter : IDisposable
         var places = new List<SafeTensor>();
         foreach ((string name, Tensor value) in tensors)
         {
+            MissingWeights.Check(name, value);
             long begin = staged.Position;
             TensorStream.Write(value, staged.Write);
             places.Add(new SafeTensor(name, value.dtype, value.shape, begin, staged.Position));

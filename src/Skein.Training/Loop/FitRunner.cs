@@ -19,6 +19,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         source.Open();
         CheckPrecision();
         state.Attach();
+        foreach (var average in trainer.Callbacks.OfType<ExponentialMovingAverage>()) average.Attach(state.Strategy, state.Model);
         using TrainingCheckpoints? storage = state.Checkpoints.Open();
         source.CheckAgreement(
             ("the number of epochs", epochs), ("the validation", trainer.Validation is null ? null : "given"),
@@ -62,6 +63,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             validation,
             trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null, .. trainer.Callbacks,
             new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
+            state.Strategy.Layout.ForwardIsCollective ? new DividedModelCheck() : null,
             trainer.Callbacks.OfType<IRunRecorder>().Any()
                 ? null
                 : ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit),

@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using System.Runtime.InteropServices;
 using Skein.Training.Data;
 using Skein.Training.Telemetry;
 
@@ -57,7 +58,15 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         fit.Tally.Add(outcome, samples.GlobalCount);
         StepInfo info = Describe(outcome, Stopwatch.GetElapsedTime(start), state.Strategy.CommunicationTime - waitedBefore);
         if (!samples.IsComparable) info = info with { OwnLoss = null };
-        foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepEnd(fit, info with { Metrics = fit.Metrics });
+        try
+        {
+            foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepEnd(fit, info with { Metrics = fit.Metrics });
+        }
+        catch (ExternalException error) when (state.Strategy.DividesParameters && MissingWeights.MayHaveCaused(error))
+        {
+            throw DividedModelCheck.Explain(error);
+        }
+
         state.Metrics.Clear();
         state.Schedules.EndStep(state.Position, outcome.Loss);
         if (outcome.Stop) fit.AgreeOnRequests();

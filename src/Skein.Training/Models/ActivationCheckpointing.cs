@@ -1,5 +1,3 @@
-using System.Runtime.InteropServices;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -7,19 +5,31 @@ namespace Skein.Training;
 
 /// <summary>
 /// Saves memory by keeping only the inputs of a model's layers and recomputing each layer in the backward pass (Chen et al. 2016, "Training
-/// deep nets with sublinear memory cost"). Gradients are bitwise unchanged, including with random operations.
+/// deep nets with sublinear memory cost"). Gradients are bitwise unchanged, including with random operations, except for the order of the
+/// sum where several layers read one tensor.
 /// </summary>
-/// <remarks>The layers must not change their input in place, nor depend on state that changes between forward and backward.</remarks>
+/// <remarks>
+/// The layers must not change their input in place, nor depend on state that changes between forward and backward. They take and return
+/// tensors, numbers and tuples of these; other tensors that they create do not outlive the call. Gradients must come from
+/// <c>backward</c>, not from <c>autograd.grad</c>.
+/// </remarks>
 public static class ActivationCheckpointing
 {
     /// <summary>
-    /// Enables activation checkpointing for every layer of <paramref name="model"/>, keeping parameter names. Call it before attaching a
-    /// strategy.
+    /// Enables activation checkpointing for every layer of a <see cref="Sequential"/> or <see cref="ILayeredModel"/>, or for the blocks of
+    /// any other model: the members of its lists and the other submodules that have several layers. Parameter names are kept. Call it
+    /// before attaching a strategy.
     /// </summary>
-    /// <exception cref="ArgumentException">The model is neither a <see cref="Sequential"/> nor an <see cref="ILayeredModel"/>.</exception>
+    /// <exception cref="ArgumentException">The model has no block that it invokes with <c>call</c>.</exception>
     public static void Apply(nn.Module model)
     {
         ArgumentNullException.ThrowIfNull(model);
+        if (model is not (Sequential or ILayeredModel))
+        {
+            HookModules(model, [.. FindBlocks(model, "", ModuleCode.OfForward(model))]);
+            return;
+        }
+
         var pass = new RecomputingPass();
         IReadOnlyList<(string Name, nn.Module<Tensor, Tensor> Layer)> layers = ModuleTree.LayersOf(model);
         foreach ((string name, nn.Module<Tensor, Tensor> layer) in layers.Where(static entry => entry.Layer is not RecomputedLayer))
@@ -27,205 +37,65 @@ public static class ActivationCheckpointing
             ModuleTree.Replace(model, name, new RecomputedLayer(name, layer, pass) { IsLast = name == layers[^1].Name });
         }
     }
-}
-
-/// <summary>The state that those layers of a model share which are computed again in its backward passes.</summary>
-internal sealed class RecomputingPass
-{
-    private Tensor? last;
-
-    public BackwardFailure Failure { get; } = new();
-
-    public GraphAnchor Anchor { get; } = new();
 
     /// <summary>
-    /// Keeps a gradient for LibTorch to take, which it has once the next one comes; left to dispose scopes, all would live until the pass
-    /// is over.
+    /// Enables activation checkpointing for chosen submodules of any type, like <c>torch.utils.checkpoint</c>. It takes effect where they
+    /// are invoked with <c>call</c>. Call it before attaching a strategy.
     /// </summary>
-    public void HandOver(Tensor? gradient)
+    /// <param name="model">The model.</param>
+    /// <param name="modules">Selects submodules by name and module. One inside another is recomputed with the outer one.</param>
+    /// <exception cref="ArgumentException">None is selected, or one cannot be called or already has forward hooks.</exception>
+    public static void Apply(nn.Module model, Func<string, nn.Module, bool> modules)
     {
-        last?.Dispose();
-        last = gradient;
-    }
-}
-
-/// <summary>Stands in for a layer, under whose name the layer's own parameters and modules appear.</summary>
-internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor> layer, RecomputingPass pass)
-    : nn.Module<Tensor, Tensor>(nameof(RecomputedLayer)), IRunsInBackward
-{
-    /// <summary>The layer's name in the model.</summary>
-    public string LayerName => layerName;
-
-    public nn.Module<Tensor, Tensor> Layer => layer;
-
-    /// <summary>True for the model's last layer. If that computes the loss in chunks, it keeps no logits anyway.</summary>
-    public bool IsLast { get; init; }
-
-    public BackwardFailure Failure => pass.Failure;
-
-    public RecomputingPass Pass => pass;
-
-    public override bool training => layer.training;
-
-    /// <summary>True if any of the layer's modules is in training mode, and draws random numbers or keeps statistics.</summary>
-    public bool Trains => layer.modules().Prepend(layer).Any(static module => module.training);
-
-    /// <summary>The buffers that a pass may update.</summary>
-    public IEnumerable<Tensor> Statistics => Trains ? layer.buffers() : [];
-
-    public override Tensor forward(Tensor input)
-    {
-        pass.Failure.ThrowIfAny();
-        if (!is_grad_enabled() || (IsLast && ChunkedCrossEntropy.IsOffered)) return layer.call(input);
-        return input.requires_grad || layer.parameters().Any(static parameter => parameter.requires_grad)
-            ? Recomputation.apply(input, pass.Anchor.Input, this)
-            : layer.call(input);
+        ArgumentNullException.ThrowIfNull(model);
+        ArgumentNullException.ThrowIfNull(modules);
+        (string Name, nn.Module Module)[] chosen = [.. model.named_modules().Where(entry => modules(entry.name, entry.module))];
+        HashSet<nn.Module> inner = [.. chosen.SelectMany(static entry => entry.Module.modules())];
+        HookModules(model, [.. chosen.Where(entry => !inner.Contains(entry.Module))]);
     }
 
-    public override IEnumerable<(string name, Parameter parameter)> named_parameters(bool recurse = true) =>
-        layer.named_parameters(recurse);
+    /// <summary>Returns whether a module's calls are recomputed.</summary>
+    internal static bool Recomputes(nn.Module module) => module is RecomputedLayer || RecomputingHooks.Of(module) is not null;
 
-    public override IEnumerable<(string name, Tensor buffer)> named_buffers(bool recurse = true, bool include_nonpersistent = true) =>
-        layer.named_buffers(recurse, include_nonpersistent);
-
-    public override IEnumerable<(string name, nn.Module module)> named_children() => layer.named_children();
-
-    public override IEnumerable<(string name, nn.Module module)> named_modules() => layer.named_modules();
-
-    public override void train(bool train = true)
+    private static void HookModules(nn.Module model, (string Name, nn.Module Module)[] blocks)
     {
-        base.train(train);
-        layer.train(train);
-    }
-
-    public override nn.Module apply(Action<nn.Module> fn)
-    {
-        layer.apply(fn);
-        return this;
-    }
-
-    protected override nn.Module _to(Device device, ScalarType dtype, bool non_blocking)
-    {
-        layer.to(device, dtype, non_blocking: non_blocking);
-        return this;
-    }
-
-    protected override nn.Module _to(DeviceType deviceType, int deviceIndex, bool non_blocking)
-    {
-        layer.to(deviceType, deviceIndex, non_blocking: non_blocking);
-        return this;
-    }
-
-    protected override nn.Module _to(ScalarType dtype, bool non_blocking)
-    {
-        layer.to(dtype, non_blocking: non_blocking);
-        return this;
-    }
-
-    protected override void Dispose(bool disposing)
-    {
-        if (disposing)
+        if (blocks.Length == 0)
         {
-            layer.Dispose();
-            pass.Anchor.Dispose();
+            throw new ArgumentException(
+                $"activation checkpointing finds no block to recompute in this {model.GetType().Name}: group its layers into submodules "
+                + "and invoke these with call() rather than forward(), or select them with Apply(model, modules). A "
+                + "TransformerEncoderLayer that takes a mask must be inside a module of your own",
+                nameof(model));
         }
 
-        base.Dispose(disposing);
+        (string Name, nn.Module Module)[] added =
+            [.. blocks.DistinctBy(static block => block.Module).Where(static block => !Recomputes(block.Module))];
+        foreach ((string name, nn.Module module) in added)
+        {
+            if (ModuleCalls.AreTold(module) && !ModuleCalls.HasOutputHooks(module)) continue;
+            throw new ArgumentException(
+                $"the module '{name}' cannot be recomputed, because it has no call() or already has forward hooks: select another module, "
+                + "or enable activation checkpointing before attaching a strategy and registering hooks",
+                nameof(model));
+        }
+
+        var pass = new RecomputingPass();
+        foreach ((string name, nn.Module module) in added) RecomputingHooks.Register(name, module, pass);
     }
 
-    private sealed class Recomputation : autograd.SingleTensorFunction<Recomputation>
+    // A list's members are blocks. A field is one unless it only holds further blocks, as an encoder does.
+    private static IEnumerable<(string, nn.Module)> FindBlocks(nn.Module parent, string prefix, ModuleCode caller)
     {
-        private const string Layer = "layer", NeedsGradient = "needs gradient", Generator = "generator", Precision = "precision";
-
-        public override string Name => nameof(Recomputation);
-
-        public override Tensor forward(autograd.AutogradContext ctx, params object[] vars)
+        bool isList = parent is Sequential or System.Collections.IEnumerable;
+        foreach ((string name, nn.Module child) in parent.named_children())
         {
-            var input = (Tensor)vars[0];
-            var wrapper = (RecomputedLayer)vars[2];
-            // The generator's state as bytes: a tensor would live until somebody collects it.
-            if (wrapper.Trains)
-            {
-                ctx.save_data(Generator, GeneratorState());
-                DeviceGenerator.Reseed(input);
-            }
-
-            ctx.save_for_backward([input]);
-            ctx.save_data(Layer, wrapper);
-            if (Autocast.Current is { } cast) ctx.save_data(Precision, cast);
-            ctx.save_data(NeedsGradient, input.requires_grad);
-            Tensor output = wrapper.Layer.call(input);
-            return ReferenceEquals(output, input) ? output.alias() : output;
-        }
-
-        public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
-        {
-            var wrapper = (RecomputedLayer)ctx.get_data(Layer);
-            Tensor? inputGradient = null, saved = null;
-            wrapper.Pass.Failure.Run(() =>
-            {
-                using var scope = NewDisposeScope();
-                using var graph = enable_grad();
-                saved = ctx.get_saved_variables()[0].MoveToOuterDisposeScope();
-                Tensor input = saved.detach();
-                if ((bool)ctx.get_data(NeedsGradient)) input.requires_grad_(true);
-                // The first pass has updated running statistics already.
-                (Tensor Buffer, Tensor Value)[] buffers = [.. wrapper.Statistics.Select(static buffer => (buffer, buffer.clone()))];
-                Tensor output;
-                try
-                {
-                    using Autocast? cast = ctx.get_data(Precision) is Autocast first ? new(first.Type, first.Device) : null;
-                    output = Again(wrapper, input, (byte[]?)ctx.get_data(Generator));
-                }
-                catch (ExternalException error) when (error.Message.Contains("in-place", StringComparison.Ordinal))
-                {
-                    throw new InvalidOperationException(
-                        $"the layer '{wrapper.LayerName}' modifies its input in place, but activation checkpointing needs that input to "
-                        + "recompute it: create the layer with inplace: false, or disable activation checkpointing", error);
-                }
-
-                if (output.requires_grad) output.backward([grad_output]);
-                // After the backward pass, which needs them as it has left them.
-                using (no_grad())
-                {
-                    foreach ((Tensor buffer, Tensor value) in buffers) RepeatedElements.Overwrite(buffer, value);
-                }
-
-                inputGradient = input.grad?.DetachFromDisposeScope();
-            });
-            wrapper.Pass.HandOver(inputGradient);
-            if (saved is not null) grad_output.Dispose();
-            // Where nobody asks for the gradient, or it is missing after an error, anything of its shape will do.
-            return [inputGradient ?? saved ?? grad_output, wrapper.Pass.Anchor.Gradient, null!];
-        }
-
-        private static Tensor Again(RecomputedLayer wrapper, Tensor input, byte[]? generator)
-        {
-            if (generator is null) return wrapper.Layer.call(input);
-            byte[] now = GeneratorState();
-            Restore(generator);
-            DeviceGenerator.Reseed(input);
-            try
-            {
-                return wrapper.Layer.call(input);
-            }
-            finally
-            {
-                Restore(now);
-                DeviceGenerator.Reseed(input);
-            }
-        }
-
-        private static byte[] GeneratorState()
-        {
-            using Tensor state = get_rng_state();
-            return state.bytes.ToArray();
-        }
-
-        private static void Restore(byte[] state)
-        {
-            using Tensor tensor = torch.tensor(state, uint8);
-            set_rng_state(tensor);
+            // LibTorch's composite layers, such as TransformerEncoderLayer, show only their parameters.
+            bool hasLayers = child.children().Any() || child.parameters().Count() > 2;
+            bool isBlock = hasLayers && ModuleCalls.AreTold(child) && (parent is Sequential || !caller.Bypasses(child));
+            ModuleCode code = child is System.Collections.IEnumerable ? caller : ModuleCode.OfForward(child);
+            (string, nn.Module)[] inner = isList && isBlock ? [] : [.. FindBlocks(child, $"{prefix}{name}.", code)];
+            if (isBlock && inner.Length < 2) yield return (prefix + name, child);
+            else foreach ((string, nn.Module) block in inner) yield return block;
         }
     }
 }

@@ -27,7 +27,10 @@ internal sealed class BackwardFailure
 
     /// <summary>Returns the failures of a model's modules, each once.</summary>
     public static IReadOnlyList<BackwardFailure> Of(nn.Module model) =>
-        [.. model.modules().Prepend(model).OfType<IRunsInBackward>().Select(static module => module.Failure).Distinct()];
+    [
+        .. model.modules().Prepend(model).Select(static module => module as IRunsInBackward ?? RecomputingHooks.Of(module))
+            .OfType<IRunsInBackward>().Select(static module => module.Failure).Distinct(),
+    ];
 
     /// <summary>Runs a piece of a backward pass.</summary>
     /// <returns>Whether it ended well; if not, what it was to compute is missing.</returns>

@@ -29,6 +29,35 @@ internal static class BackwardNotice
     public static Tensor At(Tensor tensor, Action<Tensor> reached) =>
         ChunkedCrossEntropy.IsRunning ? tensor : Identity.apply(tensor, reached);
 
+    /// <summary>Like <see cref="At(Tensor, Action)"/>, and makes the pass go on to an earlier notice that nothing else uses.</summary>
+    /// <param name="tensor">Needs a gradient.</param>
+    /// <param name="earlier">The result of an earlier notice, which gets a gradient of zeros.</param>
+    /// <param name="reached">Must not throw.</param>
+    public static Tensor Before(Tensor tensor, Tensor earlier, Action reached) => Joining.apply(tensor, earlier, reached);
+
+    private sealed class Joining : autograd.SingleTensorFunction<Joining>
+    {
+        private const string Reached = "reached", Zeros = "zeros";
+
+        public override string Name => nameof(BackwardNotice);
+
+        public override Tensor forward(autograd.AutogradContext ctx, params object[] vars)
+        {
+            var earlier = (Tensor)vars[1];
+            ctx.save_data(Reached, vars[2]);
+            ctx.save_data(Zeros, (earlier.shape, earlier.dtype, earlier.device));
+            return ((Tensor)vars[0]).detach();
+        }
+
+        public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
+        {
+            ((Action)ctx.get_data(Reached))();
+            (long[] shape, ScalarType type, Device device) = ((long[], ScalarType, Device))ctx.get_data(Zeros);
+            using Tensor zero = zeros([], type, device);
+            return [grad_output, zero.expand(shape), null!];
+        }
+    }
+
     private sealed class Identity : autograd.SingleTensorFunction<Identity>
     {
         private const string Reached = "reached";

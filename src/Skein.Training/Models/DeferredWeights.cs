@@ -1,4 +1,5 @@
 using System.Runtime.CompilerServices;
+using Skein.Collectives.Memory;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -14,12 +15,16 @@ public delegate Tensor WeightReader(long start, long count);
 /// <summary>
 /// Leaves parameters in their files, in host memory or uninitialized until a strategy is attached, like PyTorch's meta device. Under ZeRO
 /// stage 3, pipeline and tensor parallelism, each rank then reads only its own part; every other strategy loads them whole. Until then they
-/// read as NaN, and the model must be moved only by <see cref="Move"/>, and cast only by <see cref="Cast"/>.
+/// read as NaN, and the model must be moved only by <see cref="Move"/>, and cast only by <see cref="Cast"/>. Writing to them is
+/// refused, except by <c>SafeTensors.Load</c>, which loads them whole.
 /// </summary>
 public static class DeferredWeights
 {
     // Bounds the memory that reading takes beside the parameters.
     private const long PieceElements = 4 << 20;
+
+    // From this size of a layer, returning its memory to the system is worth the time.
+    private const long LargeLayerBytes = 1 << 20;
 
     private static readonly ConditionalWeakTable<Tensor, WeightSource> Sources = [];
 
@@ -34,11 +39,13 @@ public static class DeferredWeights
     }
 
     /// <summary>
-    /// Builds a layer on the CPU and frees its parameters at once, so that a model of many such layers is never whole. A rank that needs
-    /// them builds the layer again. The values are those that <paramref name="create"/> alone gives on rank 0.
+    /// Builds a layer on the CPU and frees its matrices at once, so that a model of many such layers is never whole. A rank that needs
+    /// them builds the layer again. The values are those that <paramref name="create"/> alone gives on rank 0. Biases and other vectors
+    /// stay in memory, and can be changed as usual.
     /// </summary>
     /// <param name="create">
     /// Builds and initializes the layer. It must draw only from LibTorch's default generator, and reuse no parameter of another layer.
+    /// It runs again with the values that its captured variables have now; if it then builds something else, reading the weights throws.
     /// </param>
     public static T Create<T>(Func<T> create)
         where T : nn.Module
@@ -47,11 +54,16 @@ public static class DeferredWeights
         using Lock.Scope drawing = Core.HostProcess.GeneratorLock.EnterScope();
         var initialization = new RepeatedInitialization(create, random.get_rng_state().DetachFromDisposeScope());
         T layer = create();
-        foreach ((string name, Parameter parameter) in layer.named_parameters().Where(static entry => CanDefer(entry.parameter)))
+        long freed = 0;
+        foreach ((string name, Parameter parameter) in layer.named_parameters())
         {
-            Defer(parameter, initialization.CreateSource(name));
+            if (parameter.dim() < 2 || !CanDefer(parameter)) continue;
+            freed += parameter.numel() * parameter.ElementSize;
+            Defer(parameter, initialization.CreateSource(name, parameter));
         }
 
+        // Small allocations split the freed blocks, so the next layer would not fit into them.
+        if (freed >= LargeLayerBytes) NativePages.TrimHeap();
         return layer;
     }
 
@@ -64,6 +76,7 @@ public static class DeferredWeights
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(device);
         if (device.type == DeviceType.CPU) return;
+        CheckUnmodified(model);
         foreach (IGrouping<Tensor, Parameter> tied in model.parameters().ToLookup(static Tensor (one) => one, ModelParameters.Identity))
         {
             Tensor parameter = tied.FirstOrDefault(IsDeferred) ?? tied.Key;
@@ -80,6 +93,7 @@ public static class DeferredWeights
     public static void Load(nn.Module model)
     {
         ArgumentNullException.ThrowIfNull(model);
+        CheckUnmodified(model);
         Materialize(model.parameters(), read: true);
     }
 
@@ -87,6 +101,7 @@ public static class DeferredWeights
     public static void Cast(nn.Module model, ScalarType dtype)
     {
         ArgumentNullException.ThrowIfNull(model);
+        CheckUnmodified(model);
         foreach (Parameter parameter in model.parameters().Where(IsDeferred)) CastOne(parameter, dtype);
         model.to(dtype);
     }
@@ -101,7 +116,23 @@ public static class DeferredWeights
     }
 
     /// <summary>Gives the deferred parameters uninitialized memory instead of reading them, for a caller that overwrites all.</summary>
-    internal static void Allocate(nn.Module model) => Materialize(model.parameters(), read: false);
+    internal static void Allocate(nn.Module model) => Allocate(model.parameters());
+
+    /// <inheritdoc cref="Allocate(nn.Module)"/>
+    internal static void Allocate(IEnumerable<Parameter> parameters) => Materialize(parameters, read: false);
+
+    /// <summary>Checks that no deferred parameter was written. Its elements share one place, so a write cannot be replayed.</summary>
+    /// <exception cref="InvalidOperationException">Something was; names the parameter.</exception>
+    internal static void CheckUnmodified(nn.Module model)
+    {
+        foreach ((string name, Parameter parameter) in model.named_parameters())
+        {
+            if (!IsDeferred(parameter) || ParameterData.IsUntouched(parameter)) continue;
+            throw new InvalidOperationException(
+                $"the parameter '{name}' was modified while it was deferred, so the change is lost: initialize it inside the factory of "
+                + "DeferredWeights.Create, or call DeferredWeights.Load on its layer first");
+        }
+    }
 
     internal static bool IsDeferred(Tensor parameter) => Sources.TryGetValue(parameter, out _);
 

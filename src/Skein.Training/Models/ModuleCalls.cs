@@ -11,6 +11,8 @@ namespace Skein.Training;
 /// </summary>
 internal static class ModuleCalls
 {
+    private const string PreHook = "register_forward_pre_hook", PostHook = "register_forward_hook";
+
     /// <summary>
     /// Tells whether a module is one that is called; others hold modules, or have a forward that is a method like any other.
     /// </summary>
@@ -23,16 +25,44 @@ internal static class ModuleCalls
     /// <returns>What takes the hooks away.</returns>
     public static Action Hook(nn.Module module, Action<object?[]> before, Func<object?, object?> after)
     {
-        Type hookable = HookableOf(module)!;
-        Type[] kinds = hookable.GetGenericArguments();
-        Action first = Register("register_forward_pre_hook", Before(kinds[0], before));
-        return first + Register("register_forward_hook", After(kinds[1], after));
+        Type[] kinds = HookableOf(module)!.GetGenericArguments();
+        Action first = Register(module, PreHook, Before(kinds[0], before));
+        return first + Register(module, PostHook, After(kinds[1], after));
+    }
 
-        Action Register(string name, Delegate hook)
-        {
-            object remover = hookable.GetMethod(name, [hook.GetType()])!.Invoke(module, [hook])!;
-            return remover.GetType().GetMethod("remove")!.CreateDelegate<Action>(remover);
-        }
+    /// <summary>Hooks a module's calls for good.</summary>
+    /// <param name="module">The module.</param>
+    /// <param name="before">Gets the inputs of a call.</param>
+    /// <param name="after">Gets the inputs that <c>forward</c> got and its output, and returns what takes the output's place.</param>
+    public static void HookWithInputs(nn.Module module, Action<object?[]> before, Func<object?[], object?, object?> after)
+    {
+        Type[] kinds = HookableOf(module)!.GetGenericArguments();
+        Register(module, PreHook, Before(kinds[0], before));
+        (ParameterExpression[] parameters, Type result) = SignatureOf(kinds[1]);
+        Expression inputs = Expression.NewArrayInit(typeof(object), parameters[1..^1].Select(Boxed));
+        Expression output = Expression.Invoke(Expression.Constant(after), inputs, Boxed(parameters[^1]));
+        Register(module, PostHook, Expression.Lambda(kinds[1], Expression.Convert(output, result), parameters).Compile());
+    }
+
+    /// <summary>Reports a module's calls before and after all hooks that see inputs or outputs, at no cost in allocations.</summary>
+    /// <returns>The action that removes the hooks.</returns>
+    public static Action Observe(nn.Module module, Action before, Action? after = null)
+    {
+        Action unhook = Register(module, PreHook, new Action<nn.Module>(_ => before()));
+        return after is null ? unhook : unhook + Register(module, PostHook, new Action<nn.Module>(_ => after()));
+    }
+
+    /// <summary>Returns whether a module has hooks that may replace its output.</summary>
+    public static bool HasOutputHooks(nn.Module module) =>
+        HookableOf(module)!.GetField("post_hooks", BindingFlags.Instance | BindingFlags.NonPublic)?.GetValue(module)
+            is System.Collections.ICollection { Count: > 0 };
+
+    /// <summary>Runs a module's <c>forward</c>, without its hooks.</summary>
+    public static object? Forward(nn.Module module, object?[] inputs)
+    {
+        Type callable = module.GetType();
+        while (!IsHookable(callable.BaseType!)) callable = callable.BaseType!;
+        return callable.GetMethod("forward")!.Invoke(module, BindingFlags.DoNotWrapExceptions, null, inputs, null);
     }
 
     /// <summary>Hooks a model and all its callable modules, without changing their outputs.</summary>
@@ -92,8 +122,14 @@ internal static class ModuleCalls
         Type? type = module.GetType();
         while (type is not null && !IsHookable(type)) type = type.BaseType;
         return type;
+    }
 
-        static bool IsHookable(Type type) => type.IsGenericType && type.GetGenericTypeDefinition() == typeof(nn.HookableModule<,>);
+    private static bool IsHookable(Type type) => type.IsGenericType && type.GetGenericTypeDefinition() == typeof(nn.HookableModule<,>);
+
+    private static Action Register(nn.Module module, string method, Delegate hook)
+    {
+        object remover = HookableOf(module)!.GetMethod(method, [hook.GetType()])!.Invoke(module, [hook])!;
+        return remover.GetType().GetMethod("remove")!.CreateDelegate<Action>(remover);
     }
 
     // (module, a, b) => { object[] inputs = { a, b }; before(inputs); return (inputs[0], inputs[1]); }, and of one input that alone.

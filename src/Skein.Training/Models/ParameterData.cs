@@ -53,9 +53,7 @@ internal static class ParameterData
     {
         foreach ((string name, Tensor parameter) in model.named_parameters())
         {
-            bool isOneElement = parameter.numel() > 1 && parameter.stride().All(static stride => stride == 0);
-            if (!isOneElement || !IsUntouched(parameter)) continue;
-            if (DeferredWeights.IsDeferred(parameter)) continue;
+            if (!MissingWeights.IsSharded(parameter)) continue;
             throw new InvalidOperationException(
                 $"the parameter '{name}' has no values, because it was still sharded (ZeRO stage 3) when its strategy was disposed; call "
                 + $"{nameof(ShardedDataParallel)}.{nameof(Strategy.FullState)} before disposing, and load the result into a new model");
@@ -74,6 +72,7 @@ internal static class ParameterData
         void* element = (void*)BorrowedTensor.StorageAddress(withheld);
         return withheld.dtype switch
         {
+            ScalarType.Float64 => double.IsNaN(Unsafe.Read<double>(element)),
             ScalarType.Float16 => Half.IsNaN(Unsafe.Read<Half>(element)),
             ScalarType.BFloat16 => float.IsNaN((float)Unsafe.Read<Collectives.BFloat16>(element)),
             _ => float.IsNaN(Unsafe.Read<float>(element)),

@@ -1,4 +1,3 @@
-using Skein.Core;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -37,64 +36,5 @@ internal sealed record WeightSource(WeightReader Read)
             Tensor own = Read(firstRow * wholeRow, rows * wholeRow).view(rows, wholeRow).narrow(1, first * inner, ownRow);
             return own.reshape(-1).narrow(0, skipped, count).MoveToOuterDisposeScope();
         }
-    }
-}
-
-/// <summary>Gets a layer's initial values back by building it again from the same state of the generator. Not thread-safe.</summary>
-/// <param name="create">Builds the layer.</param>
-/// <param name="generatorState">The state before it was first built, which this object owns.</param>
-internal sealed class RepeatedInitialization(Func<nn.Module> create, Tensor generatorState)
-{
-    // Layers are read one after another, so one copy at a time is enough.
-    [ThreadStatic]
-    private static RepeatedInitialization? latest;
-
-    private nn.Module? copy;
-    private int readers;
-
-    public WeightSource CreateSource(string parameter)
-    {
-        readers++;
-        return new((start, count) => Read(parameter, start, count)) { Origin = generatorState, Release = Release };
-    }
-
-    private Tensor Read(string parameter, long start, long count)
-    {
-        using var scope = NewDisposeScope();
-        copy ??= Build();
-        Tensor values = copy.named_parameters().First(entry => entry.name == parameter).parameter;
-        return values.detach().reshape(-1).narrow(0, start, count).MoveToOuterDisposeScope();
-    }
-
-    private nn.Module Build()
-    {
-        latest?.DropCopy();
-        latest = this;
-        using Lock.Scope drawing = HostProcess.GeneratorLock.EnterScope();
-        using Tensor present = random.get_rng_state();
-        random.set_rng_state(generatorState);
-        try
-        {
-            nn.Module layer = create();
-            foreach (Tensor parameter in layer.parameters()) parameter.DetachFromDisposeScope();
-            return layer;
-        }
-        finally
-        {
-            random.set_rng_state(present);
-        }
-    }
-
-    private void Release()
-    {
-        if (--readers > 0) return;
-        DropCopy();
-        generatorState.Dispose();
-    }
-
-    private void DropCopy()
-    {
-        copy?.Dispose();
-        copy = null;
     }
 }

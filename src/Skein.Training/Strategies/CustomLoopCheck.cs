@@ -70,7 +70,8 @@ internal sealed class CustomLoopCheck(Strategy strategy)
         return !parameter.IsInvalid && parameter.grad is { is_sparse: false } gradient && gradient.any().item<bool>();
     }
 
-    private void Warn(string message)
+    /// <summary>Logs a warning on the main process.</summary>
+    public void Warn(string message)
     {
         if (strategy.IsMain) (Logger ?? LauncherEnvironment.CreateLogger()).LogWarning("{Message}", message);
     }

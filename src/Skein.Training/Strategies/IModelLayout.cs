@@ -53,6 +53,12 @@ internal interface IModelLayout
     /// </summary>
     void SendGradients() { }
 
+    /// <summary>Told of a custom loop's optimizer before its first pass, so as to follow its <c>zero_grad</c>. Collective.</summary>
+    void WatchOptimizer(optim.Optimizer optimizer) { }
+
+    /// <summary>Told that a custom loop's backward passes have ended, before anything reads the parameters' gradients.</summary>
+    void BeginCustomStep() { }
+
     /// <summary>
     /// Puts modules of its own into the model, if there are any. <see cref="Strategy.Attach(nn.Module)"/> does it too; a strategy around
     /// this one calls it earlier, to change these modules.

@@ -217,7 +217,7 @@ public abstract class StepBatch
     internal double? OwnLoss => ownWeight > 0 ? ownLosses / ownWeight : null;
 
     /// <summary>Forgets the last step.</summary>
-    private protected void Restart()
+    internal void Restart()
     {
         (Weight, OwnLossIsFinite, ownLosses, ownWeight) = (0, true, 0, 0);
         DropLosses();

@@ -90,6 +90,9 @@ public abstract partial class Strategy
     /// <summary>The frozen base of an attached model with LoRA adapters; null for other models.</summary>
     internal FrozenBase? FrozenBase { get; private set; }
 
+    /// <summary>Lists state that is laid out like the parameters and saved with them, such as a moving average.</summary>
+    internal List<Func<IEnumerable<StateTensor>>> AddedState { get; } = [];
+
     /// <summary>Returns this rank's parameter holders that belong to the training state: all but those of a frozen LoRA base.</summary>
     internal IReadOnlyList<ParameterHolder> LearnedHolders(nn.Module model) => FrozenBase is { } frozen
         ? [.. Layout.Holders(model).Where(holder => !holder.Pieces.Any(piece => frozen.Contains(piece.Name)))]

@@ -121,7 +121,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         CheckAdapters(model);
         CheckDevices(model);
         ConnectNccl(model);
-        if (!ReadsDeferredWeights) DeferredWeights.Load(model);
+        if (ReadsDeferredWeights) DeferredWeights.CheckUnmodified(model);
+        else DeferredWeights.Load(model);
         Parameter[] trained = ModelParameters.Trainable(model);
         masters?.Of(trained);
         Prepare(model, this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));
@@ -155,6 +156,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         Attach(model);
         move?.Invoke(OptimizedParameters(model));
         AttachedOptimizer = optimizer;
+        Layout.WatchOptimizer(optimizer);
     }
 
     /// <summary>
@@ -226,6 +228,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         LoopCheck.OnStep(isCustom: true);
+        Layout.BeginCustomStep();
         if (weight > 0) probe?.CheckAnyCalled();
         DenseGradients.Make(Trained);
         long began = Stopwatch.GetTimestamp();

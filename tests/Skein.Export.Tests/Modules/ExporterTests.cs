@@ -194,6 +194,18 @@ public sealed class ExporterTests : ExportTest
     }
 
     [Fact]
+    public async Task Sharded_weights_are_refused_with_the_remedy()
+    {
+        await using Collectives.ProcessGroup group = (await Collectives.ProcessGroup.CreateInProcessAsync(1))[0];
+        using var scope = NewDisposeScope();
+        using Linear module = nn.Linear(4, 2);
+        using var strategy = new Training.ShardedDataParallel(group);
+        strategy.Attach(module);
+
+        Assert.Matches("'weight'.*FullState", Refused(module, ExportFailure.Unsupported, Noise(2, 4)));
+    }
+
+    [Fact]
     public void Export_that_differs_is_refused()
     {
         using var scope = NewDisposeScope();

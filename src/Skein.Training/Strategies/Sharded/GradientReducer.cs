@@ -53,7 +53,7 @@ internal sealed class GradientReducer : IDisposable
     public void Start(ShardedUnit unit)
     {
         for (long start = 0; start < unit.ShardLength; start += piece) Start(unit, start, Math.Min(start + piece, unit.ShardLength));
-        unit.DropGradients();
+        unit.Gradients.Drop();
         if (slots.Length == 1) Finish();
     }
 
@@ -76,7 +76,7 @@ internal sealed class GradientReducer : IDisposable
         Finish(slot);
         int length = (int)(to - from);
         using Tensor input = slot.Input.Flat.narrow(0, 0, length * backend.Group.WorldSize), output = slot.Output.Flat.narrow(0, 0, length);
-        unit.CopyGradients(input, from, to);
+        unit.Gradients.CopyTo(input, from, to);
         (slot.Unit, slot.From, slot.Length) = (unit, from, length);
         long start = Stopwatch.GetTimestamp();
         var call = TensorCall.ReduceScatter(input, output, ReduceOperation.Average);

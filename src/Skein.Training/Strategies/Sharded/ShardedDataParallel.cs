@@ -1,9 +1,7 @@
-using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Collectives.Memory;
 using Skein.Training.Checkpointing;
 using Skein.Training.Optimizers;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -16,7 +14,7 @@ namespace Skein.Training;
 /// </summary>
 /// <remarks>
 /// The optimizer updates this rank's shards, one per sharding unit. Trained shards are FP32 in any model. A parameter that no
-/// rank used in a step is unchanged, but the optimizer's step count still advances for it. All ranks must call modules in the same order.
+/// rank used in a step is unchanged, but the optimizer's step count still advances for it. Ranks may call different units, such as experts.
 /// With stage 3, parameters hold values only while their unit runs and read as NaN otherwise; using them in a loss or writing to them then
 /// raises an error that names them, immediately or at the unit's next gather. To access them, use <see cref="Strategy.FullParameters"/> or
 /// <see cref="GatherParameters"/> before disposing the strategy. Not thread-safe.
@@ -38,6 +36,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
     private nn.Module? model;
     private IReadOnlyList<NamedParameter> attached = [];
     private bool returnsMemory;
+    private Func<UnitPasses>? createPasses;
+    private Action? unguard;
 
     /// <summary>
     /// Creates a strategy that shards a model across <paramref name="group"/>. The caller disposes the group after the strategy.
@@ -57,11 +57,12 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
     bool IModelLayout.ForwardIsCollective => FreesParameters;
 
     // A custom unit may be the projection alone, which is not gathered while chunks run backward.
-    Objective IModelLayout.LossOf(Objective loss) => loss.OffersLabels && options.Units is not null ? new(loss.Sum!) : loss;
+    Objective IModelLayout.LossOf(Objective loss) => loss.OffersLabels && (options.Units is not null || HasBlocks) ? new(loss.Sum!) : loss;
 
     IReadOnlyList<Parameter> IModelLayout.TakeOptimized(bool byName)
     {
         if (byName) foreach (ShardedUnit unit in units) unit.Shard.Split();
+        passes?.Clearing.Arm();
         return [.. units.SelectMany(static unit => unit.Shard.Holders).Where(static holder => holder.IsTrained)
             .Select(static holder => holder.Parameter)];
     }
@@ -71,6 +72,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 
     private bool FreesParameters => options.Stage == ZeroStage.Parameters;
 
+    private bool HasBlocks => units.Exists(static unit => unit.IsFoundBlock);
+
     /// <summary>Shards the model on the first call; later calls pick up changes to it.</summary>
     /// <exception cref="NotSupportedException">The model's dtype does not support sharding.</exception>
     protected override void Prepare(nn.Module model, bool isChanged)
@@ -79,6 +82,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         if (this.model is not null)
         {
             TakeChanges();
+            isFirstStep = true;
             return;
         }
 
@@ -87,7 +91,9 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         Device device = model.parameters().FirstOrDefault()?.device ?? CPU;
         var backend = TensorBackend.Of(Group, device, TensorCallKind.AllGather, TensorCallKind.ReduceScatter);
         var unitOf = new Dictionary<Parameter, ShardedUnit>(ModelParameters.Identity);
-        foreach (UnitPlan planned in UnitPlan.Of(model, options))
+        bool isNested = CompleteGradients is not null;
+        IReadOnlyList<UnitPlan> plan = UnitPlan.Of(model, options, findsBlocks: !isNested);
+        foreach (UnitPlan planned in plan)
         {
             var unit = new ShardedUnit(backend, planned, options);
             units.Add(unit);
@@ -95,10 +101,17 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         }
 
         bool follows = options.Stage != ZeroStage.OptimizerState;
-        passes = new UnitPasses(backend, model, units, follows, overlaps, waited => CommunicationTime += waited)
+        bool warns = follows && WorldSize > 1 && !isNested && model is not ILayeredModel;
+        if (warns && UnitPlan.DescribeOversized(plan) is { } warning) LoopCheck.Warn(warning);
+        createPasses = () => new UnitPasses(backend, model, units, follows, overlaps, waited => CommunicationTime += waited)
         {
             Complete = unit => CompleteGradients?.Invoke(unit.Parameters.Select(static entry => entry.Parameter)) ?? true,
+            IsNested = isNested,
         };
+        passes = createPasses();
+        // A unit's own hooks gather its parameters.
+        bool IsInsideUnit(nn.Module module) => !plan.Any(unit => unit.Modules.Contains(module));
+        if (FreesParameters) unguard = MissingWeights.Guard(model, IsInsideUnit, MissingWeights.IsSharded, OutsideUses.Describe);
         names = [.. model.named_parameters().Where(entry => unitOf.ContainsKey(entry.parameter))
             .Select(entry => (entry.name, unitOf[entry.parameter], entry.parameter))];
         unused = new UnusedParameters(Group, units);
@@ -128,75 +141,6 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         ConfirmCollectives();
         foreach (ShardedUnit unit in units) unit.IsHeld = true;
         return new Gathering(Group, units);
-    }
-
-    /// <inheritdoc/>
-    protected override IDisposable BeginNoSync()
-    {
-        UnitPasses? those = passes;
-        those?.Pause();
-        return new Core.OnDispose(() => those?.Resume());
-    }
-
-    /// <inheritdoc/>
-    protected override StepOutcome Step(TrainingStep step)
-    {
-        ArgumentNullException.ThrowIfNull(step);
-        if (units.Any(static unit => unit.IsHeld))
-        {
-            throw new InvalidOperationException($"dispose the result of {nameof(GatherParameters)}() before running a training step");
-        }
-
-        passes!.Begin();
-        StepOutcome outcome = Agree(Backward(step));
-        unused!.Spare(step.Optimizer, () => outcome = step.Update(outcome));
-        long start = Stopwatch.GetTimestamp();
-        using var noGradient = no_grad();
-        foreach (ShardedUnit unit in units) unit.TakeUpdate();
-        // Freed memory would otherwise stay with the process, beside that of the next gathered unit and its gradient.
-        if (returnsMemory) NativePages.TrimHeap();
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
-        return outcome;
-    }
-
-    private StepOutcome Backward(TrainingStep step)
-    {
-        // Stage 1 keeps whole gradients in any case, so that it sends them once.
-        if (options.Stage == ZeroStage.OptimizerState)
-        {
-            // The other axes of a mesh complete the gradients only after the pass.
-            return step.Backward(WorldSize, CompleteGradients is null ? passes!.BeginLastBackward : null);
-        }
-
-        // So do the many micro-batches of a pipeline; but the last pass sends them, on all ranks in the same order.
-        if (CompleteGradients is not null) return step.Backward(WorldSize, null, step.MostPasses);
-        return step.Run(
-            WorldSize,
-            (scaled, last) =>
-            {
-                scaled.backward();
-                passes!.ThrowIfFailed();
-                if (!last) passes.End();
-            },
-            step.MostPasses);
-    }
-
-    void IModelLayout.SendGradients()
-    {
-        passes!.ThrowIfFailed();
-        passes.Reduce();
-    }
-
-    void IModelLayout.ExplainNonFinite(Func<bool> isFinite)
-    {
-        if (!FreesParameters) return;
-        using DisposeScope scope = NewDisposeScope();
-        using var noGradient = no_grad();
-        // A pass in training mode counts into running statistics.
-        (Tensor Buffer, Tensor Value)[] buffers = [.. model!.buffers().Select(static buffer => (buffer, buffer.clone()))];
-        var found = new OutsideUses(Group, units).Find(isFinite);
-        foreach ((Tensor buffer, Tensor value) in buffers) RepeatedElements.Overwrite(buffer, value);
-        if (found is not null) throw OutsideUses.ErrorOf(found);
     }
 
     IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model) => [.. units.SelectMany(static unit => unit.Shard.Holders)];
@@ -238,19 +182,6 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         }
     }
 
-    private StepOutcome Agree(StepOutcome own)
-    {
-        passes!.ThrowIfFailed();
-        passes.End();
-        long start = Stopwatch.GetTimestamp();
-        StepOutcome mean = unused!.Agree(own);
-        ShardedUnit? outside = passes.TakeUsedOutside();
-        // Where it has made the loss no number, ExplainNonFinite tells more, and to all who divide the model.
-        if (outside is not null && float.IsFinite(mean.Loss)) throw OutsideUses.ErrorOf(outside.Parameters);
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
-        return mean;
-    }
-
     /// <inheritdoc/>
     protected override void Dispose(bool disposing)
     {
@@ -259,13 +190,19 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
             passes?.Dispose();
             foreach (ShardedUnit unit in units) unit.Dispose();
             units.Clear();
+            unguard?.Invoke();
+            if (FreesParameters && model is not null) MissingWeights.Guard(model, static _ => true, MissingWeights.IsSharded, DescribeLost);
         }
 
         base.Dispose(disposing);
     }
 
+    private static string DescribeLost(string name) =>
+        $"the parameter '{name}' was still sharded (ZeRO stage 3) when its strategy was disposed: {MissingWeights.Remedy}";
+
     private void TakeChanges()
     {
+        passes!.Clearing.Invalidate();
         ModelParameters.CheckSame(attached, ModelParameters.Of(model!));
         if (WorldSize > 1)
         {

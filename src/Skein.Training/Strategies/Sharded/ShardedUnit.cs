@@ -21,11 +21,14 @@ internal sealed class ShardedUnit : IDisposable
     // The parameters, and their placeholders while the unit is not gathered.
     private readonly Tensor[] parameters;
     private readonly Tensor[] withheld;
-    private readonly bool[] isUsed;
+
+    // Reading a device's placeholders would make the host wait, and clamping a single NaN leaves no trace in its value.
+    private readonly bool countsWrites;
 
     // Views of the memory: this rank's shard, and each parameter's values.
     private readonly Tensor ownPart;
     private readonly Tensor[] values;
+    private IReadOnlyList<nn.Module>? outer;
     private ITransfer? gathering;
     private long checkedVersion;
     private bool isProbed;
@@ -38,6 +41,7 @@ internal sealed class ShardedUnit : IDisposable
     {
         (this.backend, group) = (backend, backend.Group);
         (Name, Modules, Parameters) = plan;
+        outer = plan.Outer;
         FreesParameters = options.Stage == ZeroStage.Parameters && Modules.Count > 0;
         layout = new UnitLayout(group, Parameters);
         Parameter first = Parameters[0].Parameter;
@@ -53,7 +57,7 @@ internal sealed class ShardedUnit : IDisposable
         memory = new UnitMemory(Length, first.dtype, first.device);
         bool readsShard = FreesParameters && Parameters.Any(static entry => DeferredWeights.IsDeferred(entry.Parameter));
         if (!readsShard) memory.Flat.zero_();
-        isUsed = new bool[Parameters.Count];
+        Gradients = new UnitGradients(layout, Parameters);
         parameters = [.. Parameters.Select(static entry => entry.Parameter)];
         (ownPart, values) = MakeViews();
         withheld = FreesParameters ? [.. parameters.Select(static parameter => ParameterData.Withheld(parameter))] : [];
@@ -69,16 +73,19 @@ internal sealed class ShardedUnit : IDisposable
         Shard = new UnitShard(layout, Parameters, shardIsOwnPart
             ? ownPart.alias()
             : ownPart.to(first.dtype, options.OffloadOptimizer ? CPU : first.device, copy: true));
+        countsWrites = FreesParameters && (memory.IsOnDevice || parameters.Any(static parameter => parameter.numel() == 1));
         LookAtTrained();
         Release();
-        if (FreesParameters && memory.IsOnDevice) checkedVersion = ParameterData.CountWrites(parameters);
     }
 
     /// <summary>For messages.</summary>
     public string Name { get; }
 
     /// <summary>Those that need the values, in whose calls they are there.</summary>
-    public IReadOnlyList<nn.Module> Modules { get; }
+    public IReadOnlyList<nn.Module> Modules { get; private set; }
+
+    /// <summary>True if <see cref="UnitFinder"/> has split it from an outer unit.</summary>
+    public bool IsFoundBlock => outer is not null;
 
     /// <summary>The parameters in the order of the memory.</summary>
     public IReadOnlyList<NamedParameter> Parameters { get; }
@@ -92,6 +99,8 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>The shard that this rank updates.</summary>
     public UnitShard Shard { get; }
 
+    public UnitGradients Gradients { get; }
+
     /// <summary>True if the parameters have values only while they are needed: in stage 3, where a module tells when that is.</summary>
     public bool FreesParameters { get; }
 
@@ -104,12 +113,22 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>True if the parameters have their values.</summary>
     public bool IsGathered { get; private set; } = true;
 
+    /// <summary>True if <see cref="Gather"/> would start no collective.</summary>
+    public bool IsGatheredOrGathering => IsGathered || gathering is not null;
+
+    /// <summary>Makes a block follow the modules of the unit that it was split from. The hooks must then be made anew.</summary>
+    public void RejoinOuter()
+    {
+        Modules = outer ?? Modules;
+        outer = null;
+    }
+
     /// <summary>
     /// Begins to collect all shards, if they are not there; in the background for <see cref="Gather"/> to wait for, or at once.
     /// </summary>
     public void StartGather(bool inBackground)
     {
-        if (IsGathered || gathering is not null) return;
+        if (IsGatheredOrGathering) return;
         memory.Populate();
         FillOwnPart();
         if (inBackground) gathering = backend.Start(TensorCall.AllGather(ownPart, memory.Flat));
@@ -142,6 +161,7 @@ internal sealed class ShardedUnit : IDisposable
         ParameterData.Exchange(parameters, withheld);
         memory.Release();
         IsGathered = false;
+        if (countsWrites) checkedVersion = ParameterData.CountWrites(parameters);
     }
 
     /// <summary>
@@ -183,6 +203,15 @@ internal sealed class ShardedUnit : IDisposable
         if (IsGathered && !shardIsOwnPart) MasterWeights.TakeChanges(Shard.Whole, ownPart);
     }
 
+    /// <summary>Before the optimizer's step: a shard that is a copy takes the program's writes, such as clamping.</summary>
+    public void TakeWrites()
+    {
+        if (FreesParameters || shardIsOwnPart) return;
+        long version = ParameterData.CountWrites(parameters);
+        if (version != checkedVersion) TakeChanges();
+        checkedVersion = version;
+    }
+
     /// <summary>After the optimizer's step: the parameters take what the shards have become.</summary>
     public void TakeUpdate()
     {
@@ -199,65 +228,11 @@ internal sealed class ShardedUnit : IDisposable
         Exchange();
     }
 
-    /// <summary>True if a parameter has a gradient.</summary>
-    public bool HasGradients => Parameters.Any(static entry =>
+    /// <summary>All-gathers the shards into the unit's memory, which must already hold this rank's.</summary>
+    public void Exchange()
     {
-        using Tensor? present = entry.Parameter.grad;
-        return present is not null;
-    });
-
-    /// <summary>Copies the same range of every rank's shard out of the parameters' gradients, one after the other.</summary>
-    /// <param name="target">[ranks · (end - start)], single precision.</param>
-    /// <param name="start">Where the range begins in each shard.</param>
-    /// <param name="end">Where it ends.</param>
-    public void CopyGradients(Tensor target, long start, long end)
-    {
-        long length = end - start;
-        for (int rank = 0; rank < group.WorldSize; rank++)
-        {
-            using Tensor range = target.narrow(0, rank * length, length);
-            long filled = 0;
-            foreach (UnitPart part in layout.Parts((rank * ShardLength) + start, length))
-            {
-                using Tensor? gradient = Parameters[part.Parameter].Parameter.grad;
-                if (gradient is null) continue;
-                Clear(filled, part.Start);
-                filled = part.Start + part.Count;
-                using Tensor dense = gradient.is_sparse ? gradient.to_dense() : gradient.alias();
-                using Tensor flat = dense.reshape(-1);
-                using Tensor source = flat.narrow(0, part.From, part.Count);
-                using Tensor place = range.narrow(0, part.Start, part.Count);
-                place.copy_(source);
-            }
-
-            Clear(filled, length);
-
-            // Padding, and what has no gradient.
-            void Clear(long from, long to)
-            {
-                if (from == to) return;
-                using Tensor place = range.narrow(0, from, to - from);
-                place.zero_();
-            }
-        }
-    }
-
-    /// <summary>Frees the parameters' gradients.</summary>
-    public void DropGradients()
-    {
-        foreach ((int index, (_, Parameter parameter)) in Parameters.Index())
-        {
-            using (Tensor? present = parameter.grad) isUsed[index] |= present is not null;
-            parameter.grad = null;
-        }
-    }
-
-    /// <summary>Tells which parameters have had a gradient since the last call; all where they are frozen, and get none.</summary>
-    public bool[] TakeUsed()
-    {
-        bool[] used = Array.ConvertAll(isUsed, value => value || !IsTrained);
-        Array.Clear(isUsed);
-        return used;
+        if (group.WorldSize > 1) backend.Run(TensorCall.AllGather(ownPart, memory.Flat));
+        Publish();
     }
 
     /// <summary>The parameters get memory of their own: with their values, or none where those were divided.</summary>
@@ -299,12 +274,6 @@ internal sealed class ShardedUnit : IDisposable
         }
     }
 
-    private void Exchange()
-    {
-        if (group.WorldSize > 1) backend.Run(TensorCall.AllGather(ownPart, memory.Flat));
-        Publish();
-    }
-
     private void Publish()
     {
         if (FreesParameters && !IsGathered)
@@ -319,18 +288,13 @@ internal sealed class ShardedUnit : IDisposable
     private void CheckNothingWritten()
     {
         if (isProbed) return;
-        // Reading a device's memory makes the host wait, so it is read only after an in-place operation.
-        long version = memory.IsOnDevice ? ParameterData.CountWrites(parameters) : -1;
-        if (memory.IsOnDevice && version == checkedVersion) return;
-        for (int i = 0; i < withheld.Length; i++)
-        {
-            if (ParameterData.IsUntouched(withheld[i])) continue;
-            throw new InvalidOperationException(
-                $"parameter '{Parameters[i].Name}' was modified while it was sharded: modify parameters only inside a "
-                + $"{nameof(ShardedDataParallel.GatherParameters)}() scope");
-        }
-
-        checkedVersion = version;
+        if (countsWrites && ParameterData.CountWrites(parameters) == checkedVersion) return;
+        int written = Array.FindIndex(withheld, static placeholder => !ParameterData.IsUntouched(placeholder));
+        if (written < 0 && countsWrites) written = Array.FindIndex(parameters, static parameter => parameter.numel() == 1);
+        if (written < 0) return;
+        throw new InvalidOperationException(
+            $"parameter '{Parameters[written].Name}' was modified while it was sharded: modify parameters only inside a "
+            + $"{nameof(ShardedDataParallel.GatherParameters)}() scope");
     }
 
     private void FillOwnPart()

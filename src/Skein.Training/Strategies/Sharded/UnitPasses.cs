@@ -8,18 +8,18 @@ namespace Skein.Training;
 /// Brings units and passes through a model together: a unit is gathered when a pass comes to one of its modules, and released when it
 /// leaves it, while the next one is on its way; its gradients are reduced as soon as they are whole. Not thread-safe.
 /// </summary>
-internal sealed class UnitPasses : IDisposable
+internal sealed partial class UnitPasses : IDisposable
 {
     private readonly Action<TimeSpan> waited;
     private readonly bool overlaps;
-    private readonly Visit[] visits;
+    private readonly UnitVisit[] visits;
 
     // Which modules need which unit, in the order in which the forward pass is expected to come to them.
-    private readonly (Visit Visit, nn.Module Module)[] uses;
-    private readonly Action[] unhook;
+    private readonly (UnitVisit Visit, nn.Module Module)[] uses;
     private readonly GradientReducer reducer;
     private readonly BackwardFailure failure = new();
     private readonly BackwardObserver? observer;
+    private Action? unhook;
     private int paused;
     private bool isLastBackward;
     private int reducedEarly;
@@ -35,15 +35,19 @@ internal sealed class UnitPasses : IDisposable
     {
         this.waited = waited;
         this.overlaps = overlaps;
-        visits = [.. units.Select(static unit => new Visit(unit))];
-        nn.Module[] order = [model, .. model.modules()];
+        visits = [.. units.Select(static unit => new UnitVisit(unit))];
+        nn.Module[] order = [.. CallOrder.Expect(model)];
         uses =
         [
             .. visits.Where(_ => follows).SelectMany(static visit => visit.Unit.Modules, static (visit, module) => (visit, module))
                 .OrderBy(use => Array.IndexOf(order, use.module)),
         ];
-        unhook = [.. uses.Select((use, index) => Hook(index, use.Visit, use.Module, model))];
+        foreach ((int index, (UnitVisit visit, nn.Module module)) in uses.Index()) unhook += Hook(index, visit, module, model);
         reducer = new GradientReducer(backend, units, overlaps, waited);
+        Clearing = new GradientClearing(backend.Group, units, reducer);
+        arbiter = new UnitArbiter(backend.Group, visits, [.. uses.Select(use => Array.IndexOf(visits, use.Visit))], overlaps, Reduce);
+        if (follows && backend.Group.WorldSize > 1) HookRouters(model);
+        if (!follows && ModuleCalls.AreTold(model)) unhook += ModuleCalls.Hook(model, static _ => { }, NoticeCustomBackward);
         if (follows || !overlaps || units.Count == 1) return;
         IReadOnlyList<NamedParameter>[] buckets = [.. units.Reverse().Select(static unit => unit.Parameters.Reverse().ToArray())];
         observer = new BackwardObserver(model, buckets, call => failure.Run(() => ReduceComplete(call)));
@@ -51,6 +55,8 @@ internal sealed class UnitPasses : IDisposable
 
     /// <summary>Told before a unit is reduced; where it says no, that is left to a later call.</summary>
     public required Func<ShardedUnit, bool> Complete { get; init; }
+
+    public GradientClearing Clearing { get; }
 
     /// <summary>From now on backward passes only add to this rank's own gradients.</summary>
     public void Pause() => paused++;
@@ -61,7 +67,7 @@ internal sealed class UnitPasses : IDisposable
     /// <summary>Forgets what an evaluation that failed has left.</summary>
     public void Begin()
     {
-        foreach (Visit visit in visits) visit.Calls = 0;
+        foreach (UnitVisit visit in visits) visit.Calls = 0;
         observer?.Reset();
         isLastBackward = false;
         reducedEarly = 0;
@@ -77,14 +83,16 @@ internal sealed class UnitPasses : IDisposable
     public void Reduce()
     {
         using var noGradient = no_grad();
-        foreach (Visit visit in visits.AsEnumerable().Reverse())
+        foreach (UnitVisit visit in visits.AsEnumerable().Reverse())
         {
-            bool hasGradients = visit.Unit.HasGradients;
+            bool hasGradients = visit.Unit.Gradients.HasAny;
             // What has a gradient by now was used where its values were elsewhere.
             visit.IsUsedOutside |= visit.Unit.FreesParameters && hasGradients && (visit.IsReduced || !visit.HasBegunBackward);
             // One that is used outside of its module may get a gradient after that has been reduced.
-            if (!visit.IsReduced || hasGradients) Reduce(visit);
+            if (hasGradients || !(arbitrates ? visit.IsReducedForAny : visit.IsReduced)) Finish(visit);
         }
+
+        if (arbitrates) Meet(MeetingPoint.StepEnd);
     }
 
     /// <summary>Ends a backward pass: everything is reduced, and what is gathered still is freed.</summary>
@@ -93,14 +101,8 @@ internal sealed class UnitPasses : IDisposable
         isLastBackward = false;
         Reduce();
         using var noGradient = no_grad();
-        foreach (Visit visit in visits)
-        {
-            visit.IsReduced = visit.HasBegunBackward = visit.IsKept = false;
-            visit.Calls = 0;
-            visit.InBackward.Clear();
-            visit.Unit.Release();
-        }
-
+        foreach (UnitVisit visit in visits) visit.End();
+        arbiter.Pass = 0;
         reducer.Finish();
     }
 
@@ -108,18 +110,19 @@ internal sealed class UnitPasses : IDisposable
     public ShardedUnit? TakeUsedOutside()
     {
         ShardedUnit? first = Array.Find(visits, static visit => visit.IsUsedOutside)?.Unit;
-        foreach (Visit visit in visits) visit.IsUsedOutside = false;
+        foreach (UnitVisit visit in visits) visit.IsUsedOutside = false;
         return first;
     }
 
     public void Dispose()
     {
-        foreach (Action remove in unhook) remove();
+        unhook?.Invoke();
         observer?.Dispose();
+        Clearing.Dispose();
         reducer.Dispose();
     }
 
-    private Action Hook(int index, Visit visit, nn.Module module, nn.Module model)
+    private Action Hook(int index, UnitVisit visit, nn.Module module, nn.Module model)
     {
         // What comes last in the forward pass is first in the backward pass; the model itself is around all others.
         bool keeps = module == uses[^1].Module || module == model;
@@ -127,46 +130,74 @@ internal sealed class UnitPasses : IDisposable
         bool reads = ReadsInBackward(visit.Unit, module);
         // The gradient of tied parameters is summed up where the backward pass comes to them last.
         bool isLast = Array.FindIndex(uses, use => use.Visit == visit) == index;
-        return UnitHooks.Register(
-            module,
-            visit.Unit.CopyIfView,
-            () =>
+        return new UnitHooks
+        {
+            Keep = visit.Unit.CopyIfView,
+            PreservesInputs = visit.Unit.IsFoundBlock,
+            ForwardBegins = () =>
             {
-                visit.Calls++;
+                CheckCaller(visit.Unit);
+                CountPass(isForward: true);
+                Clearing.FollowModel(visit.Unit);
                 Gather(index, 1);
+                visit.Calls++;
             },
-            (hasGraph, isTold) =>
+            ForwardEnds = (hasGraph, isTold) =>
             {
                 if (!isTold) visit.IsKept = visit.HasBegunBackward = true;
-                if (--visit.Calls == 0 && (!hasGraph || !(keeps || visit.IsKept))) visit.Unit.Release();
+                if (--visit.Calls == 0 && !visit.IsKept && !(hasGraph && keeps)) visit.Unit.Release();
             },
-            () => failure.Run(() =>
-            {
-                visit.InBackward.Add(module);
-                visit.IsUsedOutside |= visit.Unit.FreesParameters && !visit.HasBegunBackward && visit.Unit.HasGradients;
-                visit.HasBegunBackward = true;
-                visit.IsReduced = false;
-                if (reads) Gather(index, -1);
-            }),
-            () => failure.Run(() => AfterBackward(visit, module, isLast)));
+            BackwardBegins = () => failure.Run(() => BeforeBackward(index, reads)),
+            BackwardEnds = () => failure.Run(() => AfterBackward(visit, module, isLast)),
+        }.Register(module);
+    }
+
+    // Stage 1 hooks no unit, but a custom loop's passes must still be told apart.
+    private object? NoticeCustomBackward(object? output)
+    {
+        if (Clearing.IsSuspended || !is_grad_enabled()) return output;
+        foreach (UnitVisit visit in visits) Clearing.FollowModel(visit.Unit);
+        bool isKnown = true;
+        return ModuleCalls.Replace(output, Notice, ref isKnown);
+
+        Tensor Notice(Tensor result) =>
+            result.requires_grad ? BackwardNotice.At(result, () => failure.Run(Clearing.BeginBackward)) : result;
     }
 
     private void Gather(int use, int direction)
     {
         using var noGradient = no_grad();
         long start = Stopwatch.GetTimestamp();
-        uses[use].Visit.Unit.Gather();
+        if (NeedsArbiter(uses[use].Visit.Unit, direction)) arbiter.Gather(use, direction);
+        else uses[use].Visit.Unit.Gather();
         waited(Stopwatch.GetElapsedTime(start));
         int next = use + direction;
-        if (overlaps && next >= 0 && next < uses.Length) uses[next].Visit.Unit.StartGather(inBackground: true);
+        if (overlaps && !arbitrates && next >= 0 && next < uses.Length) uses[next].Visit.Unit.StartGather(inBackground: true);
     }
 
-    private void AfterBackward(Visit visit, nn.Module module, bool isLast)
+    private void BeforeBackward(int use, bool reads)
+    {
+        (UnitVisit visit, nn.Module module) = uses[use];
+        arbitrates |= isCalledDirectly;
+        CountPass(isForward: false);
+        Clearing.BeginBackward();
+        Clearing.FollowModel(visit.Unit);
+        visit.InBackward.Add(module);
+        visit.IsUsedOutside |= visit.Unit.FreesParameters && !visit.HasBegunBackward && visit.Unit.Gradients.HasAny;
+        visit.HasBegunBackward = true;
+        // With create_graph, this pass builds a graph that reads the parameters, and that has none of the hooks.
+        visit.IsKept |= visit.Unit.FreesParameters && is_grad_enabled();
+        if (reads) Gather(use, -1);
+        visit.IsReduced = visit.IsReady = false;
+        visit.Unit.Gradients.MoveMarkersToDevice();
+    }
+
+    private void AfterBackward(UnitVisit visit, nn.Module module, bool isLast)
     {
         // Another of its inputs may have told already.
         if (!visit.InBackward.Remove(module) || visit.IsKept) return;
         using var noGradient = no_grad();
-        if (isLast && paused == 0) Reduce(visit);
+        if (isLast && paused == 0) Finish(visit);
         if (visit.InBackward.Count == 0) visit.Unit.Release();
     }
 
@@ -176,51 +207,33 @@ internal sealed class UnitPasses : IDisposable
         using var noGradient = no_grad();
         for (; isLastBackward && reducedEarly < visits.Length - 1; reducedEarly++)
         {
-            Visit visit = visits[^(reducedEarly + 1)];
+            UnitVisit visit = visits[^(reducedEarly + 1)];
             if (visit.Unit.IsTrained && !observer!.IsComplete(reducedEarly, call)) return;
-            Reduce(visit);
+            Finish(visit);
         }
     }
 
-    private void Reduce(Visit visit)
+    // The arbiter reduces it in the next round: a round of its own would make that one wait for the reduction.
+    private void Finish(UnitVisit visit)
     {
-        if (!visit.Unit.IsTrained || !Complete(visit.Unit)) return;
+        visit.IsReady = visit.Unit.IsTrained;
+        if (visit.IsReady && !arbitrates) Reduce(visit);
+    }
+
+    private void Reduce(UnitVisit visit)
+    {
+        bool isOwn = visit.IsReady;
+        visit.IsReady = false;
+        Clearing.Unmark(visit.Unit);
+        if (!Complete(visit.Unit)) return;
         reducer.Start(visit.Unit);
-        visit.IsReduced = true;
+        visit.IsReduced |= isOwn;
+        visit.IsReducedForAny = true;
+        if (!Clearing.IsSuspended) visit.Unit.Gradients.Mark();
     }
 
     private static bool ReadsInBackward(ShardedUnit unit, nn.Module module) => module.modules().Append(module)
         .Where(owner => owner.named_parameters(recurse: false)
             .Any(own => unit.Parameters.Any(entry => ModelParameters.Identity.Equals(entry.Parameter, own.parameter))))
         .Any(owner => owner is not Embedding || owner != module);
-
-    /// <summary>The progress of the passes through a unit.</summary>
-    private sealed class Visit(ShardedUnit unit)
-    {
-        public ShardedUnit Unit { get; } = unit;
-
-        /// <summary>
-        /// The number of its modules' calls that are under way, one within the other: the values are needed until the outermost ends.
-        /// </summary>
-        public int Calls { get; set; }
-
-        /// <summary>The modules in which the backward pass is.</summary>
-        public HashSet<nn.Module> InBackward { get; } = new(ReferenceEqualityComparer.Instance);
-
-        /// <summary>True if the backward pass has come to one of the modules.</summary>
-        public bool HasBegunBackward { get; set; }
-
-        /// <summary>
-        /// True if values and gradients stay until the pass ends, since nothing tells when it comes to one of the modules.
-        /// </summary>
-        public bool IsKept { get; set; }
-
-        /// <summary>True if the gradients have been reduced since the backward pass began.</summary>
-        public bool IsReduced { get; set; }
-
-        /// <summary>
-        /// True if a parameter had a gradient before that, or got one later: it was used where its values were elsewhere.
-        /// </summary>
-        public bool IsUsedOutside { get; set; }
-    }
 }

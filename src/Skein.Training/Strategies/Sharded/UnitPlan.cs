@@ -11,15 +11,67 @@ namespace Skein.Training;
 /// <param name="Parameters">Of one element type and device, all trained or all frozen.</param>
 internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, IReadOnlyList<NamedParameter> Parameters)
 {
+    /// <summary>For a block that <see cref="UnitFinder"/> chose, the modules of the unit that it was split from; otherwise null.</summary>
+    public IReadOnlyList<nn.Module>? Outer { get; private init; }
+
     /// <summary>
     /// The units of a model. Parameters that several of the chosen modules have, as tied embeddings are, make a unit of their own;
     /// those that none of them has are needed by the model as a whole.
     /// </summary>
-    public static IReadOnlyList<UnitPlan> Of(nn.Module model, ShardedOptions options)
+    /// <param name="model">The model.</param>
+    /// <param name="options">May choose the modules.</param>
+    /// <param name="findsBlocks">Whether large default units are split into their blocks.</param>
+    public static IReadOnlyList<UnitPlan> Of(nn.Module model, ShardedOptions options, bool findsBlocks = true)
     {
         (string Name, nn.Module Module)[] chosen = options.Units is { } units
             ? [.. model.named_modules().Where(entry => units(entry.name, entry.module))]
             : [.. LayersOf(model)];
+        Dictionary<Parameter, List<int>> owners = FindOwners(chosen);
+        // A model that is never called may be run by one rank alone, and an ILayeredModel has named its units.
+        bool splits = findsBlocks && options.Units is null && ModuleCalls.AreTold(model) && model is not ILayeredModel;
+        (string, nn.Module)[] splittable = model is Sequential ? chosen : [("", model)];
+        Dictionary<Tensor, (string Name, nn.Module Module)> blocks = UnitFinder.Find(model, splits ? splittable : []);
+
+        var plan = new List<UnitPlan>();
+        // Frozen parameters are divided as well, but by themselves: an optimizer that decays weights would change them with the others.
+        foreach (IGrouping<(string Owners, string? Block, ScalarType, string, bool), NamedParameter> unit in ModelParameters.Of(model)
+            .GroupBy(entry => (
+                string.Join(',', owners.GetValueOrDefault(entry.Parameter, [])), (string?)blocks.GetValueOrDefault(entry.Parameter).Name,
+                Checked(entry), entry.Parameter.device.ToString(), entry.Parameter.requires_grad)))
+        {
+            Parameter first = unit.First().Parameter;
+            List<int> those = owners.GetValueOrDefault(first, []);
+            UnitPlan outer = those.Count > 0
+                ? new UnitPlan(
+                    string.Join(" and ", those.Select(index => chosen[index].Name)),
+                    [.. those.Select(index => chosen[index].Module)],
+                    [.. unit])
+                : new UnitPlan("the model", ModuleCalls.AreTold(model) ? [model] : [], [.. unit]);
+            plan.Add(blocks.TryGetValue(first, out (string Name, nn.Module Module) block)
+                ? outer with { Name = block.Name, Modules = [block.Module], Outer = outer.Modules }
+                : outer);
+        }
+
+        return plan;
+    }
+
+    /// <summary>Returns a warning if one unit holds most of a large model and could be split; otherwise null.</summary>
+    public static string? DescribeOversized(IReadOnlyList<UnitPlan> plan)
+    {
+        long total = plan.SelectMany(static unit => unit.Parameters).Sum(static entry => entry.Bytes);
+        if (total < UnitFinder.LargeModelBytes) return null;
+        IGrouping<string, long> largest = plan.SelectMany(static unit => unit.Parameters, static (unit, entry) => (unit.Name, entry.Bytes))
+            .GroupBy(static entry => entry.Name, static entry => entry.Bytes).MaxBy(static unit => unit.Sum())!;
+        long bytes = largest.Sum();
+        bool isOneTensor = largest.Max() > bytes / 2;
+        return bytes <= total / 2 || isOneTensor ? null
+            : $"the sharding unit '{largest.Key}' holds {bytes >> 20} of the model's {total >> 20} MiB, and every rank needs memory for "
+                + "all of it: choose smaller units with ShardedOptions.Units. A block becomes a unit by itself only if the model and the "
+                + "block are invoked with call(), and its parents use neither forward() nor its parameters";
+    }
+
+    private static Dictionary<Parameter, List<int>> FindOwners((string Name, nn.Module Module)[] chosen)
+    {
         var owners = new Dictionary<Parameter, List<int>>(ModelParameters.Identity);
         for (int i = 0; i < chosen.Length; i++)
         {
@@ -37,23 +89,7 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
             }
         }
 
-        var plan = new List<UnitPlan>();
-        // Frozen parameters are divided as well, but by themselves: an optimizer that decays weights would change them with the others.
-        foreach (IGrouping<(string Owners, ScalarType, string, bool), NamedParameter> unit in ModelParameters.Of(model).GroupBy(entry =>
-            (
-                string.Join(',', owners.GetValueOrDefault(entry.Parameter, [])), Checked(entry), entry.Parameter.device.ToString(),
-                entry.Parameter.requires_grad)))
-        {
-            List<int> those = owners.GetValueOrDefault(unit.First().Parameter, []);
-            plan.Add(those.Count > 0
-                ? new UnitPlan(
-                    string.Join(" and ", those.Select(index => chosen[index].Name)),
-                    [.. those.Select(index => chosen[index].Module)],
-                    [.. unit])
-                : new UnitPlan("the model", ModuleCalls.AreTold(model) ? [model] : [], [.. unit]));
-        }
-
-        return plan;
+        return owners;
     }
 
     private static IEnumerable<(string Name, nn.Module Module)> LayersOf(nn.Module model) => model switch

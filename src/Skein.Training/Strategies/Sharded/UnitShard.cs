@@ -25,6 +25,9 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
     /// <summary>True if the optimizer updates it: else it has no gradient.</summary>
     public bool IsTrained { get; set; }
 
+    /// <summary>True if gradients have been reduced to it since they were last cleared.</summary>
+    public bool HasGradient { get; private set; }
+
     /// <summary>The shard or its pieces, as the optimizer updates them, with the places of the parameters' parts in them.</summary>
     public IReadOnlyList<ParameterHolder> Holders => pieces is null
         ? [new ParameterHolder(Whole, IsTrained, [.. layout.OwnParts.Select(part => PieceOf(part, part.Start))])]
@@ -64,7 +67,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         {
             isFirstReduction = !HasGradient;
             gradient ??= zeros_like(Whole, requires_grad: false).DetachFromDisposeScope();
-            if (isFirstReduction) HandOver(gradient);
+            HasGradient = true;
         }
 
         using Tensor place = gradient!.narrow(0, start, part.numel());
@@ -79,12 +82,45 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         place.add_(moved ?? part);
     }
 
-    /// <summary>The parts of the gradient by the parameter that they belong to.</summary>
+    /// <summary>Clears the gradient of some parameters, given by their indices. No reduction may be under way.</summary>
+    public void ClearGradient(int[] cleared)
+    {
+        HasGradient &= cleared.Length < parameters.Count;
+        if (!HasGradient) return;
+        foreach (UnitPart part in layout.OwnParts.Where(part => cleared.Contains(part.Parameter)))
+        {
+            using Tensor values = gradient!.narrow(0, part.Start, part.Count);
+            values.zero_();
+        }
+    }
+
+    /// <summary>Makes the reduced gradient that of the shard or its pieces, for an optimizer's step.</summary>
+    /// <param name="names">The parameters that the optimizer updates; null for all.</param>
+    public void HandOver(IReadOnlySet<string>? names)
+    {
+        if (!HasGradient || !IsTrained) return;
+        if (pieces is null)
+        {
+            if (names is null || parameters.Any(entry => names.Contains(entry.Name))) Whole.grad = gradient;
+            return;
+        }
+
+        foreach ((ParameterHolder piece, UnitPart part) in pieces.Zip(layout.OwnParts))
+        {
+            if (names?.Contains(parameters[part.Parameter].Name) == false) continue;
+            using Tensor values = gradient!.narrow(0, part.Start, part.Count);
+            piece.Parameter.grad = values;
+        }
+    }
+
+    /// <summary>The parts of the gradient that were handed over, by the parameter that they belong to.</summary>
     public IEnumerable<(Parameter Parameter, Tensor Gradient)> GradientParts()
     {
         if (!HasGradient) yield break;
-        foreach (UnitPart part in layout.OwnParts)
+        foreach ((int index, UnitPart part) in layout.OwnParts.Index())
         {
+            using Tensor? handed = (pieces?[index].Parameter ?? Whole).grad;
+            if (handed is null) continue;
             using Tensor values = gradient!.narrow(0, part.Start, part.Count);
             yield return (parameters[part.Parameter].Parameter, values);
         }
@@ -95,27 +131,6 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         foreach (ParameterHolder piece in pieces ?? []) piece.Parameter.Dispose();
         Whole.Dispose();
         gradient?.Dispose();
-    }
-
-    private bool HasGradient => (pieces?.Select(static piece => piece.Parameter) ?? [Whole]).Any(static parameter =>
-    {
-        using Tensor? present = parameter.grad;
-        return present is not null;
-    });
-
-    private void HandOver(Tensor whole)
-    {
-        if (pieces is null)
-        {
-            Whole.grad = whole;
-            return;
-        }
-
-        foreach ((ParameterHolder piece, UnitPart part) in pieces.Zip(layout.OwnParts))
-        {
-            using Tensor values = whole.narrow(0, part.Start, part.Count);
-            piece.Parameter.grad = values;
-        }
     }
 
     private ParameterPiece PieceOf(UnitPart part, long offset)

@@ -18,7 +18,7 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
     public StepOutcome Agree(StepOutcome own)
     {
         names.Clear();
-        bool[] used = [.. units.SelectMany(static unit => unit.TakeUsed())];
+        bool[] used = [.. units.SelectMany(static unit => unit.Gradients.Used.Select(isUsed => isUsed || !unit.IsTrained))];
         Span<float> scalars = [own.Loss, own.Weight, own.Stop ? 1 : 0, used.Contains(false) ? 1 : 0];
         group.AllReduce(scalars, ReduceOperation.Average);
 

@@ -82,6 +82,10 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
 
     void IModelLayout.SendGradients() => Inner.Layout.SendGradients();
 
+    void IModelLayout.WatchOptimizer(optim.Optimizer optimizer) => Inner.Layout.WatchOptimizer(optimizer);
+
+    void IModelLayout.BeginCustomStep() => Inner.Layout.BeginCustomStep();
+
     // Before an inner strategy takes them to pieces.
     private protected override bool Complete(IEnumerable<Parameter> parameters)
     {

@@ -1,0 +1,51 @@
+using System.Runtime.InteropServices;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>Refuses the use of parameters whose values are on other ranks, which would otherwise give NaN or an obscure error.</summary>
+internal static class MissingWeights
+{
+    /// <summary>How to get at the values of a divided model.</summary>
+    public const string Remedy = "use it inside a ShardedDataParallel.GatherParameters() scope, or save strategy.FullState(model) before "
+        + "disposing the strategy, and load that into a new model";
+
+    /// <summary>Returns whether a tensor stands in for a parameter that ZeRO stage 3 has sharded.</summary>
+    public static bool IsSharded(Tensor tensor) => !tensor.is_sparse && !tensor.is_contiguous() && tensor.is_floating_point()
+        && tensor.stride().Zip(tensor.shape).All(static axis => axis.First == 0 || axis.Second == 1)
+        && ParameterData.IsUntouched(tensor) && !DeferredWeights.IsDeferred(tensor);
+
+    /// <exception cref="InvalidOperationException">The tensor is sharded; gives its name.</exception>
+    public static void Check(string name, Tensor tensor)
+    {
+        if (IsSharded(tensor)) throw new InvalidOperationException($"the parameter '{name}' is sharded (ZeRO stage 3): {Remedy}");
+    }
+
+    /// <summary>Makes a model's modules throw when they are called without their parameters' values.</summary>
+    /// <param name="model">The model.</param>
+    /// <param name="guards">Selects the modules.</param>
+    /// <param name="isMissing">Tests a parameter before each call.</param>
+    /// <param name="explain">Returns the message for a parameter's name.</param>
+    /// <returns>The action that removes the hooks; null if there are none.</returns>
+    public static Action? Guard(nn.Module model, Func<nn.Module, bool> guards, Func<Tensor, bool> isMissing, Func<string, string> explain)
+    {
+        Action? unhook = null;
+        foreach ((string prefix, nn.Module module) in model.named_modules().Append(("", model)))
+        {
+            if (!ModuleCalls.AreTold(module) || !module.parameters(recurse: false).Any() || !guards(module)) continue;
+            (string name, Tensor largest) = module.named_parameters(recurse: false).MaxBy(static entry => entry.parameter.numel());
+            string message = explain(prefix.Length == 0 ? name : $"{prefix}.{name}");
+            unhook += ModuleCalls.Observe(module, () =>
+            {
+                if (!largest.IsInvalid && isMissing(largest)) throw new InvalidOperationException(message);
+            });
+        }
+
+        return unhook;
+    }
+
+    /// <summary>Returns whether LibTorch refused to write a sharded parameter, or to combine a partitioned one with a whole one.</summary>
+    public static bool MayHaveCaused(ExternalException error) =>
+        error.Message.Contains("more than one element of the written-to tensor", StringComparison.Ordinal)
+        || error.Message.Contains("must match the size of tensor", StringComparison.Ordinal);
+}

@@ -1,0 +1,149 @@
+using Skein.Collectives;
+using Skein.Training.Checkpointing;
+using Skein.Training.Optimizers;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Clears sharded gradients when a custom loop asks for it. A gradient is partly on the model's parameter and partly reduced to the shards,
+/// and <c>model.zero_grad()</c> and <c>optimizer.zero_grad()</c> each reach only one of these. A step also clears the gradients that it
+/// has used. Not thread-safe.
+/// </summary>
+/// <param name="group">The ranks.</param>
+/// <param name="units">The model's units.</param>
+/// <param name="reducer">May have reductions under way, which must end before a shard is cleared.</param>
+internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<ShardedUnit> units, GradientReducer reducer) : IDisposable
+{
+    private readonly List<(optim.Optimizer Optimizer, int Groups, OptimizerProbe Probe)> known = [];
+
+    // Stands for the optimizers that the strategy has not been given yet.
+    private OptimizerProbe? unknown;
+    private bool hasBegunBackward;
+
+    /// <summary>Whether a step is running, during which the program clears nothing.</summary>
+    public bool IsSuspended { get; private set; }
+
+    private IEnumerable<ParameterHolder> Holders => units.SelectMany(static unit => unit.Shard.Holders);
+
+    private IEnumerable<string> Names => units.SelectMany(static unit => unit.Parameters, static (_, entry) => entry.Name);
+
+    /// <summary>Returns an optimizer's probe. Collective the first time, because a rank may hold no piece of some parameters.</summary>
+    public OptimizerProbe Register(optim.Optimizer optimizer)
+    {
+        int groups = optimizer.ParamGroups.Count();
+        if (known.Find(entry => entry.Optimizer == optimizer && entry.Groups == groups).Probe is { } found) return found;
+        IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(optimizer);
+        ParameterHolder[] holders = [.. Holders.Where(holder => updated.Contains(holder.Parameter))];
+        HashSet<string> local = [.. holders.SelectMany(static holder => holder.Pieces, static (_, piece) => piece.Name)];
+        bool[] isUpdated = Agreement.Any(group, [.. Names.Select(local.Contains)]);
+        HashSet<string> names = [.. Names.Where((_, index) => isUpdated[index])];
+        Disarm();
+        known.RemoveAll(entry => entry.Optimizer == optimizer || entry.Probe.Names.Overlaps(names));
+        known.Add((optimizer, groups, new OptimizerProbe([.. holders.Select(static holder => holder.Parameter)], names)));
+        return known[^1].Probe;
+    }
+
+    /// <summary>Makes the next steps register their optimizers again, whose parameters may have changed.</summary>
+    public void Invalidate()
+    {
+        for (int i = 0; i < known.Count; i++) known[i] = known[i] with { Groups = -1 };
+    }
+
+    /// <summary>Starts to watch for <c>optimizer.zero_grad()</c>.</summary>
+    public void Arm()
+    {
+        Disarm();
+        IEnumerable<Parameter> shards = Holders.Where(static holder => holder.IsTrained).Select(static holder => holder.Parameter)
+            .Except(known.SelectMany(static entry => entry.Probe.Shards), (IEqualityComparer<Parameter>)ModelParameters.Identity);
+        unknown = new OptimizerProbe([.. shards], Names.Except(known.SelectMany(static entry => entry.Probe.Names)).ToHashSet());
+        unknown.Arm();
+        foreach ((optim.Optimizer optimizer, _, OptimizerProbe probe) in known)
+        {
+            foreach (ParamGroup one in optimizer.ParamGroups.OfType<ParamGroup>()) one.Parameters = Observe([.. one.Parameters], probe);
+            probe.Arm();
+        }
+    }
+
+    /// <summary>Catches up with the clearing by optimizers that cannot be observed, before new gradients arrive.</summary>
+    public void BeginBackward()
+    {
+        if (IsSuspended) return;
+        if (unknown?.TakeCleared() == true && hasBegunBackward) Clear(unknown.Names);
+        hasBegunBackward = true;
+    }
+
+    /// <summary>Clears the reduced gradients of those parameters whose own gradients the program has cleared.</summary>
+    public void FollowModel(ShardedUnit unit)
+    {
+        if (!IsSuspended) Clear(unit, unit.Gradients.IsCleared);
+    }
+
+    /// <summary>Leaves only real gradients on a unit's parameters.</summary>
+    public void Unmark(ShardedUnit unit)
+    {
+        FollowModel(unit);
+        unit.Gradients.Unmark();
+    }
+
+    /// <summary>Begins a step.</summary>
+    public void Suspend()
+    {
+        Disarm();
+        IsSuspended = true;
+    }
+
+    /// <summary>Ends a step.</summary>
+    public void Resume() => IsSuspended = false;
+
+    /// <summary>Clears all gradients. Those that were handed to the optimizer keep their values, for a trainer's callbacks.</summary>
+    public void ClearAll()
+    {
+        foreach (ShardedUnit unit in units) Clear(unit, static _ => true);
+    }
+
+    /// <summary>Clears the gradients that a custom loop's step has used, and watches those that other optimizers still need.</summary>
+    public void EndStep(OptimizerProbe stepped)
+    {
+        Clear(stepped.Names);
+        foreach (Parameter shard in stepped.Shards) shard.grad = null;
+        hasBegunBackward = units.Any(static unit => unit.Shard.HasGradient);
+        foreach (ShardedUnit unit in units.Where(static unit => unit.Shard.HasGradient)) unit.Gradients.Mark();
+        Arm();
+    }
+
+    public void Dispose()
+    {
+        Disarm();
+        foreach (ShardedUnit unit in units) unit.Gradients.Unmark();
+    }
+
+    private void Disarm()
+    {
+        unknown?.Dispose();
+        foreach ((_, _, OptimizerProbe probe) in known) probe.Dispose();
+    }
+
+    // zero_grad enumerates the parameters, so this sees it at once, even if the next pass calls no module that has hooks.
+    private IEnumerable<Parameter> Observe(Parameter[] parameters, OptimizerProbe probe)
+    {
+        foreach (Parameter parameter in parameters) yield return parameter;
+        if (probe.TakeCleared()) Clear(probe.Names);
+    }
+
+    private void Clear(IReadOnlySet<string> names)
+    {
+        foreach (ShardedUnit unit in units) Clear(unit, index => names.Contains(unit.Parameters[index].Name));
+    }
+
+    private void Clear(ShardedUnit unit, Func<int, bool> isCleared)
+    {
+        int[] cleared = [.. Enumerable.Range(0, unit.Parameters.Count).Where(isCleared)];
+        if (cleared.Length == 0) return;
+        using var noGradient = no_grad();
+        reducer.Finish();
+        unit.Shard.ClearGradient(cleared);
+        foreach (int index in cleared) unit.Gradients.Discard(index);
+    }
+}

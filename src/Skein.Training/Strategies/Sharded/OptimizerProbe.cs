@@ -1,0 +1,48 @@
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Notices <c>optimizer.zero_grad()</c>, which reaches only the shards. Between a custom loop's steps, their gradient is one shared scalar
+/// that the call sets to zero.
+/// </summary>
+/// <param name="shards">The optimizer's parameters on this rank.</param>
+/// <param name="names">The model's parameters that the optimizer updates on any rank.</param>
+internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlySet<string> names) : IDisposable
+{
+    // Too small to move a weight if the loop calls optimizer.step() by mistake.
+    private const float Uncleared = 1e-30f;
+
+    private Tensor? flag;
+
+    public IReadOnlyList<Parameter> Shards => shards;
+
+    public IReadOnlySet<string> Names => names;
+
+    public void Arm()
+    {
+        flag?.Dispose();
+        flag = full([], Uncleared, float32, CPU).DetachFromDisposeScope();
+        foreach (Parameter shard in shards) shard.grad = flag;
+    }
+
+    /// <summary>Returns whether the gradients were cleared since the last call, or since <see cref="Arm"/>.</summary>
+    public bool TakeCleared()
+    {
+        if (flag is null || shards.Count == 0) return false;
+        using Tensor? gradient = shards[0].grad;
+        if (gradient is not null && flag.item<float>() != 0) return false;
+        Arm();
+        return true;
+    }
+
+    /// <summary>Removes the scalar until the next <see cref="Arm"/>.</summary>
+    public void Dispose()
+    {
+        if (flag is null) return;
+        foreach (Parameter shard in shards.Where(static shard => !shard.IsInvalid)) shard.grad = null;
+        flag.Dispose();
+        flag = null;
+    }
+}

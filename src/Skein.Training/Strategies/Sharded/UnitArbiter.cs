@@ -1,0 +1,104 @@
+using Skein.Collectives;
+
+namespace Skein.Training;
+
+/// <summary>A point at which a rank needs no unit, but must not go on while other ranks need its shards. Later members go first.</summary>
+internal enum MeetingPoint
+{
+    StepEnd,
+    PassEnd,
+    Collective,
+}
+
+/// <summary>
+/// Keeps the collectives of the ranks in one order when they call different units, as with experts or skipped layers. Not thread-safe.
+/// </summary>
+/// <remarks>
+/// In each round, one small all-reduce combines the ranks' requests. All ranks then reduce the units that any has finished, and gather the
+/// unit of the rank that is furthest behind. The others ask again, so the ranks are in step where their paths join. Ranks on the same path
+/// need one round for each unit and pass.
+/// </remarks>
+/// <param name="group">The ranks.</param>
+/// <param name="visits">One for each unit.</param>
+/// <param name="uses">The units' indices in the expected order of the forward pass.</param>
+/// <param name="prefetches">Whether to gather the next unit in the background.</param>
+/// <param name="reduce">Starts a unit's reduction.</param>
+internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] uses, bool prefetches, Action<UnitVisit> reduce)
+{
+    private const int FirstUse = (int)MeetingPoint.Collective + 1;
+
+    // For each unit, whether any rank has finished it, lacks it and has it.
+    private const int Finished = 0, Lacked = 1, Present = 2, Flags = 3;
+
+    // The units' flags are followed by the negated earliest pass, the latest pass and the most urgent request.
+    private readonly int[] votes = new int[(Flags * visits.Length) + 3];
+    private ShardedUnit? prefetched;
+
+    /// <summary>
+    /// Counts this rank's forward and backward passes since the last step. Nothing is reduced while the ranks' counts differ, because a
+    /// rank that is ahead may have called <c>zero_grad</c> on the gradients that another is still computing.
+    /// </summary>
+    public int Pass { get; set; }
+
+    /// <summary>Returns once the unit of a use is gathered. Collective.</summary>
+    /// <param name="use">The index of the use.</param>
+    /// <param name="direction">1 in a forward pass, -1 in a backward pass.</param>
+    public void Gather(int use, int direction) => Request(FirstUse + uses.Length + (direction > 0 ? -1 - use : use));
+
+    /// <summary>Serves other ranks until none is behind this point. Collective.</summary>
+    public void Meet(MeetingPoint point) => Request((int)point);
+
+    private void Request(int request)
+    {
+        int granted;
+        do
+        {
+            granted = Vote(request);
+            bool mayReduce = granted == (int)MeetingPoint.StepEnd || -votes[^3] == votes[^2];
+            for (int index = visits.Length - 1; mayReduce && index >= 0; index--)
+            {
+                if (IsVoted(index, Finished)) reduce(visits[index]);
+            }
+
+            if (granted >= FirstUse) Serve(granted - FirstUse - uses.Length, isOwn: granted == request);
+        }
+        while (granted != request);
+    }
+
+    private int Vote(int request)
+    {
+        for (int index = 0; index < visits.Length; index++)
+        {
+            bool isPresent = visits[index].Unit.IsGatheredOrGathering;
+            votes[(Flags * index) + Finished] = visits[index].IsReady ? 1 : 0;
+            votes[(Flags * index) + Lacked] = isPresent ? 0 : 1;
+            votes[(Flags * index) + Present] = isPresent ? 1 : 0;
+        }
+
+        (votes[^3], votes[^2], votes[^1]) = (-Pass, Pass, request);
+        group.AllReduce(votes.AsSpan(), ReduceOperation.Max);
+        return votes[^1];
+    }
+
+    private bool IsVoted(int unit, int flag) => votes[(Flags * unit) + flag] != 0;
+
+    // Positions are negative in the forward pass.
+    private void Serve(int position, bool isOwn)
+    {
+        int use = position < 0 ? -1 - position : position;
+        ShardedUnit unit = visits[uses[use]].Unit;
+        if (prefetched is { IsGathered: false } && prefetched != unit) prefetched.Release();
+        prefetched = null;
+
+        bool wasGathered = unit.IsGathered;
+        bool isLackedElsewhere = unit.IsGatheredOrGathering && IsVoted(uses[use], Lacked);
+        unit.Gather();
+        if (isLackedElsewhere) unit.Exchange();
+        if (!isOwn && !wasGathered) unit.Release();
+
+        int next = position < 0 ? use + 1 : use - 1;
+        if (!prefetches || next < 0 || next >= uses.Length || uses[next] == uses[use] || IsVoted(uses[next], Present)) return;
+        prefetched = visits[uses[next]].Unit;
+        prefetched.StartGather(inBackground: true);
+    }
+}

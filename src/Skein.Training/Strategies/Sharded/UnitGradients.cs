@@ -1,0 +1,136 @@
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>This rank's own gradients of a unit's parameters, before they are reduced to the shards.</summary>
+/// <remarks>
+/// A reduced gradient is out of reach of <c>model.zero_grad()</c>, so a custom loop's parameters get a <em>marker</em> in its place: a
+/// sparse tensor with one row of zeros. Autograd can add to it, and clearing the gradient removes or empties it.
+/// </remarks>
+internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParameter> parameters)
+{
+    private readonly bool[] isUsed = new bool[parameters.Count];
+    private readonly bool[] isMarked = new bool[parameters.Count];
+
+    /// <summary>Whether a parameter has a gradient other than a marker.</summary>
+    public bool HasAny => parameters.Where((entry, index) =>
+    {
+        using Tensor? gradient = entry.Parameter.grad;
+        return gradient is not null && !IsMarker(index, gradient);
+    }).Any();
+
+    /// <summary>For each parameter, whether this rank has contributed to its reduced gradient.</summary>
+    public IReadOnlyList<bool> Used => isUsed;
+
+    /// <summary>Copies the same range of every rank's shard out of the parameters' gradients, one after the other.</summary>
+    /// <param name="target">[ranks · (end - start)], single precision.</param>
+    /// <param name="start">Where the range begins in each shard.</param>
+    /// <param name="end">Where it ends.</param>
+    public void CopyTo(Tensor target, long start, long end)
+    {
+        long length = end - start;
+        for (int rank = 0; rank < layout.Length / layout.ShardLength; rank++)
+        {
+            using Tensor range = target.narrow(0, rank * length, length);
+            long filled = 0;
+            foreach (UnitPart part in layout.Parts((rank * layout.ShardLength) + start, length))
+            {
+                using Tensor? gradient = parameters[part.Parameter].Parameter.grad;
+                if (gradient is null) continue;
+                Clear(filled, part.Start);
+                filled = part.Start + part.Count;
+                using Tensor dense = gradient.is_sparse ? gradient.to_dense() : gradient.alias();
+                using Tensor flat = dense.reshape(-1);
+                using Tensor source = flat.narrow(0, part.From, part.Count);
+                using Tensor place = range.narrow(0, part.Start, part.Count);
+                place.copy_(source);
+            }
+
+            Clear(filled, length);
+
+            // Padding, and what has no gradient.
+            void Clear(long from, long to)
+            {
+                if (from == to) return;
+                using Tensor place = range.narrow(0, from, to - from);
+                place.zero_();
+            }
+        }
+    }
+
+    /// <summary>Frees the gradients once they are copied for a reduction.</summary>
+    public void Drop()
+    {
+        foreach ((int index, (_, Parameter parameter)) in parameters.Index())
+        {
+            using (Tensor? present = parameter.grad) isUsed[index] |= present is not null;
+            parameter.grad = null;
+        }
+    }
+
+    /// <summary>Discards a parameter's gradient or marker, and forgets that it was used.</summary>
+    public void Discard(int index)
+    {
+        parameters[index].Parameter.grad = null;
+        isUsed[index] = isMarked[index] = false;
+    }
+
+    /// <summary>Gives a marker to each parameter, none of which may have a gradient.</summary>
+    public void Mark()
+    {
+        using var scope = NewDisposeScope();
+        foreach ((int index, (_, Parameter parameter)) in parameters.Index())
+        {
+            if (parameter.numel() == 0) continue;
+            long[] shape = parameter.shape;
+            // On the host, where reading it makes no device wait.
+            Tensor row = zeros([1, .. shape.Skip(1)], parameter.dtype, CPU);
+            Tensor rowIndex = zeros([Math.Min(1, shape.Length), 1], int64, CPU);
+            parameter.grad = sparse_coo_tensor(rowIndex, row, shape, device: CPU);
+            isMarked[index] = true;
+        }
+    }
+
+    /// <summary>Removes the markers, and leaves the gradients that have been added to some.</summary>
+    public void Unmark()
+    {
+        foreach ((int index, (_, Parameter parameter)) in parameters.Index())
+        {
+            if (!isMarked[index] || parameter.IsInvalid) continue;
+            using Tensor? gradient = parameter.grad;
+            if (gradient is not null && IsMarker(index, gradient)) parameter.grad = null;
+            isMarked[index] = false;
+        }
+    }
+
+    /// <summary>Replaces the markers of parameters on a GPU by zeros there, because autograd cannot add across devices.</summary>
+    public void MoveMarkersToDevice()
+    {
+        foreach ((int index, (_, Parameter parameter)) in parameters.Index())
+        {
+            if (!isMarked[index] || parameter.device_type == TorchSharp.DeviceType.CPU) continue;
+            using Tensor? gradient = parameter.grad;
+            if (gradient is null || !IsMarker(index, gradient)) continue;
+            using Tensor onDevice = zeros(parameter.shape, parameter.dtype, parameter.device);
+            parameter.grad = onDevice;
+        }
+    }
+
+    /// <summary>Returns whether the program has cleared a parameter's gradient since it was marked.</summary>
+    public bool IsCleared(int index)
+    {
+        if (!isMarked[index]) return false;
+        using Tensor? gradient = parameters[index].Parameter.grad;
+        if (gradient is not { is_sparse: true }) return gradient is null;
+        using Tensor rows = gradient.SparseValues;
+        return rows.numel() == 0;
+    }
+
+    private bool IsMarker(int index, Tensor gradient)
+    {
+        if (!isMarked[index] || !gradient.is_sparse) return false;
+        using Tensor rows = gradient.SparseValues, any = rows.any();
+        return !any.item<bool>();
+    }
+}
