@@ -121,7 +121,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         CheckAdapters(model);
         CheckDevices(model);
         ConnectNccl(model);
-        if (!ReadsDeferredWeights) DeferredWeights.Load(model);
+        if (ReadsDeferredWeights) DeferredWeights.CheckUnmodified(model);
+        else DeferredWeights.Load(model);
         Parameter[] trained = ModelParameters.Trainable(model);
         masters?.Of(trained);
         if (CompleteGradients is null) Inspect(model, trained);
@@ -156,6 +157,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         Attach(model);
         move?.Invoke(OptimizedParameters(model));
         AttachedOptimizer = optimizer;
+        Layout.WatchOptimizer(optimizer);
     }
 
     /// <summary>
@@ -227,6 +229,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         LoopCheck.OnStep(isCustom: true);
+        Layout.BeginCustomStep();
         if (weight > 0) probe?.CheckAnyCalled();
         if (!KeepsSparseGradients) DenseGradients.Make(Trained);
         long began = Stopwatch.GetTimestamp();
