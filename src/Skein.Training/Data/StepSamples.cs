@@ -89,7 +89,7 @@ internal sealed class SharedSamples<TBatch>(
 
     public override ReadOnlySpan<long> PlacesOf(int index)
     {
-        if (index >= MicroBatches) return data.Division is null ? IndicesAt(order, 0, 1) : [data.Owned.First];
+        if (index >= MicroBatches) return PlaceOfDummy();
         (int first, int count) = Slice(index);
         return indices.AsSpan(first, count);
     }
@@ -107,6 +107,14 @@ internal sealed class SharedSamples<TBatch>(
         copied?.Dispose();
         foreach (IDisposable tensor in made) tensor.Dispose();
         base.Dispose();
+    }
+
+    // A sample of the same step, so that the dummy gives no gradient to a parameter that the step does not use, such as an idle expert.
+    private ReadOnlySpan<long> PlaceOfDummy()
+    {
+        if (Count > 0) return indices.AsSpan(0, 1);
+        if (data.Division is not null) return (long[])[data.Owned.First];
+        return IndicesAt(order, Math.Clamp(share.Start - 1, 0, data.Count - 1), 1);
     }
 
     private void ReadAll()

@@ -59,7 +59,8 @@ internal sealed class BatchNormHooks
     /// <exception cref="InvalidOperationException">The layer has counted a batch that the hooks have not seen.</exception>
     public void CheckCalled(string name)
     {
-        if (isChecked || norm.num_batches_tracked is not { } counter) return;
+        // The buffers of another pipeline stage are empty.
+        if (isChecked || norm.num_batches_tracked is not { NumberOfElements: 1 } counter) return;
         double tracked = counter.ReadNumber();
         if (tracked > trackedBefore)
         {

@@ -21,6 +21,9 @@ internal static class ParameterData
         def count_writes(parameters: List[Tensor]) -> int:
             return sum([torch._version(parameter) for parameter in parameters])
 
+        def list_writes(parameters: List[Tensor]) -> Tensor:
+            return torch.tensor([torch._version(parameter) for parameter in parameters])
+
         """));
 
     /// <summary>Gives each parameter the memory and shape of a tensor.</summary>
@@ -35,6 +38,13 @@ internal static class ParameterData
     {
         using var count = (Scalar)Script.Value.invoke("count_writes", [(object)parameters]);
         return count.ToInt64();
+    }
+
+    /// <summary>Returns <see cref="CountWrites"/> for each of the parameters.</summary>
+    public static long[] ListWrites(Tensor[] parameters)
+    {
+        using var counts = (Tensor)Script.Value.invoke("list_writes", [(object)parameters]);
+        return counts.data<long>().ToArray();
     }
 
     /// <summary>

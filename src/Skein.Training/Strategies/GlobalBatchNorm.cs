@@ -88,7 +88,8 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
         {
             var norm = (GlobalBatchNorm)ctx.get_data(nameof(GlobalBatchNorm));
             Tensor? sum = null;
-            norm.Failure.Run(() => sum = norm.collectives.AllReduce(grad_output));
+            // Through the function again, so that a gradient penalty can differentiate this pass.
+            norm.Failure.Run(() => sum = is_grad_enabled() ? norm.Sum(grad_output) : norm.collectives.AllReduce(grad_output));
             // After an error anything of its shape will do.
             return [sum ?? grad_output, null!];
         }

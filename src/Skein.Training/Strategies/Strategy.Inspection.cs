@@ -9,13 +9,19 @@ namespace Skein.Training;
 public abstract partial class Strategy
 {
     private FiniteModelCheck? finiteCheck;
+    private ModelChangeCheck? changeCheck;
     private (string Name, BatchNormHooks Hooks)[] synchronizedNorms = [];
 
     /// <summary>Whether sparse gradients stay sparse until the update, so that no table needs a second copy of its size.</summary>
     internal bool KeepsSparseGradients { get; private set; }
 
     /// <summary>The number of data-parallel ranks that run their passes at the same time, and so can call collectives in them.</summary>
-    internal int JointRanks => Others.Groups.Count > 0 && this is not BackupWorkers ? WorldSize : 1;
+    internal int JointRanks => this switch
+    {
+        BackupWorkers => 1,
+        ParameterServerStrategy { Synchronous: true, AssignsSamplesDynamically: false } => WorldSize,
+        _ => Others.Groups.Count > 0 ? WorldSize : 1,
+    };
 
     /// <inheritdoc cref="FiniteModelCheck.Run"/>
     internal void CheckFinite(string remedy) => finiteCheck?.Run(remedy);
@@ -29,5 +35,14 @@ public abstract partial class Strategy
         if (finiteCheck is not null) return;
         finiteCheck = new FiniteModelCheck(this, attached);
         if (UninitializedNorms.Describe(attached) is { } warning) LoopCheck.Warn(warning);
+    }
+
+    private void CheckModel(TrainingStep step)
+    {
+        foreach ((string name, BatchNormHooks hooks) in synchronizedNorms) hooks.CheckCalled(name);
+        // These use whatever gradients a custom loop has computed.
+        bool followsUnfreezing = step.Batch is null && this is SingleProcess or ParameterServerStrategy;
+        if (!followsUnfreezing) changeCheck?.CheckFrozen();
+        changeCheck?.CheckWrites();
     }
 }

@@ -120,7 +120,11 @@ public abstract partial class Strategy
     internal void TakeGradients() => masters?.TakeGradients();
 
     /// <summary>The model takes what the optimizer, or other ranks, have made of its parameters.</summary>
-    internal void GiveParameters() => masters?.Give();
+    internal void GiveParameters()
+    {
+        masters?.Give();
+        changeCheck?.AcceptWrites();
+    }
 
     /// <summary>
     /// Disables gradient synchronization until the result is disposed, like PyTorch's <c>no_sync</c>. Use it for all but the last

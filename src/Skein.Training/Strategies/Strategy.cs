@@ -134,6 +134,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         if (CompleteGradients is not null) return;
         // A custom training loop runs its first forward pass before any step has seeded the GPU.
         DeviceGenerator.FollowCpu();
+        changeCheck = new ModelChangeCheck(model, isServed: this is IServedModel);
         FrozenBase = FrozenBase.Of(model, () => Layout.Holders(model), Others.Groups);
         probe = FrozenBase is null ? null : new AdapterProbe(model);
     }
@@ -221,6 +222,14 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
 
         if (model is null) throw new InvalidOperationException("no model is attached; call Attach before the first step");
         IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(optimizer);
+        if (updated.Count == 0 && Layout.OptimizesPieces)
+        {
+            // Its zero_grad would reach nothing, so this rank could not know when to discard its own gradients.
+            throw new InvalidOperationException(
+                "the optimizer is empty, because this rank's shards hold no part of its parameters: make their module a unit with "
+                + "ShardedOptions.Units, or give it a strategy of its own");
+        }
+
         if (Trained.Count > 0 && !(offered ?? (DividesParameters ? Enumerable.Empty<Parameter>() : Trained)).Any(updated.Contains))
         {
             throw new InvalidOperationException(
@@ -278,7 +287,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
             BackwardThread.UseCaller(Trained[0]);
         }
 
-        foreach ((string name, BatchNormHooks hooks) in synchronizedNorms) hooks.CheckCalled(name);
+        CheckModel(step);
         BackwardFailure.Cause = null;
         // The passes of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : probe;

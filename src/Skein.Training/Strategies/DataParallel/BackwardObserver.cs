@@ -101,7 +101,8 @@ internal sealed class BackwardObserver : IDisposable
         int current = generation;
         return BackwardNotice.At(input, () =>
         {
-            if (current == generation && !DifferentiableCollectives.AwaitsBackward) reached(call);
+            // A pass that records a graph, as for a gradient penalty, is followed by the one that completes the gradients.
+            if (current == generation && !is_grad_enabled() && !DifferentiableCollectives.AwaitsBackward) reached(call);
         });
     }
 }

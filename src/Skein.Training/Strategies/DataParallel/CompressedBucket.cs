@@ -89,6 +89,7 @@ internal sealed class CompressedBucket : GradientBucket
 
     public override void Dispose()
     {
+        Abandon(pending);
         base.Dispose();
         buffer.Dispose();
     }

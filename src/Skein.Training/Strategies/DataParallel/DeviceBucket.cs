@@ -45,6 +45,7 @@ internal sealed class DeviceBucket : GradientBucket
 
     public override void Dispose()
     {
+        pending?.Abandon();
         base.Dispose();
         gradients.Dispose();
     }

@@ -111,6 +111,9 @@ internal abstract class GradientBucket : IDisposable
 
     private protected abstract float this[long index] { get; set; }
 
+    /// <summary>Waits for a background call that a failed step has left behind, which would otherwise read freed memory.</summary>
+    private protected static void Abandon(Task? call) => call?.ContinueWith(static _ => { }, TaskScheduler.Default).Wait();
+
     private protected void PlaceSlots(Tensor flat)
     {
         foreach ((NamedParameter parameter, long offset) in Parameters.Zip(Offsets))
@@ -226,6 +229,7 @@ internal abstract class GradientBucket : IDisposable
 
         public override void Dispose()
         {
+            Abandon(pending?.AsTask());
             base.Dispose();
             buffer.Dispose();
         }

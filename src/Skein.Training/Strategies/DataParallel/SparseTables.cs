@@ -51,8 +51,10 @@ internal sealed class SparseTables
     private static Tensor? Coalesce(Tensor? gradient)
     {
         if (gradient is not { is_sparse: true }) return gradient;
+        // The values of a gradient without rows have another number of dimensions.
+        Tensor values = gradient.SparseValues.reshape(gradient.SparseIndices.shape[1], gradient.shape[1]);
         (Tensor ids, Tensor? places, _) = gradient.SparseIndices[0].unique(return_inverse: true);
-        Tensor rows = zeros([ids.shape[0], gradient.shape[1]], gradient.dtype).index_add_(0, places!, gradient.SparseValues, 1);
+        Tensor rows = zeros([ids.shape[0], gradient.shape[1]], gradient.dtype).index_add_(0, places!, values, 1);
         return sparse_coo_tensor(ids.unsqueeze(0), rows, gradient.shape, gradient.dtype);
     }
 

@@ -77,8 +77,8 @@ internal sealed class PipelineStage
 
         HashSet<nn.Module> local = [.. ModuleTree.All(Module)];
         MissingWeights.Guard(model, module => !local.Contains(module), static parameter => parameter.numel() == 0, static name =>
-            $"the parameter '{name}' is on another pipeline stage: run the model with Trainer.PredictAsync or EvaluateAsync, or save "
-            + "strategy.FullState(model) before disposing the strategy, and load that into a new model");
+            $"the parameter '{name}' is on another pipeline stage: run the model with Trainer.FitAsync, PredictAsync or EvaluateAsync, "
+            + "or save strategy.FullState(model) before disposing the strategy, and load that into a new model");
         Free(layers.Select(static entry => entry.Layer).Where((_, layer) => stageOf[layer] != stage));
     }
 

@@ -15,6 +15,8 @@ internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlyS
     private const float Uncleared = 1e-30f;
 
     private Tensor? flag;
+    private bool wasCleared;
+    private string[]? withoutGradient;
 
     public IReadOnlyList<Parameter> Shards => shards;
 
@@ -34,7 +36,22 @@ internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlyS
         using Tensor? gradient = shards[0].grad;
         if (gradient is not null && flag.item<float>() != 0) return false;
         Arm();
+        wasCleared = true;
         return true;
+    }
+
+    /// <summary>
+    /// Removes from a step's <paramref name="unused"/> parameters those that would have a gradient of zeros in one process. TorchSharp's
+    /// optimizers zero an earlier gradient instead of dropping it, so momentum and weight decay still move its parameter.
+    /// </summary>
+    /// <returns>The names that were removed.</returns>
+    public string[] TakeZeroed(HashSet<string> unused)
+    {
+        string[] zeroed = wasCleared && withoutGradient is not null ? [.. unused.Where(names.Contains).Except(withoutGradient)] : [];
+        unused.ExceptWith(zeroed);
+        withoutGradient = [.. unused];
+        wasCleared = false;
+        return zeroed;
     }
 
     /// <summary>Removes the scalar until the next <see cref="Arm"/>.</summary>

@@ -75,6 +75,7 @@ public sealed partial class ShardedDataParallel
         StepOutcome outcome = ReduceGradients(step);
         // Only now, because other ranks may have needed this one to finish their backward passes.
         OptimizerProbe optimizer = passes!.Clearing.Register(step.Optimizer);
+        unused!.IncludeZeroed(optimizer);
         foreach (ShardedUnit unit in units) unit.Shard.HandOver(optimizer.Names);
         if (isFirstStep && FreesParameters)
         {

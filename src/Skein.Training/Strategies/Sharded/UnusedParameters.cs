@@ -33,6 +33,19 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
         return new StepOutcome(scalars[0], scalars[2] > 0, scalars[1]);
     }
 
+    /// <summary>Lets a custom loop's step update the unused parameters whose gradients its optimizer has only zeroed.</summary>
+    public void IncludeZeroed(OptimizerProbe optimizer)
+    {
+        string[] zeroed = optimizer.TakeZeroed(names);
+        if (zeroed.Length == 0) return;
+        foreach (ShardedUnit unit in units.Where(static unit => !unit.Shard.HasGradient))
+        {
+            if (!unit.Parameters.Any(entry => zeroed.Contains(entry.Name))) continue;
+            using Tensor zeros = zeros_like(unit.Shard.Whole, requires_grad: false);
+            unit.Shard.AddGradient(zeros, 0);
+        }
+    }
+
     /// <summary>
     /// Lets the optimizer make its step, and undoes it for those. The number of steps that it counts is that of the whole unit.
     /// </summary>

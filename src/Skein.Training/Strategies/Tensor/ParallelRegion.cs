@@ -134,7 +134,12 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
         public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
         {
             var call = (Call)ctx.get_data(nameof(Call));
-            return [call.Region.RunBackward(grad_output, gradient => call.Backward(call.Region, gradient), call.Shape), null!];
+            return [call.Region.RunBackward(grad_output, Compute, call.Shape), null!];
+
+            // A gradient penalty differentiates this pass, for which the two operations change places.
+            Tensor Compute(Tensor gradient) => DifferentiableCollectives.IsInGraph(gradient)
+                ? Apply(call.Region, gradient, (region, tensor) => call.Backward(region, tensor).alias(), call.Forward)
+                : call.Backward(call.Region, gradient);
         }
 
         private sealed record Call(
