@@ -19,7 +19,7 @@ public sealed class LayerTests
         "Callbacks Checkpointing Planning",
         "Recording",
         "Loop+.",
-        "Elastic Shrinking");
+        "Checks Elastic Shrinking");
 
     [Fact]
     public void A_reference_to_a_higher_layer_is_reported()

@@ -129,6 +129,9 @@ public sealed record ProcessGroupOptions
     [EditorBrowsable(EditorBrowsableState.Never)]
     public bool StagesFlightRecorder { get; init; }
 
+    /// <summary>Whether a failure leaves no flight recorder in the temporary directory, because the caller expects failures.</summary>
+    internal bool DiscardsFlightRecorder { get; init; }
+
     /// <summary>The logger for warnings and failures.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 

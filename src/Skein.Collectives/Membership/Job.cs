@@ -281,7 +281,7 @@ internal sealed partial class Job : IAsyncDisposable
     {
         try
         {
-            return Recorder.Save();
+            return Options.DiscardsFlightRecorder ? null : Recorder.Save();
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

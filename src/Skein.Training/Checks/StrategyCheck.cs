@@ -1,0 +1,101 @@
+using Skein.Collectives;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Checks a strategy on your own model, data and loop, without a cluster: trains in one process and on several ranks, which are threads of
+/// this process, and compares every rank's parameters and buffers with those of the single process.
+/// </summary>
+/// <remarks>
+/// Train for a few steps, including an incomplete last batch, and prefer SGD: Adam magnifies the rounding errors of gradients near zero.
+/// The threads share LibTorch's random generator, so create the data beforehand, and turn off dropout and other random draws. Batch norm
+/// equals one process only as <see cref="SyncBatchNorm"/>. The process needs memory for all ranks.
+/// </remarks>
+public static class StrategyCheck
+{
+    /// <summary>Trains with <see cref="SingleProcess"/> and then on <paramref name="ranks"/> ranks, and compares the models.</summary>
+    /// <param name="ranks">The number of ranks, 1 or more.</param>
+    /// <param name="createStrategy">Creates a rank's strategy, as in <c>group => new DataParallel(group)</c>. It is disposed.</param>
+    /// <param name="createModel">Creates a new model, after the check has seeded the generator. The check disposes it.</param>
+    /// <param name="train">
+    /// Trains the given model with the given strategy, by a <see cref="Trainer"/> or by a custom training loop that ends with
+    /// <see cref="Strategy.Complete"/>. It also receives the rank's process group. All ranks call it at once, each on its own thread.
+    /// </param>
+    /// <param name="options">The tolerance and the timeout, or null for the defaults.</param>
+    /// <param name="cancellationToken">Ends the check, and the ranks at their next collective.</param>
+    /// <returns>The verdict. An error on a rank is part of it, but an error of the single process is thrown.</returns>
+    /// <exception cref="InvalidOperationException">
+    /// A comparison would prove nothing, because <paramref name="train"/> ignores the strategy, hardly changes the model or diverges; or
+    /// the program runs under the launcher's checkpoint options.
+    /// </exception>
+    /// <exception cref="TimeoutException">A training took longer than <see cref="StrategyCheckOptions.Timeout"/>.</exception>
+    public static Task<StrategyCheckResult> RunAsync<TModel>(
+        int ranks, Func<ProcessGroup, Strategy> createStrategy, Func<TModel> createModel, Func<TModel, Strategy, ProcessGroup, Task> train,
+        StrategyCheckOptions? options = null, CancellationToken cancellationToken = default)
+        where TModel : nn.Module
+    {
+        ArgumentOutOfRangeException.ThrowIfLessThan(ranks, 1);
+        ArgumentNullException.ThrowIfNull(createStrategy);
+        return RunAsync(
+            new MeshShape(data: ranks), (mesh, _) => createStrategy(mesh[MeshShape.Data]), createModel, train, options, cancellationToken);
+    }
+
+    /// <summary>
+    /// Trains with <see cref="SingleProcess"/> and then on a device mesh, and compares the models. Results and errors are those of the
+    /// overload that takes a number of ranks.
+    /// </summary>
+    /// <param name="shape">The shape of the mesh, which gives the number of ranks.</param>
+    /// <param name="createStrategy">Creates a rank's strategy, usually by <see cref="MeshStrategy.Create"/>. The check disposes it.</param>
+    /// <param name="createModel">Creates a new model, after the check has seeded the generator. The check disposes it.</param>
+    /// <param name="train">Trains the given model with the given strategy. It also receives the group of the mesh's data axis.</param>
+    /// <param name="options">The tolerance and the timeout, or null for the defaults.</param>
+    /// <param name="cancellationToken">Ends the check, and the ranks at their next collective.</param>
+    public static Task<StrategyCheckResult> RunAsync<TModel>(
+        MeshShape shape, Func<DeviceMesh, TModel, Strategy> createStrategy, Func<TModel> createModel,
+        Func<TModel, Strategy, ProcessGroup, Task> train, StrategyCheckOptions? options = null,
+        CancellationToken cancellationToken = default)
+        where TModel : nn.Module
+    {
+        ArgumentNullException.ThrowIfNull(shape);
+        ArgumentNullException.ThrowIfNull(createStrategy);
+        ArgumentNullException.ThrowIfNull(createModel);
+        ArgumentNullException.ThrowIfNull(train);
+        if (LauncherCheckpoints.AreRequested)
+        {
+            throw new InvalidOperationException(
+                "the check's trainers would save to and resume from the job's checkpoints (SKEIN_CHECKPOINT_DIR): run the check without "
+                + "the launcher's checkpoint options");
+        }
+
+        var training = new CheckedTraining<TModel>(createModel, train, options ?? new StrategyCheckOptions());
+        return training.CompareAsync(shape, createStrategy, cancellationToken);
+    }
+}
+
+/// <summary>Settings for a <see cref="StrategyCheck"/>. Immutable.</summary>
+public sealed record StrategyCheckOptions
+{
+    /// <summary>
+    /// The difference that still counts as equal, beyond float32 rounding, as a fraction of the largest change that training made to the
+    /// same parameter or buffer; 0 or more. Default 0.001. Half precision needs more.
+    /// </summary>
+    /// <exception cref="ArgumentOutOfRangeException">The value is negative or NaN.</exception>
+    public double Tolerance
+    {
+        get;
+        init => field = value >= 0 ? value : throw new ArgumentOutOfRangeException(nameof(Tolerance), value, "it must be at least 0");
+    } = 1e-3;
+
+    /// <summary>The time allowed for each of the two trainings, greater than 0. Default 5 minutes.</summary>
+    /// <exception cref="ArgumentOutOfRangeException">The value is not positive.</exception>
+    public TimeSpan Timeout
+    {
+        get;
+        init
+        {
+            ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(value, TimeSpan.Zero, nameof(Timeout));
+            field = value;
+        }
+    } = TimeSpan.FromMinutes(5);
+}
