@@ -41,6 +41,22 @@ public sealed partial class SampleTests
         HasEqualNumbersAsync("Elastic", ("accuracy", 0.95, 1, 0.001));
 
     [Fact]
+    public async Task Four_kinds_of_network_learn_the_same_on_one_rank_and_on_two()
+    {
+        string[] alone = await ReadLinesAsync("Networks", ranks: 1);
+        string[] shared = await ReadLinesAsync("Networks", ranks: 2);
+        (string Name, double From, double To)[] scores =
+            [("segmentation", 0.85, 1), ("translation", 0.9, 1), ("molecules", 0, 0.1), ("contrastive", 0.9, 1)];
+        Assert.Equal(scores.Length, shared.Length);
+        Assert.All(scores, (score, i) =>
+        {
+            Assert.StartsWith($"{score.Name}: 2 ranks, ", shared[i], StringComparison.Ordinal);
+            Assert.Equal(Numbers(alone[i])[1..], Numbers(shared[i])[1..], static (one, two) => Math.Abs(one - two) < 0.0011);
+            Assert.InRange(Numbers(alone[i])[^1], score.From, score.To);
+        });
+    }
+
+    [Fact]
     public async Task A_coordinator_and_its_devices_learn_with_a_strategy_of_ones_own()
     {
         double[] numbers = Numbers(await AloneAsync("Federated"));
