@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -202,4 +203,5 @@ public sealed partial class Checkpoint
 /// <param name="Here">The tensor in the first checkpoint; null if only the second has it.</param>
 /// <param name="There">The tensor in the second checkpoint; null if only the first has it.</param>
 /// <param name="Largest">The largest absolute difference, which may be NaN; null if the tensors cannot be compared.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record TensorDifference(string Name, SavedTensor? Here, SavedTensor? There, double? Largest);

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
@@ -179,6 +180,7 @@ public sealed partial record CheckpointIndex
 /// <param name="Size">The number of ranks.</param>
 /// <param name="Strategy">The strategy's name.</param>
 /// <param name="Mesh">The device mesh, as in <c>dp=2,pp=2</c>; null without one.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record CheckpointWorld(int Size, string Strategy, string? Mesh = null);
 
 /// <summary>The metadata of one tensor in a checkpoint: its name, dtype, shape, resharding rule and the location of its slices.</summary>
@@ -190,6 +192,7 @@ public sealed record CheckpointWorld(int Size, string Strategy, string? Mesh = n
 /// </param>
 /// <param name="Slices">Its slices; for the last three rules, those of every copy.</param>
 /// <param name="Copies">The number of per-rank copies; 1 for a sharded or replicated tensor.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record SavedTensor(
     string Name, string Dtype, IReadOnlyList<long> Shape, string Rule, IReadOnlyList<SavedSlice> Slices, int Copies = 1)
 {
@@ -266,6 +269,7 @@ public sealed record SavedTensor(
 /// <param name="Shape">How long it is in each dimension.</param>
 /// <param name="Crc32c">The checksum of its bytes (Castagnoli's polynomial, RFC 3720).</param>
 /// <param name="Copy">The per-rank copy that it belongs to.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record SavedSlice(string File, string Key, IReadOnlyList<long> Offset, IReadOnlyList<long> Shape, uint Crc32c, int Copy = 0)
 {
     /// <summary>The checksums by which a part of it is verified (<see cref="BlockSums"/>); null where it is one block.</summary>

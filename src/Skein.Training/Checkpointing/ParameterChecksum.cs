@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Security.Cryptography;
 using Skein.Training.Checkpointing;
 using TorchSharp;
@@ -7,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Computes a model's checksum: the SHA-256 of its parameters as little-endian float32, in <c>state_dict</c> order.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class ParameterChecksum
 {
     // Bounds the memory of widening a half-precision parameter.

@@ -1,8 +1,10 @@
+using System.ComponentModel;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Data;
 
 /// <summary>Converts image tensors to the channels-last memory format.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class ImageLayout
 {
     /// <summary>

@@ -1,8 +1,10 @@
+using System.ComponentModel;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
 
 /// <summary>Records whether each module of a model is in training or evaluation mode, and restores those modes when disposed.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class TrainingModes : IDisposable
 {
     // Those that contain others come first, since a module's mode becomes that of its children.

@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using System.ComponentModel;
 using Skein.Collectives.Simulation;
 
 namespace Skein.Training.Planning;
@@ -7,6 +8,7 @@ namespace Skein.Training.Planning;
 /// A latency and bandwidth cost model for collectives (Thakur et al. 2005, "Optimization of collective communication operations in MPICH",
 /// section 3). Immutable.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class CollectiveCosts
 {
     // Longer all-reduces go round a ring, for which the formula is exact.

@@ -3,6 +3,7 @@ using System.ComponentModel;
 namespace Skein.Training.Planning;
 
 /// <summary>The communication operations that the planner models.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public enum CollectiveKind
 {
     /// <summary>An all-reduce: every rank receives the sum of all ranks' buffers.</summary>

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Text.Json.Serialization;
 
 namespace Skein.Training.Planning;
@@ -69,6 +70,7 @@ internal sealed record LayerProfile
 /// <summary>
 /// A model's per-layer time and memory costs on one machine, measured by <see cref="ModelProfiler"/> and used by the planner. Immutable.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record ModelProfile
 {
     /// <summary>The layers in the order of the forward pass; one only for a model that cannot be taken apart.</summary>

@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Training.Planning;
 
 /// <summary>
@@ -9,6 +11,7 @@ namespace Skein.Training.Planning;
 /// A step's time is the sum of computation, communication and the optimizer update. Pipelines are simulated with their schedule and the
 /// measured layer times. If cores are idle, communication overlaps the backward pass.
 /// </remarks>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class Planner
 {
     /// <summary>Predicts and ranks plans: first those that fit in memory, fastest first, then the rest, smallest first.</summary>

@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Training;
 
 /// <summary>A breakdown of one rank's time since the previous step ended. The phases are disjoint and add up to the whole time.</summary>
@@ -8,6 +10,7 @@ namespace Skein.Training;
 /// <param name="Optimizer">Clipping gradients and updating parameters.</param>
 /// <param name="Checkpoint">Waiting for checkpoints instead of training.</param>
 /// <param name="Other">All else, such as validation and callbacks.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public readonly record struct StepPhases(
     TimeSpan Data, TimeSpan Forward, TimeSpan Backward, TimeSpan Communication, TimeSpan Optimizer, TimeSpan Checkpoint, TimeSpan Other)
 {

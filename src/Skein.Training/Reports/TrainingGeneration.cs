@@ -1,6 +1,9 @@
+using System.ComponentModel;
+
 namespace Skein.Training.Elastic;
 
 /// <summary>Describes one generation of an elastic run: a period during which the set of ranks is fixed. The same on all ranks.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record TrainingGeneration
 {
     /// <summary>The generation's zero-based number. A number is skipped when a rendezvous did not lead to any training.</summary>
@@ -52,4 +55,5 @@ public sealed record TrainingGeneration
 /// <summary>The time at which a training step ended, and the total number of samples consumed by then across all ranks.</summary>
 /// <param name="Time">When that was, by the clock of a rank.</param>
 /// <param name="Samples">All samples that had been used by then, over all ranks.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record StepMark(DateTime Time, long Samples);

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -10,6 +11,7 @@ namespace Skein.Training.Checkpointing;
 /// <param name="Parameter">The tensor that the optimizer updates.</param>
 /// <param name="IsTrained">Whether the parameters are trained.</param>
 /// <param name="Pieces">The location of each parameter in it; gaps are padding.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record ParameterHolder(Parameter Parameter, bool IsTrained, IReadOnlyList<ParameterPiece> Pieces)
 {
     /// <summary>Creates a holder for a tensor that stores a single model parameter, or this rank's shard of it.</summary>
@@ -39,4 +41,5 @@ public sealed record ParameterHolder(Parameter Parameter, bool IsTrained, IReadO
 /// <param name="Name">The parameter's, in the whole model.</param>
 /// <param name="Placement">Which elements.</param>
 /// <param name="Offset">Where they begin in the holder.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record ParameterPiece(string Name, Placement Placement, long Offset);

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using Skein.Collectives;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -8,6 +9,7 @@ namespace Skein.Training;
 /// Base class for strategies that partition the model across ranks. An inner strategy synchronizes each partition with its data-parallel
 /// replicas, treating the partition as its model.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public abstract partial class ModelParallelStrategy
 {
     private protected ModelParallelStrategy(ProcessGroup group, Strategy? inner)

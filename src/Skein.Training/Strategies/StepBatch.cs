@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Diagnostics;
 using Skein.Training.Telemetry;
 using TorchSharp;
@@ -7,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>This rank's share of one global batch, as micro-batches that a <see cref="Strategy"/> runs one after the other.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public abstract class StepBatch
 {
     private readonly List<(LossTerm Term, double Factor, double Count)> unread = [];

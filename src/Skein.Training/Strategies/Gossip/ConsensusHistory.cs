@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Training;
 
 /// <summary>
@@ -31,4 +33,5 @@ internal sealed class ConsensusHistory(int every)
 /// </summary>
 /// <param name="Step">After how many steps.</param>
 /// <param name="Distance">The distance.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public readonly record struct ConsensusDistance(long Step, double Distance);

@@ -1,9 +1,11 @@
+using System.ComponentModel;
 using System.Globalization;
 using System.Numerics;
 
 namespace Skein.Training;
 
 /// <summary>The shape of the gossip communication graph.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public enum GossipTopologyKind
 {
     /// <summary>A ring in which each peer has two neighbours.</summary>

@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Training;
 
 /// <summary>
@@ -9,6 +11,7 @@ namespace Skein.Training;
 /// of its two peers. The spectral gap is 1 - max(|λ₂|, |λₙ|), for the second-largest and the smallest eigenvalue. Ignoring gradient
 /// updates, each exchange shrinks the peers' distance from their mean by at least that fraction.
 /// </remarks>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class MixingMatrix
 {
     private const double Tolerance = 1e-12;

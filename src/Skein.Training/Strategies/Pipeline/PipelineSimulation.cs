@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Training;
 
 /// <summary>
@@ -8,6 +10,7 @@ namespace Skein.Training;
 /// <param name="BackwardInput">The gradient of the input; all of the backward pass where it is not split.</param>
 /// <param name="BackwardWeight">The gradients of the weights; 0 where the backward pass is not split.</param>
 /// <param name="Communication">From the end of a pass here to where the next chunk has what it needs.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public readonly record struct PipelineCosts(double Forward, double BackwardInput, double BackwardWeight = 0, double Communication = 0);
 
 /// <summary>
@@ -16,6 +19,7 @@ public readonly record struct PipelineCosts(double Forward, double BackwardInput
 /// </summary>
 /// <param name="Duration">From the step's begin until the last stage is done.</param>
 /// <param name="Busy">How long each stage computes.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> Busy)
 {
     /// <summary>
