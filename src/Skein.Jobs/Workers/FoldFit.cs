@@ -60,7 +60,8 @@ internal static class FoldFit
             Validation = NetworkFit.ValidationOf(options, data),
             Callbacks = pruning is null ? [new NoRecorder()] : [pruning, new NoRecorder()],
         };
-        trainer.Core.DivergenceRemedy = DivergenceGuard.RemedyFor(options.LearningRate, options.Spec.AllowNonFinite);
+        // The caller refuses a fold that has diverged, and names it.
+        trainer.Core.DivergenceRemedy = null;
         trainer.Core.MemoryRemedy = capacity => MemoryAdvice.ForFullGpu(options, capacity);
         using Strategy strategy = trainer.Strategy;
         try

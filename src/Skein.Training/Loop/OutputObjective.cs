@@ -49,8 +49,8 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
         Tensor wide = LossTerm.Wide(output);
         if (samples == 0)
         {
-            // The loss may call collectives too.
-            Of(wide, labels);
+            // Only for its collectives, because a loss may also count the samples that it sees.
+            if (PassCollectives.MayBeCalled) Of(wide, labels);
             return;
         }
 

@@ -101,7 +101,7 @@ internal sealed class TrainerState
     public void Attach()
     {
         Optimizer.PrepareToShard(Strategy, Model);
-        Strategy.Attach(Model);
+        Strategy.AttachForTrainer(Model);
     }
 
     /// <summary>Creates or extends the optimizer of the attached model, and applies an outstanding restore. Collective.</summary>

@@ -37,26 +37,21 @@ public readonly record struct LossSum(Tensor Sum, double Weight)
 
     /// <summary>Computes the cross-entropy over the non-ignored labels, weighted as in <c>torch.nn.functional.cross_entropy</c>.</summary>
     /// <param name="output">The logits: [n, classes], [n, …, classes] or [n, classes, …].</param>
-    /// <param name="labels">Class indices, [n] or [n, …].</param>
+    /// <param name="labels">
+    /// Class indices, [n] or [n, …]. If both layouts of the logits fit, the class dimension is taken to be last, and the process warns
+    /// once: use the overload that takes the class dimension.
+    /// </param>
     /// <param name="classWeights">The weight of each class, [classes]; null for equal weights.</param>
     /// <param name="ignoredLabel">The label value to ignore, like <c>ignore_index</c> in PyTorch.</param>
-    /// <exception cref="ArgumentException">
-    /// Both layouts fit, as when a sequence is as long as there are classes: use the overload that takes the class dimension.
-    /// </exception>
     public static LossSum CrossEntropy(Tensor output, Tensor labels, Tensor? classWeights = null, long ignoredLabel = -100)
     {
         ArgumentNullException.ThrowIfNull(output);
         ArgumentNullException.ThrowIfNull(labels);
         if (output.dim() <= 2 || !Fits(output, labels, 1)) return OverLastDimension(output, labels, classWeights, ignoredLabel);
-        if (output.shape[1] > 1 && Fits(output, labels, (int)output.dim() - 1))
-        {
-            throw new ArgumentException(
-                $"the classes of logits of shape [{string.Join(", ", output.shape)}] may be in the second dimension or in the last: pass "
-                + "classDimension: 1 or classDimension: -1",
-                nameof(output));
-        }
-
-        return CrossEntropy(output, labels, 1, classWeights, ignoredLabel);
+        if (!Fits(output, labels, (int)output.dim() - 1)) return CrossEntropy(output, labels, 1, classWeights, ignoredLabel);
+        // Strides cannot decide: a convolution's output that was transposed to put the classes last looks like the opposite.
+        ClassDimensionWarning.OfThisProcess.Report(output);
+        return OverLastDimension(output, labels, classWeights, ignoredLabel);
     }
 
     /// <summary>Computes the cross-entropy over the non-ignored labels, for logits whose classes are in a given dimension.</summary>

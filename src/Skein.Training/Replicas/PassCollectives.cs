@@ -25,6 +25,9 @@ internal sealed class PassCollectives
     [ThreadStatic]
     private static (PassCollectives? Owner, PassRole Role) current;
 
+    /// <summary>False if this thread's pass is known to call no collective.</summary>
+    public static bool MayBeCalled => current.Owner?.AreCalled != false;
+
     /// <summary>Whether the passes call collectives; null until this rank has run one.</summary>
     public bool? AreCalled { get; set; }
 

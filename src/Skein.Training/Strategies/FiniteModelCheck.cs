@@ -8,6 +8,7 @@ namespace Skein.Training;
 /// <summary>
 /// Checks at the end of training that the model's values are finite. It reads this rank's shards, never parameters that a strategy has
 /// released. It skips frozen parameters. Buffers may be masks, so they may hold −∞, and +∞ if they did from the start.
+/// A parameter may keep the −∞ that it had from the start, like the forbidden transitions of a conditional random field.
 /// </summary>
 internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
 {
@@ -16,6 +17,9 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
 
     private readonly HashSet<string> unbounded =
         [.. model.named_buffers().Where(static entry => double.IsInfinity(FindRange(entry.buffer).Max)).Select(static entry => entry.name)];
+
+    private readonly HashSet<string> masked =
+        [.. model.named_parameters().Where(static entry => IsMasked(entry.parameter)).Select(static entry => entry.name)];
 
     /// <summary>Runs the check, after the strategy has completed the model. Collective if the ranks divide the model.</summary>
     /// <exception cref="InvalidOperationException">A tensor is NaN or infinite; the same on every rank.</exception>
@@ -27,11 +31,8 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
         if (fault is not null) throw new InvalidOperationException($"training diverged: {fault}");
     }
 
-    private static bool IsFinite(Tensor tensor)
-    {
-        (double min, double max) = FindRange(tensor);
-        return double.IsFinite(min) && double.IsFinite(max);
-    }
+    private static bool IsMasked(Tensor parameter) =>
+        parameter.requires_grad && !DeferredWeights.IsDeferred(parameter) && double.IsNegativeInfinity(FindRange(parameter).Min);
 
     // Both are NaN if any element is. Unlike isfinite, they need no memory of the tensor's size.
     private static (double Min, double Max) FindRange(Tensor tensor)
@@ -49,7 +50,9 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
             foreach (StateTensor part in holder.Parts("model", holder.Parameter))
             {
                 using Tensor values = part.Value;
-                if (!IsFinite(values)) return $"the parameter '{part.Parameter}' has NaN or infinite values; {remedy}";
+                (double min, double max) = FindRange(values);
+                bool isSound = max < double.PositiveInfinity && (double.IsFinite(min) || masked.Contains(part.Parameter));
+                if (!isSound) return $"the parameter '{part.Parameter}' has NaN or infinite values; {remedy}";
             }
         }
 

@@ -17,6 +17,23 @@ public abstract partial class Strategy
     /// <summary>The number of data-parallel ranks that run their passes at the same time, and so can call collectives in them.</summary>
     internal int JointRanks => Others.Groups.Count > 0 && this is not BackupWorkers ? WorldSize : 1;
 
+    /// <summary>Whether a trainer is attaching the model. Unlike a custom loop, it can repeat a step's passes.</summary>
+    private protected bool IsAttachingForTrainer { get; private set; }
+
+    /// <summary>Attaches a trainer's model.</summary>
+    internal void AttachForTrainer(nn.Module trained)
+    {
+        IsAttachingForTrainer = true;
+        try
+        {
+            Attach(trained);
+        }
+        finally
+        {
+            IsAttachingForTrainer = false;
+        }
+    }
+
     /// <inheritdoc cref="FiniteModelCheck.Run"/>
     internal void CheckFinite(string remedy) => finiteCheck?.Run(remedy);
 

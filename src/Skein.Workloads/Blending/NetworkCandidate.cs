@@ -77,8 +77,9 @@ internal sealed class NetworkCandidate(bool isLinear) : Candidate(isLinear ? "tf
             foreach ((Tensor kept, Tensor parameter) in best.Zip(parameters)) kept.copy_(parameter);
         }
 
-        strategy?.Complete();
+        // Restored first, because Complete refuses the NaN that later epochs may have left.
         foreach ((Tensor kept, Tensor parameter) in best.Zip(parameters)) parameter.copy_(kept);
+        strategy?.Complete();
 
         void Step(long[] rows, double rate)
         {

@@ -49,6 +49,21 @@ public sealed class FiniteModelTests
     }
 
     [Fact]
+    public void A_parameter_may_keep_the_negative_infinity_that_it_began_with()
+    {
+        using var scope = NewDisposeScope();
+        using Linear model = nn.Linear(2, 3);
+        model.bias!.detach()[2].fill_(float.NegativeInfinity);
+        using var optimizer = optim.SGD(model.parameters(), 0.1);
+        using var strategy = new SingleProcess();
+        strategy.Attach(model, optimizer);
+        Models.CrossEntropy(model.call(ones(1, 2)), zeros(1, int64)).backward();
+        strategy.Step(optimizer);
+        strategy.Complete();
+        Assert.Equal(float.NegativeInfinity, model.bias[2].item<float>());
+    }
+
+    [Fact]
     public void A_GroupNorm_that_nothing_has_initialized_is_named()
     {
         GroupNorm norm = nn.GroupNorm(1, 2);

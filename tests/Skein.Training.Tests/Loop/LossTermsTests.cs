@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -11,16 +12,28 @@ public sealed class LossTermsTests
     private const int Batch = 8, Count = 18, Epochs = 2;
 
     [Fact]
-    public void A_class_dimension_that_the_shapes_do_not_show_must_be_given()
+    public void A_class_dimension_that_the_shapes_do_not_show_is_last_unless_it_is_given()
     {
         using DisposeScope scope = NewDisposeScope();
         Tensor output = randn(2, 4, 4), labels = randint(4, [2, 4]);
-        Assert.Contains("classDimension", Assert.Throws<ArgumentException>(() => LossSum.CrossEntropy(output, labels)).Message);
+        Assert.Equal(Sum(output.transpose(1, 2)), LossSum.CrossEntropy(output, labels).Sum.ToDouble(), 1e-5);
+        Assert.Equal(Sum(output), LossSum.CrossEntropy(output.transpose(1, 2), labels).Sum.ToDouble(), 1e-5);
         Assert.Equal(Sum(output), LossSum.CrossEntropy(output, labels, classDimension: 1).Sum.ToDouble(), 1e-5);
         Assert.Equal(Sum(output.transpose(1, 2)), LossSum.CrossEntropy(output, labels, classDimension: -1).Sum.ToDouble(), 1e-5);
         Assert.Throws<ArgumentException>(() => LossSum.CrossEntropy(randn(2, 4, 3), labels, classDimension: 1));
 
         double Sum(Tensor logits) => nn.functional.cross_entropy(logits, labels, reduction: nn.Reduction.Sum).ToDouble();
+    }
+
+    [Fact]
+    public void An_ambiguous_class_dimension_is_reported_once()
+    {
+        using Tensor logits = zeros(2, 4, 4);
+        var logger = new RecordingLogger();
+        var warning = new ClassDimensionWarning(logger);
+        warning.Report(logits);
+        warning.Report(logits);
+        Assert.Matches(@"\[2, 4, 4\].*classDimension", Assert.Single(logger.Warnings));
     }
 
     [Theory]

@@ -22,7 +22,7 @@ internal sealed class BucketLanes : IDisposable
     public bool AreSeveral => lanes.Length > 1;
 
     /// <summary>Returns a bucket's group, and a scheduler that keeps that group's calls in order.</summary>
-    /// <remarks>The last bucket has the caller's own group, so that a rank which makes another call there gets a mismatch at once.</remarks>
+    /// <remarks>The last bucket has the caller's own group, so that a rank with another call there gets a mismatch at once.</remarks>
     public (ProcessGroup Group, TaskScheduler InOrder) this[int bucket] => lanes[(buckets - 1 - bucket) % lanes.Length];
 
     /// <summary>Opens lanes for so many buckets if they wait for a TCP network, and otherwise uses the group alone. Collective.</summary>

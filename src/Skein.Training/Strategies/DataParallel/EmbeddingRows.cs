@@ -24,14 +24,14 @@ internal sealed class EmbeddingRows
     private readonly (Parameter Weight, byte[] Flags)[] tables;
 
     /// <summary>Finds the trained float32 tables on the CPU, except those that <paramref name="isLeftOut"/> selects.</summary>
-    public EmbeddingRows(nn.Module model, Predicate<Tensor> isLeftOut)
+    public EmbeddingRows(nn.Module model, Predicate<Tensor>? isLeftOut = null)
     {
         ILookup<Tensor, nn.Module> owners = ModuleTree.All(model)
             .SelectMany(static module => module.parameters(recurse: false).Select(parameter => (parameter, module)))
             .ToLookup(static entry => entry.parameter, static entry => entry.module, ModelParameters.Identity);
         // An output layer that shares the table gives every row a gradient.
         IEnumerable<Parameter> weights = ModelParameters.Trainable(model)
-            .Where(weight => !isLeftOut(weight))
+            .Where(weight => isLeftOut?.Invoke(weight) != true)
             .Where(weight => owners[weight].All(static owner => owner is Embedding or EmbeddingBag) && IsWorthwhile(weight));
         tables = [.. weights.Select(static weight => (weight, new byte[weight.size(0) + 1]))];
     }

@@ -90,7 +90,7 @@ public sealed partial class ShardedDataParallel
     private StepOutcome StepTrainer(TrainingStep step)
     {
         passes!.Clearing.ClearAll();
-        StepOutcome outcome = isFirstStep && FreesParameters && HasBlocks ? TryBlocks(step) : ReduceGradients(step);
+        StepOutcome outcome = FreesParameters && HasBlocks ? TryBlocks(step) : ReduceGradients(step);
         foreach (ShardedUnit unit in units) unit.Shard.HandOver(null);
         outcome = Update(step, outcome);
         passes.Clearing.ClearAll();
@@ -98,6 +98,7 @@ public sealed partial class ShardedDataParallel
     }
 
     // The blocks were chosen from the model's code alone. If the loss reads their parameters too, they are gathered with their outer unit.
+    // A penalty may begin in any step.
     private StepOutcome TryBlocks(TrainingStep step)
     {
         using var buffers = new SavedBuffers(model!.buffers());

@@ -92,7 +92,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         var backend = TensorBackend.Of(Group, device, TensorCallKind.AllGather, TensorCallKind.ReduceScatter);
         var unitOf = new Dictionary<Parameter, ShardedUnit>(ModelParameters.Identity);
         bool isNested = CompleteGradients is not null;
-        IReadOnlyList<UnitPlan> plan = UnitPlan.Of(model, options, findsBlocks: !isNested);
+        // A custom loop may read the blocks' weights or gradients between its passes, and nothing would report that.
+        IReadOnlyList<UnitPlan> plan = UnitPlan.Of(model, options, findsBlocks: IsAttachingForTrainer && !isNested);
         foreach (UnitPlan planned in plan)
         {
             var unit = new ShardedUnit(backend, planned, options);

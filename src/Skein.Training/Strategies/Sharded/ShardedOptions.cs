@@ -26,8 +26,8 @@ public sealed record ShardedOptions
     /// <summary>
     /// Selects, by name and module, the sharding units that are gathered and reduced together, like FSDP's wrap policy. Their parameters
     /// must not be shared with other modules. If null, the units are the layers of an <see cref="ILayeredModel"/> or <c>Sequential</c>, or
-    /// else the whole model. In other than an <see cref="ILayeredModel"/>, a unit with over a quarter of a model of 8 MiB or more is then
-    /// split into its submodules of 256 KiB or more, except those that it uses without <c>call</c>.
+    /// else the whole model. If a <see cref="Trainer"/> attaches a model of 8 MiB or more that is no <see cref="ILayeredModel"/>, a unit
+    /// with over a quarter of it is then split into its submodules of 256 KiB or more, except those that it uses without <c>call</c>.
     /// </summary>
     public Func<string, nn.Module, bool>? Units { get; init; }
 

@@ -40,8 +40,14 @@ internal static class UnitFinder
         return owners;
     }
 
-    private static IEnumerable<(string, nn.Module)> Split(string name, nn.Module unit, ModuleCode[] outer, long total) =>
-        CountBytes(unit) > total / PartOfModel ? FindBlocks(name, unit, [.. outer, ModuleCode.OfForward(unit)], total) : [];
+    private static IEnumerable<(string, nn.Module)> Split(string name, nn.Module unit, ModuleCode[] outer, long total)
+    {
+        long bytes = CountBytes(unit);
+        if (bytes <= total / PartOfModel) return [];
+        // Splitting BERT's input layer, for example, would save little memory, and cost every unit a round of the UnitArbiter.
+        bool isMostlyOneTensor = unit.parameters().Max(CountBytes) > bytes * 0.75;
+        return isMostlyOneTensor ? [] : FindBlocks(name, unit, [.. outer, ModuleCode.OfForward(unit)], total);
+    }
 
     private static IEnumerable<(string, nn.Module)> FindBlocks(string prefix, nn.Module parent, ModuleCode[] callers, long total)
     {
@@ -57,6 +63,7 @@ internal static class UnitFinder
         });
     }
 
-    private static long CountBytes(nn.Module module) =>
-        module.parameters().Distinct<Tensor>(ModelParameters.Identity).Sum(static parameter => parameter.numel() * parameter.ElementSize);
+    private static long CountBytes(nn.Module module) => module.parameters().Distinct<Tensor>(ModelParameters.Identity).Sum(CountBytes);
+
+    private static long CountBytes(Tensor parameter) => parameter.numel() * parameter.ElementSize;
 }

@@ -144,7 +144,9 @@ internal sealed partial class UnitPasses : IDisposable
             },
             ForwardEnds = (hasGraph, isTold) =>
             {
-                if (!isTold) visit.IsKept = visit.HasBegunBackward = true;
+                // A custom loop that follows a trainer may read a block's weights or gradients after the call.
+                bool mayBeRead = hasGraph && visit.Unit.IsFoundBlock && !Clearing.IsSuspended;
+                if (!isTold || mayBeRead) visit.IsKept = visit.HasBegunBackward = true;
                 if (--visit.Calls == 0 && !visit.IsKept && !(hasGraph && keeps)) visit.Unit.Release();
             },
             BackwardBegins = () => failure.Run(() => BeforeBackward(index, reads)),

@@ -66,8 +66,8 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
         bool isOneTensor = largest.Max() > bytes / 2;
         return bytes <= total / 2 || isOneTensor ? null
             : $"the sharding unit '{largest.Key}' holds {bytes >> 20} of the model's {total >> 20} MiB, and every rank needs memory for "
-                + "all of it: choose smaller units with ShardedOptions.Units. A block becomes a unit by itself only if the model and the "
-                + "block are invoked with call(), and its parents use neither forward() nor its parameters";
+                + "all of it: choose smaller units with ShardedOptions.Units. A block becomes a unit by itself only if a Trainer attaches "
+                + "the model, both are invoked with call(), and the block's parents use neither its forward() nor its parameters";
     }
 
     private static Dictionary<Parameter, List<int>> FindOwners((string Name, nn.Module Module)[] chosen)

@@ -92,6 +92,22 @@ public sealed class NetworkBucketTests
         Assert.All(ranks, static rank => Assert.Equal((1, true), rank));
     }
 
+    [Fact]
+    public Task A_large_table_with_sparse_gradients_is_averaged_once_and_stays_sparse() => RankThreads.Run(Ranks, null, static group =>
+    {
+        using DisposeScope scope = NewDisposeScope();
+        using Embedding table = Models.Seeded(1, static () => nn.Embedding(Rows, Width, sparse: true));
+        using var optimizer = optim.SGD(table.parameters(), 1);
+        using var strategy = new DataParallel(group, new() { SendsUsedRows = true });
+        strategy.Attach(table, optimizer);
+        table.call(tensor([(long)group.Rank])).sum().backward();
+        strategy.Step(optimizer);
+        Tensor gradient = table.weight!.grad!;
+        Assert.True(gradient.is_sparse);
+        Models.AssertClose([1f / Ranks, 1f / Ranks, 1f / Ranks, 0], [.. gradient.to_dense().mean([1])[..4].data<float>()], 1e-5);
+        return Task.FromResult(0);
+    }, Network);
+
     public enum TableUse
     {
         Lookup,

@@ -1,4 +1,5 @@
 using Skein.TestKit;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -62,19 +63,35 @@ public class AutomaticUnitTests
     [Theory]
     [InlineData(ZeroStage.Gradients)]
     [InlineData(ZeroStage.Parameters)]
-    public Task Each_block_is_freed_and_reduced_as_the_passes_leave_it(ZeroStage stage) => RankThreads.Run(2, group =>
+    public Task Each_block_is_freed_and_reduced_as_the_passes_leave_it(ZeroStage stage) => RankThreads.Run(2, async group =>
     {
-        using var scope = NewDisposeScope();
-        using nn.Module<Tensor, Tensor> model = Models.Seeded(1, static () => Create(Style.Call));
+        using InMemoryDataset data = Models.Data(count: 4);
+        using Outer model = Models.Seeded(1, static () => Create(Style.Call));
         using var strategy = new ShardedDataParallel(group, new() { Stage = stage });
-        strategy.Attach(model);
-        Tensor weight = model.get_parameter("body.blocks.3.linear.weight")!, loss = model.call(ones(2, 20)).sum();
-        Assert.Equal(stage == ZeroStage.Parameters, MissingWeights.IsSharded(weight));
-        loss.backward();
-        Assert.Equal(stage == ZeroStage.Parameters, MissingWeights.IsSharded(weight));
-        Assert.True(weight.grad!.is_sparse);
+        Tensor weight = model.get_parameter("body.blocks.3.linear.weight")!;
+        var seen = new List<(bool IsSharded, bool HasGradient)>();
+        model.Start.register_forward_hook((_, _, output) => BackwardNotice.At(output, Look));
+        var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), (output, labels) =>
+        {
+            Look();
+            return Models.CrossEntropy(output, labels);
+        })
+        {
+            Strategy = strategy,
+        };
+        await trainer.FitAsync(data);
+        Assert.Equal([(stage == ZeroStage.Parameters, false), (stage == ZeroStage.Parameters, false)], seen);
         return 0;
+
+        void Look() => seen.Add((MissingWeights.IsSharded(weight), weight.grad is not null));
     });
+
+    [Fact]
+    public void A_layer_that_is_mostly_one_tensor_is_not_split()
+    {
+        using Sequential model = nn.Sequential(nn.Sequential(nn.Embedding(4096, Width), nn.Linear(Width, Width)), nn.Linear(Width, 5));
+        Assert.Equal(["0", "1"], UnitPlan.Of(model, new()).Select(static unit => unit.Name));
+    }
 
     [Fact]
     [Trait("Tier", "Full")]
@@ -85,16 +102,18 @@ public class AutomaticUnitTests
         AssertSame(await training.Run(new SingleProcess()), await recomputed.RunRanks("zero3"));
     }
 
-    [Fact]
+    [Theory]
+    [InlineData(0)]
+    [InlineData(1)]
     [Trait("Tier", "Full")]
-    public async Task A_trainer_whose_loss_reads_the_blocks_gathers_them_together_and_warns()
+    public async Task A_trainer_whose_loss_reads_the_blocks_gathers_them_together_and_warns(int firstPenalizedStep)
     {
         (float[] expected, _) = await Fit(new SingleProcess());
-        (float[] Weights, string[] Warnings)[] ranks = await RankThreads.Run(2, static group => Fit(new ShardedDataParallel(group)));
+        (float[] Weights, string[] Warnings)[] ranks = await RankThreads.Run(2, group => Fit(new ShardedDataParallel(group)));
         AssertClose(expected, ranks[1].Weights);
         MessageAssert.Names("'body.blocks.0.linear.weight'…ShardedOptions.Units", Assert.Single(ranks[0].Warnings));
 
-        static async Task<(float[], string[])> Fit(Strategy strategy)
+        async Task<(float[], string[])> Fit(Strategy strategy)
         {
             using (strategy)
             {
@@ -103,32 +122,87 @@ public class AutomaticUnitTests
                 using InMemoryDataset data = Models.Data(count: 16);
                 using nn.Module<Tensor, Tensor> model = Models.Seeded(1, static () => Create(Style.Call));
                 Tensor penalized = model.get_parameter("body.blocks.0.linear.weight")!;
+                int steps = 0;
+                Tensor Penalty() => steps < firstPenalizedStep ? tensor(0f) : 0.01 * penalized.abs().sum();
                 var trainer = new Trainer(
                     model, static parameters => optim.SGD(parameters, 0.1),
-                    (output, labels) => Models.CrossEntropy(output, labels) + (0.01 * penalized.abs().sum()))
+                    (output, labels) => Models.CrossEntropy(output, labels) + Penalty())
                 {
                     Strategy = strategy,
                     BatchSize = 8,
+                    StepCompleted = _ => steps++,
                 };
                 await trainer.FitAsync(data);
-                return (
-                    [.. strategy.FullParameters(model).SelectMany(static entry => entry.Value.detach().data<float>().ToArray())],
-                    [.. logger.Warnings]);
+                return (ReadWeights(strategy, model), [.. logger.Warnings]);
+            }
+        }
+    }
+
+    [Theory]
+    [InlineData(ZeroStage.Parameters, false)]
+    [InlineData(ZeroStage.Parameters, true)]
+    [InlineData(ZeroStage.Gradients, false)]
+    [Trait("Tier", "Full")]
+    public async Task A_custom_loop_may_read_the_blocks_weights_and_gradients(ZeroStage stage, bool followsTrainer)
+    {
+        (float[] expected, _) = Loop(new SingleProcess());
+        (float[] Weights, string[] Warnings)[] ranks =
+            await RankThreads.Run(2, group => Loop(new ShardedDataParallel(group, new() { Stage = stage })));
+        AssertClose(expected, ranks[1].Weights);
+        if (followsTrainer) Assert.Empty(ranks[0].Warnings);
+        else MessageAssert.Names("'the model'…ShardedOptions.Units…Trainer", Assert.Single(ranks[0].Warnings));
+
+        (float[], string[]) Loop(Strategy strategy)
+        {
+            using (strategy)
+            {
+                using var scope = NewDisposeScope();
+                var logger = new RecordingLogger();
+                strategy.LoopCheck.Logger = logger;
+                using Outer model = Models.Seeded(1, static () => Create(Style.Call));
+                Tensor first = model.get_parameter("body.blocks.0.linear.weight")!;
+                Tensor second = model.get_parameter("body.blocks.1.linear.weight")!;
+                if (followsTrainer) strategy.AttachForTrainer(model);
+                using SGD optimizer = optim.SGD(strategy.OptimizedParameters(model), 0.1);
+                (model.call(ones(2, 20)).mean() + (0.01 * first.abs().sum()) + (0.01 * second.square().sum())).backward();
+                first.grad!.mul_(2);
+                strategy.Step(optimizer);
+                return (ReadWeights(strategy, model), [.. logger.Warnings]);
             }
         }
     }
 
     [Fact]
-    public Task A_custom_loop_whose_loss_reads_the_blocks_is_refused() => RankThreads.Run(2, static group =>
+    [Trait("Tier", "Full")]
+    public async Task A_checkpoint_of_the_model_as_one_unit_resumes_in_blocks()
     {
-        using var scope = NewDisposeScope();
-        using nn.Module<Tensor, Tensor> model = Models.Seeded(1, static () => Create(Style.Call));
-        using var strategy = new ShardedDataParallel(group);
-        using SGD optimizer = optim.SGD(strategy.OptimizedParameters(model), 0.1);
-        (model.call(ones(2, 20)).sum() + model.get_parameter("body.blocks.0.linear.weight")!.square().sum()).backward();
-        MessageAssert.Names("ShardedOptions.Units", Assert.Throws<InvalidOperationException>(() => strategy.Step(optimizer)).Message);
-        return 0;
-    });
+        DirectoryInfo folder = Directory.CreateTempSubdirectory("skein-units-");
+        using var cleanup = new Core.OnDispose(() => folder.Delete(recursive: true));
+        var saved = new CheckpointOptions(folder.FullName) { EverySteps = 1, Resume = true };
+        await RankThreads.Run(2, group => Fit(new ShardedDataParallel(group, new() { Units = static (_, _) => false }), 1, saved));
+        (float[] Weights, long? Resumed)[] ranks = await RankThreads.Run(2, group => Fit(new ShardedDataParallel(group), 2, saved));
+        Assert.Equal(1, ranks[0].Resumed);
+        AssertClose((await Fit(new SingleProcess(), 2, null)).Weights, ranks[0].Weights);
+
+        static async Task<(float[] Weights, long? Resumed)> Fit(Strategy strategy, int epochs, CheckpointOptions? checkpoints)
+        {
+            using (strategy)
+            {
+                using InMemoryDataset data = Models.Data(count: 4);
+                using Outer model = Models.Seeded(1, static () => Create(Style.Call));
+                var trainer = new Trainer(model, static parameters => optim.Adam(parameters, 1e-3, eps: 1e-2), Models.CrossEntropy)
+                {
+                    Strategy = strategy,
+                    Checkpoints = checkpoints,
+                };
+                await trainer.FitAsync(data, epochs);
+                return (ReadWeights(strategy, model), trainer.ResumedFromStep);
+            }
+        }
+    }
+
+    private static float[] ReadWeights(Strategy strategy, nn.Module model) =>
+        [.. strategy.FullParameters(model).SelectMany(static entry => entry.Value.detach().data<float>().ToArray())];
 
     private static void AssertSame(Strategies.Outcome single, Strategies.Outcome[] ranks) => Assert.All(ranks, rank =>
     {
@@ -171,6 +245,8 @@ public class AutomaticUnitTests
             this.body = body;
             RegisterComponents();
         }
+
+        public Linear Start => start;
 
         public override Tensor forward(Tensor input) => nn.functional.linear(body.call(start.call(input)), head.weight, head.bias);
     }
