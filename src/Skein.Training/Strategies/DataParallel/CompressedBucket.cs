@@ -89,7 +89,8 @@ internal sealed class CompressedBucket : GradientBucket
 
     public override void Dispose()
     {
-        Abandon(pending);
+        // After an error, the call may still use the buffer.
+        if (pending is not null) Task.WaitAny(pending);
         base.Dispose();
         buffer.Dispose();
     }

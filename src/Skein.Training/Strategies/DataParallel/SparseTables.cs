@@ -23,7 +23,7 @@ internal sealed class SparseTables
         tables = [.. ModelParameters.Trainable(model).Where(parameter => weights.Contains(parameter, ModelParameters.Identity))];
     }
 
-    public bool Contains(Parameter parameter) => tables.Contains(parameter, ModelParameters.Identity);
+    public bool Contains(Tensor parameter) => tables.Contains(parameter, ModelParameters.Identity);
 
     /// <summary>Replaces the tables' gradients by their means over the ranks. Collective.</summary>
     public void Average(ProcessGroup group)
