@@ -2,7 +2,6 @@
 using Skein.Collectives;
 using Skein.Training;
 using Skein.Training.Data;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -84,7 +84,11 @@ public sealed record StrategyCheckOptions
     public double Tolerance
     {
         get;
-        init => field = value >= 0 ? value : throw new ArgumentOutOfRangeException(nameof(Tolerance), value, "it must be at least 0");
+        init
+        {
+            ArgumentOutOfRangeException.ThrowIfLessThan(value, 0, nameof(Tolerance));
+            field = value;
+        }
     } = 1e-3;
 
     /// <summary>The time allowed for each of the two trainings, greater than 0. Default 5 minutes.</summary>

@@ -1,5 +1,4 @@
 using Skein.Collectives;
-using TorchSharp;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.Zoo.ZooModels;
 using static TorchSharp.torch;
