@@ -146,8 +146,10 @@ internal sealed class RecomputedCall
             call.pass.HandOver(gradients);
             if (hasRun) foreach (Tensor used in grad_outputs.Concat(saved!)) used.Dispose();
             // After an error, anything of the inputs' shapes will do.
-            IEnumerable<Tensor?> returned = hasRun ? gradients : saved ?? call.needsGradient.Select(_ => grad_outputs[0]);
-            return [null!, null!, call.pass.Anchor.Gradient, .. returned!];
+            IEnumerable<Tensor> returned = hasRun
+                ? gradients.Select(static gradient => gradient!)
+                : saved ?? call.needsGradient.Select(_ => grad_outputs[0]);
+            return [null!, null!, call.pass.Anchor.Gradient, .. returned];
         }
     }
 }
