@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Security.Cryptography;
 using Skein.Training.Checkpointing;
 using TorchSharp;
@@ -7,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Computes a model's checksum: the SHA-256 of its parameters as little-endian float32, in <c>state_dict</c> order.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class ParameterChecksum
 {
     // Bounds the memory of widening a half-precision parameter.
@@ -34,7 +36,8 @@ public static class ParameterChecksum
         ArgumentNullException.ThrowIfNull(model);
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
         HashSet<string> hashed = [.. model.named_parameters().Select(static entry => entry.name)];
-        IEnumerable<(string Name, Tensor Value)> state = Read(strategy.FullState(model), hashed, hash);
+        IEnumerable<(string Name, Tensor Value)> state =
+            Read(file is null ? strategy.StateOfRanks(model) : strategy.FullState(model), hashed, hash);
         if (file is null) foreach (var _ in state) { }
         else SafeTensors.Write(file, Lora.MergedState(model, state));
 

@@ -19,6 +19,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         source.Open();
         CheckPrecision();
         state.Attach();
+        foreach (var average in trainer.Callbacks.OfType<ExponentialMovingAverage>()) average.Attach(state.Strategy, state.Model);
         using TrainingCheckpoints? storage = state.Checkpoints.Open();
         source.CheckAgreement(
             ("the number of epochs", epochs), ("the validation", trainer.Validation is null ? null : "given"),
@@ -36,6 +37,9 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         var batch = new StepBatch<TBatch>(trainer.Objective)
         {
             Trained = state.Optimizer.WithGradients,
+            JointRanks = state.Strategy.JointRanks,
+            KeepsSparseGradients = state.Strategy.KeepsSparseGradients,
+            Collectives = { AreCalled = state.CallsCollectives },
             Clock = clock,
             Precision = trainer.MixedPrecision is { } mixed ? (mixed.Type, state.Device.type) : null,
             Scaler = state.Scaler,
@@ -58,10 +62,12 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         };
         ITrainerCallback?[] callbacks =
         [
+            new LastBatchCallback(batch, trainer.BatchSize), trainer.RandomPerRank ? new RankSeedCallback(trainer.Seed) : null,
             state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, state.Balancer, new TelemetryCallback(modules),
             validation,
             trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null, .. trainer.Callbacks,
             new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
+            state.Strategy.Layout.ForwardIsCollective ? new DividedModelCheck() : null,
             trainer.Callbacks.OfType<IRunRecorder>().Any()
                 ? null
                 : ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit),
@@ -135,6 +141,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         state.Checkpoints.SaveFinal(fit);
         state.Strategy.CompleteFit();
         fit.CommonModel?.Restore();
+        if (fit.End != FitEnd.Cancellation && state.DivergenceRemedy is { } remedy) state.Strategy.CheckFinite(remedy);
         FitEnd end = fit.End ?? (fit.Steps == trainer.MaxSteps && fit.CompletedEpochs < epochs ? FitEnd.MaxSteps : FitEnd.Epochs);
         return fit.Report(fit.Steps, fit.CompletedEpochs, end);
     }

@@ -21,6 +21,9 @@ internal static class ParameterData
         def count_writes(parameters: List[Tensor]) -> int:
             return sum([torch._version(parameter) for parameter in parameters])
 
+        def list_writes(parameters: List[Tensor]) -> Tensor:
+            return torch.tensor([torch._version(parameter) for parameter in parameters])
+
         """));
 
     /// <summary>Gives each parameter the memory and shape of a tensor.</summary>
@@ -35,6 +38,13 @@ internal static class ParameterData
     {
         using var count = (Scalar)Script.Value.invoke("count_writes", [(object)parameters]);
         return count.ToInt64();
+    }
+
+    /// <summary>Returns <see cref="CountWrites"/> for each of the parameters.</summary>
+    public static long[] ListWrites(Tensor[] parameters)
+    {
+        using var counts = (Tensor)Script.Value.invoke("list_writes", [(object)parameters]);
+        return counts.data<long>().ToArray();
     }
 
     /// <summary>
@@ -53,9 +63,7 @@ internal static class ParameterData
     {
         foreach ((string name, Tensor parameter) in model.named_parameters())
         {
-            bool isOneElement = parameter.numel() > 1 && parameter.stride().All(static stride => stride == 0);
-            if (!isOneElement || !IsUntouched(parameter)) continue;
-            if (DeferredWeights.IsDeferred(parameter)) continue;
+            if (!MissingWeights.IsSharded(parameter)) continue;
             throw new InvalidOperationException(
                 $"the parameter '{name}' has no values, because it was still sharded (ZeRO stage 3) when its strategy was disposed; call "
                 + $"{nameof(ShardedDataParallel)}.{nameof(Strategy.FullState)} before disposing, and load the result into a new model");
@@ -74,6 +82,7 @@ internal static class ParameterData
         void* element = (void*)BorrowedTensor.StorageAddress(withheld);
         return withheld.dtype switch
         {
+            ScalarType.Float64 => double.IsNaN(Unsafe.Read<double>(element)),
             ScalarType.Float16 => Half.IsNaN(Unsafe.Read<Half>(element)),
             ScalarType.BFloat16 => float.IsNaN((float)Unsafe.Read<Collectives.BFloat16>(element)),
             _ => float.IsNaN(Unsafe.Read<float>(element)),

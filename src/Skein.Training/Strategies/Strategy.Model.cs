@@ -90,6 +90,9 @@ public abstract partial class Strategy
     /// <summary>The frozen base of an attached model with LoRA adapters; null for other models.</summary>
     internal FrozenBase? FrozenBase { get; private set; }
 
+    /// <summary>Lists state that is laid out like the parameters and saved with them, such as a moving average.</summary>
+    internal List<Func<IEnumerable<StateTensor>>> AddedState { get; } = [];
+
     /// <summary>Returns this rank's parameter holders that belong to the training state: all but those of a frozen LoRA base.</summary>
     internal IReadOnlyList<ParameterHolder> LearnedHolders(nn.Module model) => FrozenBase is { } frozen
         ? [.. Layout.Holders(model).Where(holder => !holder.Pieces.Any(piece => frozen.Contains(piece.Name)))]
@@ -117,7 +120,11 @@ public abstract partial class Strategy
     internal void TakeGradients() => masters?.TakeGradients();
 
     /// <summary>The model takes what the optimizer, or other ranks, have made of its parameters.</summary>
-    internal void GiveParameters() => masters?.Give();
+    internal void GiveParameters()
+    {
+        masters?.Give();
+        changeCheck?.AcceptWrites();
+    }
 
     /// <summary>
     /// Disables gradient synchronization until the result is disposed, like PyTorch's <c>no_sync</c>. Use it for all but the last
@@ -143,9 +150,14 @@ public abstract partial class Strategy
 
     /// <summary>
     /// Enumerates <see cref="FullParameters"/> followed by the model's persistent buffers, such as running statistics, ready to save with
-    /// <see cref="SafeTensors"/>. All ranks must call it.
+    /// <see cref="SafeTensors"/>. All ranks must call it. The tables of <see cref="RemoteEmbedding"/> layers come last, named like local
+    /// tables; one above 1 GiB is omitted with a warning.
     /// </summary>
-    public IEnumerable<(string Name, Tensor Value)> FullState(nn.Module model) => FullParameters(model).Concat(Layout.Buffers(model));
+    public IEnumerable<(string Name, Tensor Value)> FullState(nn.Module model) =>
+        StateOfRanks(model).Concat(RemoteEmbedding.ReadAll(model, LoopCheck.Warn));
+
+    /// <summary>Enumerates <see cref="FullState"/> without the tables that only parameter servers hold.</summary>
+    internal IEnumerable<(string Name, Tensor Value)> StateOfRanks(nn.Module model) => FullParameters(model).Concat(Layout.Buffers(model));
 
     /// <summary>
     /// All-gathers <paramref name="values"/> in rank order, omitting failed ranks if the strategy tolerates failures. All ranks must call

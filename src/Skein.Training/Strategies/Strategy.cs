@@ -121,9 +121,11 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         CheckAdapters(model);
         CheckDevices(model);
         ConnectNccl(model);
-        if (!ReadsDeferredWeights) DeferredWeights.Load(model);
+        if (ReadsDeferredWeights) DeferredWeights.CheckUnmodified(model);
+        else DeferredWeights.Load(model);
         Parameter[] trained = ModelParameters.Trainable(model);
         masters?.Of(trained);
+        if (CompleteGradients is null) Inspect(model, trained);
         Prepare(model, this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));
         Trained = ModelParameters.Trainable(model);
         this.model = model;
@@ -132,6 +134,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         if (CompleteGradients is not null) return;
         // A custom training loop runs its first forward pass before any step has seeded the GPU.
         DeviceGenerator.FollowCpu();
+        changeCheck = new ModelChangeCheck(model, isServed: this is IServedModel);
         FrozenBase = FrozenBase.Of(model, () => Layout.Holders(model), Others.Groups);
         probe = FrozenBase is null ? null : new AdapterProbe(model);
     }
@@ -155,6 +158,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         Attach(model);
         move?.Invoke(OptimizedParameters(model));
         AttachedOptimizer = optimizer;
+        Layout.WatchOptimizer(optimizer);
     }
 
     /// <summary>
@@ -218,6 +222,14 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
 
         if (model is null) throw new InvalidOperationException("no model is attached; call Attach before the first step");
         IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(optimizer);
+        if (updated.Count == 0 && Layout.OptimizesPieces)
+        {
+            // Its zero_grad would reach nothing, so this rank could not know when to discard its own gradients.
+            throw new InvalidOperationException(
+                "the optimizer is empty, because this rank's shards hold no part of its parameters: make their module a unit with "
+                + "ShardedOptions.Units, or give it a strategy of its own");
+        }
+
         if (Trained.Count > 0 && !(offered ?? (DividesParameters ? Enumerable.Empty<Parameter>() : Trained)).Any(updated.Contains))
         {
             throw new InvalidOperationException(
@@ -226,8 +238,9 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         LoopCheck.OnStep(isCustom: true);
+        Layout.BeginCustomStep();
         if (weight > 0) probe?.CheckAnyCalled();
-        DenseGradients.Make(Trained);
+        if (!KeepsSparseGradients) DenseGradients.Make(Trained);
         long began = Stopwatch.GetTimestamp();
         modules?.EndBackward(began);
         bool ends = Run(new TrainingStep(optimizer, [.. updated], (float)weight, stop) { MaxNorm = maxNorm, MaxValue = maxValue }).Stop;
@@ -243,12 +256,14 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// custom training loop.
     /// </summary>
     /// <exception cref="InvalidOperationException">
-    /// The ranks' parameters differ, as they do after a loop that calls <c>optimizer.step()</c> itself.
+    /// The ranks' parameters differ, as they do after a loop that calls <c>optimizer.step()</c> itself, or a parameter or buffer has become
+    /// NaN or infinite.
     /// </exception>
     public void Complete()
     {
         CompleteFit();
         LoopCheck.OnComplete();
+        CheckFinite(FiniteModelCheck.DefaultRemedy);
     }
 
     internal CustomLoopCheck LoopCheck => field ??= new(this);
@@ -272,6 +287,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
             BackwardThread.UseCaller(Trained[0]);
         }
 
+        CheckModel(step);
         BackwardFailure.Cause = null;
         // The passes of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : probe;
@@ -291,6 +307,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         finally
         {
             step.Probe?.End();
+            DifferentiableCollectives.EndStep();
         }
     }
 

@@ -29,6 +29,7 @@ public sealed partial class DataParallel : GroupStrategy
     private readonly List<GradientBucket> buckets = [];
     private float[] tails = [];
     private BucketLanes? lanes;
+    private SparseTables? sparse;
     private EmbeddingRows? embeddings;
     private bool isPrepared;
     private CompressionChoice? choice;
@@ -127,10 +128,11 @@ public sealed partial class DataParallel : GroupStrategy
     {
         DropBuckets();
         BucketLayout layout = BucketLayouts.Choose(Group, options, overlaps, Choices);
+        sparse = KeepsSparseGradients ? new SparseTables(model) : null;
         bool sendsUsedRows = !Group.SharesMemory && (layout == BucketLayout.Refined || options.SendsUsedRows);
-        embeddings = sendsUsedRows ? new EmbeddingRows(model) : null;
+        embeddings = sendsUsedRows ? new EmbeddingRows(model, IsSparse) : null;
         IReadOnlyList<IReadOnlyList<NamedParameter>> plan = BucketPlan.Of(
-            model, options, smallFirst: layout != BucketLayout.Plain, parameter => embeddings?.Contains(parameter) == true);
+            model, options, smallFirst: layout != BucketLayout.Plain, table => IsSparse(table) || embeddings?.Contains(table) == true);
         if (layout == BucketLayout.Refined) plan = BucketPlan.Refine(plan, WorldSize);
         // Automatic compression times each bucket's exchange, which must therefore have the link to itself.
         lanes = BucketLanes.Open(Group, plan.Count, mayOverlap: overlaps && choice is null);
@@ -146,9 +148,11 @@ public sealed partial class DataParallel : GroupStrategy
         choice?.Expect(buckets.Count);
         if (!overlaps || buckets.Count <= 1) return;
         // Compressed buckets call the group from another thread, which would race with the all-reduces of these layers' backward pass.
-        if (options.Compression is not null && model.modules().OfType<SyncBatchNorm>().Any()) return;
+        if (options.Compression is not null && SyncBatchNorm.IsIn(model)) return;
         observer = new BackwardObserver(model, [.. buckets.Select(static bucket => bucket.Parameters)], StartCompleteBuckets);
     }
+
+    private bool IsSparse(Tensor parameter) => sparse?.Contains(parameter) == true;
 
     private void DropBuckets()
     {
@@ -180,6 +184,7 @@ public sealed partial class DataParallel : GroupStrategy
                 if (options.Compression is null) bucket.Give();
             }
 
+            AverageSparseTables();
             if (options.Compression is not null) GiveIfFinite(step);
             return carrier?.GetScalars() ?? Average(own);
         }
@@ -192,6 +197,14 @@ public sealed partial class DataParallel : GroupStrategy
         }
     }
 
+    private void AverageSparseTables()
+    {
+        long start = Stopwatch.GetTimestamp();
+        sparse?.Average(Group);
+        CommunicationTime += Stopwatch.GetElapsedTime(start);
+    }
+
+    // No compressed bucket is using the group by now: the last bucket has waited for those on its lane, and has run on this thread.
     private void AverageEmbeddings()
     {
         long start = Stopwatch.GetTimestamp();

@@ -18,7 +18,7 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
     public StepOutcome Agree(StepOutcome own)
     {
         names.Clear();
-        bool[] used = [.. units.SelectMany(static unit => unit.TakeUsed())];
+        bool[] used = [.. units.SelectMany(static unit => unit.Gradients.Used.Select(isUsed => isUsed || !unit.IsTrained))];
         Span<float> scalars = [own.Loss, own.Weight, own.Stop ? 1 : 0, used.Contains(false) ? 1 : 0];
         group.AllReduce(scalars, ReduceOperation.Average);
 
@@ -31,6 +31,19 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
         }
 
         return new StepOutcome(scalars[0], scalars[2] > 0, scalars[1]);
+    }
+
+    /// <summary>Lets a custom loop's step update the unused parameters whose gradients its optimizer has only zeroed.</summary>
+    public void IncludeZeroed(OptimizerProbe optimizer)
+    {
+        string[] zeroed = optimizer.TakeZeroed(names);
+        if (zeroed.Length == 0) return;
+        foreach (ShardedUnit unit in units.Where(static unit => !unit.Shard.HasGradient))
+        {
+            if (!unit.Parameters.Any(entry => zeroed.Contains(entry.Name))) continue;
+            using Tensor zeros = zeros_like(unit.Shard.Whole, requires_grad: false);
+            unit.Shard.AddGradient(zeros, 0);
+        }
     }
 
     /// <summary>
