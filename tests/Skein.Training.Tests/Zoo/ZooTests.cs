@@ -1,7 +1,6 @@
 using System.Collections.Concurrent;
 using Skein.Collectives;
 using Skein.ParameterServer;
-using Skein.ParameterServer.Control;
 using Skein.TestKit;
 using static TorchSharp.torch;
 

@@ -108,6 +108,24 @@ public sealed class NetworkBucketTests
         return Task.FromResult(0);
     }, Network);
 
+    [Theory]
+    [InlineData("ddp")]
+    [InlineData("zero3")]
+    public async Task A_table_that_renormalizes_its_rows_is_refused_by_name_and_keeps_its_values(string kind)
+    {
+        await RankThreads.Run(2, group =>
+        {
+            using DisposeScope scope = NewDisposeScope();
+            using Sequential model = nn.Sequential(("plain", nn.Embedding(4, 2)), ("bounded", nn.Embedding(4, 2, max_norm: 1)));
+            float[] before = [.. model.parameters().SelectMany(static weight => weight.detach().data<float>().ToArray())];
+            using Strategy strategy = Strategies.Create(kind, group);
+
+            Assert.Contains("'bounded' has max_norm", Assert.Throws<NotSupportedException>(() => strategy.Attach(model)).Message);
+            Assert.Equal(before, model.parameters().SelectMany(static weight => weight.detach().data<float>().ToArray()));
+            return 0;
+        });
+    }
+
     public enum TableUse
     {
         Lookup,
