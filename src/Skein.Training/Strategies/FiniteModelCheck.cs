@@ -40,7 +40,8 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         Tensor values = tensor.is_sparse ? tensor.SparseValues : tensor;
-        return values.is_floating_point() && values.numel() > 0 ? (values.min().ReadNumber(), values.max().ReadNumber()) : (0, 0);
+        bool hasValues = values.is_floating_point() && values.numel() > 0 && values.device_type != DeviceType.META;
+        return hasValues ? (values.min().ReadNumber(), values.max().ReadNumber()) : (0, 0);
     }
 
     private string? FindParameter(string remedy)
