@@ -60,8 +60,9 @@ public sealed class EmulationTests
             double seconds = Stopwatch.GetElapsedTime(start).TotalSeconds;
             for (int i = 0; i < Length; i++) Assert.Equal(Enumerable.Range(1, 4).Sum(rank => (i * rank) % 1000), values[i]);
 
-            // Six steps, each of a quarter of the bytes and a latency.
-            double expected = 6 * ((Length * 4 / 4 / Slow.BytesPerSecond) + Slow.Latency.TotalSeconds);
+            // Six steps, each of a quarter of the bytes and a latency. The ring is pipelined, so the shorter of the two counts only once.
+            double transfer = Length * 4 / 4 / Slow.BytesPerSecond, latency = Slow.Latency.TotalSeconds;
+            double expected = (6 * Math.Max(transfer, latency)) + Math.Min(transfer, latency);
             Assert.InRange(seconds, expected - 0.1, (expected * 1.5) + 0.5);
         }, static options => options with { Emulation = Slow, Algorithm = AllReduceAlgorithm.Ring });
     }
