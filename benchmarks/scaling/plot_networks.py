@@ -12,11 +12,14 @@ BARS = {"pytorch": ("PyTorch DDP", "#9aa0a6"), "default": ("Skein, default", "#1
 
 
 def read_speeds(path: Path) -> dict[str, dict[str, float]]:
-    """Returns the median samples per second of each workload and case."""
+    """Returns the median speed of each workload and case, relative to the floor of the same round."""
+    lines = [json.loads(line) for line in path.read_text().splitlines()]
+    # A run of the floor reports the speed of one of its hosts.
+    floors = {(run["workload"], run["seed"]): HOSTS * run["samples_per_second"] for run in lines if run["case"] == "floor"}
     runs: dict[str, dict[str, list[float]]] = {}
-    for line in path.read_text().splitlines():
-        run = json.loads(line)
-        runs.setdefault(run["workload"], {}).setdefault(run["case"], []).append(run["samples_per_second"])
+    for run in lines:
+        if floor := floors.get((run["workload"], run["seed"])):
+            runs.setdefault(run["workload"], {}).setdefault(run["case"], []).append(run["samples_per_second"] / floor)
     return {name: {case: statistics.median(speeds) for case, speeds in cases.items()} for name, cases in runs.items()}
 
 
@@ -25,16 +28,15 @@ def main() -> None:
     parser.add_argument("runs", type=Path)
     parser.add_argument("image", type=Path)
     options = parser.parse_args()
-    speeds = {name: cases for name, cases in read_speeds(options.runs).items() if "floor" in cases}
+    speeds = read_speeds(options.runs)
     figure, axes = pyplot.subplots(figsize=(7, 3), layout="constrained")
     for offset, (case, (label, colour)) in enumerate(BARS.items()):
-        # A run of the floor reports the speed of one of its hosts.
-        shares = {place: cases[case] / (HOSTS * cases["floor"]) for place, cases in enumerate(speeds.values()) if case in cases}
+        shares = {place: cases[case] for place, cases in enumerate(speeds.values()) if case in cases}
         bars = axes.bar([place + 0.27 * (offset - 1) for place in shares], list(shares.values()), 0.25, label=label, color=colour)
         axes.bar_label(bars, fmt="%.2f", fontsize=8)
     axes.axhline(1, color="black", linestyle="--", linewidth=0.8, label="No communication")
     axes.set_xticks(range(len(speeds)), list(speeds))
-    axes.set(ylabel="Relative speed on four hosts", ylim=(0, 1.15))
+    axes.set(ylabel="Scaling efficiency on four hosts", ylim=(0, 1.15))
     axes.spines[["top", "right"]].set_visible(False)
     figure.legend(loc="outside upper center", ncols=4, frameon=False, fontsize=8)
     figure.savefig(options.image, metadata={"Date": None} if options.image.suffix == ".svg" else None)
