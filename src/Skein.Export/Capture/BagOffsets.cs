@@ -11,7 +11,7 @@ namespace Skein.Export.Capture;
 internal sealed record BagOffsets(int Packed, bool IncludesEnd)
 {
     /// <summary>Recognizes offsets: they ascend from 0 within another input, and the module refuses another start.</summary>
-    /// <returns>Null if the input is no such one.</returns>
+    /// <returns>Null if the input does not hold such offsets.</returns>
     public static BagOffsets? Find(Tensor[] examples, int input, ModuleRunner runner)
     {
         using var scope = NewDisposeScope();

@@ -29,7 +29,7 @@ public static class StrategyCheck
     /// A comparison would prove nothing, because <paramref name="train"/> ignores the strategy, hardly changes the model or diverges; or
     /// the program runs under the launcher's checkpoint options.
     /// </exception>
-    /// <exception cref="TimeoutException">A training took longer than <see cref="StrategyCheckOptions.Timeout"/>.</exception>
+    /// <exception cref="TimeoutException">A training run took longer than <see cref="StrategyCheckOptions.Timeout"/>.</exception>
     public static Task<StrategyCheckResult> RunAsync<TModel>(
         int ranks, Func<ProcessGroup, Strategy> createStrategy, Func<TModel> createModel, Func<TModel, Strategy, ProcessGroup, Task> train,
         StrategyCheckOptions? options = null, CancellationToken cancellationToken = default)

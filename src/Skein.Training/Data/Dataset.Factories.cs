@@ -91,7 +91,7 @@ public static class Dataset
                 foreach (IDisposable tensor in tensors) made.Add(tensor);
             });
 
-            // A scope belongs to a thread: whoever has asked for the batch frees them with it.
+            // A dispose scope belongs to one thread, so the caller frees these tensors with the batch.
             using DisposeScope scope = NewDisposeScope();
             scope.Attach(made);
             scope.MoveToOuter(made);

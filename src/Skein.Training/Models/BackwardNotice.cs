@@ -29,7 +29,7 @@ internal static class BackwardNotice
     public static Tensor At(Tensor tensor, Action<Tensor> reached) =>
         ChunkedCrossEntropy.IsRunning ? tensor : Identity.apply(tensor, reached);
 
-    /// <summary>Like <see cref="At(Tensor, Action)"/>, and makes the pass go on to an earlier notice that nothing else uses.</summary>
+    /// <summary>Like <see cref="At(Tensor, Action)"/>, and makes the pass continue to an earlier notice that nothing else uses.</summary>
     /// <param name="tensor">Needs a gradient.</param>
     /// <param name="earlier">The result of an earlier notice, which gets a gradient of zeros.</param>
     /// <param name="reached">Must not throw.</param>

@@ -31,7 +31,7 @@ internal sealed class RepeatedInitialization(Func<nn.Module> create, Tensor gene
         return new((start, count) => Read(name, start, count)) { Origin = generatorState, Release = Release };
     }
 
-    /// <summary>Returns the factory with a private copy of its captured variables, which a loop may go on to change.</summary>
+    /// <summary>Returns the factory with a private copy of its captured variables, which a loop may change later.</summary>
     private static Func<nn.Module> Freeze(Func<nn.Module> factory) =>
         (Func<nn.Module>)CopyClosure(factory, new(ReferenceEqualityComparer.Instance))!;
 
