@@ -66,9 +66,8 @@ public sealed class FederatedAnomalyTests : IDisposable
             MinimumClients = 3,
             Privacy = privacy,
         });
-        DeviceResult[] devices = await Task.WhenAll(
-            Enumerable.Range(1, 3).Select(site => federation.Device($"d{site}", Site(site, 200 * rounds)).RunAsync()))
-            .WaitAsync(JobFederation.Timeout);
+        DeviceResult[] devices = await federation.AwaitDevicesAsync(
+            Enumerable.Range(1, 3).Select(site => federation.Device($"d{site}", Site(site, 200 * rounds)).RunAsync()));
         return (await server, devices);
     }
 

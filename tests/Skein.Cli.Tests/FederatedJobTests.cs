@@ -81,7 +81,7 @@ public sealed class FederatedJobTests : IDisposable
             () => (second with { Options = second.Options with { TokenFile = Path.Combine(renamed, "test.csv") } }).RunAsync());
         Assert.Empty(Directory.GetDirectories(federation.PathOf(""), "b-*"));
 
-        DeviceResult[] devices = await Task.WhenAll(first, second.RunAsync()).WaitAsync(JobFederation.Timeout);
+        DeviceResult[] devices = await federation.AwaitDevicesAsync(first, second.RunAsync());
         TrainSummary summary = (await server).Summary;
         // Both devices hold the same rows.
         Assert.Equal(summary.ClientLosses![0], summary.ClientLosses[1]);

@@ -99,8 +99,8 @@ public sealed class FederatedSchemaTests : IDisposable
         Assert.Matches("short.csv.*'ward'", await RefusalAsync("short.csv"));
         Assert.Empty(Directory.GetDirectories(federation.PathOf(""), "refused-*"));
 
-        DeviceResult[] devices = await Task.WhenAll(files.Select((file, index) => federation.Device($"d{index}", file).RunAsync()))
-            .WaitAsync(JobFederation.Timeout);
+        DeviceResult[] devices = await federation.AwaitDevicesAsync(
+            files.Select((file, index) => federation.Device($"d{index}", file).RunAsync()));
         string run = (await server).Summary.RunDirectory;
         string description = await File.ReadAllTextAsync(Path.Combine(run, "model", "model.json"));
         Assert.All(devices, device => Assert.Equal(description, File.ReadAllText(Path.Combine(device.ModelDirectory, "model.json"))));

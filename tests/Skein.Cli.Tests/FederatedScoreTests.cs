@@ -158,7 +158,7 @@ public sealed class FederatedScoreTests : IDisposable
         CoordinatorJob job, string kind, int rows, bool compares = false)
     {
         Task<FederatedResult> server = await federation.StartAsync(job);
-        DeviceResult[] sites = await Task.WhenAll(Enumerable.Range(0, 3).Select(JoinAsync)).WaitAsync(JobFederation.Timeout);
+        DeviceResult[] sites = await federation.AwaitDevicesAsync(Enumerable.Range(0, 3).Select(JoinAsync));
         return ((await server).Summary, sites);
 
         Task<DeviceResult> JoinAsync(int site)

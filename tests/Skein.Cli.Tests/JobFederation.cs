@@ -36,6 +36,23 @@ internal sealed class JobFederation : IDisposable
         return run.WaitAsync(Timeout);
     }
 
+    /// <summary>Waits for devices, and throws the first error at once: the others would wait for the failed one until the timeout.</summary>
+    public async Task<DeviceResult[]> AwaitDevicesAsync(params IEnumerable<Task<DeviceResult>> devices)
+    {
+        Task<DeviceResult>[] runs = [.. devices];
+        using var limit = new CancellationTokenSource(Timeout);
+        try
+        {
+            await foreach (Task<DeviceResult> run in Task.WhenEach(runs).WithCancellation(limit.Token)) await run;
+        }
+        catch (OperationCanceledException) when (limit.IsCancellationRequested)
+        {
+            throw new TimeoutException($"the devices have not finished. Their messages were:\n{ListMessages()}");
+        }
+
+        return await Task.WhenAll(runs);
+    }
+
     public DeviceJob Device(string name, string data) => new()
     {
         Options = new FederatedClientOptions
@@ -62,5 +79,11 @@ internal sealed class JobFederation : IDisposable
         end.Cancel();
         end.Dispose();
         Directory.Delete(folder, recursive: true);
+    }
+
+    private string ListMessages()
+    {
+        string[] records = Directory.GetFiles(folder, "sent.jsonl", SearchOption.AllDirectories);
+        return string.Join('\n', records.SelectMany(static path => File.ReadLines(path).TakeLast(30).Prepend(path)));
     }
 }

@@ -6,6 +6,7 @@ using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Devices;
+using Skein.TestKit;
 
 namespace Skein.Cli.Tests.Trees;
 
@@ -17,7 +18,8 @@ public sealed class FederatedTreeTests : IDisposable
 
     private readonly TreeTable table = new();
     private readonly CancellationTokenSource end = new(JobFederation.Timeout);
-    private IPEndPoint endpoint = new(IPAddress.Loopback, 0);
+    // Coordinators restart at this address, so the system must not assign its port to anyone else in between.
+    private readonly IPEndPoint endpoint = new(IPAddress.Loopback, LoopbackPorts.Free());
     private string federation = "first";
 
     public void Dispose()
@@ -173,13 +175,11 @@ public sealed class FederatedTreeTests : IDisposable
         RunDirectory = PathOf("run"),
     };
 
-    // A later coordinator takes the first one's port.
     private async Task<Task<FederatedResult>> StartAsync(CoordinatorJob job, CancellationToken kill)
     {
-        var started = new TaskCompletionSource<IPEndPoint>(TaskCreationOptions.RunContinuationsAsynchronously);
-        Task<FederatedResult> run = (job with { Listen = endpoint, Started = server => started.SetResult(server.Endpoint) }).RunAsync(kill);
+        var started = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+        Task<FederatedResult> run = (job with { Listen = endpoint, Started = _ => started.SetResult() }).RunAsync(kill);
         await await Task.WhenAny(started.Task, run);
-        endpoint = await started.Task;
         return run;
     }
 
