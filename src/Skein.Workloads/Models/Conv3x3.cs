@@ -15,14 +15,22 @@ internal sealed class Conv3x3(int inputs, int outputs, int step) : Convolution(
     nameof(Conv2d), inputs, outputs, kernel_size: [Side, Side], stride: [step, step], padding: [1, 1], padding_type: null, dilation: [1, 1],
     transposed: false, output_padding: [0, 0], groups: 1, bias: false, PaddingModes.Zeros)
 {
-    private const int Side = 3;
+    public const int Side = 3;
+
+    /// <summary>Converts images [n, c, h, w] to pixels with a border of zeros, [n, h + 2, w + 2, c].</summary>
+    public static Tensor PadPixels(Tensor images) => nn.functional.pad(images.permute(0, 2, 3, 1), [0, 0, 1, 1, 1, 1]);
+
+    /// <summary>Views padded pixels [n, h + 2, w + 2, …] as the windows of the convolution, [n, h', w', …, 3, 3].</summary>
+    public static Tensor SlideWindows(Tensor padded, long step) => padded.unfold(1, Side, step).unfold(2, Side, step);
 
     /// <inheritdoc/>
     public override Tensor forward(Tensor input)
     {
         // A traced model must keep its convolutions, and is never in training mode.
-        bool prefersProduct = training && input is { device_type: DeviceType.CPU, dtype: ScalarType.Float32 } && HasFewPatches(input);
-        return prefersProduct ? MultiplyPatches(input) : nn.functional.conv2d(input, weight, null, stride, padding);
+        bool trainsOnCpu = training && input is { device_type: DeviceType.CPU, dtype: ScalarType.Float32 };
+        if (trainsOnCpu && HasFewPatches(input)) return MultiplyPatches(input);
+        if (trainsOnCpu && Conv3x3Function.IsFaster && weight.requires_grad) return Conv3x3Function.apply(input, weight, stride[0]);
+        return nn.functional.conv2d(input, weight, null, stride, padding);
     }
 
     // The patches then take less memory than the filters.
@@ -31,10 +39,10 @@ internal sealed class Conv3x3(int inputs, int outputs, int step) : Convolution(
     private Tensor MultiplyPatches(Tensor images)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor padded = nn.functional.pad(images.permute(0, 2, 3, 1), [0, 0, 1, 1, 1, 1]);          // [n, h + 2, w + 2, in]
+        Tensor padded = PadPixels(images);
         Tensor pixels = padded.flatten(0, 2);
         Tensor pixelNumbers = arange(pixels.size(0), int64, CPU).view(padded.shape[..3]);
-        Tensor windows = pixelNumbers.unfold(1, Side, stride[0]).unfold(2, Side, stride[1]);        // [n, h', w', 3, 3]
+        Tensor windows = SlideWindows(pixelNumbers, stride[0]);                                     // [n, h', w', 3, 3]
 
         // Whole pixels are gathered, because the backward pass of unfold would be several times as slow.
         Tensor gathered = pixels.index_select(0, windows.flatten()).view([.. windows.shape[..3], Side * Side, pixels.size(1)]);

@@ -72,11 +72,11 @@ internal sealed class ResidualBlock : nn.Module<Tensor, Tensor>
         // As in torchvision, a bottleneck's stride is on its 3×3 convolution.
         residual = layout.HasBottlenecks
             ? nn.Sequential(
-                nn.Conv2d(inputs, width, 1, bias: false), nn.BatchNorm2d(width), nn.ReLU(),
-                new Conv3x3(width, width, stride), nn.BatchNorm2d(width), nn.ReLU(),
+                nn.Conv2d(inputs, width, 1, bias: false), nn.BatchNorm2d(width), nn.ReLU(inplace: true),
+                new Conv3x3(width, width, stride), nn.BatchNorm2d(width), nn.ReLU(inplace: true),
                 nn.Conv2d(width, outputs, 1, bias: false), nn.BatchNorm2d(outputs))
             : nn.Sequential(
-                new Conv3x3(inputs, outputs, stride), nn.BatchNorm2d(outputs), nn.ReLU(),
+                new Conv3x3(inputs, outputs, stride), nn.BatchNorm2d(outputs), nn.ReLU(inplace: true),
                 new Conv3x3(outputs, outputs, step: 1), nn.BatchNorm2d(outputs));
         if (stride != 1 || inputs != outputs)
         {

@@ -30,4 +30,30 @@ public class Conv3x3Tests
 
         Tensor[] Differentiate(Tensor output) => [output, .. autograd.grad([output], [input, layer.weight], [outputGradient])];
     }
+
+    [Theory]
+    [InlineData(2, 4, 4, 1)]
+    [InlineData(2, 7, 6, 2)]
+    [InlineData(3, 1, 1, 2)]
+    [InlineData(5, 30, 31, 1)]
+    [InlineData(2, 50, 50, 1)]
+    public void The_weight_gradient_from_patches_is_right_to_the_second_order(int images, int height, int width, long stride)
+    {
+        using var scope = NewDisposeScope();
+        using var generator = new Generator(1);
+        Tensor input = randn(images, 3, height, width, float64, generator: generator).requires_grad_();
+        Tensor weight = randn(4, 3, 3, 3, float64, generator: generator).requires_grad_();
+
+        Tensor[] expected = Differentiate(nn.functional.conv2d(input, weight, null, [stride, stride], [1, 1]));
+        Tensor[] actual = Differentiate(Conv3x3Function.apply(input, weight, stride));
+
+        Assert.All(expected.Zip(actual), static pair => Assert.True(pair.First.allclose(pair.Second, rtol: 1e-9, atol: 1e-7)));
+
+        Tensor[] Differentiate(Tensor output)
+        {
+            IList<Tensor> first = autograd.grad([output.sin().sum()], [input, weight], retain_graph: true, create_graph: true);
+            Tensor penalty = first[0].square().sum() + first[1].square().sum();
+            return [output, .. first, .. autograd.grad([penalty], [input, weight])];
+        }
+    }
 }
