@@ -14,6 +14,9 @@ internal class SystemCounters
     /// <summary>The folder whose free space limits shared memory; null if there is none.</summary>
     public virtual string? SharedMemoryFolder => null;
 
+    /// <summary>Returns the CPU time that this process may use in a second, in cores; null if it has no quota.</summary>
+    public virtual double? ReadCpuQuota() => null;
+
     /// <summary>Returns how long this thread has waited for a core and run in the kernel, and its page faults; zeros if unknown.</summary>
     public virtual (TimeSpan CoreWait, TimeSpan Kernel, long PageFaults) ReadThread() => default;
 }

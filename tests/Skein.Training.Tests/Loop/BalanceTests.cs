@@ -110,6 +110,17 @@ public sealed class BalanceTests : IDisposable
         }
     }
 
+    [Fact]
+    public void Relieving_a_slow_rank_shifts_no_samples_among_similar_ones()
+    {
+        BatchShares equal = BatchShares.CreateEqual(total: 100, ranks: 4, least: 1);
+        double[] costs = [0.9, 1, 1.1, 3];
+
+        var review = new SpeedReview(Array.ConvertAll(costs, static cost => new[] { cost, cost, cost, 75 }));
+
+        Assert.Equal([30, 30, 30, 10], review.Propose(equal).Counts);
+    }
+
     [Theory]
     [InlineData(true, 3)]
     [InlineData(false, 10)]
@@ -120,6 +131,17 @@ public sealed class BalanceTests : IDisposable
         Fit[] ranks = await RankThreads.Run(2, group => TrainAsync(new DataParallel(group), settings));
 
         Assert.Equal(expected, ranks[0].Samples[16]);
+    }
+
+    [Fact]
+    public async Task Brief_measurements_that_agree_add_up_to_a_full_one()
+    {
+        // The first 15 steps take 0.675 s.
+        var settings = new Settings { Timing = static (rank, step) => SlowFirstRank(rank, step) / 1000, IsAutomatic = true, Epochs = 5 };
+
+        Fit[] ranks = await RankThreads.Run(2, group => TrainAsync(new DataParallel(group), settings));
+
+        Assert.Equal([new(30, "batch_shares", "3,17")], ranks[0].Choices);
     }
 
     [Fact]
@@ -209,8 +231,11 @@ public sealed class BalanceTests : IDisposable
             StepCompleted = completed,
         };
         if (settings.IsAutomatic) trainer.Core.Balancer.Mode = BalanceMode.Automatic;
-        trainer.Core.Balancer.ReadPhases =
-            step => default(StepPhases) with { Forward = TimeSpan.FromSeconds(settings.Timing?.Invoke(strategy.Rank, step) ?? 1) };
+        trainer.Core.Balancer.MeasureStep = step =>
+        {
+            double seconds = settings.Timing?.Invoke(strategy.Rank, step) ?? 1;
+            return new BusyTime(seconds, seconds);
+        };
         return trainer;
     }
 

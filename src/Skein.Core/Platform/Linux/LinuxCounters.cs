@@ -19,6 +19,8 @@ internal sealed unsafe partial class LinuxCounters : SystemCounters
 
     public override string? SharedMemoryFolder => Directory.Exists(SharedSegment.LinuxFolder) ? SharedSegment.LinuxFolder : null;
 
+    public override double? ReadCpuQuota() => CpuQuota.Read();
+
     public override (TimeSpan CoreWait, TimeSpan Kernel, long PageFaults) ReadThread()
     {
         // The C library's rusage: seconds and microseconds of the program and of the system, four sizes, minor and major faults, and more.

@@ -30,19 +30,26 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     // A window aims above the length that counts as full, because its steps may be faster than the last window's.
     private const double FullWindowSeconds = 1, ShortestWindowSeconds = 1.5, LongestWindowSeconds = 30;
 
+    // While the shares are known or suspected to be wrong, every further step with them costs time.
+    private const double UrgentWindowSeconds = 0.5;
+
     private readonly SpeedWindow window = new();
+    private BusyTimer? timer;
     private BatchShares? equal;
     private string? followed;
     private bool isActive;
     private bool isRefining;
+
+    // The length of the latest brief windows that have all shown an obvious gain.
+    private double obviousSeconds;
 
     public BalanceMode Mode { get; set; }
 
     /// <summary>The shares of the running fit, or of the last one; null if they are equal.</summary>
     public BatchShares? Shares { get; private set; }
 
-    /// <summary>Returns the times of a step. Tests replace it.</summary>
-    public Func<StepInfo, StepPhases> ReadPhases { get; set; } = static step => step.Phases;
+    /// <summary>Replaces the measurement of a step.</summary>
+    public Func<StepInfo, BusyTime>? MeasureStep { get; set; }
 
     private Strategy Strategy => state.Strategy;
 
@@ -115,7 +122,9 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
 
     public void OnStepEnd(FitContext fit, StepInfo info)
     {
-        if (isActive) window.Add(ReadPhases(info), info.OwnSamples);
+        if (!isActive) return;
+        timer ??= BusyTimer.ForThisProcess();
+        window.Add(MeasureStep?.Invoke(info) ?? timer.Measure(info.Phases), info.OwnSamples);
     }
 
     // The strategy may go on to serve a custom training loop.
@@ -139,20 +148,23 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         double[][] summaries = Strategy.Gather(window.Summarize());
         var review = new SpeedReview(summaries);
         BatchShares proposed = review.Propose(equal!);
+        double gain = review.PredictGain(Shares ?? equal!, proposed);
         double seconds = window.Length * review.StepSeconds;
-        bool isBrief = seconds < FullWindowSeconds;
-        bool changes = review.PredictGain(Shares ?? equal!, proposed) >= FindLeastGain(isBrief);
+        obviousSeconds = gain >= ObviousGain ? obviousSeconds + seconds : 0;
+        bool changes = gain >= FindLeastGain(isBrief: Math.Max(seconds, obviousSeconds) < FullWindowSeconds);
+        isRefining = changes;
 
-        if (changes || !isBrief) isRefining = changes;
         // Settled shares are reviewed ever more rarely.
-        double nextSeconds = changes ? ShortestWindowSeconds : Math.Clamp(2 * seconds, ShortestWindowSeconds, LongestWindowSeconds);
+        bool isUrgent = changes || obviousSeconds > 0;
+        double nextSeconds = isUrgent ? UrgentWindowSeconds : Math.Clamp(2 * seconds, ShortestWindowSeconds, LongestWindowSeconds);
         window.Restart((long)Math.Ceiling(nextSeconds / review.StepSeconds));
         return changes ? proposed : null;
     }
 
     private double FindLeastGain(bool isBrief)
     {
-        if (isBrief) return Mode == BalanceMode.Requested ? ObviousGain : double.PositiveInfinity;
-        return isRefining ? RefiningGain : ClearGain;
+        if (isRefining) return RefiningGain;
+        if (!isBrief) return ClearGain;
+        return Mode == BalanceMode.Requested ? ObviousGain : double.PositiveInfinity;
     }
 }

@@ -13,6 +13,9 @@ internal sealed class SpeedReview(double[][] ranks)
     // Equal shares are preferred unless they take this much longer than the best ones.
     private const double EqualEnough = 1.03;
 
+    // The fraction by which the times of equal machines may differ in one window.
+    private const double Noise = 0.15;
+
     /// <summary>The median time of a step, with its communication.</summary>
     public double StepSeconds { get; } = ranks.Max(static rank => rank[SpeedWindow.Parts]);
 
@@ -20,7 +23,7 @@ internal sealed class SpeedReview(double[][] ranks)
     public BatchShares Propose(BatchShares equal)
     {
         double[] costs = Array.ConvertAll(ranks, static rank => rank.Take(SpeedWindow.Parts).Average());
-        BatchShares best = equal.FitTo(costs, equal.Total);
+        BatchShares best = equal.FitTo(RemoveNoise(costs), equal.Total);
         return equal.PredictTime(costs) <= EqualEnough * best.PredictTime(costs) ? equal : best;
     }
 
@@ -35,5 +38,13 @@ internal sealed class SpeedReview(double[][] ranks)
         }
 
         return saved / StepSeconds;
+    }
+
+    // A change that relieves the slowest rank must not also shift samples among ranks of about the same speed.
+    private static double[] RemoveNoise(double[] costs)
+    {
+        double median = costs.Order().ElementAt((costs.Length - 1) / 2);
+        double slowest = costs.Max();
+        return Array.ConvertAll(costs, cost => cost < slowest && Math.Abs(cost - median) <= Noise * median ? median : cost);
     }
 }

@@ -14,6 +14,9 @@ internal sealed class SpeedWindow
     // A longer window keeps evenly spaced steps.
     private const int MostKept = 101 * Parts;
 
+    // One tick of the clock. A cost of zero would give a rank the whole batch.
+    private const double ShortestSeconds = 1e-7;
+
     private readonly double[] costs = new double[MostKept];
     private readonly double[] stepSeconds = new double[MostKept];
     private long added;
@@ -31,14 +34,12 @@ internal sealed class SpeedWindow
         added = 0;
     }
 
-    /// <summary>Adds a step. Validation, callbacks and checkpoints do not count, because no share changes their time.</summary>
-    public void Add(in StepPhases phases, int localSamples)
+    public void Add(BusyTime times, int localSamples)
     {
         if (IsFull) return;
-        TimeSpan computing = phases.Data + phases.Forward + phases.Backward + phases.Copies + phases.Optimizer;
         long slot = added++ * Kept / Length;
-        costs[slot] = Math.Max(1, computing.Ticks) / (double)TimeSpan.TicksPerSecond / Math.Max(1, localSamples);
-        stepSeconds[slot] = (computing + phases.Communication).TotalSeconds;
+        costs[slot] = Math.Max(ShortestSeconds, times.Busy) / Math.Max(1, localSamples);
+        stepSeconds[slot] = times.Total;
     }
 
     /// <summary>Returns the median seconds of computation for one sample in each part, and then those of a step with its waits.</summary>

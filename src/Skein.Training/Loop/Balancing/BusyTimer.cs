@@ -1,0 +1,37 @@
+using Skein.Core.Platform;
+
+namespace Skein.Training;
+
+/// <summary>One rank's times for a step, in seconds.</summary>
+/// <param name="Busy">The time that the rank would need even if it never waited for another.</param>
+/// <param name="Total">The time including its waits.</param>
+internal readonly record struct BusyTime(double Busy, double Total);
+
+/// <summary>
+/// Times a rank's steps for balancing. Validation, callbacks and checkpoints do not count, because no share changes their time.
+/// </summary>
+/// <remarks>
+/// Under a CPU quota, such as a Kubernetes limit, a rank computes in a burst and is then throttled while it communicates. That looks like
+/// a wait for the others, so such a rank counts as busy for as long as its quota takes to cover the CPU time of the step.
+/// </remarks>
+/// <param name="quota">The process's CPU quota in cores, or null.</param>
+/// <param name="readCpuTime">Returns the CPU time that the process has used.</param>
+internal sealed class BusyTimer(double? quota, Func<TimeSpan> readCpuTime)
+{
+    private TimeSpan? cpuTimeBefore;
+
+    public static BusyTimer ForThisProcess() => new(SystemCounters.Current.ReadCpuQuota(), static () => Environment.CpuUsage.TotalTime);
+
+    /// <summary>Returns the times of the step that has just ended.</summary>
+    public BusyTime Measure(in StepPhases phases)
+    {
+        TimeSpan computing = phases.Data + phases.Forward + phases.Backward + phases.Copies + phases.Optimizer;
+        double total = (computing + phases.Communication).TotalSeconds;
+        if (quota is null) return new(computing.TotalSeconds, total);
+
+        TimeSpan cpuTime = readCpuTime();
+        double covering = (cpuTime - (cpuTimeBefore ?? cpuTime)).TotalSeconds / quota.Value;
+        cpuTimeBefore = cpuTime;
+        return new(Math.Max(computing.TotalSeconds, covering), total);
+    }
+}
