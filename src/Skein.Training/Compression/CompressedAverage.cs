@@ -3,6 +3,7 @@ using System.Numerics.Tensors;
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression.AllReduce;
+using Skein.Training.Compression.Codecs;
 
 namespace Skein.Training.Compression;
 
@@ -105,7 +106,7 @@ internal sealed class CompressedAverage
     {
         long start = options.Clock.GetTimestamp();
         TimeSpan before = allReduce.CommunicationTime;
-        bool finite = gradients.IsEmpty || MathF.Abs(TensorPrimitives.MaxMagnitude<float>(gradients)) <= Codec.LargestValue;
+        bool finite = Magnitude.FindLargest(gradients) <= Codec.LargestValue;
         if (!finite) gradients.Clear();
         if (options.ClipNorm is { } norm) Clip(gradients, norm / Math.Sqrt(group.WorldSize));
         if (velocity.Length > 0)

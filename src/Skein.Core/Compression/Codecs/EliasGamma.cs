@@ -1,5 +1,6 @@
 using System.Buffers.Binary;
 using System.Numerics;
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 
@@ -17,14 +18,15 @@ internal static class EliasGamma
 
     private const int TableBits = 12;
     private const int TableSize = 1 << TableBits;
-    private const int MostAtOnce = 4;
+    private const int MostAtOnce = 6;
+    private const int UsedShift = 8 * MostAtOnce, CountShift = UsedShift + 8;
     private static readonly ulong[] Several = TabulateSeveral();
 
     // Magnitudes up to 127 have ordinals up to 255.
     private const int MostDigits = 7;
-    private const int LongestCode = (2 * MostDigits) + 1;
 
     /// <summary>Returns the number of bits that <paramref name="numbers"/> take; none of them is -128.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public static long Bits(ReadOnlySpan<sbyte> numbers)
     {
         // A code has two bits more for each power of two, from 1 up, that the magnitude reaches.
@@ -46,6 +48,7 @@ internal static class EliasGamma
     }
 
     /// <returns>The bytes used.</returns>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public static int Write(ReadOnlySpan<sbyte> numbers, Span<byte> target)
     {
         uint[] codes = Codes;
@@ -60,7 +63,7 @@ internal static class EliasGamma
             pending |= code << pendingBits;
             pendingBits += both + (int)(c >> LengthShift);
             BinaryPrimitives.WriteUInt64LittleEndian(target[written..], pending);
-            written += pendingBits / 8;
+            written += pendingBits >> 3;
             pending >>= pendingBits & ~7;
             pendingBits &= 7;
         }
@@ -78,6 +81,7 @@ internal static class EliasGamma
     }
 
     /// <exception cref="InvalidDataException">The bytes end too early, go on for too long, or hold a number that is too large.</exception>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public static void Read(ReadOnlySpan<byte> source, Span<sbyte> numbers)
     {
         ulong[] several = Several;
@@ -85,27 +89,25 @@ internal static class EliasGamma
         int windowBits = 0, position = 0;
         for (int i = 0; i < numbers.Length;)
         {
-            if (windowBits < LongestCode)
+            if (position + sizeof(ulong) <= source.Length)
             {
-                if (position + sizeof(uint) <= source.Length)
-                {
-                    window |= (ulong)BinaryPrimitives.ReadUInt32LittleEndian(source[position..]) << windowBits;
-                    position += sizeof(uint);
-                    windowBits += 32;
-                }
-                else
-                {
-                    for (; position < source.Length && windowBits <= 56; windowBits += 8) window |= (ulong)source[position++] << windowBits;
-                }
+                // Refilling every time spares an unpredictable branch. The bits of a partial byte are simply read again.
+                window |= BinaryPrimitives.ReadUInt64LittleEndian(source[position..]) << windowBits;
+                position += (63 - windowBits) >> 3;
+                windowBits |= 56;
+            }
+            else
+            {
+                for (; position < source.Length && windowBits < 56; windowBits += 8) window |= (ulong)source[position++] << windowBits;
             }
 
             ulong entry = several[window & (TableSize - 1)];
-            int bits = (byte)(entry >> 32);
-            if (bits > 0 && bits <= windowBits && i <= numbers.Length - MostAtOnce)
+            int bits = (byte)(entry >> UsedShift);
+            if (bits > 0 && bits <= windowBits && i <= numbers.Length - sizeof(ulong))
             {
-                // Those of the four that are too many are overwritten by the next.
-                MemoryMarshal.Write(MemoryMarshal.AsBytes(numbers[i..]), (uint)entry);
-                i += (int)(entry >> 40);
+                // The bytes beyond its numbers are overwritten by the next ones.
+                MemoryMarshal.Write(MemoryMarshal.AsBytes(numbers[i..]), entry);
+                i += (int)(entry >> CountShift);
                 window >>= bits;
                 windowBits -= bits;
                 continue;
@@ -136,7 +138,7 @@ internal static class EliasGamma
     }
 
     /// <summary>
-    /// Makes the table of what the lowest bits of a window begin with: up to four numbers, the bits they take together, and their count.
+    /// Makes the table of what the lowest bits of a window begin with: up to six numbers, the bits they take together, and their count.
     /// </summary>
     private static ulong[] TabulateSeveral()
     {
@@ -155,7 +157,7 @@ internal static class EliasGamma
                 used += length;
             }
 
-            table[window] = numbers | ((ulong)used << 32) | ((ulong)count << 40);
+            table[window] = numbers | ((ulong)used << UsedShift) | ((ulong)count << CountShift);
         }
 
         return table;

@@ -1,4 +1,4 @@
-using System.Numerics.Tensors;
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 
@@ -35,9 +35,10 @@ internal sealed class Int8Codec : LevelCodec
         return payload.Length;
     }
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static float Round(ReadOnlySpan<float> values, Span<sbyte> levels)
     {
-        float largest = MathF.Abs(TensorPrimitives.MaxMagnitude(values));
+        float largest = Magnitude.FindLargest(values);
         if (largest < Smallest)
         {
             levels.Clear();
@@ -56,6 +57,7 @@ internal sealed class Int8Codec : LevelCodec
         for (; i < values.Length; i++) levels[i] = (sbyte)MathF.Round(values[i] * toLevel);
         return largest / Levels;
 
+        [MethodImpl(MethodImplOptions.AggressiveInlining)]
         Vector512<int> At(ReadOnlySpan<float> from, int index) =>
             Vector512.ConvertToInt32Native(Vector512.Round(Vector512.Create(from[index..]) * toLevel));
     }

@@ -1,9 +1,13 @@
+using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
 
 namespace Skein.Training.Compression.Codecs;
 
 /// <summary>Encodes every value as a signed whole number, its level, which is multiplied by a scale for every 512 values.</summary>
-/// <remarks>This is the base of <c>int8</c> and <c>qsgd</c>.</remarks>
+/// <remarks>
+/// This is the base of <c>int8</c> and <c>qsgd</c>. Their loops bypass tiered compilation, whose first code is several times as slow, and
+/// would last for seconds on a busy host.
+/// </remarks>
 internal abstract class LevelCodec : Codec
 {
     private protected const int BlockSize = 512;
@@ -24,6 +28,7 @@ internal abstract class LevelCodec : Codec
         }
     }
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static void AddBlock(ReadOnlySpan<sbyte> levels, float scale, Span<float> sum)
     {
         int i = 0;
@@ -41,6 +46,7 @@ internal abstract class LevelCodec : Codec
 
         for (; i < levels.Length; i++) sum[i] = MathF.FusedMultiplyAdd(levels[i], scale, sum[i]);
 
+        [MethodImpl(MethodImplOptions.AggressiveInlining)]
         void Accumulate(Vector512<int> level, Span<float> target) =>
             Vector512.FusedMultiplyAdd(Vector512.ConvertToSingle(level), factor, Vector512.Create<float>(target)).CopyTo(target);
     }

@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.Numerics.Tensors;
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 
@@ -70,9 +71,10 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
         }
     }
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private float Round(ReadOnlySpan<float> values, Span<sbyte> levels, ref VectorRandom random)
     {
-        float largest = MathF.Abs(TensorPrimitives.MaxMagnitude(values));
+        float largest = Magnitude.FindLargest(values);
         if (largest < Smallest)
         {
             levels.Clear();
@@ -100,6 +102,7 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
 
         return largest / largestLevel;
 
+        [MethodImpl(MethodImplOptions.AggressiveInlining)]
         Vector512<int> Draw(ReadOnlySpan<float> from, ref VectorRandom source)
         {
             Vector512<int> level = Vector512.ConvertToInt32Native(Vector512.Floor((Vector512.Create(from) * toLevel) + source.Next()));
