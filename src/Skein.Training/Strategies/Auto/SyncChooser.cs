@@ -35,9 +35,12 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     // Smaller changes of a measurement are noise, and must not change the choice.
     private const double RealChange = 1.5;
 
+    // The weight of the latest review in a method's observed wait. One disturbed window must not condemn a method.
+    private const double LatestWeight = 0.3;
+
     private readonly ReviewWindow window = new();
 
-    // The seconds that a step of each tried method has waited.
+    // The seconds that a step of each tried method has waited. The keys are from DescribeTrial.
     private readonly Dictionary<SyncMethod, double> observed = [];
     private SyncCosts? costs;
     private int stepsPerReview;
@@ -119,7 +122,8 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
 
         double slowdown = 1 + (wait / compute);
         bool isSurprising = slowdown > RealChange * EstimateSlowdown(current);
-        observed[current] = wait;
+        double earlier = observed.GetValueOrDefault(DescribeTrial(current), wait);
+        observed[DescribeTrial(current)] = double.Lerp(earlier, wait, LatestWeight);
         secondsSinceMeasurement += steps * (compute + wait);
         if (secondsSinceMeasurement * (isSurprising ? UrgentReviewShare : ReviewShare) >= costs.Link.MeasurementSeconds) MeasureAgain();
 
@@ -139,7 +143,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     /// <summary>Returns a method's step time over the floor: as predicted, or as observed if the network explains that.</summary>
     private double EstimateSlowdown(SyncMethod method)
     {
-        if (!observed.TryGetValue(method, out double wait)) return costs!.PredictSlowdown(method);
+        if (!observed.TryGetValue(DescribeTrial(method), out double wait)) return costs!.PredictSlowdown(method);
         double slowdown = 1 + (wait / costs!.ComputeSeconds);
         // Ranks also wait for each other's jitter. That alone must never make a run lossy, but it counts once the link has done so.
         double blame = method.IsExact ? 0.5 : 3;
@@ -153,6 +157,8 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     {
         if (costs!.PredictWork(method) <= costs.PredictWork(current)) return EstimateSlowdown(method);
         double missed = Math.Max(0, EstimateSlowdown(current) - costs.PredictSlowdown(current));
+        // They are mostly waits for the slowest rank, which average out over local steps like any noise.
+        missed *= Math.Sqrt(Math.Max(1.0, (double)current.LocalSteps / method.LocalSteps));
         return Math.Max(EstimateSlowdown(method), costs.PredictSlowdown(method) + missed);
     }
 
@@ -171,6 +177,9 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
 
         return "the fit is too short for more local steps" + (fit.HasPlainSgd ? "" : " with an adaptive optimizer");
     }
+
+    // The buckets of a compressed method follow the latest measurements, and other buckets do not make it an untried method.
+    private static SyncMethod DescribeTrial(SyncMethod method) => method.IsCompressed ? method with { BucketBytes = 0 } : method;
 
     private static bool Differ(double first, double second) => first > RealChange * second || second > RealChange * first;
 }

@@ -58,6 +58,19 @@ public sealed class SyncChooserTests
     });
 
     [Fact]
+    public Task A_passing_disturbance_does_not_end_local_steps() => RunAsync(cluster =>
+    {
+        cluster.Link = Slow with { BytesPerSecond = 20e6, Latency = 0.02 };
+        cluster.Fit = cluster.Fit with { HasPlainSgd = false };
+        cluster.Train(300);
+        cluster.Jitter = Cluster.Compute;
+        cluster.Train(6);
+        cluster.Jitter = 0;
+        cluster.Train(100);
+        Assert.All(cluster.Methods[280..], static method => Assert.Equal(2, method.LocalSteps));
+    });
+
+    [Fact]
     public Task The_choice_follows_the_link_in_both_directions_and_ignores_noise() => RunAsync(cluster =>
     {
         cluster.Link = Fast;
