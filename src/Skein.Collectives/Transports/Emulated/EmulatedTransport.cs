@@ -160,8 +160,10 @@ internal sealed class EmulatedTransport : Transport
     {
         lock (gate)
         {
-            if (next == long.MaxValue && Array.TrueForAll(queues, static queue => queue.Count == 0))
+            if (next == long.MaxValue)
             {
+                // A chunk that was queued after the pump had looked at its queue has already sent its pulse.
+                if (Array.Exists(queues, static queue => queue.Count > 0)) return true;
                 if (closing) return false;
                 Monitor.Wait(gate);
                 return true;
