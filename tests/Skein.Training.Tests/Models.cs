@@ -28,9 +28,11 @@ internal static class Models
     public static Func<Tensor, Tensor, Tensor> CrossEntropy { get; } = static (output, labels) =>
         nn.functional.cross_entropy(output, labels);
 
-    public static float[] Parameters(nn.Module model) =>
-        [.. model.parameters()
-            .SelectMany(static parameter => parameter.detach().to(ScalarType.Float32).cpu().contiguous().data<float>().ToArray())];
+    public static float[] Parameters(nn.Module model) => [.. model.parameters().SelectMany(Values)];
+
+    /// <summary>Returns the whole model's parameters, however the strategy divides them. Collective.</summary>
+    public static float[] Parameters(Strategy strategy, nn.Module model) =>
+        [.. strategy.FullParameters(model).SelectMany(static entry => Values(entry.Value))];
 
     public static float[][] Gradients(nn.Module model) =>
         [.. model.parameters()
@@ -47,4 +49,6 @@ internal static class Models
                 $"element {i}: {actual[i]} instead of {expected[i]}, allowed difference {allowed}");
         }
     }
+
+    private static float[] Values(Tensor tensor) => tensor.detach().to(ScalarType.Float32).cpu().contiguous().data<float>().ToArray();
 }

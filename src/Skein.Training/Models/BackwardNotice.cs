@@ -37,7 +37,7 @@ internal static class BackwardNotice
 
     private sealed class Joining : autograd.SingleTensorFunction<Joining>
     {
-        private const string Reached = "reached", Zeros = "zeros";
+        private const string Reached = "reached", Earlier = "earlier";
 
         public override string Name => nameof(BackwardNotice);
 
@@ -45,17 +45,19 @@ internal static class BackwardNotice
         {
             var earlier = (Tensor)vars[1];
             ctx.save_data(Reached, vars[2]);
-            ctx.save_data(Zeros, (earlier.shape, earlier.dtype, earlier.device));
+            ctx.save_data(Earlier, new TensorKind(earlier.shape, earlier.dtype, earlier.device));
             return ((Tensor)vars[0]).detach();
         }
 
         public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
         {
             ((Action)ctx.get_data(Reached))();
-            (long[] shape, ScalarType type, Device device) = ((long[], ScalarType, Device))ctx.get_data(Zeros);
-            using Tensor zero = zeros([], type, device);
-            return [grad_output, zero.expand(shape), null!];
+            var earlier = (TensorKind)ctx.get_data(Earlier);
+            using Tensor zero = zeros([], earlier.Type, earlier.Device);
+            return [grad_output, zero.expand(earlier.Shape), null!];
         }
+
+        private sealed record TensorKind(long[] Shape, ScalarType Type, Device Device);
     }
 
     private sealed class Identity : autograd.SingleTensorFunction<Identity>

@@ -63,8 +63,7 @@ public sealed class LossTermsTests
             };
             TrainingReport report = await trainer.FitAsync(data, Epochs);
             EvaluationReport evaluation = await trainer.EvaluateAsync(data);
-            float[] actual = [.. strategy.FullParameters(model).SelectMany(static entry => entry.Value.data<float>().ToArray())];
-            Models.AssertClose(expected, actual, 1e-4, 1e-5);
+            Models.AssertClose(expected, Models.Parameters(strategy, model), 1e-4, 1e-5);
             Models.AssertClose(losses, report.LossHistory, 1e-4);
             Assert.Equal(means[0], evaluation.Metrics["first"], 1e-4);
             Assert.Equal(means[0] + (0.5 * means[1]), evaluation.Loss, 1e-4);

@@ -90,7 +90,7 @@ public sealed class DifferentiableCollectiveTests
                     strategy.Step(optimizer, weight: own.shape[0]);
                 }
 
-                Models.AssertClose(expected, ValuesOf(strategy, model), 1e-4, 1e-5);
+                Models.AssertClose(expected, Models.Parameters(strategy, model), 1e-4, 1e-5);
                 return true;
             });
         }
@@ -184,7 +184,7 @@ public sealed class DifferentiableCollectiveTests
             };
             await trainer.FitAsync(data, Epochs);
             EvaluationReport report = await trainer.EvaluateAsync(data);
-            Models.AssertClose(expected, ValuesOf(strategy, model), 1e-4, 1e-5);
+            Models.AssertClose(expected, Models.Parameters(strategy, model), 1e-4, 1e-5);
             Assert.Equal(evaluation, report.Loss, 1e-4);
             return true;
         });
@@ -207,9 +207,6 @@ public sealed class DifferentiableCollectiveTests
     }
 
     private static Tensor Rows(int count) => Models.Seeded(2, () => randn(count, 8));
-
-    private static float[] ValuesOf(Strategy strategy, nn.Module model) =>
-        [.. strategy.FullParameters(model).SelectMany(static entry => entry.Value.data<float>().ToArray())];
 
     private sealed class Towers : nn.Module<Tensor, (Tensor Queries, Tensor Documents)>
     {

@@ -44,8 +44,12 @@ internal sealed class SparseTables
         }
     }
 
-    private static long CountRows(Tensor? gradient) =>
-        gradient is null ? NoGradient : gradient.is_sparse ? gradient.SparseValues.shape[0] : DenseGradient;
+    private static long CountRows(Tensor? gradient) => gradient switch
+    {
+        null => NoGradient,
+        { is_sparse: true } => gradient.SparseValues.shape[0],
+        _ => DenseGradient,
+    };
 
     // TorchSharp has no coalesce().
     private static Tensor? Coalesce(Tensor? gradient)

@@ -30,8 +30,10 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
     // For each unit, whether any rank has finished it, lacks it and has it.
     private const int Finished = 0, Lacked = 1, Present = 2, Flags = 3;
 
-    // The units' flags are followed by the negated earliest pass, the latest pass and the most urgent request.
-    private readonly int[] votes = new int[(Flags * visits.Length) + 3];
+    // The places of the votes. The all-reduce keeps the largest of each.
+    private const int NegatedEarliestPass = 0, LatestPass = 1, MostUrgentRequest = 2, FirstFlag = 3;
+
+    private readonly int[] votes = new int[FirstFlag + (Flags * visits.Length)];
     private ShardedUnit? prefetched;
 
     /// <summary>
@@ -54,7 +56,8 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
         do
         {
             granted = Vote(request);
-            bool mayReduce = granted == (int)MeetingPoint.StepEnd || -votes[^3] == votes[^2];
+            bool areInSamePass = -votes[NegatedEarliestPass] == votes[LatestPass];
+            bool mayReduce = granted == (int)MeetingPoint.StepEnd || areInSamePass;
             for (int index = visits.Length - 1; mayReduce && index >= 0; index--)
             {
                 if (IsVoted(index, Finished)) reduce(visits[index]);
@@ -70,17 +73,21 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
         for (int index = 0; index < visits.Length; index++)
         {
             bool isPresent = visits[index].Unit.IsGatheredOrGathering;
-            votes[(Flags * index) + Finished] = visits[index].IsReady ? 1 : 0;
-            votes[(Flags * index) + Lacked] = isPresent ? 0 : 1;
-            votes[(Flags * index) + Present] = isPresent ? 1 : 0;
+            votes[PlaceOf(index, Finished)] = visits[index].IsReady ? 1 : 0;
+            votes[PlaceOf(index, Lacked)] = isPresent ? 0 : 1;
+            votes[PlaceOf(index, Present)] = isPresent ? 1 : 0;
         }
 
-        (votes[^3], votes[^2], votes[^1]) = (-Pass, Pass, request);
+        votes[NegatedEarliestPass] = -Pass;
+        votes[LatestPass] = Pass;
+        votes[MostUrgentRequest] = request;
         group.AllReduce(votes.AsSpan(), ReduceOperation.Max);
-        return votes[^1];
+        return votes[MostUrgentRequest];
     }
 
-    private bool IsVoted(int unit, int flag) => votes[(Flags * unit) + flag] != 0;
+    private static int PlaceOf(int unit, int flag) => FirstFlag + (Flags * unit) + flag;
+
+    private bool IsVoted(int unit, int flag) => votes[PlaceOf(unit, flag)] != 0;
 
     // Positions are negative in the forward pass.
     private void Serve(int position, bool isOwn)

@@ -133,7 +133,7 @@ public class AutomaticUnitTests
                     StepCompleted = _ => steps++,
                 };
                 await trainer.FitAsync(data);
-                return (ReadWeights(strategy, model), [.. logger.Warnings]);
+                return (Models.Parameters(strategy, model), [.. logger.Warnings]);
             }
         }
     }
@@ -167,7 +167,7 @@ public class AutomaticUnitTests
                 (model.call(ones(2, 20)).mean() + (0.01 * first.abs().sum()) + (0.01 * second.square().sum())).backward();
                 first.grad!.mul_(2);
                 strategy.Step(optimizer);
-                return (ReadWeights(strategy, model), [.. logger.Warnings]);
+                return (Models.Parameters(strategy, model), [.. logger.Warnings]);
             }
         }
     }
@@ -196,13 +196,10 @@ public class AutomaticUnitTests
                     Checkpoints = checkpoints,
                 };
                 await trainer.FitAsync(data, epochs);
-                return (ReadWeights(strategy, model), trainer.ResumedFromStep);
+                return (Models.Parameters(strategy, model), trainer.ResumedFromStep);
             }
         }
     }
-
-    private static float[] ReadWeights(Strategy strategy, nn.Module model) =>
-        [.. strategy.FullParameters(model).SelectMany(static entry => entry.Value.detach().data<float>().ToArray())];
 
     private static void AssertSame(Strategies.Outcome single, Strategies.Outcome[] ranks) => Assert.All(ranks, rank =>
     {

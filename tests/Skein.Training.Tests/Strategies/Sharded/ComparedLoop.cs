@@ -80,6 +80,6 @@ internal sealed class ComparedLoop(ProcessGroup? group, ShardedOptions options) 
     [
         .. models.SelectMany(static entry => entry.Strategy is null
             ? Models.Parameters(entry.Model)
-            : entry.Strategy.FullParameters(entry.Model).SelectMany(static one => one.Value.detach().cpu().data<float>().ToArray())),
+            : Models.Parameters(entry.Strategy, entry.Model)),
     ];
 }
