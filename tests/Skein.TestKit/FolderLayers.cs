@@ -1,6 +1,6 @@
 using System.Reflection;
-using System.Reflection.Emit;
 using System.Text.RegularExpressions;
+using Skein.Training;
 
 namespace Skein.TestKit;
 
@@ -12,9 +12,6 @@ public static partial class FolderLayers
 {
     private const BindingFlags Declared =
         BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.Instance | BindingFlags.Static | BindingFlags.DeclaredOnly;
-
-    private static readonly Dictionary<short, OperandType> Operands = typeof(OpCodes).GetFields()
-        .Select(static field => (OpCode)field.GetValue(null)!).ToDictionary(static code => code.Value, static code => code.OperandType);
 
     /// <summary>Checks that every folder is in a layer, and uses only folders of lower layers.</summary>
     /// <param name="assembly">The assembly of a project in <c>src/</c>.</param>
@@ -85,31 +82,8 @@ public static partial class FolderLayers
             .SelectMany(static method => method.GetParameters().Select(static parameter => parameter.ParameterType).Concat(InBody(method))),
     ];
 
-    private static IEnumerable<Type?> InBody(MethodBase method)
-    {
-        byte[] code = method.GetMethodBody()?.GetILAsByteArray() ?? [];
-        for (int at = 0; at < code.Length;)
-        {
-            OperandType operand = Operands[code[at] == 0xFE ? (short)((code[at++] << 8) | code[at++]) : code[at++]];
-            if (operand is OperandType.InlineField or OperandType.InlineMethod or OperandType.InlineType or OperandType.InlineTok)
-            {
-                MemberInfo member = method.Module.ResolveMember(
-                    BitConverter.ToInt32(code, at), method.DeclaringType!.GetGenericArguments(),
-                    method.IsGenericMethod ? method.GetGenericArguments() : null)!;
-                yield return member as Type ?? member.DeclaringType;
-            }
-
-            at += operand switch
-            {
-                OperandType.InlineNone => 0,
-                OperandType.ShortInlineBrTarget or OperandType.ShortInlineI or OperandType.ShortInlineVar => 1,
-                OperandType.InlineVar => 2,
-                OperandType.InlineI8 or OperandType.InlineR => 8,
-                OperandType.InlineSwitch => 4 + (4 * BitConverter.ToInt32(code, at)),
-                _ => 4,
-            };
-        }
-    }
+    private static IEnumerable<Type?> InBody(MethodBase method) =>
+        CompiledCode.ListMembers(method).Select(static entry => entry.Member as Type ?? entry.Member.DeclaringType);
 
     [GeneratedRegex(@"^namespace ([\w.]+);", RegexOptions.Multiline)]
     private static partial Regex Namespace();

@@ -43,19 +43,33 @@ public static class ActivationCheckpointing
     /// are invoked with <c>call</c>. Call it before attaching a strategy.
     /// </summary>
     /// <param name="model">The model.</param>
-    /// <param name="modules">Selects submodules by name and module. One inside another is recomputed with the outer one.</param>
+    /// <param name="modules">
+    /// Selects submodules by name and module. One inside another is recomputed with the outer one. A layer whose <c>call</c> runs no hooks,
+    /// like <c>TransformerEncoderLayer</c>'s with a mask, stands for the module that calls it, which must not be the model itself.
+    /// </param>
     /// <exception cref="ArgumentException">None is selected, or one cannot be called or already has forward hooks.</exception>
     public static void Apply(nn.Module model, Func<string, nn.Module, bool> modules)
     {
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(modules);
-        (string Name, nn.Module Module)[] chosen = [.. model.named_modules().Where(entry => modules(entry.name, entry.module))];
+        (string Name, nn.Module Module)[] chosen =
+            [.. model.named_modules().Where(entry => modules(entry.name, entry.module)).Select(entry => FindRecomputed(model, entry))];
         HashSet<nn.Module> inner = [.. chosen.SelectMany(static entry => entry.Module.modules())];
         HookModules(model, [.. chosen.Where(entry => !inner.Contains(entry.Module))]);
     }
 
     /// <summary>Returns whether a module's calls are recomputed.</summary>
     internal static bool Recomputes(nn.Module module) => module is RecomputedLayer || RecomputingHooks.Of(module) is not null;
+
+    private static (string Name, nn.Module Module) FindRecomputed(nn.Module model, (string Name, nn.Module Module) selected)
+    {
+        (string Name, nn.Module Module) hooked = ModuleCode.FindHooked(model, selected);
+        if (hooked.Module != model) return hooked;
+        throw new ArgumentException(
+            $"the layer '{selected.Name}' cannot be recomputed, because TorchSharp runs no hooks when it is called with a mask or a packed "
+            + "sequence: wrap it in a module of your own, which may take the same inputs",
+            nameof(model));
+    }
 
     private static void HookModules(nn.Module model, (string Name, nn.Module Module)[] blocks)
     {

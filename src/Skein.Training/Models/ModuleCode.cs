@@ -18,9 +18,6 @@ internal sealed class ModuleCode
 {
     private const BindingFlags Declared = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.DeclaredOnly;
 
-    private static readonly Dictionary<short, OpCode> Instructions = typeof(OpCodes).GetFields()
-        .Select(static field => (OpCode)field.GetValue(null)!).ToDictionary(static instruction => instruction.Value);
-
     private readonly nn.Module module;
     private readonly HashSet<MethodBase> read = [];
     private readonly HashSet<MemberInfo> used = [];
@@ -45,6 +42,22 @@ internal sealed class ModuleCode
     public bool Bypasses(nn.Module other) =>
         isUnreadable || used.Any(member => member.DeclaringType?.IsInstanceOfType(other) == true && Opens(member, other));
 
+    /// <summary>
+    /// Returns the module whose hooks tell when a submodule runs. That is the submodule itself, unless the nearest module around it uses an
+    /// overload of <c>call</c> that runs no hooks, such as <c>TransformerEncoderLayer</c>'s with a mask. The model's own name is empty.
+    /// </summary>
+    public static (string Name, nn.Module Module) FindHooked(nn.Module model, (string Name, nn.Module Module) inner)
+    {
+        MethodInfo[] overloads = [.. inner.Module.GetType().GetMethods().Where(static method => method.Name == "call")];
+        if (Array.TrueForAll(overloads, RunsHooks)) return inner;
+        (string Name, nn.Module Module) caller = model.named_modules()
+            .Where(outer => ModuleCalls.AreTold(outer.module) && inner.Name.StartsWith($"{outer.name}.", StringComparison.Ordinal))
+            .LastOrDefault(("", model));
+        bool skipsHooks = OfAllMethods(caller.Module).used.OfType<MethodInfo>()
+            .Any(method => overloads.Any(method.HasSameMetadataDefinitionAs) && !RunsHooks(method));
+        return skipsHooks ? caller : inner;
+    }
+
     private static bool Opens(MemberInfo member, nn.Module other) => member switch
     {
         FieldInfo field => field.GetValue(other) is Parameter or nn.Module or Delegate or (IEnumerable and not string),
@@ -60,36 +73,17 @@ internal sealed class ModuleCode
         member.Module.Assembly != typeof(Tensor).Assembly && member.Module.Assembly != typeof(ModuleCode).Assembly
         && member.DeclaringType?.Namespace?.Split('.')[0] is not ("System" or "Microsoft");
 
-    private static IEnumerable<(OpCode Instruction, int Token)> ListMemberTokens(byte[] code)
-    {
-        for (int at = 0; at < code.Length;)
-        {
-            OpCode instruction = Instructions[code[at] == OpCodes.Prefix1.Value ? (short)((code[at] << 8) | code[at + 1]) : code[at]];
-            at += instruction.Size;
-            bool namesMember = instruction.OperandType is OperandType.InlineMethod or OperandType.InlineField;
-            if (namesMember) yield return (instruction, BitConverter.ToInt32(code, at));
-            at += instruction.OperandType switch
-            {
-                OperandType.InlineNone => 0,
-                OperandType.ShortInlineBrTarget or OperandType.ShortInlineI or OperandType.ShortInlineVar => 1,
-                OperandType.InlineVar => 2,
-                OperandType.InlineI8 or OperandType.InlineR => 8,
-                OperandType.InlineSwitch => 4 + (4 * BitConverter.ToInt32(code, at)),
-                _ => 4,
-            };
-        }
-    }
+    // The generic base classes run the hooks.
+    private static bool RunsHooks(MethodInfo call) => call.DeclaringType!.IsGenericType || CompiledCode.ListMembers(call)
+        .Any(entry => entry.Member is MethodInfo { Name: "call" } next && next != call && RunsHooks(next));
 
     private void Read(MethodBase method)
     {
         if (method.IsAbstract || !IsProgram(method) || !read.Add(method)) return;
         try
         {
-            Type[]? typeArguments = method.DeclaringType?.GetGenericArguments();
-            Type[]? methodArguments = method.IsGenericMethod ? method.GetGenericArguments() : null;
-            foreach ((OpCode instruction, int token) in ListMemberTokens(method.GetMethodBody()?.GetILAsByteArray() ?? []))
+            foreach ((OpCode instruction, MemberInfo member) in CompiledCode.ListMembers(method))
             {
-                MemberInfo member = method.Module.ResolveMember(token, typeArguments, methodArguments)!;
                 // As in base.forward(x): the module's own method.
                 if (instruction == OpCodes.Call && member is MethodInfo { IsVirtual: true } inherited) Read(inherited);
                 else Use(member);

@@ -28,6 +28,7 @@ public sealed record ShardedOptions
     /// must not be shared with other modules. If null, the units are the layers of an <see cref="ILayeredModel"/> or <c>Sequential</c>, or
     /// else the whole model. If a <see cref="Trainer"/> attaches a model of 8 MiB or more that is no <see cref="ILayeredModel"/>, a unit
     /// with over a quarter of it is then split into its submodules of 256 KiB or more, except those that it uses without <c>call</c>.
+    /// A selected layer whose <c>call</c> runs no hooks, as with a mask or a packed sequence, stands for the module that calls it.
     /// </summary>
     public Func<string, nn.Module, bool>? Units { get; init; }
 

@@ -23,9 +23,7 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
     /// <param name="findsBlocks">Whether large default units are split into their blocks.</param>
     public static IReadOnlyList<UnitPlan> Of(nn.Module model, ShardedOptions options, bool findsBlocks = true)
     {
-        (string Name, nn.Module Module)[] chosen = options.Units is { } units
-            ? [.. model.named_modules().Where(entry => units(entry.name, entry.module))]
-            : [.. LayersOf(model)];
+        (string Name, nn.Module Module)[] chosen = [.. options.Units is { } units ? Choose(model, units) : LayersOf(model)];
         Dictionary<Parameter, List<int>> owners = FindOwners(chosen);
         // A model that is never called may be run by one rank alone, and an ILayeredModel has named its units.
         bool splits = findsBlocks && options.Units is null && ModuleCalls.AreTold(model) && model is not ILayeredModel;
@@ -67,8 +65,16 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
         return bytes <= total / 2 || isOneTensor ? null
             : $"the sharding unit '{largest.Key}' holds {bytes >> 20} of the model's {total >> 20} MiB, and every rank needs memory for "
                 + "all of it: choose smaller units with ShardedOptions.Units. A block becomes a unit by itself only if a Trainer attaches "
-                + "the model, both are invoked with call(), and the block's parents use neither its forward() nor its parameters";
+                + "the model, both are invoked with call(), and the block's parents use neither its forward() nor its parameters. Wrap "
+                + "a layer that is called with a mask in a module of your own";
     }
+
+    // The model itself is the unit of all other parameters anyway.
+    private static IEnumerable<(string Name, nn.Module Module)> Choose(nn.Module model, Func<string, nn.Module, bool> units) =>
+        model.named_modules().Where(entry => units(entry.name, entry.module))
+            .Select(entry => ModuleCode.FindHooked(model, entry))
+            .Where(entry => entry.Module != model)
+            .Distinct();
 
     private static Dictionary<Parameter, List<int>> FindOwners((string Name, nn.Module Module)[] chosen)
     {

@@ -1,0 +1,39 @@
+using System.Reflection;
+using System.Reflection.Emit;
+
+namespace Skein.Training;
+
+/// <summary>Reads the intermediate language of methods.</summary>
+internal static class CompiledCode
+{
+    private static readonly Dictionary<short, OpCode> Instructions = typeof(OpCodes).GetFields()
+        .Select(static field => (OpCode)field.GetValue(null)!).ToDictionary(static instruction => instruction.Value);
+
+    /// <summary>Enumerates the methods, fields and types that a method's body names, each with its instruction.</summary>
+    public static IEnumerable<(OpCode Instruction, MemberInfo Member)> ListMembers(MethodBase method)
+    {
+        byte[] code = method.GetMethodBody()?.GetILAsByteArray() ?? [];
+        Type[]? typeArguments = method.DeclaringType?.GetGenericArguments();
+        Type[]? methodArguments = method.IsGenericMethod ? method.GetGenericArguments() : null;
+        for (int at = 0; at < code.Length;)
+        {
+            OpCode instruction = Instructions[code[at] == OpCodes.Prefix1.Value ? (short)((code[at] << 8) | code[at + 1]) : code[at]];
+            at += instruction.Size;
+            OperandType operand = instruction.OperandType;
+            if (operand is OperandType.InlineMethod or OperandType.InlineField or OperandType.InlineType or OperandType.InlineTok)
+            {
+                yield return (instruction, method.Module.ResolveMember(BitConverter.ToInt32(code, at), typeArguments, methodArguments)!);
+            }
+
+            at += operand switch
+            {
+                OperandType.InlineNone => 0,
+                OperandType.ShortInlineBrTarget or OperandType.ShortInlineI or OperandType.ShortInlineVar => 1,
+                OperandType.InlineVar => 2,
+                OperandType.InlineI8 or OperandType.InlineR => 8,
+                OperandType.InlineSwitch => 4 + (4 * BitConverter.ToInt32(code, at)),
+                _ => 4,
+            };
+        }
+    }
+}
