@@ -66,6 +66,17 @@ public sealed class CheckpointCommandTests : IDisposable
     }
 
     [Fact]
+    public async Task A_converted_model_names_the_server_tables_that_it_lacks()
+    {
+        using Tensor weight = ones(2), rows = ones(3, 2);
+        var tensors = new Dictionary<string, Tensor> { ["model.weight"] = weight, [StateTensor.NameOf("table.rows", "users")] = rows };
+        Checkpoint.Create(new FolderStorage(Here("served")), tensors, position: default, "parameter-server");
+        (int code, _, string[] errors) = await InProcess.RunAsync("checkpoint", "convert", Here("served"), "--to", Here("m.safetensors"));
+        Assert.Equal(0, code);
+        Assert.Matches("'users'.*FullState", Assert.Single(errors));
+    }
+
+    [Fact]
     public async Task What_differs_is_listed_with_its_largest_difference()
     {
         Checkpoint.Create(

@@ -70,7 +70,7 @@ internal sealed class InputSampler
     private Tensor[] Create(long[][] shapes, HashSet<(int Input, int Axis)> dynamic) =>
     [
         .. shapes.Select((shape, input) => offsets[input] is { } bags
-            ? CreateOffsets(bags, shape, shapes[bags.Packed][0]).to(examples[input].dtype)
+            ? CreateOffsets(bags, shape, bags.CountElements(shapes)).to(examples[input].dtype)
             : Create(input, shape, axis => dynamic.Contains((input, axis)))),
     ];
 

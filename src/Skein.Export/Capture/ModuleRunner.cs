@@ -17,6 +17,7 @@ internal sealed class ModuleRunner : IDisposable
     /// <exception cref="ExportException">A parameter or buffer cannot be exported.</exception>
     public ModuleRunner(nn.Module module, Func<Tensor[], Tensor[]> forward)
     {
+        RefuseRemoteTables(module);
         this.forward = forward;
         modules = [.. module.named_modules().Prepend((name: "", module)).Select(static one => (one.name, one.module, one.module.training))];
         (string Name, Tensor Tensor)[] tensors =
@@ -118,6 +119,15 @@ internal sealed class ModuleRunner : IDisposable
 
         // Parents come first, and train sets a whole subtree.
         foreach ((_, nn.Module module, bool wasTraining) in modules) module.train(wasTraining);
+    }
+
+    private static void RefuseRemoteTables(nn.Module module)
+    {
+        if (RemoteEmbedding.In(module) is not [var first, ..]) return;
+        throw new ExportException(
+            ExportFailure.Unsupported,
+            $"'{first.Name}' is on parameter servers: load strategy.FullState(model) into the same model with LocalEmbedding tables, and "
+            + "export that");
     }
 
     private static Tensor Checked(string name, Tensor tensor)

@@ -1,4 +1,5 @@
 using Onnx;
+using Skein.Training;
 using Skein.Workloads;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -39,6 +40,44 @@ public sealed class ExporterTests : ExportTest
         Assert.Equal([[-1], [-1]], result.Inputs.Select(input => input.Shape));
         Tensor[] inputs = [arange(25), tensor((long[])[0, 1, 9, 9, 20])];
         AssertComputes(inputs, module.call(inputs[0], inputs[1]));
+    }
+
+    [Fact]
+    public void Two_bags_have_offsets_into_their_own_words()
+    {
+        using var scope = NewDisposeScope();
+        using var module = new TwoBags();
+        Tensor[] examples = [arange(12) * 7 % 30, tensor((long[])[0, 2, 7]), arange(5) * 3, tensor((long[])[0, 1, 4])];
+
+        OnnxExportResult result = OnnxExporter.Export(module, OnnxPath, examples);
+
+        Assert.Equal([[-1], [-1], [-1], [-1]], result.Inputs.Select(input => input.Shape));
+        Tensor[] inputs = [arange(4), tensor((long[])[0, 3]), arange(25), tensor((long[])[0, 20])];
+        AssertComputes(inputs, module.call(inputs[0], inputs[1], inputs[2], inputs[3]));
+    }
+
+    [Fact]
+    public void Ascending_identifiers_are_not_taken_for_offsets()
+    {
+        using var scope = NewDisposeScope();
+        using var module = new Recommender();
+
+        OnnxExportResult result = OnnxExporter.Export(module, OnnxPath, [arange(3), arange(3)]);
+
+        Assert.Equal([[-1], [-1]], result.Inputs.Select(input => input.Shape));
+        Tensor[] inputs = [arange(10) % 3, arange(10) * 2 % 3];
+        AssertComputes(inputs, module.call(inputs[0], inputs[1]));
+    }
+
+    [Fact]
+    public void A_table_on_parameter_servers_is_refused_with_the_remedy()
+    {
+        using var scope = NewDisposeScope();
+        using var module = nn.Sequential(("users", new RemoteEmbedding(new("users", 4, 2, 0))), ("head", nn.Linear(2, 1)));
+
+        var error = Assert.Throws<ExportException>(() => OnnxExporter.Export(module, OnnxPath, [arange(3)]));
+
+        Assert.Matches("'users.weight'.*FullState.*LocalEmbedding", error.Message);
     }
 
     [Fact]
@@ -214,7 +253,7 @@ public sealed class ExporterTests : ExportTest
         await using Collectives.ProcessGroup group = (await Collectives.ProcessGroup.CreateInProcessAsync(1))[0];
         using var scope = NewDisposeScope();
         using Linear module = nn.Linear(4, 2);
-        using var strategy = new Training.ShardedDataParallel(group);
+        using var strategy = new ShardedDataParallel(group);
         strategy.Attach(module);
 
         Assert.Matches("'weight'.*FullState", Refused(module, ExportFailure.Unsupported, Noise(2, 4)));
@@ -253,6 +292,27 @@ public sealed class ExporterTests : ExportTest
             : base(nameof(BagClassifier)) => RegisterComponents();
 
         public override Tensor forward(Tensor text, Tensor offsets) => head.call(words.call(text, offsets));
+    }
+
+    private sealed class TwoBags : nn.Module<Tensor, Tensor, Tensor, Tensor, Tensor>
+    {
+        private readonly BagClassifier title = new(), body = new();
+
+        public TwoBags()
+            : base(nameof(TwoBags)) => RegisterComponents();
+
+        public override Tensor forward(Tensor titles, Tensor titleOffsets, Tensor bodies, Tensor bodyOffsets) =>
+            title.call(titles, titleOffsets) + body.call(bodies, bodyOffsets);
+    }
+
+    private sealed class Recommender : nn.Module<Tensor, Tensor, Tensor>
+    {
+        private readonly Embedding users = nn.Embedding(3, 4), items = nn.Embedding(3, 4);
+
+        public Recommender()
+            : base(nameof(Recommender)) => RegisterComponents();
+
+        public override Tensor forward(Tensor user, Tensor item) => (users.call(user) * items.call(item)).sum(1);
     }
 
     private sealed class Tagger : nn.Module<Tensor, Tensor, Tensor, (Tensor Tags, Tensor Pooled)>

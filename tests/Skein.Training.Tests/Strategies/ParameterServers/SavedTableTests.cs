@@ -1,4 +1,5 @@
 using Skein.ParameterServer;
+using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -31,6 +32,19 @@ public sealed class SavedTableTests
         await trainer.FitAsync(data);
         using optim.Optimizer optimizer = trainer.Optimizer!;
         Assert.Equal(["scores"], ServerState.TablesIn(new TrainingState([trainer.State()])));
+    }
+
+    [Fact]
+    public async Task A_table_that_is_too_large_for_the_full_state_is_named()
+    {
+        await using TestServers servers = await StartAsync();
+        using var strategy = await ParameterServerStrategy.JoinAsync(servers.Options(0));
+        var logger = new RecordingLogger();
+        strategy.LoopCheck.Logger = logger;
+        using var model = nn.Sequential(("users", new RemoteEmbedding(new("users", 1 << 28, 2, 0))), ("head", nn.Linear(2, 1)));
+        strategy.Attach(model);
+        Assert.Equal(["head.weight", "head.bias"], strategy.FullState(model).Select(static entry => entry.Name));
+        MessageAssert.Names("'users.weight'…ModelFolder.Write", Assert.Single(logger.Warnings));
     }
 
     private static Task<TestServers> StartAsync() => TestServers.StartAsync(
