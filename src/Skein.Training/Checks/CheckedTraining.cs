@@ -25,6 +25,8 @@ internal sealed class CheckedTraining<TModel>(
         byte[] generator = ReadGenerator();
         Task<ExpectedState>[] alone = await InProcessRanks
             .RunAsync(1, options.Timeout, group => TrainAlone(models[^1], group), cancellationToken).ConfigureAwait(false);
+        // Otherwise each rank disposes its own.
+        if (!alone[0].IsCompletedSuccessfully) foreach (TModel unused in models[..^1]) unused.Dispose();
         ExpectedState expected = await alone[0].ConfigureAwait(false);
         bool drawsRandomNumbers = !generator.SequenceEqual(ReadGenerator());
 
