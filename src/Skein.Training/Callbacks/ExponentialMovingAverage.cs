@@ -8,7 +8,8 @@ namespace Skein.Training;
 /// <summary>
 /// Keeps an exponential moving average (EMA) of a model's trained parameters, like PyTorch's <c>AveragedModel</c> (Polyak and Juditsky
 /// 1992, "Acceleration of stochastic approximation by averaging"). Each rank averages only its own shards, in at least FP32. The average
-/// is part of checkpoints and of an elastic job's state. Buffers are not averaged. Not thread-safe.
+/// is part of checkpoints and of an elastic job's state. Buffers and <see cref="RemoteEmbedding"/> tables are not averaged.
+/// Not thread-safe.
 /// </summary>
 /// <remarks>
 /// Add it to <see cref="Trainer{TBatch}.Callbacks"/>. In a custom loop, call <see cref="Attach"/> before loading a checkpoint, and

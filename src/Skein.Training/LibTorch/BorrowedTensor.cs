@@ -26,7 +26,7 @@ internal static unsafe class BorrowedTensor
     public static nint Address(Tensor tensor) => THSTensor_data(tensor.Handle);
 
     /// <summary>Returns the address of the memory that the tensor is a view of; 0 where there is none.</summary>
-    public static nint StorageAddress(Tensor tensor) => THSStorage_data_ptr(tensor.Handle);
+    public static nint StorageAddress(Tensor tensor) => LockedTensor.Is(tensor) ? 0 : THSStorage_data_ptr(tensor.Handle);
 
     [DllImport("LibTorchSharp")]
     private static extern nint THSTensor_new(

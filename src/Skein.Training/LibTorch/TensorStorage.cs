@@ -20,6 +20,17 @@ internal static unsafe class TensorStorage
     /// <summary>Gives uninitialized memory back to a tensor that spans its whole storage.</summary>
     public static void Allocate(Tensor whole) => SwapWithNew(whole, whole.numel());
 
+    /// <summary>Returns the address of a tensor's <c>c10::StorageImpl</c>; null if it has none.</summary>
+    public static byte* Find(Tensor tensor)
+    {
+        byte* implementation = *(byte**)tensor.Handle;
+        return *(byte**)(implementation + FirstMember);
+    }
+
+    /// <summary>Returns the error for a storage that does not have the expected fields.</summary>
+    public static NotSupportedException ErrorOfLayout() =>
+        new("this LibTorch lays out its tensors in an unknown way: use version 2.10, or ZeRO stage 2");
+
     private static void SwapWithNew(Tensor whole, long length)
     {
         using Tensor other = empty(length, whole.dtype, whole.device);
@@ -30,11 +41,7 @@ internal static unsafe class TensorStorage
 
     private static nint* FindAllocation(Tensor tensor)
     {
-        byte* implementation = *(byte**)tensor.Handle;
-        byte* storage = *(byte**)(implementation + FirstMember);
-        var allocation = (nint*)(storage + FirstMember);
-        return *allocation == BorrowedTensor.StorageAddress(tensor)
-            ? allocation
-            : throw new NotSupportedException("this LibTorch lays out its tensors in an unknown way: use version 2.10, or ZeRO stage 2");
+        var allocation = (nint*)(Find(tensor) + FirstMember);
+        return *allocation == BorrowedTensor.StorageAddress(tensor) ? allocation : throw ErrorOfLayout();
     }
 }

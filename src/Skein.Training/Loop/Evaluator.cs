@@ -29,6 +29,8 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         Strategy.SynchronizeBuffers();
         using var modes = TrainingModes.Evaluate(state.Model);
         using var noGradient = no_grad();
+        Strategy.Layout.ReadMissingAsNaN(true);
+        using var locking = new Core.OnDispose(() => Strategy.Layout.ReadMissingAsNaN(false));
         objective.Begin(Strategy);
         Device device = state.Device;
         int[] counts = TrainingAgreement.CountsOfRanks(Strategy, data);

@@ -67,7 +67,6 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             validation,
             trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null, .. trainer.Callbacks,
             new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
-            state.Strategy.Layout.ForwardIsCollective ? new DividedModelCheck() : null,
             trainer.Callbacks.OfType<IRunRecorder>().Any()
                 ? null
                 : ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit),

@@ -64,7 +64,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         }
         catch (ExternalException error) when (state.Strategy.DividesParameters && MissingWeights.MayHaveCaused(error))
         {
-            throw DividedModelCheck.Explain(error);
+            throw MissingWeights.ErrorOfCallback(error);
         }
 
         state.Metrics.Clear();

@@ -10,15 +10,25 @@ internal static class MissingWeights
     public const string Remedy = "use it inside a ShardedDataParallel.GatherParameters() scope, or save strategy.FullState(model) before "
         + "disposing the strategy, and load that into a new model";
 
+    private const string IsShardedText = "is sharded (ZeRO stage 3)";
+
     /// <summary>Returns whether a tensor stands in for a parameter that ZeRO stage 3 has sharded.</summary>
-    public static bool IsSharded(Tensor tensor) => !tensor.is_sparse && !tensor.is_contiguous() && tensor.is_floating_point()
-        && tensor.stride().Zip(tensor.shape).All(static axis => axis.First == 0 || axis.Second == 1)
-        && ParameterData.IsUntouched(tensor) && !DeferredWeights.IsDeferred(tensor);
+    public static bool IsSharded(Tensor tensor) => LockedTensor.Is(tensor) || (IsWithheld(tensor) && !DeferredWeights.IsDeferred(tensor));
+
+    /// <summary>Returns the message for any use of a sharded parameter.</summary>
+    public static string DescribeSharded(string name) =>
+        $"the parameter '{name}' {IsShardedText}: invoke modules with call() rather than forward(), and read or modify parameters inside "
+        + "a ShardedDataParallel.GatherParameters() scope. For a penalty on the weights, use stage 2, or set ShardedOptions.Units = "
+        + "(_, _) => false and compute the penalty after the model's call";
+
+    /// <summary>Returns the message for a parameter whose strategy has been disposed.</summary>
+    public static string DescribeLost(string name) =>
+        $"the parameter '{name}' was still sharded (ZeRO stage 3) when its strategy was disposed: {Remedy}";
 
     /// <exception cref="InvalidOperationException">The tensor is sharded; gives its name.</exception>
     public static void Check(string name, Tensor tensor)
     {
-        if (IsSharded(tensor)) throw new InvalidOperationException($"the parameter '{name}' is sharded (ZeRO stage 3): {Remedy}");
+        if (IsSharded(tensor)) throw new InvalidOperationException($"the parameter '{name}' {IsShardedText}: {Remedy}");
     }
 
     /// <summary>Makes a model's modules throw when they are called without their parameters' values.</summary>
@@ -44,8 +54,19 @@ internal static class MissingWeights
         return unhook;
     }
 
-    /// <summary>Returns whether LibTorch refused to write a sharded parameter, or to combine a partitioned one with a whole one.</summary>
+    /// <summary>Returns whether LibTorch refused a sharded parameter, or to combine a partitioned one with a whole one.</summary>
     public static bool MayHaveCaused(ExternalException error) =>
-        error.Message.Contains("more than one element of the written-to tensor", StringComparison.Ordinal)
+        error.Message.Contains(IsShardedText, StringComparison.Ordinal)
+        || error.Message.Contains(LockedTensor.DefaultMessage, StringComparison.Ordinal)
         || error.Message.Contains("must match the size of tensor", StringComparison.Ordinal);
+
+    /// <summary>Returns the error for a trainer's callback in which LibTorch has refused such an operation.</summary>
+    public static InvalidOperationException ErrorOfCallback(ExternalException cause) => new(
+        $"a callback failed after a step ({cause.Message.Split(':', '\n')[0]}): this rank holds only a part of the model, so read its "
+        + "parameters through Strategy.FullParameters, modify them inside a ShardedDataParallel.GatherParameters() scope, or average "
+        + "them with ExponentialMovingAverage",
+        cause);
+
+    private static bool IsWithheld(Tensor tensor) => !tensor.is_sparse && !tensor.is_contiguous() && tensor.is_floating_point()
+        && tensor.stride().Zip(tensor.shape).All(static axis => axis.First == 0 || axis.Second == 1) && ParameterData.IsUntouched(tensor);
 }

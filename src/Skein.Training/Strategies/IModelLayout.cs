@@ -75,6 +75,12 @@ internal interface IModelLayout
     Tensor? Predict(nn.Module<Tensor, Tensor> model, Tensor features) => model.call(features);
 
     /// <summary>
+    /// Told when a trainer's passes begin and end. In between, parameters without values read as NaN instead of throwing on one rank, for
+    /// <see cref="ExplainNonFinite"/> to find them on all.
+    /// </summary>
+    void ReadMissingAsNaN(bool isAllowed) { }
+
+    /// <summary>
     /// Told that the loss on which the ranks have agreed is not finite. Collective: every rank makes the same passes, without a graph.
     /// </summary>
     /// <param name="isFinite">Runs the model and the loss on some samples of this rank, and tells whether the loss is finite.</param>

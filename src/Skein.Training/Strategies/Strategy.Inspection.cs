@@ -50,6 +50,7 @@ public abstract partial class Strategy
         KeepsSparseGradients = this is SingleProcess or DataParallel { Compression: null }
             && trained.All(static parameter => parameter.device_type == DeviceType.CPU && !MasterWeights.IsNeededFor(parameter));
         if (finiteCheck is not null) return;
+        ParameterData.CheckPresent(attached);
         if (this is DataParallel or AutoStrategy or ShardedDataParallel && WorldSize > 1) RenormalizedTables.Refuse(attached);
         finiteCheck = new FiniteModelCheck(this, attached);
         if (UninitializedNorms.Describe(attached) is { } warning) LoopCheck.Warn(warning);

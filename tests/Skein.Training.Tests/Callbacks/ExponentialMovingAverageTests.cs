@@ -77,8 +77,35 @@ public sealed class ExponentialMovingAverageTests : IDisposable
             checkpoints.Complete();
             long held = strategy.AddedState.Single()().Sum(static part => part.Value.numel());
             Assert.InRange(held, 1, 1.2 * weights.Length / group.WorldSize);
-            using (average.Apply()) return Read(strategy, model);
+            using (average.Apply()) return Models.Parameters(strategy, model);
         }
+    }
+
+    [Fact]
+    public async Task It_can_be_applied_while_the_parameters_are_gathered()
+    {
+        (float[] weights, float[] expected) = TrainPlain();
+        await RankThreads.Run(2, async group =>
+        {
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
+            using var strategy = new ShardedDataParallel(group);
+            using var average = new ExponentialMovingAverage(Decay);
+            var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), Models.CrossEntropy)
+            {
+                Strategy = strategy,
+                BatchSize = Rows,
+                Callbacks = [average],
+            };
+            await trainer.FitAsync(data, Steps);
+            using (strategy.GatherParameters())
+            using (average.Apply())
+            {
+                Models.AssertClose(expected, Models.Parameters(model), 1e-4, 1e-6);
+            }
+
+            Models.AssertClose(weights, Models.Parameters(strategy, model), 1e-4, 1e-6);
+            return 0;
+        });
     }
 
     [Fact]
@@ -104,7 +131,7 @@ public sealed class ExponentialMovingAverageTests : IDisposable
                 },
                 options);
             await elastic.FitAsync(data, Steps);
-            using (average.Apply()) return Read(elastic.Trainer!.Strategy, model);
+            using (average.Apply()) return Models.Parameters(elastic.Trainer!.Strategy, model);
         });
         Assert.All(ranks, rank => Models.AssertClose(expected, rank, 1e-4, 1e-6));
     }
@@ -112,9 +139,6 @@ public sealed class ExponentialMovingAverageTests : IDisposable
     private static Strategy Create(string kind, ProcessGroup group) => kind == "tensor"
         ? new TensorParallel(group, new(new("0", TensorParallelKind.Column), new("2", TensorParallelKind.Row)))
         : Strategies.Create(kind, group);
-
-    private static float[] Read(Strategy strategy, nn.Module model) =>
-        [.. strategy.FullParameters(model).SelectMany(static entry => entry.Value.detach().contiguous().data<float>().ToArray())];
 
     private async Task<(float[] Weights, float[] Average)> FitAsync(Strategy strategy, int steps, int resumed = 0)
     {
@@ -137,10 +161,10 @@ public sealed class ExponentialMovingAverageTests : IDisposable
             using (average.Apply())
             {
                 await trainer.EvaluateAsync(data);
-                averaged = Read(strategy, model);
+                averaged = Models.Parameters(strategy, model);
             }
 
-            return (Read(strategy, model), averaged);
+            return (Models.Parameters(strategy, model), averaged);
         }
     }
 

@@ -76,6 +76,8 @@ public sealed partial class PipelineParallel : IModelLayout
         return Group.Rank == (chunks - 1) % Group.WorldSize ? output : null;
     }
 
+    void IModelLayout.ReadMissingAsNaN(bool isAllowed) => Inner.Layout.ReadMissingAsNaN(isAllowed);
+
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite)
     {
         using DisposeScope scope = NewDisposeScope();

@@ -139,16 +139,23 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         long computed = Stopwatch.GetTimestamp();
         if (!tied.AreOptimized) tied.SumGradients(backend!);
         isTiedComplete = true;
-        Span<double> shared = stackalloc double[3 + StepTimes.SharedLength(chunks)];
+        Span<double> shared = stackalloc double[4 + StepTimes.SharedLength(chunks)];
         (shared[0], shared[1], shared[2]) = (loss, batch.Weight, batch.StopRequested ? 1 : 0);
-        times.Write(shared[3..]);
+        bool computesLoss = Group.Rank == Group.WorldSize - 1;
+        shared[3] = computesLoss ? Stage.TakeForeignUse() : 0;
+        times.Write(shared[4..]);
         Group.AllReduce(shared);
-        times.Read(shared[3..], Group.WorldSize);
+        if (shared[3] >= 0) throw ErrorOfForeignUse(Stage.Parameters[(int)shared[3]].Name);
+        times.Read(shared[4..], Group.WorldSize);
         TimeSpan idle = exchange.Waited - waited + Stopwatch.GetElapsedTime(computed);
         times.EndStep(idle, Stopwatch.GetElapsedTime(start));
         CommunicationTime += idle;
         return new StepOutcome((float)shared[0], shared[2] > 0, (float)shared[1]);
     }
+
+    private static InvalidOperationException ErrorOfForeignUse(string name) => new(
+        $"the loss uses the parameter '{name}', which is on another pipeline stage: replace a penalty on the weights by the optimizer's "
+        + "weight decay, or use DataParallel");
 
     /// <inheritdoc/>
     protected internal override void Sum(Span<double> values)

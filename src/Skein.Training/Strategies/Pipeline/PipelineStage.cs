@@ -11,6 +11,9 @@ namespace Skein.Training;
 internal sealed class PipelineStage
 {
     private readonly int[] firstEntries;
+
+    // The indices of the parameters of which this stage has no copy.
+    private readonly int[] foreign;
     private readonly Dictionary<string, string> names = [];
     private ChunkModule? lastChunk;
 
@@ -79,6 +82,7 @@ internal sealed class PipelineStage
         MissingWeights.Guard(model, module => !local.Contains(module), static parameter => parameter.numel() == 0, static name =>
             $"the parameter '{name}' is on another pipeline stage: run the model with Trainer.FitAsync, PredictAsync or EvaluateAsync, "
             + "or save strategy.FullState(model) before disposing the strategy, and load that into a new model");
+        foreign = [.. Enumerable.Range(0, Parameters.Count).Where(index => Parameters[index].Copies.All(copy => copy.Stage != stage))];
         Free(layers.Select(static entry => entry.Layer).Where((_, layer) => stageOf[layer] != stage));
     }
 
@@ -96,6 +100,24 @@ internal sealed class PipelineStage
 
     /// <summary>The name in the whole model of what has that name in <see cref="Module"/>; the same for any other name.</summary>
     public string NameOf(string name) => names.GetValueOrDefault(name, name);
+
+    /// <summary>
+    /// Returns the index of a parameter of another stage that has a gradient here, or -1, and discards all such gradients. Such a parameter
+    /// is empty, so a penalty on it would be zero.
+    /// </summary>
+    public int TakeForeignUse()
+    {
+        int first = -1;
+        foreach (int index in foreign)
+        {
+            using Tensor? gradient = Parameters[index].Parameter.grad;
+            if (gradient is null) continue;
+            Parameters[index].Parameter.grad = null;
+            if (first < 0) first = index;
+        }
+
+        return first;
+    }
 
     /// <summary>Runs the layers of one of the model's chunks, which is on this stage.</summary>
     public Tensor Forward(int chunk, Tensor input)
@@ -125,6 +147,7 @@ internal sealed class PipelineStage
                 using DisposeScope scope = NewDisposeScope();
                 DeferredWeights.Forget(tensor);
                 tensor.set_(empty(0, tensor.dtype, tensor.device));
+                tensor.grad = null;
             }
         }
     }

@@ -9,8 +9,7 @@ namespace Skein.Training;
 internal sealed class OutsideUses(ProcessGroup group, IReadOnlyList<ShardedUnit> units)
 {
     private const string Remedy = "invoke the module with call() rather than forward() or another method, or choose larger units with "
-        + "ShardedOptions.Units, or stage 2. TorchSharp's call() overloads with a mask or a packed sequence run no hooks, so such a layer "
-        + "must be inside a larger unit";
+        + "ShardedOptions.Units, or stage 2";
 
     /// <summary>Returns the error to throw for such parameters.</summary>
     public static InvalidOperationException ErrorOf(IEnumerable<NamedParameter> parameters) =>
@@ -19,11 +18,6 @@ internal sealed class OutsideUses(ProcessGroup group, IReadOnlyList<ShardedUnit>
     /// <summary>Returns the message for a parameter's name.</summary>
     public static string Describe(string name) =>
         $"parameter '{name}' was used outside a call of its unit, so ZeRO stage 3 had not gathered it: {Remedy}";
-
-    /// <summary>Returns the error for a custom loop, whose passes cannot be repeated to find the parameter.</summary>
-    public static InvalidOperationException ErrorOfFirstGradient() => new(
-        "the first step's gradient is NaN. Under ZeRO stage 3, parameters read as NaN outside a call of their unit, as in a penalty on "
-        + $"the weights: {Remedy}");
 
     /// <summary>
     /// Looks for them by passes with numbers in the place of all but some. Collective: all ranks make as many passes, in the same order.

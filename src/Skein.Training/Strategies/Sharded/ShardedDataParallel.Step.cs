@@ -8,8 +8,6 @@ namespace Skein.Training;
 /// <content>The training step, of a trainer and of a custom loop.</content>
 public sealed partial class ShardedDataParallel
 {
-    private bool isFirstStep = true;
-
     /// <inheritdoc/>
     protected override IDisposable BeginNoSync()
     {
@@ -38,7 +36,6 @@ public sealed partial class ShardedDataParallel
             passes.Clearing.Resume();
         }
 
-        isFirstStep = false;
         long start = Stopwatch.GetTimestamp();
         using var noGradient = no_grad();
         foreach (ShardedUnit unit in units) unit.TakeUpdate();
@@ -65,6 +62,11 @@ public sealed partial class ShardedDataParallel
         passes.Reduce();
     }
 
+    void IModelLayout.ReadMissingAsNaN(bool isAllowed)
+    {
+        foreach (ShardedUnit unit in units) unit.ReadAsNaN(isAllowed);
+    }
+
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite)
     {
         if (FindOutsideUse(isFinite) is { } found) throw OutsideUses.ErrorOf(found);
@@ -77,12 +79,6 @@ public sealed partial class ShardedDataParallel
         OptimizerProbe optimizer = passes!.Clearing.Register(step.Optimizer);
         unused!.IncludeZeroed(optimizer);
         foreach (ShardedUnit unit in units) unit.Shard.HandOver(optimizer.Names);
-        if (isFirstStep && FreesParameters)
-        {
-            double squaredNorm = Layout.SquaredGradientNorm(static _ => 1);
-            if (double.IsNaN(squaredNorm)) throw OutsideUses.ErrorOfFirstGradient();
-        }
-
         outcome = Update(step, outcome);
         passes.Clearing.EndStep(optimizer);
         return outcome;
@@ -91,11 +87,20 @@ public sealed partial class ShardedDataParallel
     private StepOutcome StepTrainer(TrainingStep step)
     {
         passes!.Clearing.ClearAll();
-        StepOutcome outcome = FreesParameters && HasBlocks ? TryBlocks(step) : ReduceGradients(step);
-        foreach (ShardedUnit unit in units) unit.Shard.HandOver(null);
-        outcome = Update(step, outcome);
-        passes.Clearing.ClearAll();
-        return outcome;
+        Layout.ReadMissingAsNaN(true);
+        try
+        {
+            StepOutcome outcome = FreesParameters && HasBlocks ? TryBlocks(step) : ReduceGradients(step);
+            foreach (ShardedUnit unit in units) unit.CheckNothingWritten();
+            foreach (ShardedUnit unit in units) unit.Shard.HandOver(null);
+            outcome = Update(step, outcome);
+            passes.Clearing.ClearAll();
+            return outcome;
+        }
+        finally
+        {
+            Layout.ReadMissingAsNaN(false);
+        }
     }
 
     // The blocks were chosen from the model's code alone. If the loss reads their parameters too, they are gathered with their outer unit.

@@ -15,9 +15,9 @@ namespace Skein.Training;
 /// <remarks>
 /// The optimizer updates this rank's shards, one per sharding unit. Trained shards are FP32 in any model. A parameter that no
 /// rank used in a step is unchanged, but the optimizer's step count still advances for it. Ranks may call different units, such as experts.
-/// With stage 3, parameters hold values only while their unit runs and read as NaN otherwise; using them in a loss or writing to them then
-/// raises an error that names them, immediately or at the unit's next gather. To access them, use <see cref="Strategy.FullParameters"/> or
-/// <see cref="GatherParameters"/> before disposing the strategy. Not thread-safe.
+/// With stage 3, parameters hold values only while their unit runs. Reading or writing them at other times raises an error that names them;
+/// their shapes stay valid. To access them, use <see cref="Strategy.FullParameters"/> or <see cref="GatherParameters"/> before disposing
+/// the strategy. Not thread-safe.
 /// <para>A unit's parameters are flattened, padded and split into one shard per rank. Shared parameters and a module's frozen parameters
 /// form separate units. Stages 2 and 3 reduce and free a unit's gradients as soon as its backward pass ends. Stage 3 always gathers a unit
 /// to the same address, so tensors saved by autograd stay valid, and prefetches the next unit if cores are idle. Nested units stay gathered
@@ -82,7 +82,6 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         if (this.model is not null)
         {
             TakeChanges();
-            isFirstStep = true;
             return;
         }
 
@@ -144,7 +143,11 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         return new Gathering(Group, units);
     }
 
-    IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model) => [.. units.SelectMany(static unit => unit.Shard.Holders)];
+    IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model)
+    {
+        foreach (ShardedUnit unit in units) unit.TakeWrites();
+        return [.. units.SelectMany(static unit => unit.Shard.Holders)];
+    }
 
     /// <inheritdoc/>
     protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names)
@@ -192,14 +195,14 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
             foreach (ShardedUnit unit in units) unit.Dispose();
             units.Clear();
             unguard?.Invoke();
-            if (FreesParameters && model is not null) MissingWeights.Guard(model, static _ => true, MissingWeights.IsSharded, DescribeLost);
+            if (FreesParameters && model is not null)
+            {
+                MissingWeights.Guard(model, static _ => true, MissingWeights.IsSharded, MissingWeights.DescribeLost);
+            }
         }
 
         base.Dispose(disposing);
     }
-
-    private static string DescribeLost(string name) =>
-        $"the parameter '{name}' was still sharded (ZeRO stage 3) when its strategy was disposed: {MissingWeights.Remedy}";
 
     private void TakeChanges()
     {

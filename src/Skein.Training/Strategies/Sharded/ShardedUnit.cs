@@ -17,13 +17,10 @@ internal sealed class ShardedUnit : IDisposable
     private readonly UnitLayout layout;
     private readonly UnitMemory memory;
     private readonly bool shardIsOwnPart;
-
-    // The parameters, and their placeholders while the unit is not gathered.
     private readonly Tensor[] parameters;
-    private readonly Tensor[] withheld;
 
-    // Reading a device's placeholders would make the host wait, and clamping a single NaN leaves no trace in its value.
-    private readonly bool countsWrites;
+    // Null unless the unit frees its parameters.
+    private readonly UnitPlaceholders? placeholders;
 
     // Views of the memory: this rank's shard, and each parameter's values.
     private readonly Tensor ownPart;
@@ -31,7 +28,6 @@ internal sealed class ShardedUnit : IDisposable
     private IReadOnlyList<nn.Module>? outer;
     private ITransfer? gathering;
     private long checkedVersion;
-    private bool isProbed;
 
     /// <summary>Takes the parameters' present values, equal on all ranks.</summary>
     /// <param name="backend">Connects the ranks.</param>
@@ -60,7 +56,7 @@ internal sealed class ShardedUnit : IDisposable
         Gradients = new UnitGradients(layout, Parameters);
         parameters = [.. Parameters.Select(static entry => entry.Parameter)];
         (ownPart, values) = MakeViews();
-        withheld = FreesParameters ? [.. parameters.Select(static parameter => ParameterData.Withheld(parameter))] : [];
+        placeholders = FreesParameters ? new UnitPlaceholders(Parameters, memory.IsOnDevice) : null;
         if (readsShard) ReadOwnPart();
         foreach (((_, Parameter parameter), Tensor value) in Parameters.Zip(values))
         {
@@ -73,7 +69,6 @@ internal sealed class ShardedUnit : IDisposable
         Shard = new UnitShard(layout, Parameters, shardIsOwnPart
             ? ownPart.alias()
             : ownPart.to(first.dtype, options.OffloadOptimizer ? CPU : first.device, copy: true));
-        countsWrites = FreesParameters && (memory.IsOnDevice || parameters.Any(static parameter => parameter.numel() == 1));
         LookAtTrained();
         Release();
     }
@@ -158,25 +153,27 @@ internal sealed class ShardedUnit : IDisposable
         // Whoever was to use what is under way did not come.
         if (gathering is not null) Gather();
         if (!FreesParameters || !IsGathered || IsHeld) return;
-        ParameterData.Exchange(parameters, withheld);
+        placeholders!.Install();
         memory.Release();
         IsGathered = false;
-        if (countsWrites) checkedVersion = ParameterData.CountWrites(parameters);
     }
 
-    /// <summary>
-    /// Puts a value in the place of those that are elsewhere: of a parameter by its index, or of all. NaN unless uses are looked for.
-    /// </summary>
-    public void Withhold(float value, int? parameter = null)
+    /// <summary>Makes released parameters read as NaN, or throw again when they are used.</summary>
+    public void ReadAsNaN(bool isAllowed)
     {
-        for (int i = 0; i < withheld.Length; i++)
-        {
-            using Tensor element = withheld[i].as_strided([1], [1]);
-            if (parameter is null || parameter == i) element.fill_(value);
-        }
-
-        isProbed = !float.IsNaN(value) || (isProbed && parameter is not null);
+        if (placeholders is null) return;
+        placeholders.ReadAsNaN = isAllowed;
+        if (!IsGathered) placeholders.Install();
     }
+
+    /// <inheritdoc cref="UnitPlaceholders.CheckNothingWritten"/>
+    public void CheckNothingWritten()
+    {
+        if (!IsGathered) placeholders!.CheckNothingWritten();
+    }
+
+    /// <inheritdoc cref="UnitPlaceholders.Fill"/>
+    public void Withhold(float value, int? parameter = null) => placeholders?.Fill(value, parameter);
 
     /// <summary>Looks which parameters are trained now.</summary>
     /// <exception cref="InvalidOperationException">Some are and some are not; names one of each.</exception>
@@ -203,10 +200,10 @@ internal sealed class ShardedUnit : IDisposable
         if (IsGathered && !shardIsOwnPart) MasterWeights.TakeChanges(Shard.Whole, ownPart);
     }
 
-    /// <summary>Before the optimizer's step: a shard that is a copy takes the program's writes, such as clamping.</summary>
+    /// <summary>Before the shard is updated or saved: if it is a copy, it takes the program's writes, such as clamping.</summary>
     public void TakeWrites()
     {
-        if (FreesParameters || shardIsOwnPart) return;
+        if (shardIsOwnPart || (FreesParameters && !IsHeld)) return;
         long version = ParameterData.CountWrites(parameters);
         if (version != checkedVersion) TakeChanges();
         checkedVersion = version;
@@ -223,7 +220,7 @@ internal sealed class ShardedUnit : IDisposable
     public void TakeShards()
     {
         Release();
-        if (FreesParameters) return;
+        if (!IsGathered) return;
         FillOwnPart();
         Exchange();
     }
@@ -239,20 +236,22 @@ internal sealed class ShardedUnit : IDisposable
     public void Dispose()
     {
         gathering?.Abandon();
-        using (var noGradient = no_grad())
-        {
-            for (int i = 0; i < parameters.Length; i++)
-            {
-                if (parameters[i].IsInvalid) continue;
-                using Tensor own = FreesParameters ? withheld[i].alias() : parameters[i].detach().clone();
-                ParameterData.Exchange([parameters[i]], [own]);
-            }
-        }
-
+        if (placeholders is null) CopyParameters();
+        else placeholders.InstallLast();
         Shard.Dispose();
         ownPart.Dispose();
-        foreach (Tensor tensor in values.Concat(withheld)) tensor.Dispose();
+        foreach (Tensor value in values) value.Dispose();
+        placeholders?.Dispose();
         memory.Dispose();
+    }
+
+    private void CopyParameters()
+    {
+        using DisposeScope scope = NewDisposeScope();
+        foreach (Tensor parameter in parameters.Where(static parameter => !parameter.IsInvalid))
+        {
+            ParameterData.Exchange([parameter], [parameter.detach().clone()]);
+        }
     }
 
     private (Tensor OwnPart, Tensor[] Values) MakeViews()
@@ -276,25 +275,9 @@ internal sealed class ShardedUnit : IDisposable
 
     private void Publish()
     {
-        if (FreesParameters && !IsGathered)
-        {
-            CheckNothingWritten();
-            ParameterData.Exchange(parameters, values);
-        }
-
+        CheckNothingWritten();
+        if (!IsGathered) ParameterData.Exchange(parameters, values);
         IsGathered = true;
-    }
-
-    private void CheckNothingWritten()
-    {
-        if (isProbed) return;
-        if (countsWrites && ParameterData.CountWrites(parameters) == checkedVersion) return;
-        int written = Array.FindIndex(withheld, static placeholder => !ParameterData.IsUntouched(placeholder));
-        if (written < 0 && countsWrites) written = Array.FindIndex(parameters, static parameter => parameter.numel() == 1);
-        if (written < 0) return;
-        throw new InvalidOperationException(
-            $"parameter '{Parameters[written].Name}' was modified while it was sharded: modify parameters only inside a "
-            + $"{nameof(ShardedDataParallel.GatherParameters)}() scope");
     }
 
     private void FillOwnPart()

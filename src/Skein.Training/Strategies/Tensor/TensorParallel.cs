@@ -55,6 +55,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
 
     IReadOnlyList<Parameter> IModelLayout.TakeOptimized(bool byName) => Inner.Layout.TakeOptimized(byName);
 
+    void IModelLayout.ReadMissingAsNaN(bool isAllowed) => Inner.Layout.ReadMissingAsNaN(isAllowed);
+
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite) => Inner.Layout.ExplainNonFinite(() => Agreement.All(Group, isFinite()));
 
     /// <summary>On the first call, broadcasts the model from the group's rank 0 and keeps only this rank's shards.</summary>

@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
@@ -25,6 +26,77 @@ public sealed class DividedUseTests : IDisposable
         var error = Assert.Throws<InvalidOperationException>(() => model.forward(data.Features));
         MessageAssert.Names("'hidden.weight'…call()", error.Message);
         using (strategy.GatherParameters()) Assert.True(model.forward(data.Features).isfinite().all().ToBoolean());
+        return 0;
+    });
+
+    [Fact]
+    public Task A_stage_3_model_that_runs_no_hook_is_refused_before_and_after_the_strategy_ends() => RankThreads.Run(2, async group =>
+    {
+        using InMemoryDataset data = Models.Data(count: 32);
+        using Unhooked model = Models.Seeded(1, static () => new Unhooked(20, 5));
+        using (var strategy = new ShardedDataParallel(group))
+        {
+            await CreateTrainer(model, strategy).FitAsync(data);
+            AssertRefused("'hidden.weight'…call()…GatherParameters");
+        }
+
+        AssertRefused("'hidden.weight'…disposed…FullState");
+        Assert.Equal([16, 20], model.parameters().First().shape);
+        using var next = new SingleProcess();
+        MessageAssert.Names("'hidden.weight'…FullState", Assert.Throws<InvalidOperationException>(() => next.Attach(model)).Message);
+        return 0;
+
+        void AssertRefused(string names)
+        {
+            Action[] uses =
+            [
+                () => model.forward(data.Features),
+                () => model.save(Path.Combine(folder, $"{group.Rank}.dat")),
+                () => model.to(float64),
+            ];
+            Assert.All(uses, use => MessageAssert.Names(names, Assert.Throws<ExternalException>(use).Message));
+        }
+    });
+
+    [Fact]
+    public Task A_pipeline_that_runs_no_hook_is_refused() => RankThreads.Run(2, static async group =>
+    {
+        using InMemoryDataset data = Models.Data(count: 32);
+        using Sequential model = Models.Seeded(1, static () => nn.Sequential(new Unhooked(20, 20), new Unhooked(20, 5)));
+        using var strategy = new PipelineParallel(group);
+        await CreateTrainer(model, strategy).FitAsync(data);
+        Assert.Throws<ExternalException>(() => model.forward(data.Features));
+        return 0;
+    });
+
+    [Fact]
+    public async Task A_penalty_on_another_pipeline_stages_weights_is_refused()
+    {
+        var errors = await Assert.ThrowsAsync<AggregateException>(() => RankThreads.Run(2, static async group =>
+        {
+            using InMemoryDataset data = Models.Data(count: 32);
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
+            using var strategy = new PipelineParallel(group);
+            Tensor weight = model.get_parameter("0.weight")!;
+            Tensor Penalize(Tensor output, Tensor labels) => Models.CrossEntropy(output, labels) + weight.abs().sum();
+            var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), Penalize) { Strategy = strategy };
+            return await trainer.FitAsync(data);
+        }));
+        Assert.All(errors.InnerExceptions, static error => MessageAssert.Names("'0.weight'…weight decay", error.Message));
+    }
+
+    [Fact]
+    public Task A_tensor_parallel_model_that_runs_no_hook_answers_like_the_whole_one() => RankThreads.Run(2, static async group =>
+    {
+        using InMemoryDataset data = Models.Data(count: 32);
+        using Unhooked model = Models.Seeded(1, static () => new Unhooked(20, 5));
+        using Unhooked whole = Models.Seeded(2, static () => new Unhooked(20, 5));
+        var plan = new TensorParallelPlan(new("hidden", TensorParallelKind.Column), new("head", TensorParallelKind.Row));
+        using var strategy = new TensorParallel(group, plan);
+        await CreateTrainer(model, strategy).FitAsync(data);
+        using var noGradient = no_grad();
+        foreach ((string name, Tensor value) in strategy.FullState(model)) whole.get_parameter(name)!.copy_(value);
+        Models.AssertClose([.. whole.forward(data.Features).data<float>()], [.. model.forward(data.Features).data<float>()], 1e-5, 1e-6);
         return 0;
     });
 
@@ -59,7 +131,7 @@ public sealed class DividedUseTests : IDisposable
     });
 
     [Theory]
-    [InlineData("zero3", "'ema.0.weight'…ExponentialMovingAverage")]
+    [InlineData("zero3", "'0.weight'…ExponentialMovingAverage")]
     [InlineData("pipeline", "ExponentialMovingAverage")]
     public Task A_callback_that_averages_missing_parameters_is_refused(string kind, string names) => RankThreads.Run(2, async group =>
     {
@@ -84,6 +156,21 @@ public sealed class DividedUseTests : IDisposable
             using var noGradient = no_grad();
             foreach ((Tensor mean, Tensor weight) in average.parameters().Zip(fit.Model.parameters())) mean.mul_(0.9).add_(weight, 0.1);
         }
+    }
+
+    private sealed class Unhooked : nn.Module<Tensor, Tensor>
+    {
+        private readonly nn.Module<Tensor, Tensor> hidden, head;
+
+        public Unhooked(int inputs, int outputs)
+            : base(nameof(Unhooked))
+        {
+            hidden = nn.Linear(inputs, 16, hasBias: false);
+            head = nn.Linear(16, outputs);
+            RegisterComponents();
+        }
+
+        public override Tensor forward(Tensor input) => head.forward(hidden.forward(input).tanh());
     }
 
     private sealed class Classifier : nn.Module<Tensor, Tensor>

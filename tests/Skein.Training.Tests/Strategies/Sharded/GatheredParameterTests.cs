@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;
@@ -12,7 +13,7 @@ public class GatheredParameterTests
         new() { Stage = stage, Units = static (_, module) => module is Linear, Overlap = true };
 
     [Fact]
-    public async Task Stage_3s_parameters_are_no_zeros_outside_of_a_call_and_cannot_be_written()
+    public async Task Stage_3s_parameters_cannot_be_read_or_written_outside_a_call()
     {
         await RankThreads.Run(2, async group =>
         {
@@ -24,11 +25,14 @@ public class GatheredParameterTests
             var first = (Linear)model.children().First();
             using (no_grad())
             {
-                Assert.True(first.forward(data.Features).isnan().all().ToBoolean());
-                Assert.True(float.IsNaN(first.weight.sum().ToSingle()));
                 using Tensor other = zeros(32, 20);
-                Assert.ThrowsAny<Exception>(() => first.weight.copy_(other));
-                Assert.All(model.state_dict().Values, static value => Assert.True(value.isnan().all().ToBoolean()));
+                Action[] uses =
+                [
+                    () => first.forward(data.Features), () => first.weight.sum(), () => first.weight.gt(0),
+                    () => first.weight.copy_(other), () => first.weight.fill_(0), () => first.weight.data<float>().ToArray(),
+                    () => model.state_dict()["0.weight"].clone(), () => first.weight[3].to(float64),
+                ];
+                Assert.All(uses, static use => Assert.Matches("^the parameter '0.", Assert.Throws<ExternalException>(use).Message));
             }
 
             // Shapes stay, and calls go on.
@@ -86,16 +90,23 @@ public class GatheredParameterTests
     }
 
     [Fact]
-    public async Task A_parameter_that_was_filled_while_its_values_were_elsewhere_is_an_error()
+    public async Task A_parameter_that_a_loss_fills_while_its_values_are_elsewhere_is_an_error()
     {
-        await RankThreads.Run(1, group =>
+        await RankThreads.Run(1, async group =>
         {
-            using nn.Module<Tensor, Tensor> model = nn.Sequential(("only", nn.Linear(3, 2)));
+            using InMemoryDataset data = Models.Data(count: 8);
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
             using var strategy = new ShardedDataParallel(group);
-            strategy.Attach(model);
-            using (no_grad()) model.get_parameter("only.bias")!.fill_(0.25);
-            var error = Assert.Throws<InvalidOperationException>(() => strategy.GatherParameters());
-            MessageAssert.Names("'only.bias'…GatherParameters", error.Message);
+            var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), (output, labels) =>
+            {
+                using (no_grad()) model.get_parameter("0.bias")!.fill_(0.25);
+                return Models.CrossEntropy(output, labels);
+            })
+            {
+                Strategy = strategy,
+            };
+            var error = await Assert.ThrowsAsync<InvalidOperationException>(() => trainer.FitAsync(data));
+            MessageAssert.Names("'0.bias'…GatherParameters", error.Message);
             return 0;
         });
     }

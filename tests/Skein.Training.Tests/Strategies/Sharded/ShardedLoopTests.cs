@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;
@@ -162,18 +163,58 @@ public class ShardedLoopTests
         return 0;
     });
 
-    [Fact]
-    public Task Clamping_a_sharded_scalar_is_refused() => RankThreads.Run(2, static group =>
+    [Theory]
+    [InlineData("0.weight")]
+    [InlineData("4.bias")]
+    public Task Clamping_a_sharded_parameter_is_refused(string name) => RankThreads.Run(2, group =>
     {
         using DisposeScope scope = NewDisposeScope();
         using Sequential model = Models.Seeded(1, static () => Mlp(8, 1));
         using var strategy = new ShardedDataParallel(group, new() { Overlap = false });
         strategy.Attach(model);
-        using (no_grad()) model.get_parameter("4.bias")!.clamp_(0, 1);
-        var error = Assert.Throws<InvalidOperationException>(() => model.call(ones(2, 8)));
-        MessageAssert.Names("'4.bias'…GatherParameters", error.Message);
+        using var noGradient = no_grad();
+        var error = Assert.Throws<ExternalException>(() => model.get_parameter(name)!.clamp_(0, 1));
+        MessageAssert.Names($"'{name}'…GatherParameters", error.Message);
         return 0;
     });
+
+    [Theory]
+    [InlineData(1, 0)]
+    [InlineData(1, 2)]
+    [InlineData(2, 2)]
+    public async Task A_penalty_on_sharded_weights_is_refused_in_any_step(int power, int firstStep)
+    {
+        var errors = await Assert.ThrowsAsync<AggregateException>(
+            () => ComparedLoop.AssertEqualAsync(new(), loop => TrainWithPenalty(loop, power, firstStep)));
+        Assert.All(errors.InnerExceptions, static error => MessageAssert.Names("'0.weight'…stage 2…ShardedOptions.Units", error.Message));
+    }
+
+    [Theory]
+    [InlineData(1)]
+    [InlineData(2)]
+    public async Task The_remedies_for_a_penalty_equal_plain_TorchSharp(int power)
+    {
+        ShardedOptions[] remedies = [new() { Stage = ZeroStage.Gradients }, new() { Units = static (_, _) => false }];
+        foreach (ShardedOptions options in remedies) await ComparedLoop.AssertEqualAsync(options, loop => TrainWithPenalty(loop, power, 1));
+    }
+
+    private static void TrainWithPenalty(ComparedLoop loop, int power, int firstStep)
+    {
+        Sequential model = loop.Build(static () => Mlp(8, 2));
+        optim.Optimizer optimizer = loop.Attach(model);
+        for (int step = 0; step < Steps; step++)
+        {
+            optimizer.zero_grad();
+            Tensor loss = model.call(loop.Draw(step, 8)).square().mean();
+            foreach (Parameter weight in step < firstStep ? [] : model.parameters())
+            {
+                loss += 0.01 * (power == 1 ? weight.abs() : weight.square()).sum();
+            }
+
+            loss.backward();
+            loop.Step(model, optimizer);
+        }
+    }
 
     private static Sequential Mlp(int inputs, int outputs) =>
         nn.Sequential(nn.Linear(inputs, 16), nn.Tanh(), nn.Linear(16, 16), nn.Tanh(), nn.Linear(16, outputs));

@@ -1,0 +1,83 @@
+using System.Runtime.InteropServices;
+using System.Text;
+using Skein.Training.LibTorch;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Makes tensors that have a shape, a type and a device, but no values: every operator that reads or writes them throws a given message.
+/// PyTorch marks the overwritten outputs of CUDA graphs in this way, but only its Python library has a function for it.
+/// </summary>
+/// <remarks>
+/// NaN would vanish in <c>sign</c> and in comparisons. An empty tensor would sum to zero and lose its shape, and a parameter cannot take
+/// the data of a meta tensor.
+/// </remarks>
+internal static unsafe class LockedTensor
+{
+    /// <summary>LibTorch's own message, on systems where Skein cannot set one.</summary>
+    public const string DefaultMessage = "Cannot access data pointer of Storage";
+
+    // It returns a copy of any text that is no C++ symbol.
+    private static readonly Lazy<nint> Demangle = new(static () => NativeLibTorch.FindExport(
+        new("_ZN3c108demangleB5cxx11EPKc", "?demangle@c10@@YA?AV?$basic_string@DU?$char_traits@D@std@@V?$allocator@D@2@@std@@PEBD@Z")));
+
+    /// <summary>Returns a contiguous tensor that resembles another, outside all dispose scopes. It has the memory of one element.</summary>
+    /// <exception cref="NotSupportedException">This build of LibTorch has another layout.</exception>
+    public static Tensor Like(Tensor other, string message)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Tensor element = empty(1, other.dtype, other.device);
+        var storage = (Storage*)TensorStorage.Find(element);
+        bool isKnown = storage->Bytes == element.ElementSize && storage->IsResizable && storage->Message is null;
+        if (!isKnown) throw TensorStorage.ErrorOfLayout();
+
+        // LibTorch checks a view against the size of its storage.
+        storage->Bytes = other.numel() * element.ElementSize;
+        Tensor locked = element.as_strided([other.numel()], [1]).view(other.shape);
+        storage->Message = CreateMessage(message);
+        storage->ChecksWrites = storage->RefusesAccess = true;
+        return locked.DetachFromDisposeScope();
+    }
+
+    /// <summary>Returns whether a tensor is one of these, or a view of one.</summary>
+    public static bool Is(Tensor tensor)
+    {
+        var storage = (Storage*)TensorStorage.Find(tensor);
+        return storage is not null && storage->RefusesAccess;
+    }
+
+    // A std::optional<std::string> on the C heap, which the storage frees.
+    private static nint* CreateMessage(string message)
+    {
+        if (NativePlatform.Current.Abi is null || Demangle.Value == 0) return null;
+        var optional = (nint*)NativeMemory.AllocZeroed(CppAbi.StringWords + 1, (nuint)sizeof(nint));
+        fixed (byte* characters = Encoding.UTF8.GetBytes($"{message}\0")) CppAbi.Call(Demangle.Value, optional, characters);
+        optional[CppAbi.StringWords] = 1;
+        return optional;
+    }
+
+    /// <summary>Some fields of <c>c10::StorageImpl</c>.</summary>
+    [StructLayout(LayoutKind.Explicit)]
+    private struct Storage
+    {
+        [FieldOffset(48)]
+        public long Bytes;
+
+        [FieldOffset(57)]
+        public bool IsResizable;
+
+        // has_mutable_data_ptr_check_
+        [FieldOffset(59)]
+        public bool ChecksWrites;
+
+        // throw_on_immutable_data_ptr_
+        [FieldOffset(61)]
+        public bool RefusesAccess;
+
+        // extra_meta_
+        [FieldOffset(88)]
+        public nint* Message;
+    }
+}
