@@ -36,6 +36,7 @@ internal static class ParameterData
     /// <summary>Returns the number of in-place operations that autograd has seen on the parameters and their views.</summary>
     public static long CountWrites(Tensor[] parameters)
     {
+        if (parameters.Length == 0) return 0;
         using var count = (Scalar)Script.Value.invoke("count_writes", [(object)parameters]);
         return count.ToInt64();
     }

@@ -26,14 +26,12 @@ internal sealed class RecomputingHooks(string name, nn.Module module, Recomputin
     /// <summary>Returns a module's hooks; null if it has none.</summary>
     public static RecomputingHooks? Of(nn.Module module) => Hooked.TryGetValue(module, out RecomputingHooks? hooks) ? hooks : null;
 
-    private static long CountWrites(Tensor[] inputs) => inputs.Length == 0 ? 0 : ParameterData.CountWrites(inputs);
-
     private void Begin(object?[] inputs)
     {
         pass.Failure.ThrowIfAny();
         if (!is_grad_enabled()) return;
         Tensor[] tensors = [.. ModuleCalls.TensorsOf(inputs)];
-        running.Push((new RecomputedCall(name, module, pass, tensors), NewDisposeScope(), CountWrites(tensors)));
+        running.Push((new RecomputedCall(name, module, pass, tensors), NewDisposeScope(), ParameterData.CountWrites(tensors)));
     }
 
     private object? End(object?[] inputs, object? output)
@@ -47,7 +45,7 @@ internal sealed class RecomputingHooks(string name, nn.Module module, Recomputin
             int[] needed = [.. Enumerable.Range(0, results.Length).Where(index => results[index].requires_grad)];
             if (needed.Length > 0)
             {
-                if (CountWrites(tensors) != writes) throw call.ErrorOfWrite(null);
+                if (ParameterData.CountWrites(tensors) != writes) throw call.ErrorOfWrite(null);
                 List<Tensor> recorded = call.Record(
                     tensors, () => [.. needed.Select(index => results[index].detach())], saved => Recompute(inputs, saved, needed));
                 foreach ((int index, Tensor result) in needed.Zip(recorded)) results[index] = result;

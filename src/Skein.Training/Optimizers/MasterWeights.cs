@@ -13,6 +13,10 @@ namespace Skein.Training.Optimizers;
 internal sealed class MasterWeights : IDisposable
 {
     private readonly Dictionary<Parameter, Parameter> masters = new(ModelParameters.Identity);
+    private Tensor[] halves = [];
+
+    // The number of writes to the parameters when they were last known to be the rounded copies.
+    private long writes = -1;
 
     public static bool IsNeededFor(Parameter parameter) => parameter.dtype is ScalarType.BFloat16 or ScalarType.Float16;
 
@@ -24,6 +28,15 @@ internal sealed class MasterWeights : IDisposable
 
     /// <summary>Returns the parameter that has the gradient of <paramref name="parameter"/> after <see cref="TakeGradients"/>.</summary>
     public Parameter Of(Parameter parameter) => masters.GetValueOrDefault(parameter, parameter);
+
+    /// <summary>The copies take what the program has written to the parameters since <see cref="Give"/>, as by clamping.</summary>
+    public void TakeWrites()
+    {
+        long counted = ParameterData.CountWrites(halves);
+        if (counted == writes) return;
+        foreach ((Parameter half, Parameter master) in masters) TakeChanges(master, half);
+        writes = counted;
+    }
 
     /// <summary>Moves the gradients to the copies.</summary>
     public void TakeGradients()
@@ -51,15 +64,11 @@ internal sealed class MasterWeights : IDisposable
     /// <summary>Rounds the copies into the parameters.</summary>
     public void Give()
     {
-        if (masters.Keys.FirstOrDefault() is { device_type: DeviceType.CUDA })
-        {
-            Foreach.Copy([.. masters.Keys], [.. masters.Values]);
-            return;
-        }
-
-        // On the CPU, grouping the tensors would allocate in every step, and gain nothing.
         using var noGradient = no_grad();
-        foreach ((Parameter half, Parameter master) in masters) half.copy_(master);
+        // On the CPU, grouping the tensors would gain nothing.
+        if (halves is [{ device_type: DeviceType.CUDA }, ..]) Foreach.Copy(halves, [.. masters.Values]);
+        else foreach ((Parameter half, Parameter master) in masters) half.copy_(master);
+        writes = ParameterData.CountWrites(halves);
     }
 
     /// <summary>Overwrites <paramref name="wide"/> where <paramref name="narrow"/> is no longer what it rounds to.</summary>
@@ -75,6 +84,7 @@ internal sealed class MasterWeights : IDisposable
     {
         foreach (Parameter master in masters.Values) master.Dispose();
         masters.Clear();
+        halves = [];
     }
 
     private Parameter Follow(Parameter parameter)
@@ -87,6 +97,7 @@ internal sealed class MasterWeights : IDisposable
             return master;
         }
 
+        halves = [.. halves, parameter];
         using Tensor wide = parameter.detach().to(float32);
         return masters[parameter] = (Parameter)new Parameter(wide, parameter.requires_grad).DetachFromDisposeScope();
     }

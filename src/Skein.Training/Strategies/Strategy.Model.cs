@@ -117,7 +117,12 @@ public abstract partial class Strategy
     }
 
     /// <summary>Hands the gradients on to what the optimizer updates.</summary>
-    internal void TakeGradients() => masters?.TakeGradients();
+    internal void TakeGradients()
+    {
+        // A forward pass may have written to its parameters too.
+        masters?.TakeWrites();
+        masters?.TakeGradients();
+    }
 
     /// <summary>The model takes what the optimizer, or other ranks, have made of its parameters.</summary>
     internal void GiveParameters()

@@ -16,25 +16,25 @@ public abstract partial class Strategy
 
         public IReadOnlyList<Parameter> TakeOptimized(bool byName = false) => strategy.OptimizedOf(strategy.Trained);
 
-        public IReadOnlyList<ParameterHolder> Holders(nn.Module model) =>
-        [
-            .. ModelParameters.Of(model).Select(entry =>
-            {
-                var whole = Placement.Whole(entry.Parameter.shape);
-                Placement placement = strategy.HasLocalParameters
-                    ? new Placement(whole.Slice, StateRule.Averaged, strategy.Rank, strategy.WorldSize)
-                    : whole;
-                return ParameterHolder.Of(entry.Name, entry.Parameter, placement) with
-                {
-                    Parameter = strategy.OptimizedOf(entry.Parameter),
-                };
-            }),
-        ];
+        public IReadOnlyList<ParameterHolder> Holders(nn.Module model)
+        {
+            strategy.masters?.TakeWrites();
+            return [.. ModelParameters.Of(model).Select(HolderOf)];
+        }
 
         public IEnumerable<(string Name, Tensor Value)> Parameters(nn.Module model) =>
             model.named_parameters().Select(static entry => (entry.name, (Tensor)entry.parameter));
 
         public double SquaredGradientNorm(Func<Parameter, double> weight) =>
             Gradients.SquaredNorm(strategy.Trained.Select(parameter => (strategy.OptimizedOf(parameter).grad, weight(parameter))));
+
+        private ParameterHolder HolderOf(NamedParameter entry)
+        {
+            var whole = Placement.Whole(entry.Parameter.shape);
+            Placement placement = strategy.HasLocalParameters
+                ? new Placement(whole.Slice, StateRule.Averaged, strategy.Rank, strategy.WorldSize)
+                : whole;
+            return ParameterHolder.Of(entry.Name, entry.Parameter, placement) with { Parameter = strategy.OptimizedOf(entry.Parameter) };
+        }
     }
 }

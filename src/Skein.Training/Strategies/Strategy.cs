@@ -272,6 +272,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     internal void CompleteFit()
     {
         ConfirmCollectives();
+        masters?.TakeWrites();
         Finish();
         SynchronizeBuffers();
     }
@@ -288,6 +289,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         CheckModel(step);
+        masters?.TakeWrites();
         BackwardFailure.Cause = null;
         // The passes of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : probe;
