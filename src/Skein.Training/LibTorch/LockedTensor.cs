@@ -41,6 +41,16 @@ internal static unsafe class LockedTensor
         return locked.DetachFromDisposeScope();
     }
 
+    /// <summary>Replaces the message of one of these and its views. It needs no memory on their device, which may be full.</summary>
+    public static void ChangeMessage(Tensor locked, string message)
+    {
+        var storage = (Storage*)TensorStorage.Find(locked);
+        // Its storage frees the old message.
+        using Tensor discarded = empty(1, float32, CPU);
+        ((Storage*)TensorStorage.Find(discarded))->Message = storage->Message;
+        storage->Message = CreateMessage(message);
+    }
+
     /// <summary>Returns whether a tensor is one of these, or a view of one.</summary>
     public static bool Is(Tensor tensor)
     {

@@ -42,10 +42,10 @@ internal sealed class UnitPlaceholders : IDisposable
     /// <summary>Takes them away for good, when the strategy is disposed.</summary>
     public void InstallLast()
     {
-        foreach ((string name, Tensor parameter) in entries.Where(static entry => !entry.Parameter.IsInvalid))
+        foreach (((string name, Tensor parameter), Tensor placeholder) in entries.Zip(locked))
         {
-            using Tensor lost = LockedTensor.Like(parameter, MissingWeights.DescribeLost(name));
-            ParameterData.Exchange([parameter], [lost]);
+            LockedTensor.ChangeMessage(placeholder, MissingWeights.DescribeLost(name));
+            if (!parameter.IsInvalid) ParameterData.Exchange([parameter], [placeholder]);
         }
     }
 
