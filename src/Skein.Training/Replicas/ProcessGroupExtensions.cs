@@ -46,7 +46,7 @@ public static class ProcessGroupExtensions
     }
 
     /// <summary>Returns the tensors of all ranks, stacked in rank order as [ranks, …]. Gradients flow back to every rank.</summary>
-    /// <exception cref="InvalidOperationException">The tensor requires a gradient, and the ranks' batches differ in size.</exception>
+    /// <exception cref="InvalidOperationException">The ranks' tensors differ in size, or a trainer's rank has no samples.</exception>
     public static Tensor AllGather(this ProcessGroup group, Tensor tensor)
     {
         ArgumentNullException.ThrowIfNull(group);
@@ -54,7 +54,6 @@ public static class ProcessGroupExtensions
         PassRole role = PassCollectives.Join();
         if (role == PassRole.Alone) return stack(Enumerable.Repeat(tensor, group.WorldSize));
         using Tensor row = tensor.unsqueeze(0);
-        if (!DifferentiableCollectives.IsInGraph(tensor)) return UnevenRows.Gather(group, row, [.. Enumerable.Repeat(1L, group.WorldSize)]);
         Tensor all = DifferentiableCollectives.GatherRows(group, row, role, out _);
         return all.shape[0] == group.WorldSize
             ? all

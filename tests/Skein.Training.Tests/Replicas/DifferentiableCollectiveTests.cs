@@ -134,13 +134,18 @@ public sealed class DifferentiableCollectiveTests
         Assert.All(gathered, static counts => Assert.Equal([3, 1], counts));
     }
 
-    [Fact]
-    public async Task AllGather_of_unequal_batches_names_the_remedy()
+    [Theory]
+    [InlineData(2, true)]
+    [InlineData(2, false)]
+    [InlineData(4, true)]
+    [InlineData(4, false)]
+    public async Task AllGather_of_unequal_batches_names_the_remedy(int count, bool hasGradient)
     {
-        var errors = await Assert.ThrowsAsync<AggregateException>(() => CompareAsync("ddp", 2, static (model, rows, group) =>
+        var errors = await Assert.ThrowsAsync<AggregateException>(() => CompareAsync("ddp", count, (model, rows, group) =>
         {
-            Tensor documents = model.call(rows).Documents;
-            return (group?.AllGather(documents) ?? documents).mean();
+            (Tensor queries, Tensor documents) = model.call(rows);
+            Tensor keys = hasGradient ? documents : documents.detach();
+            return queries.mean() * (group?.AllGather(keys) ?? keys).mean();
         }));
         Assert.Equal(3, errors.InnerExceptions.Count(static error => error.Message.Contains("AllGatherRows", StringComparison.Ordinal)));
     }
