@@ -7,7 +7,9 @@ namespace Skein.Training;
 internal sealed class EvaluationTotals
 {
     private readonly SortedDictionary<string, (double Sum, double Weight)> metrics = new(StringComparer.Ordinal);
-    private (string Name, double Factor)[] terms = [];
+
+    // Scaled is the sum times the term's factor.
+    private readonly SortedDictionary<string, (double Sum, double Scaled, double Weight)> terms = new(StringComparer.Ordinal);
     private double loss;
     private double weight;
     private double correct;
@@ -39,18 +41,18 @@ internal sealed class EvaluationTotals
         AddMetrics(sum);
     }
 
-    /// <summary>Adds the terms of a loss as metrics. A dummy batch, of 0 samples, only tells their names and factors.</summary>
+    /// <summary>Adds the terms of a loss, unless the batch is a dummy of 0 samples.</summary>
     public void Add(LossTerms sums, int samples)
     {
-        terms = [.. sums.All.Select(static term => (term.Name, term.Factor))];
         if (samples == 0) return;
         Samples += samples;
-        foreach ((string name, LossSum sum, _) in sums.All)
+        foreach ((string name, LossSum sum, double factor) in sums.All)
         {
             LossTerm term = LossTerm.Of(sum);
             double value = term.Value;
             loss += value;
-            AddMetric(name, (value, sum.Weight));
+            (double Sum, double Scaled, double Weight) before = terms.GetValueOrDefault(name);
+            terms[name] = (before.Sum + value, before.Scaled + (factor * value), before.Weight + sum.Weight);
             AddMetrics(sum);
         }
     }
@@ -85,27 +87,37 @@ internal sealed class EvaluationTotals
     {
         string names = string.Join('\0', metrics.Keys);
         Span<double> sums =
-            [loss, weight, correct, labelled, Samples, hasOthers ? 1 : 0, isCancelled ? 1 : 0, metrics.Count > 0 ? 1 : 0, names.Length];
+        [
+            loss, weight, correct, labelled, Samples, hasOthers ? 1 : 0, isCancelled ? 1 : 0, metrics.Count > 0 ? 1 : 0, names.Length,
+            terms.Count,
+        ];
         strategy.Sum(sums);
         (loss, weight, correct, labelled, Samples) = (sums[0], sums[1], sums[2], sums[3], sums[4]);
         (hasOthers, isCancelled) = (sums[5] > 0, sums[6] > 0);
         if (sums[7] > 0 && !isCancelled) AddUpMetrics(strategy, names, (int)sums[7], sums[8]);
+        if (sums[9] > 0 && !isCancelled) AddUpTerms(strategy);
     }
 
     /// <summary>Returns the result, once all is added up.</summary>
     public EvaluationReport Report()
     {
-        double mean = terms.Length == 0 ? loss / weight : terms.Sum(term => term.Factor * MeanOfTerm(term.Name));
+        double mean = terms.Count == 0 ? loss / weight : terms.Values.Sum(static term => term.Weight > 0 ? term.Scaled / term.Weight : 0);
         var report = new EvaluationReport(mean, hasOthers || labelled == 0 ? null : correct / labelled, (long)Samples);
-        return metrics.Count == 0
-            ? report
-            : report with
-            {
-                Metrics = metrics.ToDictionary(static entry => entry.Key, static entry => entry.Value.Sum / entry.Value.Weight),
-            };
+        Dictionary<string, double> means = metrics.ToDictionary(static one => one.Key, static one => one.Value.Sum / one.Value.Weight);
+        foreach ((string name, (double sum, _, double itsWeight)) in terms) means[name] = sum / itsWeight;
+        return means.Count == 0 ? report : report with { Metrics = means };
     }
 
-    private double MeanOfTerm(string name) => metrics.GetValueOrDefault(name) is { Weight: > 0 } term ? term.Sum / term.Weight : 0;
+    private void AddUpTerms(Strategy strategy)
+    {
+        foreach (string name in TermNames.Unite(strategy, terms.Keys))
+        {
+            (double sum, double scaled, double itsWeight) = terms.GetValueOrDefault(name);
+            double[] sums = [sum, scaled, itsWeight];
+            strategy.Sum(sums);
+            terms[name] = (sums[0], sums[1], sums[2]);
+        }
+    }
 
     private void AddMetrics(LossSum sum)
     {

@@ -11,12 +11,21 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
 {
     private Strategy strategy = null!;
     private StepBatch<TBatch> step = null!;
-    private double[]? weights;
+    private Dictionary<string, double>? weights;
+
+    // The terms that any rank has had in this fit, in the same order on all ranks.
+    private string[] names = [];
 
     public override bool IsSum => false;
 
     // Ranks that step independently divide by their local weights.
     private bool IsGlobal => strategy.WorldSize > 1 && !strategy.HasLocalParameters;
+
+    public override void Begin(Strategy strategy)
+    {
+        base.Begin(strategy);
+        names = [];
+    }
 
     public override void BeginStep(Strategy strategy, StepBatch<TBatch> step)
     {
@@ -37,43 +46,57 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
     public override LossTerm Run(TBatch batch)
     {
         LossTerms terms = Compute(batch);
-        weights ??= AddUpOverRanks(WeightsOf(terms));
-        CheckCount(terms, weights);
+        weights ??= AddUpOverRanks(AddWeights(terms, []));
         // The step multiplies a mean loss by the micro-batch's share of the samples.
         double scale = (double)(IsGlobal ? step.GlobalSize : step.LocalSize) / step.SizeOf(step.AtWork);
-        IEnumerable<Tensor> parts = terms.All.Zip(
-            weights, (term, weight) => LossTerm.Wide(term.Loss.Sum) * (weight > 0 ? scale * term.Factor / weight : 0));
+        IEnumerable<Tensor> parts = terms.All.Select(term =>
+        {
+            double weight = FindWeight(term.Name);
+            return LossTerm.Wide(term.Loss.Sum) * (weight > 0 ? scale * term.Factor / weight : 0);
+        });
         return LossTerm.Of(parts.Aggregate(static (sum, part) => sum + part));
     }
 
     public override void Measure(Strategy strategy, TBatch batch, int samples, EvaluationTotals totals) =>
         totals.Add(Compute(batch), samples);
 
-    private static void CheckCount(LossTerms terms, double[] expected)
-    {
-        if (terms.All.Count == expected.Length) return;
-        throw new InvalidOperationException(
-            $"the loss has {terms.All.Count} terms in one micro-batch and {expected.Length} in another: add every term to every batch, "
-            + "with the weight 0 where it has no labels");
-    }
+    private double FindWeight(string name) => weights!.TryGetValue(name, out double weight)
+        ? weight
+        : throw new InvalidOperationException(
+            $"the loss lacked the term '{name}' when it first ran on this micro-batch: add the same terms whenever the batch is the same");
 
     private LossTerms Compute(TBatch batch)
     {
         LossTerms terms = loss(batch);
-        return terms.All.Count > 0 ? terms : throw new InvalidOperationException($"the loss has no term: call {nameof(LossTerms.Add)}");
+        if (terms.All.Count > 0) return terms;
+        throw new InvalidOperationException(
+            $"the loss has no term: call {nameof(LossTerms.Add)} for every batch, with the weight 0 if it has no labels");
     }
 
-    private double[] WeightsOf(LossTerms terms) =>
-        [.. terms.All.Select(term => step.AtWork < step.MicroBatches ? LossTerm.Of(term.Loss).Weight!.Value : 0)];
-
-    private double[] AddUpOverRanks(double[] own)
+    private Dictionary<string, double> AddWeights(LossTerms terms, Dictionary<string, double> sums)
     {
-        if (IsGlobal) strategy.Sum(own);
-        return own;
+        bool isDummy = step.AtWork >= step.MicroBatches;
+        foreach ((string name, LossSum sum, _) in terms.All)
+        {
+            sums[name] = sums.GetValueOrDefault(name) + (isDummy ? 0 : LossTerm.Of(sum).Weight!.Value);
+        }
+
+        return sums;
+    }
+
+    // One sum in most steps. Its last value counts the ranks that have a new term.
+    private Dictionary<string, double> AddUpOverRanks(Dictionary<string, double> local)
+    {
+        if (!IsGlobal) return local;
+        double[] sums = [.. names.Select(name => local.GetValueOrDefault(name)), local.Keys.All(names.Contains) ? 0 : 1];
+        strategy.Sum(sums);
+        if (sums[^1] == 0) return names.Zip(sums).ToDictionary();
+        names = TermNames.Unite(strategy, names.Union(local.Keys));
+        return AddUpOverRanks(local);
     }
 
     /// <summary>Runs all micro-batches for their weights. The passes that follow find the same buffers and random numbers.</summary>
-    private double[] CountInAdvance()
+    private Dictionary<string, double> CountInAdvance()
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
@@ -84,8 +107,8 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
         if (strategy.Trained is [var first, ..]) DeviceGenerator.Reseed(first);
         try
         {
-            double[] sums = [];
-            for (int index = 0; index < step.CountPasses(); index++) sums = AddWeights(index, sums);
+            Dictionary<string, double> sums = [];
+            for (int index = 0; index < step.CountPasses(); index++) CountPass(index, sums);
             return sums;
         }
         finally
@@ -95,14 +118,11 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
         }
     }
 
-    private double[] AddWeights(int index, double[] sums)
+    private void CountPass(int index, Dictionary<string, double> sums)
     {
         using DisposeScope scope = NewDisposeScope();
         using PassCollectives.Scope pass = step.BeginPass(index);
         using Autocast? precision = step.BeginForward();
-        LossTerms terms = Compute(step.Read(index));
-        if (index == 0) return WeightsOf(terms);
-        CheckCount(terms, sums);
-        return [.. WeightsOf(terms).Zip(sums, static (weight, sum) => weight + sum)];
+        AddWeights(Compute(step.Read(index)), sums);
     }
 }

@@ -6,8 +6,8 @@ namespace Skein.Training;
 /// split. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// Add the same terms in the same order for every batch. A term whose weight is 0 in a global batch has a gradient of zero. With
-/// micro-batches, each step first runs the loss function without gradients to find the weights, which costs one more forward pass.
+/// Terms are matched by name, so a batch may omit some, but not all. A term whose weight is 0 in a global batch has a gradient of zero.
+/// With micro-batches, each step first runs the loss function without gradients to find the weights, which costs one more forward pass.
 /// </remarks>
 public sealed class LossTerms
 {

@@ -71,6 +71,48 @@ public sealed class LossTermsTests
         });
     }
 
+    [Theory]
+    [InlineData("ddp", 1, 1)]
+    [InlineData("ddp", 2, 1)]
+    [InlineData("ddp", 3, 1)]
+    [InlineData("overlap", 3, 2)]
+    [InlineData("zero3", 3, 3)]
+    public async Task Terms_are_matched_by_name_in_any_order_and_may_be_absent(string kind, int ranks, int accumulation)
+    {
+        (float[] expected, _, double[] means) = TrainPlain();
+        await RankThreads.Run(ranks, async group =>
+        {
+            using InMemoryDataset data = Data();
+            using Sequential model = Create();
+            using var optimizer = optim.SGD(model.parameters(), 0.1, momentum: 0.9);
+            using Strategy strategy = Strategies.Create(kind, group);
+            var trainer = new Trainer<(Tensor Features, Tensor Labels)>(model, optimizer, batch => Rearrange(TermsOf(model, batch)))
+            {
+                Strategy = strategy,
+                BatchSize = Batch,
+                GradientAccumulation = accumulation,
+                Shuffle = false,
+            };
+            await trainer.FitAsync(data, Epochs);
+            EvaluationReport evaluation = await trainer.EvaluateAsync(data);
+            Models.AssertClose(expected, Models.Parameters(strategy, model), 1e-4, 1e-5);
+            Assert.Equal(means[1], evaluation.Metrics["second"], 1e-4);
+            Assert.Equal(means[0] + (0.5 * means[1]), evaluation.Loss, 1e-4);
+            return true;
+
+            LossTerms Rearrange(LossTerms all)
+            {
+                var present = new LossTerms();
+                foreach ((string name, LossSum loss, double factor) in group.Rank == 0 ? all.All.Reverse() : all.All)
+                {
+                    if (name == "first" || loss.Weight > 0) present.Add(name, loss, factor);
+                }
+
+                return present;
+            }
+        });
+    }
+
     [Fact]
     public async Task Counting_leaves_no_trace_in_buffers_or_random_numbers()
     {
