@@ -11,6 +11,8 @@ internal sealed class CheckedTraining<TModel>(
 {
     private const long ModelSeed = 1;
 
+    private long stepsAlone;
+
     public async Task<StrategyCheckResult> CompareAsync(
         MeshShape shape, Func<DeviceMesh, TModel, Strategy> createStrategy, CancellationToken cancellationToken)
     {
@@ -30,6 +32,7 @@ internal sealed class CheckedTraining<TModel>(
         ExpectedState expected = await alone[0].ConfigureAwait(false);
         bool drawsRandomNumbers = !generator.SequenceEqual(ReadGenerator());
 
+        var stepsOfRanks = new long[shape.WorldSize];
         Task<Deviation?>[] ranks = await InProcessRanks
             .RunAsync(shape.WorldSize, options.Timeout, TrainRank, cancellationToken).ConfigureAwait(false);
         if (InProcessRanks.FindCause(ranks) is { } error) return new StrategyCheckResult(error);
@@ -43,7 +46,9 @@ internal sealed class CheckedTraining<TModel>(
         }
 
         Deviation worst = differences.OfType<Deviation>().MaxBy(static difference => difference.Excess);
-        return new StrategyCheckResult(worst, drawsRandomNumbers);
+        var result = new StrategyCheckResult(worst, drawsRandomNumbers);
+        if (result.Verdict == StrategyVerdict.Equal) CheckSteps(stepsOfRanks.Max());
+        return result;
 
         // Returns null if the model was never attached.
         Deviation? TrainRank(ProcessGroup world)
@@ -55,6 +60,7 @@ internal sealed class CheckedTraining<TModel>(
             try
             {
                 train(model, strategy, mesh[MeshShape.Data]).Block();
+                stepsOfRanks[world.Rank] = strategy.StartedSteps;
                 return strategy.Trained.Count == 0 ? null : expected.FindWorst(strategy.FullState(model));
             }
             catch (Exception error)
@@ -75,7 +81,17 @@ internal sealed class CheckedTraining<TModel>(
         DeferredWeights.Load(model);
         Dictionary<string, float[]> initial = ExpectedState.Read(strategy.FullState(model));
         train(model, strategy, group).Block();
+        stepsAlone = strategy.StartedSteps;
         return new ExpectedState(initial, ExpectedState.Read(strategy.FullState(model)), options.Tolerance);
+    }
+
+    // Ranks that load the single process's checkpoint equal it without having trained.
+    private void CheckSteps(long stepsOfRanks)
+    {
+        if (stepsOfRanks > 0 && stepsOfRanks >= stepsAlone) return;
+        throw new InvalidOperationException(
+            $"the strategy ran {stepsAlone} steps in one process and {stepsOfRanks} on the ranks, so equal models prove nothing: turn off "
+            + "CheckpointOptions.Resume for the check, and call strategy.Step in a custom training loop");
     }
 
     private TModel CreateModel()

@@ -26,8 +26,8 @@ public static class StrategyCheck
     /// <param name="cancellationToken">Ends the check, and the ranks at their next collective.</param>
     /// <returns>The verdict. An error on a rank is part of it, but an error of the single process is thrown.</returns>
     /// <exception cref="InvalidOperationException">
-    /// A comparison would prove nothing, because <paramref name="train"/> ignores the strategy, hardly changes the model or diverges; or
-    /// the program runs under the launcher's checkpoint options.
+    /// A comparison would prove nothing, because <paramref name="train"/> ignores the strategy, hardly changes the model, diverges or
+    /// resumes another run's checkpoint; or the program runs under the launcher's checkpoint options.
     /// </exception>
     /// <exception cref="TimeoutException">A training run took longer than <see cref="StrategyCheckOptions.Timeout"/>.</exception>
     public static Task<StrategyCheckResult> RunAsync<TModel>(

@@ -87,6 +87,9 @@ public abstract partial class Strategy
     /// <summary>The parameters that require a gradient, of the attached model, each once.</summary>
     internal IReadOnlyList<Parameter> Trained { get; private set; } = [];
 
+    /// <summary>The number of steps that this object has begun; those before a resume do not count.</summary>
+    internal long StartedSteps { get; private set; }
+
     /// <summary>The frozen base of an attached model with LoRA adapters; null for other models.</summary>
     internal FrozenBase? FrozenBase { get; private set; }
 

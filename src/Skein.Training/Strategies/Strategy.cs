@@ -282,6 +282,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     {
         step.Owner = this;
         LoopCheck.OnStep(isCustom: false);
+        StartedSteps++;
         if (Trained.Count > 0)
         {
             DeviceGenerator.Reseed(Trained[0]);

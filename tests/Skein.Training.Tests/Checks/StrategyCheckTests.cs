@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.TestKit;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -129,6 +130,27 @@ public sealed class StrategyCheckTests : IDisposable
         {
             var error = await Assert.ThrowsAsync<InvalidOperationException>(() => StrategyCheck.RunAsync(2, Replicate, create, train));
             MessageAssert.Names(names, error.Message);
+        }
+    }
+
+    [Fact]
+    public async Task Ranks_that_resume_the_single_process_prove_nothing()
+    {
+        string folder = Directory.CreateTempSubdirectory("skein-check-").FullName;
+        using var cleanup = new Core.OnDispose(() => Directory.Delete(folder, recursive: true));
+        var error = await Assert.ThrowsAsync<InvalidOperationException>(() => StrategyCheck.RunAsync(2, Replicate, CreateModel, Resume));
+        MessageAssert.Names("3…0…Resume", error.Message);
+
+        async Task Resume(Sequential model, Strategy strategy, ProcessGroup group)
+        {
+            using SGD optimizer = optim.SGD(model.parameters(), 0.1);
+            var trainer = new Trainer(model, optimizer, Models.CrossEntropy)
+            {
+                Strategy = strategy,
+                BatchSize = 8,
+                Checkpoints = new CheckpointOptions(folder) { EverySteps = 3, Resume = true },
+            };
+            await trainer.FitAsync(data);
         }
     }
 
