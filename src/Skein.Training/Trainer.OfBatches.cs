@@ -142,14 +142,15 @@ public class Trainer<TBatch>
     /// </summary>
     public TrainingPosition Position { get => Core.Position; set => Core.Position = value; }
 
-    /// <summary>Seeds the order of the samples; the same on every rank.</summary>
-    public long Seed { get; init; }
+    /// <summary>Seeds the order of the samples and <see cref="RandomPerRank"/>; the same on every rank.</summary>
+    public long Seed { get => Core.Seed; init => Core.Seed = value; }
 
     /// <summary>
-    /// Whether to seed LibTorch before every step from <see cref="Seed"/>, the step and the rank, so that each rank draws its own dropout
-    /// masks and noise. Default false: ranks that were seeded alike draw the same numbers.
+    /// Whether to seed LibTorch anew for every step, evaluation and prediction, so that each rank draws its own dropout masks and noise.
+    /// The numbers then depend on <see cref="Seed"/> and the rank, and not on <c>manual_seed</c>. Each call restores the program's
+    /// generator when it ends. Default false: ranks that were seeded alike draw the same numbers.
     /// </summary>
-    public bool RandomPerRank { get; init; }
+    public bool RandomPerRank { get => Core.RandomPerRank; init => Core.RandomPerRank = value; }
 
     /// <summary>The value with which predictions of varying length are padded at their ends to the longest. Default 0.</summary>
     public double PredictionPadding { get; init; }

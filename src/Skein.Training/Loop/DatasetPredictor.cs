@@ -84,7 +84,8 @@ internal sealed class DatasetPredictor(TrainerState state, int batchSize, int pr
             place.copy_(part);
         }
 
-        AddUp(rows.view(-1));
+        using Tensor flat = ViewForSum(rows);
+        AddUp(flat);
         return rows;
     }
 
@@ -115,6 +116,14 @@ internal sealed class DatasetPredictor(TrainerState state, int batchSize, int pr
 
         long[] shape = [.. Enumerable.Range(Sizes, (int)distinct[0][Dimensions]).Select(index => (long)all.Max(rank => rank[index]))];
         return (shape, (ScalarType)(int)distinct[0][Type]);
+    }
+
+    // The sum is in float64, which would round an int64 and drop an imaginary part. It is exact for their 32-bit words.
+    private static Tensor ViewForSum(Tensor rows)
+    {
+        if (rows.ElementSize <= sizeof(int) || rows.dtype == ScalarType.Float64 || rows.numel() == 0) return rows.view(-1);
+        long words = rows.numel() * rows.ElementSize / sizeof(int);
+        return BorrowedTensor.Create(BorrowedTensor.Address(rows), words, ScalarType.Int32);
     }
 
     // Each row is on one of the ranks that count, and zero on the others.

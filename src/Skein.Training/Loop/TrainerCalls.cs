@@ -34,9 +34,18 @@ internal sealed class TrainerCalls(TrainerState state)
     {
         if (hasExplained) state.Strategy.Others.ExplainLeaving(null);
         hasExplained = false;
+        // Afterwards the program may shuffle or split its data, which needs the same numbers on all ranks.
+        using IDisposable? generator = state.RandomPerRank ? DeviceGenerator.Preserve() : null;
         try
         {
             return body(cancellationToken);
+        }
+        catch (CollectiveMismatchException error) when (state.Strategy is ShardedDataParallel { Layout.ForwardIsCollective: true })
+        {
+            throw new CollectiveMismatchException(
+                $"{error.Message}. Under ZeRO stage 3, all ranks must call the model equally often: decode for a fixed number of steps, "
+                + "or evaluate and predict inside a ShardedDataParallel.GatherParameters() scope",
+                error);
         }
         catch (PeerLostException)
         {

@@ -9,6 +9,7 @@ internal sealed class TrainerState
 {
     private TrainingState? pending;
     private bool isPrepared;
+    private long inferences;
 
     public TrainerState(nn.Module model, OptimizerBinding optimizer)
     {
@@ -40,6 +41,12 @@ internal sealed class TrainerState
     public Strategy Strategy { get; set; } = new SingleProcess();
 
     public TrainingPosition Position { get; set; }
+
+    /// <inheritdoc cref="Trainer{TBatch}.Seed"/>
+    public long Seed { get; set; }
+
+    /// <inheritdoc cref="Trainer{TBatch}.RandomPerRank"/>
+    public bool RandomPerRank { get; set; }
 
     /// <summary>The position in the ranks' streams; null unless the last step read from streams.</summary>
     public StreamCursor? StreamCursor { get; set; }
@@ -126,6 +133,9 @@ internal sealed class TrainerState
         Attach();
         TrainingAgreement.Check(Strategy, data, ("the batch size", batchSize));
         if (pending is not null) PrepareOptimizer();
+        inferences++;
+        // Training steps have the streams from 0 up.
+        if (RandomPerRank) RankGenerator.Seed(Strategy, (long)new SplitMix64(Seed, -inferences).State);
     }
 
     /// <summary>Returns the report of a fit that the resumed run had already completed; null if the fit has to run.</summary>

@@ -34,6 +34,16 @@ internal static class DeviceGenerator
         FollowCpu();
     }
 
+    /// <summary>Saves the CPU generator. Disposing the result restores it, and seeds the GPUs from it.</summary>
+    public static IDisposable Preserve()
+    {
+        Tensor before = random.get_rng_state().DetachFromDisposeScope();
+        return new Core.OnDispose(() =>
+        {
+            using (before) RestoreAll(before);
+        });
+    }
+
     /// <summary>Seeds the GPUs from the state of the CPU generator, which stays unchanged.</summary>
     public static void FollowCpu()
     {

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Training;
 
 /// <summary>
@@ -16,11 +14,8 @@ public static class CommonGenerator
     public static IDisposable Use(long seed)
     {
         ArgumentOutOfRangeException.ThrowIfNegative(seed);
-        Tensor before = random.get_rng_state().DetachFromDisposeScope();
+        IDisposable preserved = DeviceGenerator.Preserve();
         DeviceGenerator.SeedAll(seed);
-        return new Core.OnDispose(() =>
-        {
-            using (before) DeviceGenerator.RestoreAll(before);
-        });
+        return preserved;
     }
 }

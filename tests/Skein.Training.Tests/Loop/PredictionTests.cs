@@ -1,3 +1,5 @@
+using Skein.Collectives;
+using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -59,6 +61,39 @@ public sealed class PredictionTests
             Assert.Equal([1, padding, padding, 2, 2, padding, 1, padding, padding, 3, 3, 3, 1, padding, padding], rows.data<long>());
             return true;
         });
+
+    [Fact]
+    public Task Large_integers_are_not_rounded() => RankThreads.Run(2, static async group =>
+    {
+        long[] ids = [(1L << 60) + 1, long.MinValue, -1, long.MaxValue, -(1L << 55) - 1];
+        using nn.Module<Tensor, Tensor> model = Models.Mlp();
+        using var strategy = new DataParallel(group);
+        Dataset<Tensor> data = Dataset.Of(ids, static (some, _) => tensor(some.ToArray()));
+        using Tensor rows = await Make(model, strategy, 4).PredictAsync(data, static batch => batch);
+        Assert.Equal(ids, rows.data<long>().ToArray());
+        return true;
+    });
+
+    [Fact]
+    public Task Decoding_to_unequal_lengths_under_stage_3_names_a_remedy_that_works() => RankThreads.Run(2, static async group =>
+    {
+        using InMemoryDataset data = Models.Data(count: 4);
+        using nn.Module<Tensor, Tensor> model = Models.Mlp(), whole = Models.Mlp();
+        using var strategy = new ShardedDataParallel(group);
+        Trainer trainer = Make(model, strategy, 4);
+        strategy.Attach(model);
+        using (strategy.GatherParameters())
+        {
+            using Tensor rows = await trainer.PredictAsync(data, batch => Decode(batch.Features));
+            Models.AssertClose([.. whole.call(data.Features).data<float>()], [.. rows.data<float>()], 1e-5, 1e-6);
+        }
+
+        var error = await Assert.ThrowsAnyAsync<SkeinException>(() => trainer.PredictAsync(data, batch => Decode(batch.Features)));
+        MessageAssert.Names("stage 3…equally often…GatherParameters", error.Message);
+        return true;
+
+        Tensor Decode(Tensor features) => Enumerable.Range(0, group.Rank + 1).Select(_ => model.call(features)).ToArray()[^1];
+    });
 
     [Fact]
     public async Task A_function_may_predict_anything_with_a_row_for_each_sample()

@@ -62,6 +62,41 @@ public sealed class RandomNumberTests
         }
     }
 
+    [Fact]
+    public async Task Inference_has_noise_per_rank_and_call_and_no_call_changes_the_programs_generator()
+    {
+        float[] all = [.. await DrawAsync(rank: 0), .. await DrawAsync(rank: 1)];
+        Assert.Equal(8, all.Distinct().Count());
+
+        static async Task<float[]> DrawAsync(int rank)
+        {
+            var drawn = new List<float>();
+            using InMemoryDataset data = Models.Data(count: 2);
+            using Linear model = Models.Seeded(1, static () => nn.Linear(20, 1));
+            using var optimizer = optim.SGD(model.parameters(), 0.01);
+            using var strategy = new LoneRank(rank) { Copies = 2 };
+            var trainer = new Trainer<(Tensor Features, Tensor)>(model, optimizer, batch => Sample(batch.Features).mean())
+            {
+                Strategy = strategy,
+                RandomPerRank = true,
+            };
+            using Tensor before = random.get_rng_state();
+            (await trainer.PredictAsync(data, batch => Sample(batch.Features))).Dispose();
+            (await trainer.PredictAsync(data, batch => Sample(batch.Features))).Dispose();
+            await trainer.EvaluateAsync(data);
+            await trainer.FitAsync(data);
+            using Tensor after = random.get_rng_state();
+            Assert.Equal(before.bytes.ToArray(), after.bytes.ToArray());
+            return [.. drawn];
+
+            Tensor Sample(Tensor features)
+            {
+                drawn.Add(randn(1).ToSingle());
+                return model.call(features);
+            }
+        }
+    }
+
     /// <summary>One of two ranks, without the other: ranks that are threads would share the generator.</summary>
     private sealed class LoneRank(int rank) : Strategy
     {
@@ -69,7 +104,15 @@ public sealed class RandomNumberTests
 
         public override int WorldSize => 2;
 
-        protected internal override void Sum(Span<double> values) { }
+        /// <summary>The number of times that a sum counts this rank's values.</summary>
+        public int Copies { get; init; } = 1;
+
+        protected internal override void Sum(Span<double> values)
+        {
+            foreach (ref double value in values) value *= Copies;
+        }
+
+        protected override double[][] GatherValues(ReadOnlySpan<double> values) => [values.ToArray(), values.ToArray()];
 
         protected override StepOutcome Step(TrainingStep step) => step.Update(step.Backward(1));
     }
