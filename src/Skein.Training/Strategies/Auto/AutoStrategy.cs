@@ -164,7 +164,7 @@ public sealed class AutoStrategy : GroupStrategy
         if (next != Method)
         {
             inner!.Finish();
-            if (Method.IsLocal && !next.IsLocal) OptimizerAverage.Apply(Group, step.Optimizer, Layout.Holders(model));
+            if (Method.IsLocal && !next.IsLocal) AverageLocalState(step.Optimizer);
             Use(next);
         }
 
@@ -176,6 +176,17 @@ public sealed class AutoStrategy : GroupStrategy
         Logger?.LogInformation(
             "After step {Step}, the strategy synchronizes every {LocalSteps} steps, with compression {Compression}", done, LocalSteps,
             Compression);
+    }
+
+    // From now on, one rank's optimizer state and moving averages stand for all, also in checkpoints.
+    private void AverageLocalState(optim.Optimizer optimizer)
+    {
+        OptimizerAverage.Apply(Group, optimizer, Layout.Holders(model));
+        foreach (StateTensor part in AddedState.SelectMany(static list => list()))
+        {
+            using Tensor value = part.Value;
+            if (part.Placement.Rule == StateRule.Averaged) Group.AllReduce(value, ReduceOperation.Average);
+        }
     }
 
     private string? FindObstacleToLocalSteps(TrainingStep step)

@@ -103,6 +103,31 @@ public sealed class AutoStrategyTests : IDisposable
         Assert.Equal(ends[0], ends[1]);
     }
 
+    [Fact]
+    public async Task A_moving_average_is_the_same_after_a_resume_that_follows_local_steps()
+    {
+        float[][] uninterrupted = await RankThreads.Run(2, AverageAsync);
+        float[][] resumed = await RankThreads.Run(2, AverageAsync);
+        Models.AssertClose(uninterrupted[0], resumed[0], 1e-6);
+
+        async Task<float[]> AverageAsync(ProcessGroup group)
+        {
+            using AutoStrategy strategy = Follow(group, (0, "none 1 0"), (2, "none 4 0"), (6, "none 1 0"));
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
+            using var optimizer = optim.SGD(model.parameters(), Rate);
+            using var average = new ExponentialMovingAverage(0.8);
+            var trainer = new Trainer(model, optimizer, Models.CrossEntropy)
+            {
+                Strategy = strategy,
+                BatchSize = Batch,
+                Callbacks = [average],
+                Checkpoints = new(directory) { EverySteps = 8, Resume = true },
+            };
+            await trainer.FitAsync(data, 2);
+            using (average.Apply()) return Models.Parameters(model);
+        }
+    }
+
     [Theory]
     [InlineData(5)]
     [InlineData(9)]
