@@ -34,7 +34,7 @@ internal static class ModelLoader
                         $"it holds {tensor.Name} of shape [{string.Join(", ", tensor.Shape)}], "
                         + $"but the model's is [{string.Join(", ", targets[tensor.Name].shape)}]"),
                     .. missing.Where(name => hasBuffers || !buffers.ContainsKey(name)).Select(static name => $"it lacks {name}"),
-                    .. unexpected.Select(static name => $"it holds {name}, which the model does not have"),
+                    .. unexpected.Select(name => DescribeUnexpected(name, model)),
                 ]);
         }
 
@@ -53,6 +53,11 @@ internal static class ModelLoader
 
         return new LoadResult(missing, unexpected, [.. mismatched.Select(static tensor => tensor.Name)]);
     }
+
+    private static string DescribeUnexpected(string name, nn.Module model) => RemoteEmbedding.In(model).Any(table => table.Name == name)
+        ? $"it holds {name}, but a file cannot be loaded into a table on parameter servers (build the model with LocalEmbedding, or "
+            + "continue training from a checkpoint)"
+        : $"it holds {name}, which the model does not have";
 
     private static bool AreEqual(StoredTensor first, StoredTensor second)
     {

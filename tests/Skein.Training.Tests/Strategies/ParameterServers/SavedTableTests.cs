@@ -47,6 +47,17 @@ public sealed class SavedTableTests
         MessageAssert.Names("'users.weight'…ModelFolder.Write", Assert.Single(logger.Warnings));
     }
 
+    [Fact]
+    public void Loading_a_file_into_a_remote_table_names_the_remedy()
+    {
+        string file = Path.GetTempFileName();
+        using var cleanup = new Core.OnDispose(() => File.Delete(file));
+        using nn.Module<Tensor, Tensor> local = Of(LocalEmbedding.Create).Model(), remote = Remote.Model();
+        SafeTensors.Write(file, local.state_dict().Select(static entry => (entry.Key, entry.Value)));
+        var error = Assert.Throws<InvalidDataException>(() => SafeTensors.Load(file, remote));
+        MessageAssert.Names("0.weight…parameter servers…LocalEmbedding…checkpoint", error.Message);
+    }
+
     private static Task<TestServers> StartAsync() => TestServers.StartAsync(
         new JobSettings { Servers = 2, Workers = 1, Consistency = "bsp", Optimizer = ServerOptimizerOptions.Parse("sgd") });
 
