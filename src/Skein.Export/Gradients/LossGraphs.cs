@@ -5,6 +5,7 @@ using Onnx;
 using Skein.Edge;
 using Skein.Export.Capture;
 using Skein.Export.Graphs;
+using Skein.Training;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
@@ -110,7 +111,8 @@ internal sealed record LossGraphs(byte[] Evaluation, byte[] Gradient, OrderedDic
         Tensor labels)
     {
         // As in a LibTorch client, a normalization layer that is in evaluation mode stays frozen.
-        nn.Module[] frozen = [.. model.modules().Where(static one => one is BatchNorm or InstanceNorm && !one.training)];
+        nn.Module[] frozen =
+            [.. ModuleTree.OfType<nn.Module>(model).Where(static one => one is BatchNorm or InstanceNorm && !one.training)];
         model.train();
         foreach (nn.Module module in frozen) module.eval();
         using var gradients = enable_grad();

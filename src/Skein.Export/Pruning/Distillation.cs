@@ -64,7 +64,7 @@ internal sealed class Distillation
         using var modes = TrainingModes.Evaluate(module);
         using var gradients = enable_grad();
         // The statistics of batch normalization must follow the remaining channels. Dropout stays off, as it was for the targets.
-        foreach (BatchNorm norm in module.modules().OfType<BatchNorm>()) norm.train(batch > 1);
+        foreach (BatchNorm norm in ModuleTree.OfType<BatchNorm>(module)) norm.train(batch > 1);
         using var optimizer = optim.Adam(trained, LearningRate);
         var random = new Random(0);
         long[] order = [.. Enumerable.Range(0, (int)Rows).Select(static row => (long)row)];

@@ -1,4 +1,5 @@
 using System.Reflection;
+using Skein.Training;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -15,7 +16,7 @@ internal sealed class ModuleSurgery
         State = module.named_parameters().Select(static one => (one.name, (Tensor)one.parameter)).Concat(module.named_buffers())
             .Where(static one => one.Item2 is { IsInvalid: false }).DistinctBy(static one => one.name).ToDictionary();
         originals = State.ToDictionary(static one => one.Key, static one => one.Value.detach().clone());
-        layers = [.. module.modules().Prepend(module).Distinct().Select(static layer => (layer, IsDepthwise(layer)))];
+        layers = [.. ModuleTree.All(module).Select(ModuleTree.Unwrap).Select(static layer => (layer, IsDepthwise(layer)))];
 
         static bool IsDepthwise(nn.Module layer) => layer is Convolution { groups: > 1 } one && one.groups == one.in_channels;
     }

@@ -29,7 +29,7 @@ internal sealed class FrozenBuffers(nn.Module model)
     {
         model.train();
         foreach (nn.Module module in frozen) module.eval();
-        foreach ((string name, nn.Module module) in model.named_modules())
+        foreach ((string name, nn.Module module) in ModuleTree.Named(model))
         {
             if (module is BatchNorm or InstanceNorm && module.training && HasStatistics(module)) throw Changes($"{name}.{Statistics}");
         }

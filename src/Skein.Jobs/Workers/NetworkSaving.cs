@@ -150,7 +150,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
             state[name].copy_(value);
         }
 
-        foreach ((string name, nn.Module module) in worker.Model.named_modules())
+        foreach ((string name, nn.Module module) in ModuleTree.Named(worker.Model))
         {
             if (module is not RemoteEmbedding table) continue;
             using var noGradient = no_grad();

@@ -38,11 +38,7 @@ internal static class LoraTargets
     /// <exception cref="ArgumentException">A pattern matches nothing that can be adapted, or the model has no such layer.</exception>
     public static Linear[] Layers(nn.Module model, IReadOnlyList<string> patterns, HashSet<Tensor> trainable)
     {
-        (string Name, nn.Module Module)[] modules =
-        [
-            .. model.named_modules().Prepend((name: "", module: model))
-                .Select(static entry => (entry.name, entry.module is RecomputedLayer wrapper ? wrapper.Layer : entry.module)),
-        ];
+        (string Name, nn.Module Module)[] modules = [("", model), .. ModuleTree.Named(model)];
         ILookup<Tensor, nn.Module> owners = modules.Select(static entry => entry.Module).Distinct()
             .SelectMany(static module => module.parameters(recurse: false), static (module, parameter) => (module, parameter))
             .ToLookup(static entry => (Tensor)entry.parameter, static entry => entry.module, ModelParameters.Identity);

@@ -47,7 +47,7 @@ public sealed class TokenAdapter : nn.Module
     internal static void Attach(nn.Module model, IReadOnlyList<int> tokens)
     {
         if (tokens.Count == 0) return;
-        Linear projection = model.modules().OfType<Linear>().Last();
+        Linear projection = ModuleTree.OfType<Linear>(model).Last();
         Parameter weight = projection.weight;
         if (weight.requires_grad || Lora.IsApplied(projection)) return;
         Device device = weight.device_type == DeviceType.META ? CPU : weight.device;
@@ -55,7 +55,7 @@ public sealed class TokenAdapter : nn.Module
         var delta = (Parameter)new Parameter(zero.clone()).DetachFromDisposeScope();
         // A model with narrow matrices and wide norms computes in float32, so the embedding must not round the rows.
         bool isWidened = model.parameters().Any(other => !other.requires_grad && other.ElementSize > weight.ElementSize);
-        foreach (nn.Module<Tensor, Tensor> owner in model.modules().OfType<nn.Module<Tensor, Tensor>>()
+        foreach (nn.Module<Tensor, Tensor> owner in ModuleTree.OfType<nn.Module<Tensor, Tensor>>(model)
             .Where(module => module.parameters(recurse: false).Contains<Tensor>(weight, ModelParameters.Identity)).ToArray())
         {
             _ = new TokenAdapter(owner, [.. tokens.Select(static token => (long)token)], delta, isWidened);

@@ -28,7 +28,7 @@ internal static class ServerShardFiles
         Dictionary<string, long[]> shapes =
             model.named_parameters().ToDictionary(static one => one.name, static one => one.parameter.shape);
         var parts = new List<StateTensor>();
-        Dictionary<string, SavedTable> tables = model.modules().OfType<RemoteEmbedding>().DistinctBy(static one => one.Spec.Name)
+        Dictionary<string, SavedTable> tables = ModuleTree.OfType<RemoteEmbedding>(model).DistinctBy(static one => one.Spec.Name)
             .ToDictionary(static one => one.Spec.Name, static one => new SavedTable(one.Spec));
         IReadOnlyDictionary<string, long> files = storage.Files("");
         long updates = long.MaxValue;

@@ -34,7 +34,7 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
     {
         if (redirect is not null) (factory, Current, redirect) = (redirect, null, null);
         Parameter[] trained = ModelParameters.Trainable(model);
-        if (trained.Length == 0 && !model.modules().OfType<RemoteEmbedding>().Any())
+        if (trained.Length == 0 && !ModuleTree.OfType<RemoteEmbedding>(model).Any())
         {
             throw new InvalidOperationException("the model has no parameter that requires a gradient, so there is nothing to train");
         }

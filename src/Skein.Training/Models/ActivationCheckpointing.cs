@@ -11,7 +11,8 @@ namespace Skein.Training;
 /// <remarks>
 /// The layers must not change their input in place, nor depend on state that changes between forward and backward. They take and return
 /// tensors, numbers and tuples of these; other tensors that they create do not outlive the call. Gradients must come from
-/// <c>backward</c>, not from <c>autograd.grad</c>.
+/// <c>backward</c>, not from <c>autograd.grad</c>. A layer's first calls throw <see cref="NotSupportedException"/> if its recomputed
+/// outputs clearly differ, or if one of its fields holds a tensor with a graph.
 /// </remarks>
 public static class ActivationCheckpointing
 {
@@ -53,7 +54,10 @@ public static class ActivationCheckpointing
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(modules);
         (string Name, nn.Module Module)[] chosen =
-            [.. model.named_modules().Where(entry => modules(entry.name, entry.module)).Select(entry => FindRecomputed(model, entry))];
+        [
+            .. model.named_modules().Where(entry => modules(entry.name, ModuleTree.Unwrap(entry.module)))
+                .Select(entry => FindRecomputed(model, entry)),
+        ];
         HashSet<nn.Module> inner = [.. chosen.SelectMany(static entry => entry.Module.modules())];
         HookModules(model, [.. chosen.Where(entry => !inner.Contains(entry.Module))]);
     }

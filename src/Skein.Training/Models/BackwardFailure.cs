@@ -28,7 +28,7 @@ internal sealed class BackwardFailure
     /// <summary>Returns the failures of a model's modules, each once.</summary>
     public static IReadOnlyList<BackwardFailure> Of(nn.Module model) =>
     [
-        .. model.modules().Prepend(model)
+        .. model.modules().Prepend(model).SelectMany(static module => (nn.Module[])[module, ModuleTree.Unwrap(module)])
             .SelectMany(static module => (object?[])[module, BatchNormHooks.NormalizerOf(module), RecomputingHooks.Of(module)])
             .OfType<IRunsInBackward>().Select(static module => module.Failure).Distinct(),
     ];

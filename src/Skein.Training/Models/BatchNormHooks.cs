@@ -43,7 +43,7 @@ internal sealed class BatchNormHooks
     public static (string Name, BatchNormHooks Hooks)[] InstallAll(nn.Module model)
     {
         var synchronized = new List<(string, BatchNormHooks)>();
-        foreach ((string name, nn.Module module) in model.named_modules().Append(("", model)))
+        foreach ((string name, nn.Module module) in ModuleTree.Named(model).Append(("", model)))
         {
             if (module is BatchNorm norm && Install(norm) is { Normalizer: not null } hooks) synchronized.Add((name, hooks));
         }

@@ -11,6 +11,18 @@ internal static class ModuleTree
     public static IEnumerable<nn.Module> All(nn.Module root) =>
         root.named_modules().Select(static entry => entry.module).Append(root).Distinct<nn.Module>(ReferenceEqualityComparer.Instance);
 
+    /// <summary>
+    /// Returns <c>named_modules</c>, with each <see cref="RecomputedLayer"/>'s own layer in its place. Searches by type must use it.
+    /// </summary>
+    public static IEnumerable<(string Name, nn.Module Module)> Named(nn.Module root) =>
+        root.named_modules().Select(static entry => (entry.name, Unwrap(entry.module)));
+
+    /// <summary>Returns the modules of a type among those of <see cref="Named"/>.</summary>
+    public static IEnumerable<T> OfType<T>(nn.Module root) => root.modules().Select(Unwrap).OfType<T>();
+
+    /// <summary>Returns the layer that a <see cref="RecomputedLayer"/> stands in for, or any other module itself.</summary>
+    public static nn.Module Unwrap(nn.Module module) => module is RecomputedLayer recomputed ? recomputed.Layer : module;
+
     /// <summary>Puts <paramref name="replacement"/> in the place of the module <paramref name="name"/>, which is not disposed.</summary>
     /// <exception cref="ArgumentException">There is no such module, or its parent holds it in a way that allows no other.</exception>
     public static void Replace(nn.Module root, string name, nn.Module<Tensor, Tensor> replacement)
@@ -19,6 +31,12 @@ internal static class ModuleTree
         nn.Module parent = ParentOf(root, name);
         string child = name[(dot + 1)..];
         nn.Module present = Find(parent, child);
+        if (present is RecomputedLayer recomputed)
+        {
+            recomputed.Layer = replacement;
+            return;
+        }
+
         switch (parent)
         {
             case Sequential sequential:
@@ -95,8 +113,7 @@ internal static class ModuleTree
     private static nn.Module ParentOf(nn.Module root, string name)
     {
         int dot = name.LastIndexOf('.');
-        nn.Module parent = dot < 0 ? root : Find(root, name[..dot]);
-        return parent is RecomputedLayer recomputed ? recomputed.Layer : parent;
+        return Unwrap(dot < 0 ? root : Find(root, name[..dot]));
     }
 
     private static void ReplaceField(nn.Module parent, nn.Module present, nn.Module<Tensor, Tensor> replacement, string name)

@@ -27,7 +27,8 @@ internal sealed class RecomputingPass
 /// <summary>One call of a layer that keeps only its inputs, and runs again in the backward pass.</summary>
 internal sealed class RecomputedCall
 {
-    private readonly string name;
+    private readonly RecomputationCheck check;
+    private readonly bool isChecked;
     private readonly nn.Module layer;
     private readonly RecomputingPass pass;
     private readonly Autocast? precision = Autocast.Current;
@@ -36,11 +37,13 @@ internal sealed class RecomputedCall
     private readonly byte[]? generator;
     private Func<Tensor[], List<Tensor>>? recompute;
     private bool[] needsGradient = [];
+    private float[][] sample = [];
 
     /// <summary>Captures the random state, just before the layer first runs on <paramref name="inputs"/>.</summary>
-    public RecomputedCall(string name, nn.Module layer, RecomputingPass pass, Tensor[] inputs)
+    public RecomputedCall(RecomputationCheck check, nn.Module layer, RecomputingPass pass, Tensor[] inputs)
     {
-        this.name = name;
+        this.check = check;
+        isChecked = check.BeginCall();
         this.layer = layer;
         this.pass = pass;
         if (!layer.modules().Prepend(layer).Any(static module => module.training)) return;
@@ -56,13 +59,17 @@ internal sealed class RecomputedCall
     {
         recompute = again;
         needsGradient = Array.ConvertAll(inputs, static input => input.requires_grad);
-        return Recomputation.apply([this, first, pass.Anchor.Input, .. inputs]);
+        List<Tensor> outputs = Recomputation.apply([this, first, pass.Anchor.Input, .. inputs]);
+        if (!isChecked) return outputs;
+        check.CheckFields(layer);
+        sample = RecomputationCheck.Sample(outputs);
+        return outputs;
     }
 
     /// <summary>Returns the error for a layer that has modified its input.</summary>
     public InvalidOperationException ErrorOfWrite(Exception? cause) => new(
-        $"the layer '{name}' modifies its input in place, but activation checkpointing needs that input to recompute it: create the layer "
-        + "with inplace: false, or disable activation checkpointing", cause);
+        $"the layer '{check.Name}' modifies its input in place, but activation checkpointing needs that input to recompute it: create the "
+        + "layer with inplace: false, or disable activation checkpointing", cause);
 
     private static byte[] GeneratorState()
     {
@@ -82,7 +89,7 @@ internal sealed class RecomputedCall
         if (is_grad_enabled())
         {
             throw new NotSupportedException(
-                $"the layer '{name}' is recomputed, so its gradient cannot be differentiated (create_graph): disable activation "
+                $"the layer '{check.Name}' is recomputed, so its gradient cannot be differentiated (create_graph): disable activation "
                 + "checkpointing");
         }
 
@@ -91,8 +98,16 @@ internal sealed class RecomputedCall
         Tensor[] inputs = [.. saved.Select((input, index) => needsGradient[index] ? input.detach().requires_grad_(true) : input.detach())];
         // The first pass has updated running statistics already.
         using var buffers = new SavedBuffers(generator is null ? [] : layer.buffers());
+        List<Tensor> outputs = Recompute(inputs);
+        if (isChecked)
+        {
+            // The first pass may have run without gradients.
+            check.CheckFields(layer);
+            check.CompareOutputs(sample, outputs);
+        }
+
         (Tensor Output, Tensor Gradient)[] roots =
-            [.. Recompute(inputs).Zip(gradients).Where(static root => root.First.requires_grad && !root.Second.IsInvalid)];
+            [.. outputs.Zip(gradients).Where(static root => root.First.requires_grad && !root.Second.IsInvalid)];
         if (roots.Length > 0)
         {
             autograd.backward([.. roots.Select(static root => root.Output)], [.. roots.Select(static root => root.Gradient)]);

@@ -8,7 +8,9 @@ namespace Skein.Training;
 internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor> layer, RecomputingPass pass)
     : nn.Module<Tensor, Tensor>(nameof(RecomputedLayer)), IRunsInBackward
 {
-    public nn.Module<Tensor, Tensor> Layer => layer;
+    private readonly RecomputationCheck check = new(layerName);
+
+    public nn.Module<Tensor, Tensor> Layer { get => layer; set => layer = value; }
 
     /// <summary>True for the model's last layer. If that computes the loss in chunks, it keeps no logits anyway.</summary>
     public bool IsLast { get; init; }
@@ -22,7 +24,7 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
         pass.Failure.ThrowIfAny();
         if (!is_grad_enabled() || (IsLast && ChunkedCrossEntropy.IsOffered)) return layer.call(input);
         if (!input.requires_grad && !layer.parameters().Any(static parameter => parameter.requires_grad)) return layer.call(input);
-        var call = new RecomputedCall(layerName, layer, pass, [input]);
+        var call = new RecomputedCall(check, layer, pass, [input]);
         return call.Record([input], () => [RunFirst(input)], inputs => [layer.call(inputs[0])])[0];
     }
 
@@ -47,6 +49,9 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
         layer.apply(fn);
         return this;
     }
+
+    // TorchSharp would register the layer as a child, and keep it after it has been replaced.
+    protected override void RegisterComponents() { }
 
     protected override nn.Module _to(Device device, ScalarType dtype, bool non_blocking)
     {

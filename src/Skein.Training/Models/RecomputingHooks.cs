@@ -13,6 +13,7 @@ internal sealed class RecomputingHooks(string name, nn.Module module, Recomputin
     private static readonly ConditionalWeakTable<nn.Module, RecomputingHooks> Hooked = [];
 
     private readonly Stack<(RecomputedCall Call, DisposeScope Scope, long Writes)> running = [];
+    private readonly RecomputationCheck check = new(name);
 
     public BackwardFailure Failure => pass.Failure;
 
@@ -31,7 +32,7 @@ internal sealed class RecomputingHooks(string name, nn.Module module, Recomputin
         pass.Failure.ThrowIfAny();
         if (!is_grad_enabled()) return;
         Tensor[] tensors = [.. ModuleCalls.TensorsOf(inputs)];
-        running.Push((new RecomputedCall(name, module, pass, tensors), NewDisposeScope(), ParameterData.CountWrites(tensors)));
+        running.Push((new RecomputedCall(check, module, pass, tensors), NewDisposeScope(), ParameterData.CountWrites(tensors)));
     }
 
     private object? End(object?[] inputs, object? output)
@@ -70,7 +71,7 @@ internal sealed class RecomputingHooks(string name, nn.Module module, Recomputin
             ModuleCalls.Replace(value, static tensor => tensor, ref isKnown);
             if (isKnown || value is long[]) continue;
             throw new NotSupportedException(
-                $"the module '{name}' takes or returns a {value!.GetType().Name}, whose tensors activation checkpointing cannot see: "
+                $"the module '{check.Name}' takes or returns a {value!.GetType().Name}, whose tensors activation checkpointing cannot see: "
                 + "pass tensors or tuples of tensors, or select other modules with ActivationCheckpointing.Apply(model, modules)");
         }
     }

@@ -13,7 +13,7 @@ internal static class RenormalizedTables
     /// <exception cref="NotSupportedException">The model trains such a table; names it.</exception>
     public static void Refuse(nn.Module model)
     {
-        foreach ((string name, nn.Module module) in model.named_modules().Prepend(("", model)))
+        foreach ((string name, nn.Module module) in ModuleTree.Named(model).Prepend(("", model)))
         {
             if (module is not (Embedding or EmbeddingBag) || !RenormalizesRows(module)) continue;
             throw new NotSupportedException(

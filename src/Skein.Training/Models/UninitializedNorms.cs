@@ -16,7 +16,7 @@ internal static class UninitializedNorms
     /// <summary>Returns a warning about the first such layer; null if there is none.</summary>
     public static string? Describe(nn.Module model)
     {
-        foreach ((string name, nn.Module module) in model.named_modules())
+        foreach ((string name, nn.Module module) in ModuleTree.Named(model))
         {
             if (module is not GroupNorm { affine: true } norm || !SeemsUninitialized(norm)) continue;
             return $"the GroupNorm '{name}' seems uninitialized, as TorchSharp leaves it: unless you have loaded its values, call "

@@ -54,8 +54,9 @@ public sealed class GradualPruning : ITrainerCallback, IDisposable
         if (end < 0) Plan(fit);
         HashSet<string> weights =
         [
-            .. fit.Model.named_modules().Prepend((name: "", module: fit.Model)).Where(static entry => QuantizedLayer.Supports(entry.module))
-                .Select(static entry => $"{entry.name}.weight".TrimStart('.')),
+            .. ModuleTree.Named(fit.Model).Prepend((Name: "", Module: fit.Model))
+                .Where(static entry => QuantizedLayer.Supports(entry.Module))
+                .Select(static entry => $"{entry.Name}.weight".TrimStart('.')),
         ];
         // A weight that is tied to an embedding table has the table's name first, and stays dense.
         weights.IntersectWith(fit.Model.named_parameters().DistinctBy(static entry => (Tensor)entry.parameter, ModelParameters.Identity)

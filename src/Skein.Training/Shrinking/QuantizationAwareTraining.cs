@@ -31,7 +31,7 @@ public sealed class QuantizationAwareTraining : ITrainerCallback
     public void OnFitStart(FitContext fit)
     {
         ArgumentNullException.ThrowIfNull(fit);
-        string[] found = [.. LayersOf(fit.Model.named_modules().Prepend(("", fit.Model))).Select(static layer => layer.Path)];
+        string[] found = [.. LayersOf(ModuleTree.Named(fit.Model).Prepend(("", fit.Model))).Select(static layer => layer.Path)];
         if (!paths.SequenceEqual(found))
         {
             (paths, ranges, observed, updates) = (found, new double[2 * found.Length], new double[2 * found.Length], 0);
@@ -48,7 +48,7 @@ public sealed class QuantizationAwareTraining : ITrainerCallback
 
         var running = fit.Strategy is PipelineParallel pipeline
             ? pipeline.ModulesOfStage(fit.Model)
-            : fit.Model.named_modules().Prepend(("", fit.Model));
+            : ModuleTree.Named(fit.Model).Prepend(("", fit.Model));
         foreach ((string path, nn.Module<Tensor, Tensor> layer) in LayersOf(running))
         {
             int index = Array.IndexOf(paths, path);

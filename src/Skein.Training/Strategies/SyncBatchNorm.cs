@@ -63,7 +63,7 @@ public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(group);
         GlobalBatchNorm? ofHooks = null;
-        foreach ((string name, nn.Module module) in model.named_modules().ToArray())
+        foreach ((string name, nn.Module module) in ModuleTree.Named(model).ToArray())
         {
             if (module is not BatchNorm norm) continue;
             if (ModuleTree.CanReplace(model, name)) ModuleTree.Replace(model, name, new SyncBatchNorm(group, norm));
@@ -86,7 +86,7 @@ public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
 
     /// <summary>Returns whether any batch norm layer of a model is synchronized.</summary>
     internal static bool IsIn(nn.Module model) =>
-        model.modules().Any(static module => module is SyncBatchNorm || BatchNormHooks.NormalizerOf(module) is not null);
+        ModuleTree.Named(model).Any(static entry => entry.Module is SyncBatchNorm || BatchNormHooks.NormalizerOf(entry.Module) is not null);
 
     /// <inheritdoc/>
     protected override void Dispose(bool disposing)

@@ -26,7 +26,7 @@ public class RecomputedBlockTests
             if (recomputes && selects) ActivationCheckpointing.Apply(model, static (_, module) => module is Block or Linear);
             else if (recomputes) ActivationCheckpointing.Apply(model);
             Tensor output = model.call(randn(8, 20));
-            int kept = model.Blocks.Count(static block => !block.Hidden!.IsInvalid);
+            int kept = model.Blocks.Count(static block => !block.Hidden[0].IsInvalid);
             output.square().mean().backward();
             IEnumerable<float> others = model.buffers().Append(rand(1)).SelectMany(static one => one.to(float32).data<float>());
             return (
@@ -101,14 +101,15 @@ public class RecomputedBlockTests
 
         public int Calls { get; private set; }
 
-        public Tensor? Hidden { get; private set; }
+        public List<Tensor> Hidden { get; } = [];
 
         public override (Tensor Output, Tensor Unused, Tensor Mask) forward(Tensor input, Tensor mask, Tensor? skip)
         {
             Calls++;
-            Hidden = norm.call(up.call(input)).tanh();
-            Tensor output = down.call(dropout.call(Hidden)).masked_fill(mask, 0);
-            return (output.add_(skip ?? input), Hidden.sum(), mask);
+            Tensor hidden = norm.call(up.call(input)).tanh();
+            Hidden.Add(hidden);
+            Tensor output = down.call(dropout.call(hidden)).masked_fill(mask, 0);
+            return (output.add_(skip ?? input), hidden.sum(), mask);
         }
     }
 

@@ -13,7 +13,7 @@ internal sealed class LastBatchCallback(StepBatch batch, int batchSize) : ITrain
     private readonly List<(Tensor Variance, Tensor Before)> saved = [];
     private BatchNorm[] layers = [];
 
-    public void OnFitStart(FitContext fit) => layers = [.. ModuleTree.All(fit.Model).OfType<BatchNorm>()];
+    public void OnFitStart(FitContext fit) => layers = [.. ModuleTree.All(fit.Model).Select(ModuleTree.Unwrap).OfType<BatchNorm>()];
 
     public void OnStepStart(FitContext fit)
     {

@@ -88,7 +88,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     {
         ArgumentNullException.ThrowIfNull(model);
         bool isFirst = this.model is null;
-        if (model.modules().OfType<RemoteEmbedding>().Any())
+        if (ModuleTree.OfType<RemoteEmbedding>(model).Any())
         {
             throw new NotSupportedException("server-side embedding tables cannot be used with per-host gradient aggregation");
         }

@@ -71,7 +71,7 @@ public sealed partial class ParameterServerStrategy
     {
         held = HeldParameters.Of(model, OptimizedOf);
         values = new HostParameters(held);
-        embeddings = [.. model.modules().OfType<RemoteEmbedding>()];
+        embeddings = [.. ModuleTree.OfType<RemoteEmbedding>(model)];
         UsesNextBatch = embeddings.Length > 0;
         var names = embeddings.GroupBy(static embedding => embedding.Spec.Name);
         if (names.FirstOrDefault(static same => same.Count() > 1) is { Key: { } twice })

@@ -94,8 +94,8 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     /// <summary>Returns a model's remote tables, under the parameter names that they would have as local embeddings.</summary>
     internal static (string Name, RemoteEmbedding Table)[] In(nn.Module model) => model is RemoteEmbedding root
         ? [("weight", root)]
-        : [.. model.named_modules().Where(static entry => entry.module is RemoteEmbedding)
-            .Select(static entry => ($"{entry.name}.weight", (RemoteEmbedding)entry.module))];
+        : [.. ModuleTree.Named(model).Where(static entry => entry.Module is RemoteEmbedding)
+            .Select(static entry => ($"{entry.Name}.weight", (RemoteEmbedding)entry.Module))];
 
     /// <summary>Pulls a model's remote tables as float32. Each tensor is valid until the next one is requested.</summary>
     /// <param name="model">The model.</param>

@@ -16,7 +16,7 @@ public sealed partial class PipelineParallel : IModelLayout
     internal IEnumerable<(string Name, nn.Module Module)> ModulesOfStage(nn.Module model)
     {
         string first = ModuleTree.LayersOf(model)[0].Name, list = first[..(first.LastIndexOf('.') + 1)];
-        return Stage.Module.named_modules().Select(entry => (list + entry.name, entry.module));
+        return ModuleTree.Named(Stage.Module).Select(entry => (list + entry.Name, entry.Module));
     }
 
     /// <summary>True: only this rank's stage is read.</summary>

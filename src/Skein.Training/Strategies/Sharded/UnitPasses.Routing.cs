@@ -43,7 +43,7 @@ internal sealed partial class UnitPasses
         }
 
         // Its collectives would collide with the rounds of a rank that is still in an earlier unit.
-        foreach (SyncBatchNorm norm in ModuleTree.All(model).OfType<SyncBatchNorm>())
+        foreach (SyncBatchNorm norm in ModuleTree.All(model).Select(ModuleTree.Unwrap).OfType<SyncBatchNorm>())
         {
             unhook += new UnitHooks
             {

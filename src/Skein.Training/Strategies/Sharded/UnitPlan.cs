@@ -71,7 +71,7 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
 
     // The model itself is the unit of all other parameters anyway.
     private static IEnumerable<(string Name, nn.Module Module)> Choose(nn.Module model, Func<string, nn.Module, bool> units) =>
-        model.named_modules().Where(entry => units(entry.name, entry.module))
+        model.named_modules().Where(entry => units(entry.name, ModuleTree.Unwrap(entry.module)))
             .Select(entry => ModuleCode.FindHooked(model, entry))
             .Where(entry => entry.Module != model)
             .Distinct();

@@ -66,7 +66,7 @@ internal sealed class DividedModel
 
     private (string, nn.Module, TensorParallelRule)[] Match()
     {
-        (string Name, nn.Module Module)[] modules = [.. model.named_modules()];
+        (string Name, nn.Module Module)[] modules = [.. ModuleTree.Named(model)];
         var matches = modules
             .Select(entry => (entry.Name, entry.Module, Rule: plan.Rules.FirstOrDefault(rule => rule.Matches(entry.Name))))
             .Where(static entry => entry.Rule is not null)

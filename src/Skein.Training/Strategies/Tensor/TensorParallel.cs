@@ -102,7 +102,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
         if (Group.WorldSize > 1)
         {
             Replicas.Unify(Group, model);
-            if (model.modules().Any(static module => module is Dropout { p: > 0 })) CheckGenerators();
+            if (ModuleTree.OfType<Dropout>(model).Any(static dropout => dropout.p > 0)) CheckGenerators();
         }
 
         return divided = new DividedModel(model, plan, region);

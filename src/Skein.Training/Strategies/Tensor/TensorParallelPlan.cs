@@ -61,7 +61,8 @@ public sealed record TensorParallelPlan
                 + $"{nameof(TensorParallelPlan)} explicitly", nameof(model));
         }
 
-        (string Name, nn.Module Module)[] children = [.. model.named_children()];
+        (string Name, nn.Module Module)[] children =
+            [.. model.named_children().Select(static child => (child.name, ModuleTree.Unwrap(child.module)))];
         int linears = children.Count(static child => child.Module is Linear);
         var rules = new List<TensorParallelRule>();
         foreach ((string name, nn.Module module) in children)
