@@ -23,15 +23,15 @@ internal static unsafe class LockedTensor
     private static readonly Lazy<nint> Demangle = new(static () => NativeLibTorch.FindExport(
         new("_ZN3c108demangleB5cxx11EPKc", "?demangle@c10@@YA?AV?$basic_string@DU?$char_traits@D@std@@V?$allocator@D@2@@std@@PEBD@Z")));
 
+    /// <summary>Whether this build of LibTorch has the expected fields. Otherwise no tensor may be locked.</summary>
+    public static bool IsSupported { get; set; } = HasKnownLayout();
+
     /// <summary>Returns a contiguous tensor that resembles another, outside all dispose scopes. It has the memory of one element.</summary>
-    /// <exception cref="NotSupportedException">This build of LibTorch has another layout.</exception>
     public static Tensor Like(Tensor other, string message)
     {
         using DisposeScope scope = NewDisposeScope();
         Tensor element = empty(1, other.dtype, other.device);
         var storage = (Storage*)TensorStorage.Find(element);
-        bool isKnown = storage->Bytes == element.ElementSize && storage->IsResizable && storage->Message is null;
-        if (!isKnown) throw TensorStorage.ErrorOfLayout();
 
         // LibTorch checks a view against the size of its storage.
         storage->Bytes = other.numel() * element.ElementSize;
@@ -54,8 +54,17 @@ internal static unsafe class LockedTensor
     /// <summary>Returns whether a tensor is one of these, or a view of one.</summary>
     public static bool Is(Tensor tensor)
     {
+        if (!IsSupported) return false;
         var storage = (Storage*)TensorStorage.Find(tensor);
         return storage is not null && storage->RefusesAccess;
+    }
+
+    private static bool HasKnownLayout()
+    {
+        using Tensor probe = empty(3, float32, CPU);
+        var storage = (Storage*)TensorStorage.Find(probe);
+        return storage is not null && storage->Bytes == 3 * sizeof(float) && storage->IsResizable
+            && !storage->ChecksWrites && !storage->RefusesAccess && storage->Message is null;
     }
 
     // A std::optional<std::string> on the C heap, which the storage frees.

@@ -27,10 +27,6 @@ internal static unsafe class TensorStorage
         return *(byte**)(implementation + FirstMember);
     }
 
-    /// <summary>Returns the error for a storage that does not have the expected fields.</summary>
-    public static NotSupportedException ErrorOfLayout() =>
-        new("this LibTorch lays out its tensors in an unknown way: use version 2.10, or ZeRO stage 2");
-
     private static void SwapWithNew(Tensor whole, long length)
     {
         using Tensor other = empty(length, whole.dtype, whole.device);
@@ -42,6 +38,7 @@ internal static unsafe class TensorStorage
     private static nint* FindAllocation(Tensor tensor)
     {
         var allocation = (nint*)(Find(tensor) + FirstMember);
-        return *allocation == BorrowedTensor.StorageAddress(tensor) ? allocation : throw ErrorOfLayout();
+        if (*allocation == BorrowedTensor.StorageAddress(tensor)) return allocation;
+        throw new NotSupportedException("this LibTorch lays out its tensors in an unknown way: use version 2.10, or ZeRO stage 2");
     }
 }

@@ -96,6 +96,14 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     }
 
     [Fact]
+    public async Task ZeRO_stage_3_ends_with_the_losses_of_one_process_on_Linux()
+    {
+        const string Train = "train digits --max-steps 5 --json";
+        JsonElement[] runs = await BothAsync($"{Train} --run-dir linux", $"{Train} --run-dir windows --workers 2 --strategy sharded");
+        TrainingResult.AssertSameLosses(runs[0].Losses(), runs[1].Losses());
+    }
+
+    [Fact]
     public async Task Trees_are_the_same_on_Linux_and_Windows()
     {
         File.Copy(Repository.PathOf("data/penguins.csv"), PathOf("penguins.csv"));

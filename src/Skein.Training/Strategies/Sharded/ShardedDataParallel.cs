@@ -109,6 +109,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
             IsNested = isNested,
         };
         passes = createPasses();
+        NativeCasts.Disable(ModuleTree.All(model).Select(ModuleTree.Unwrap));
         // A unit's own hooks gather its parameters.
         bool IsInsideUnit(nn.Module module) => !plan.Any(unit => unit.Modules.Contains(module));
         if (FreesParameters) unguard = MissingWeights.Guard(model, IsInsideUnit, MissingWeights.IsSharded, OutsideUses.Describe);

@@ -161,7 +161,7 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>Makes released parameters read as NaN, or throw again when they are used.</summary>
     public void ReadAsNaN(bool isAllowed)
     {
-        if (placeholders is null) return;
+        if (placeholders is not { CanLock: true }) return;
         placeholders.ReadAsNaN = isAllowed;
         if (!IsGathered) placeholders.Install();
     }

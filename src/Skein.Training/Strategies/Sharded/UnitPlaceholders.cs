@@ -6,13 +6,13 @@ namespace Skein.Training;
 /// <remarks>
 /// They are <see cref="LockedTensor"/>s, so any use throws and names the parameter. Only in a trainer's own passes do they read as NaN: an
 /// exception on one rank would leave the others in a collective, whereas after a NaN loss all ranks can find its cause together, or repeat
-/// the step with larger units.
+/// the step with larger units. With a LibTorch whose tensors cannot be locked, they always read as NaN.
 /// </remarks>
 internal sealed class UnitPlaceholders : IDisposable
 {
     private readonly IReadOnlyList<NamedParameter> entries;
     private readonly Tensor[] parameters;
-    private readonly Tensor[] locked;
+    private readonly Tensor[]? locked;
     private readonly Tensor[] withheld;
 
     // Reading a device's placeholders would make the host wait, and clamping a single NaN leaves no trace in its value.
@@ -24,10 +24,16 @@ internal sealed class UnitPlaceholders : IDisposable
     {
         this.entries = entries;
         parameters = [.. entries.Select(static entry => entry.Parameter)];
-        locked = [.. entries.Select(static entry => LockedTensor.Like(entry.Parameter, MissingWeights.DescribeSharded(entry.Name)))];
+        locked = LockedTensor.IsSupported
+            ? [.. entries.Select(static entry => LockedTensor.Like(entry.Parameter, MissingWeights.DescribeSharded(entry.Name)))]
+            : null;
+        ReadAsNaN = locked is null;
         withheld = Array.ConvertAll(parameters, ParameterData.Withheld);
         countsWrites = isOnDevice || parameters.Any(static parameter => parameter.numel() == 1);
     }
+
+    /// <summary>Whether <see cref="ReadAsNaN"/> may be false.</summary>
+    public bool CanLock => locked is not null;
 
     /// <summary>Whether the next <see cref="Install"/> puts NaN in place of the values.</summary>
     public bool ReadAsNaN { get; set; }
@@ -35,16 +41,16 @@ internal sealed class UnitPlaceholders : IDisposable
     /// <summary>Takes the parameters' values away.</summary>
     public void Install()
     {
-        ParameterData.Exchange(parameters, ReadAsNaN ? withheld : locked);
+        ParameterData.Exchange(parameters, ReadAsNaN ? withheld : locked!);
         if (countsWrites && ReadAsNaN) checkedVersion = ParameterData.CountWrites(parameters);
     }
 
     /// <summary>Takes them away for good, when the strategy is disposed.</summary>
     public void InstallLast()
     {
-        foreach (((string name, Tensor parameter), Tensor placeholder) in entries.Zip(locked))
+        foreach (((string name, Tensor parameter), Tensor placeholder) in entries.Zip(locked ?? withheld))
         {
-            LockedTensor.ChangeMessage(placeholder, MissingWeights.DescribeLost(name));
+            if (CanLock) LockedTensor.ChangeMessage(placeholder, MissingWeights.DescribeLost(name));
             if (!parameter.IsInvalid) ParameterData.Exchange([parameter], [placeholder]);
         }
     }
@@ -76,6 +82,6 @@ internal sealed class UnitPlaceholders : IDisposable
 
     public void Dispose()
     {
-        foreach (Tensor placeholder in locked.Concat(withheld)) placeholder.Dispose();
+        foreach (Tensor placeholder in withheld.Concat(locked ?? [])) placeholder.Dispose();
     }
 }

@@ -58,6 +58,59 @@ public sealed class DividedUseTests : IDisposable
         }
     });
 
+    [Theory]
+    [InlineData("embedding")]
+    [InlineData("recurrent")]
+    [InlineData("transformer")]
+    public Task Casting_a_sharded_native_layer_throws_and_keeps_its_weights(string kind) => RankThreads.Run(2, group =>
+    {
+        using nn.Module model = Models.Seeded(1, () => new Holder(Create()));
+        float[] expected = Models.Parameters(model);
+        using (var strategy = new ShardedDataParallel(group))
+        {
+            strategy.Attach(model);
+            AssertRefused("GatherParameters");
+            Assert.Equal(expected, Models.Parameters(strategy, model));
+        }
+
+        AssertRefused("disposed");
+        using nn.Module other = Create().to(float64);
+        Assert.All(other.parameters(), static parameter => Assert.Equal(float64, parameter.dtype));
+        return 0;
+
+        nn.Module Create() => kind switch
+        {
+            "embedding" => nn.Embedding(10, 4),
+            "recurrent" => nn.LSTM(4, 4),
+            _ => nn.TransformerEncoderLayer(4, 2, 8),
+        };
+
+        void AssertRefused(string remedy)
+        {
+            Action[] casts = [() => model.to(float64), () => model.to(CPU, bfloat16)];
+            Assert.All(casts, cast => MessageAssert.Names($"'layer.…{remedy}", Assert.Throws<ExternalException>(cast).Message));
+        }
+    });
+
+    [Fact]
+    public async Task Stage_3_falls_back_to_NaN_where_tensors_cannot_be_locked()
+    {
+        Assert.True(LockedTensor.IsSupported);
+        LockedTensor.IsSupported = false;
+        using var restoring = new Core.OnDispose(static () => LockedTensor.IsSupported = true);
+        var training = new Strategies.Training { Model = static () => Models.Mlp(), Data = static () => Models.Data(count: 32) };
+        Strategies.AssertSame(await training.Run(new SingleProcess()), await training.RunRanks("zero3"));
+        await RankThreads.Run(2, static group =>
+        {
+            using DisposeScope scope = NewDisposeScope();
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
+            using (var strategy = new ShardedDataParallel(group)) strategy.Attach(model);
+            Assert.All(Models.Parameters(model), static value => Assert.True(float.IsNaN(value)));
+            MessageAssert.Names("'0.weight'…FullState", Assert.Throws<InvalidOperationException>(() => model.call(ones(1, 20))).Message);
+            return 0;
+        });
+    }
+
     [Fact]
     public Task A_pipeline_that_runs_no_hook_is_refused() => RankThreads.Run(2, static async group =>
     {
@@ -171,6 +224,14 @@ public sealed class DividedUseTests : IDisposable
         }
 
         public override Tensor forward(Tensor input) => head.forward(hidden.forward(input).tanh());
+    }
+
+    private sealed class Holder : nn.Module<Tensor, Tensor>
+    {
+        public Holder(nn.Module layer)
+            : base(nameof(Holder)) => register_module(nameof(layer), layer);
+
+        public override Tensor forward(Tensor input) => input;
     }
 
     private sealed class Classifier : nn.Module<Tensor, Tensor>
