@@ -30,7 +30,7 @@ internal static unsafe class NativeCasts
     // One for each C++ class. They are never freed, because a module's destructor is called through its table.
     private static readonly ConcurrentDictionary<nint, nint> Copies = new();
 
-    /// <summary>Disables LibTorch's conversion, for good, in each of a model's layers that has a locked parameter.</summary>
+    /// <summary>Disables LibTorch's conversion, for good, in those of the layers that have a locked parameter.</summary>
     public static void Disable(IEnumerable<nn.Module> layers)
     {
         // A TorchScript module is another C++ class.

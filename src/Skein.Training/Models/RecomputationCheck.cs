@@ -56,8 +56,8 @@ internal sealed class RecomputationCheck(string name)
                 string member = field.Name.TrimStart('<').Split('>')[0];
                 throw new NotSupportedException(
                     $"the layer '{name}' is recomputed, so no gradient can pass through the field '{member}' of {module.GetType().Name}: "
-                    + "pass that tensor as an input, return it as an output, store its detach(), or disable activation checkpointing "
-                    + "for the layer");
+                    + "pass that tensor as an input, return it as an output, store detach().DetachFromDisposeScope() for inspection, or "
+                    + "disable activation checkpointing for the layer");
             }
         }
     }
