@@ -11,7 +11,8 @@ namespace Skein.Training;
 /// <remarks>
 /// The layers must not change their input in place, nor depend on state that changes between forward and backward. They take and return
 /// tensors, numbers and tuples of these; other tensors that they create do not outlive the call. Gradients must come from
-/// <c>backward</c>, not from <c>autograd.grad</c>.
+/// <c>backward</c>, not from <c>autograd.grad</c>. A layer's first calls throw <see cref="NotSupportedException"/> if its recomputed
+/// outputs clearly differ, or if one of its fields holds a tensor with a graph.
 /// </remarks>
 public static class ActivationCheckpointing
 {
@@ -43,19 +44,36 @@ public static class ActivationCheckpointing
     /// are invoked with <c>call</c>. Call it before attaching a strategy.
     /// </summary>
     /// <param name="model">The model.</param>
-    /// <param name="modules">Selects submodules by name and module. One inside another is recomputed with the outer one.</param>
+    /// <param name="modules">
+    /// Selects submodules by name and module. One inside another is recomputed with the outer one. A layer whose <c>call</c> runs no hooks,
+    /// like <c>TransformerEncoderLayer</c>'s with a mask, stands for the module that calls it, which must not be the model itself.
+    /// </param>
     /// <exception cref="ArgumentException">None is selected, or one cannot be called or already has forward hooks.</exception>
     public static void Apply(nn.Module model, Func<string, nn.Module, bool> modules)
     {
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(modules);
-        (string Name, nn.Module Module)[] chosen = [.. model.named_modules().Where(entry => modules(entry.name, entry.module))];
+        (string Name, nn.Module Module)[] chosen =
+        [
+            .. model.named_modules().Where(entry => modules(entry.name, ModuleTree.Unwrap(entry.module)))
+                .Select(entry => FindRecomputed(model, entry)),
+        ];
         HashSet<nn.Module> inner = [.. chosen.SelectMany(static entry => entry.Module.modules())];
         HookModules(model, [.. chosen.Where(entry => !inner.Contains(entry.Module))]);
     }
 
     /// <summary>Returns whether a module's calls are recomputed.</summary>
     internal static bool Recomputes(nn.Module module) => module is RecomputedLayer || RecomputingHooks.Of(module) is not null;
+
+    private static (string Name, nn.Module Module) FindRecomputed(nn.Module model, (string Name, nn.Module Module) selected)
+    {
+        (string Name, nn.Module Module) hooked = ModuleCode.FindHooked(model, selected);
+        if (hooked.Module != model) return hooked;
+        throw new ArgumentException(
+            $"the layer '{selected.Name}' cannot be recomputed, because TorchSharp runs no hooks when it is called with a mask or a packed "
+            + "sequence: wrap it in a module of your own, which may take the same inputs",
+            nameof(model));
+    }
 
     private static void HookModules(nn.Module model, (string Name, nn.Module Module)[] blocks)
     {

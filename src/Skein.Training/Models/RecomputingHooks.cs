@@ -13,6 +13,7 @@ internal sealed class RecomputingHooks(string name, nn.Module module, Recomputin
     private static readonly ConditionalWeakTable<nn.Module, RecomputingHooks> Hooked = [];
 
     private readonly Stack<(RecomputedCall Call, DisposeScope Scope, long Writes)> running = [];
+    private readonly RecomputationCheck check = new(name);
 
     public BackwardFailure Failure => pass.Failure;
 
@@ -26,14 +27,12 @@ internal sealed class RecomputingHooks(string name, nn.Module module, Recomputin
     /// <summary>Returns a module's hooks; null if it has none.</summary>
     public static RecomputingHooks? Of(nn.Module module) => Hooked.TryGetValue(module, out RecomputingHooks? hooks) ? hooks : null;
 
-    private static long CountWrites(Tensor[] inputs) => inputs.Length == 0 ? 0 : ParameterData.CountWrites(inputs);
-
     private void Begin(object?[] inputs)
     {
         pass.Failure.ThrowIfAny();
         if (!is_grad_enabled()) return;
         Tensor[] tensors = [.. ModuleCalls.TensorsOf(inputs)];
-        running.Push((new RecomputedCall(name, module, pass, tensors), NewDisposeScope(), CountWrites(tensors)));
+        running.Push((new RecomputedCall(check, module, pass, tensors), NewDisposeScope(), ParameterData.CountWrites(tensors)));
     }
 
     private object? End(object?[] inputs, object? output)
@@ -47,7 +46,7 @@ internal sealed class RecomputingHooks(string name, nn.Module module, Recomputin
             int[] needed = [.. Enumerable.Range(0, results.Length).Where(index => results[index].requires_grad)];
             if (needed.Length > 0)
             {
-                if (CountWrites(tensors) != writes) throw call.ErrorOfWrite(null);
+                if (ParameterData.CountWrites(tensors) != writes) throw call.ErrorOfWrite(null);
                 List<Tensor> recorded = call.Record(
                     tensors, () => [.. needed.Select(index => results[index].detach())], saved => Recompute(inputs, saved, needed));
                 foreach ((int index, Tensor result) in needed.Zip(recorded)) results[index] = result;
@@ -72,7 +71,7 @@ internal sealed class RecomputingHooks(string name, nn.Module module, Recomputin
             ModuleCalls.Replace(value, static tensor => tensor, ref isKnown);
             if (isKnown || value is long[]) continue;
             throw new NotSupportedException(
-                $"the module '{name}' takes or returns a {value!.GetType().Name}, whose tensors activation checkpointing cannot see: "
+                $"the module '{check.Name}' takes or returns a {value!.GetType().Name}, whose tensors activation checkpointing cannot see: "
                 + "pass tensors or tuples of tensors, or select other modules with ActivationCheckpointing.Apply(model, modules)");
         }
     }

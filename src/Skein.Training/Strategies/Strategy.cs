@@ -272,6 +272,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     internal void CompleteFit()
     {
         ConfirmCollectives();
+        masters?.TakeWrites();
         Finish();
         SynchronizeBuffers();
     }
@@ -281,6 +282,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     {
         step.Owner = this;
         LoopCheck.OnStep(isCustom: false);
+        StartedSteps++;
         if (Trained.Count > 0)
         {
             DeviceGenerator.Reseed(Trained[0]);
@@ -288,6 +290,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         CheckModel(step);
+        masters?.TakeWrites();
         BackwardFailure.Cause = null;
         // The passes of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : probe;

@@ -90,7 +90,7 @@ public sealed class DifferentiableCollectiveTests
                     strategy.Step(optimizer, weight: own.shape[0]);
                 }
 
-                Models.AssertClose(expected, ValuesOf(strategy, model), 1e-4, 1e-5);
+                Models.AssertClose(expected, Models.Parameters(strategy, model), 1e-4, 1e-5);
                 return true;
             });
         }
@@ -134,13 +134,18 @@ public sealed class DifferentiableCollectiveTests
         Assert.All(gathered, static counts => Assert.Equal([3, 1], counts));
     }
 
-    [Fact]
-    public async Task AllGather_of_unequal_batches_names_the_remedy()
+    [Theory]
+    [InlineData(2, true)]
+    [InlineData(2, false)]
+    [InlineData(4, true)]
+    [InlineData(4, false)]
+    public async Task AllGather_of_unequal_batches_names_the_remedy(int count, bool hasGradient)
     {
-        var errors = await Assert.ThrowsAsync<AggregateException>(() => CompareAsync("ddp", 2, static (model, rows, group) =>
+        var errors = await Assert.ThrowsAsync<AggregateException>(() => CompareAsync("ddp", count, (model, rows, group) =>
         {
-            Tensor documents = model.call(rows).Documents;
-            return (group?.AllGather(documents) ?? documents).mean();
+            (Tensor queries, Tensor documents) = model.call(rows);
+            Tensor keys = hasGradient ? documents : documents.detach();
+            return queries.mean() * (group?.AllGather(keys) ?? keys).mean();
         }));
         Assert.Equal(3, errors.InnerExceptions.Count(static error => error.Message.Contains("AllGatherRows", StringComparison.Ordinal)));
     }
@@ -184,7 +189,7 @@ public sealed class DifferentiableCollectiveTests
             };
             await trainer.FitAsync(data, Epochs);
             EvaluationReport report = await trainer.EvaluateAsync(data);
-            Models.AssertClose(expected, ValuesOf(strategy, model), 1e-4, 1e-5);
+            Models.AssertClose(expected, Models.Parameters(strategy, model), 1e-4, 1e-5);
             Assert.Equal(evaluation, report.Loss, 1e-4);
             return true;
         });
@@ -207,9 +212,6 @@ public sealed class DifferentiableCollectiveTests
     }
 
     private static Tensor Rows(int count) => Models.Seeded(2, () => randn(count, 8));
-
-    private static float[] ValuesOf(Strategy strategy, nn.Module model) =>
-        [.. strategy.FullParameters(model).SelectMany(static entry => entry.Value.data<float>().ToArray())];
 
     private sealed class Towers : nn.Module<Tensor, (Tensor Queries, Tensor Documents)>
     {

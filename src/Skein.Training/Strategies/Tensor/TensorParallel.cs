@@ -55,6 +55,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
 
     IReadOnlyList<Parameter> IModelLayout.TakeOptimized(bool byName) => Inner.Layout.TakeOptimized(byName);
 
+    void IModelLayout.ReadMissingAsNaN(bool isAllowed) => Inner.Layout.ReadMissingAsNaN(isAllowed);
+
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite) => Inner.Layout.ExplainNonFinite(() => Agreement.All(Group, isFinite()));
 
     /// <summary>On the first call, broadcasts the model from the group's rank 0 and keeps only this rank's shards.</summary>
@@ -100,7 +102,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
         if (Group.WorldSize > 1)
         {
             Replicas.Unify(Group, model);
-            if (model.modules().Any(static module => module is Dropout { p: > 0 })) CheckGenerators();
+            if (ModuleTree.OfType<Dropout>(model).Any(static dropout => dropout.p > 0)) CheckGenerators();
         }
 
         return divided = new DividedModel(model, plan, region);

@@ -1,4 +1,5 @@
 using Skein.ParameterServer;
+using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -31,6 +32,30 @@ public sealed class SavedTableTests
         await trainer.FitAsync(data);
         using optim.Optimizer optimizer = trainer.Optimizer!;
         Assert.Equal(["scores"], ServerState.TablesIn(new TrainingState([trainer.State()])));
+    }
+
+    [Fact]
+    public async Task A_table_that_is_too_large_for_the_full_state_is_named()
+    {
+        await using TestServers servers = await StartAsync();
+        using var strategy = await ParameterServerStrategy.JoinAsync(servers.Options(0));
+        var logger = new RecordingLogger();
+        strategy.LoopCheck.Logger = logger;
+        using var model = nn.Sequential(("users", new RemoteEmbedding(new("users", 1 << 28, 2, 0))), ("head", nn.Linear(2, 1)));
+        strategy.Attach(model);
+        Assert.Equal(["head.weight", "head.bias"], strategy.FullState(model).Select(static entry => entry.Name));
+        MessageAssert.Names("'users.weight'…ModelFolder.Write", Assert.Single(logger.Warnings));
+    }
+
+    [Fact]
+    public void Loading_a_file_into_a_remote_table_names_the_remedy()
+    {
+        string file = Path.GetTempFileName();
+        using var cleanup = new Core.OnDispose(() => File.Delete(file));
+        using nn.Module<Tensor, Tensor> local = Of(LocalEmbedding.Create).Model(), remote = Remote.Model();
+        SafeTensors.Write(file, local.state_dict().Select(static entry => (entry.Key, entry.Value)));
+        var error = Assert.Throws<InvalidDataException>(() => SafeTensors.Load(file, remote));
+        MessageAssert.Names("0.weight…parameter servers…LocalEmbedding…checkpoint", error.Message);
     }
 
     private static Task<TestServers> StartAsync() => TestServers.StartAsync(
