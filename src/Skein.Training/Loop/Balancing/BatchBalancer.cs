@@ -74,7 +74,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         isActive = Strategy.WorldSize > 1 && (Mode != BalanceMode.Off || Strategy.Choices.IsFollowing);
         if (!isActive || equal?.Total == batchSize) return;
         // Batch normalization needs two samples in every micro-batch.
-        bool normalizesBatches = state.Model.modules().Any(static module => module is BatchNorm or SyncBatchNorm);
+        bool normalizesBatches = ModuleTree.Named(state.Model).Any(static entry => entry.Module is BatchNorm or SyncBatchNorm);
         equal = BatchShares.CreateEqual(batchSize, Strategy.WorldSize, normalizesBatches ? 2 * accumulation : 1);
         Shares = null;
         window.Restart(SpeedWindow.FewestSteps);

@@ -26,7 +26,7 @@ internal sealed class EmbeddingRows
     /// <summary>Finds the trained float32 tables on the CPU, except those that <paramref name="isLeftOut"/> selects.</summary>
     public EmbeddingRows(nn.Module model, Predicate<Tensor>? isLeftOut = null)
     {
-        ILookup<Tensor, nn.Module> owners = ModuleTree.All(model)
+        ILookup<Tensor, nn.Module> owners = ModuleTree.All(model).Select(ModuleTree.Unwrap)
             .SelectMany(static module => module.parameters(recurse: false).Select(parameter => (parameter, module)))
             .ToLookup(static entry => entry.parameter, static entry => entry.module, ModelParameters.Identity);
         // An output layer that shares the table gives every row a gradient.

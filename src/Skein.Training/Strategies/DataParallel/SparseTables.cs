@@ -19,7 +19,8 @@ internal sealed class SparseTables
     /// <summary>Finds the trained tables of a model on the CPU.</summary>
     public SparseTables(nn.Module model)
     {
-        Tensor[] weights = [.. ModuleTree.All(model).Where(HasSparseGradient).SelectMany(static module => module.parameters())];
+        IEnumerable<nn.Module> layers = ModuleTree.All(model).Select(ModuleTree.Unwrap);
+        Tensor[] weights = [.. layers.Where(HasSparseGradient).SelectMany(static module => module.parameters())];
         tables = [.. ModelParameters.Trainable(model).Where(parameter => weights.Contains(parameter, ModelParameters.Identity))];
     }
 
