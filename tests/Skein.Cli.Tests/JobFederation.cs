@@ -36,7 +36,7 @@ internal sealed class JobFederation : IDisposable
         return run.WaitAsync(Timeout);
     }
 
-    /// <summary>Waits for devices, and throws the first error at once: the others would wait for the failed one until the timeout.</summary>
+    /// <summary>Waits for devices, and throws the first error at once, because the others would wait for the failed one.</summary>
     public async Task<DeviceResult[]> AwaitDevicesAsync(params IEnumerable<Task<DeviceResult>> devices)
     {
         Task<DeviceResult>[] runs = [.. devices];

@@ -10,7 +10,9 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class RecomputationCheck(string name)
 {
-    private const int CheckedCalls = 8, SampledValues = 256;
+    // A checked call makes the host wait for a GPU, so there are few.
+    private const int CheckedCalls = 2;
+    private const int SampledValues = 256;
 
     // Of the values' mean magnitude. The first pass may use other kernels, whose results differ by rounding in half precision.
     private const double Tolerance = 0.02;

@@ -135,9 +135,9 @@ public sealed class NcclFaultTests : IDisposable
         using nn.Module<Tensor, Tensor> model = training.CreateModel(0);
         using var strategy = new ShardedDataParallel(group);
         strategy.Attach(model);
-        // The simulated device cannot fill a tensor whose elements share their memory.
-        model.parameters().First().detach()[0, 0].zero_();
-        Assert.Contains("0.weight", Assert.Throws<InvalidOperationException>(strategy.GatherParameters).Message);
+        Tensor weight = model.parameters().First().detach();
+        var error = Assert.Throws<System.Runtime.InteropServices.ExternalException>(() => weight[0, 0].zero_());
+        Assert.Contains("'0.weight' is sharded", error.Message);
         return 0;
     });
 
