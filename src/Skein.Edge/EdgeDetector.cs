@@ -1,27 +1,28 @@
 using Skein.Data.Images;
+using Skein.Edge.Inputs;
 
 namespace Skein.Edge;
 
 /// <summary>Finds objects in images of any size, with a detector that Skein has exported. Thread-safe.</summary>
 public sealed class EdgeDetector : IDisposable
 {
-    private const string Image = "image", Boxes = "boxes", Scores = "scores", Classes = "classes";
-    private const int Rgb = 3, Rgba = 4, Edges = 4, LargestSide = 4096;
+    private const string Boxes = "boxes", Scores = "scores", Classes = "classes";
+    private const int Edges = 4;
 
     private readonly OnnxModel model;
-    private readonly int inputHeight, inputWidth;
+    private readonly PixelInput input;
 
     internal EdgeDetector(OnnxModel model)
     {
         this.model = model;
-        if (model.Inputs is not [{ Name: Image, Shape: [_, > 0 and var height, > 0 and var width, Rgb] }]
-            || Math.Max(height, width) > LargestSide
+        if (PixelInput.Of(model) is not { Channels: RgbaPixels.Rgb } image
             || model.Outputs.FirstOrDefault(static output => output.Name == Boxes) is not { Shape: [_, var most, _] })
         {
             throw NoDetector(model.Name);
         }
 
-        (inputHeight, inputWidth, MaxBoxes) = ((int)height, (int)width, (int)most);
+        input = image with { IgnoresAlpha = true };
+        MaxBoxes = (int)most;
         Labels = model.ReadLabels() is [_, ..] labels ? labels : throw NoDetector(model.Name);
     }
 
@@ -42,18 +43,8 @@ public sealed class EdgeDetector : IDisposable
     /// <exception cref="ArgumentException">The bytes are not an image of this size.</exception>
     public IReadOnlyList<DetectedObject> Detect(ReadOnlySpan<byte> pixels, int height, int width)
     {
-        long area = height > 0 && width > 0 ? (long)height * width : long.MaxValue;
-        if (Math.DivRem(pixels.Length, area) is not ((1 or Rgb or Rgba) and var channels, 0))
-        {
-            throw new ArgumentException(
-                $"{pixels.Length} bytes are not an image of {height} rows and {width} columns with 1, 3 or 4 channels");
-        }
-
-        var resized = new byte[inputHeight * inputWidth * Rgba];
-        if (channels != Rgba) pixels = Repack(pixels, (int)channels, Rgba);
-        BilinearResize.Apply(pixels, height, width, resized, inputHeight, inputWidth);
-        var input = new OnnxTensor(Repack(resized, Rgba, Rgb), 1, inputHeight, inputWidth, Rgb);
-        return ReadBoxes(model.Name, model.Run(new Dictionary<string, OnnxTensor> { [Image] = input }), 1, Labels, height, width)[0];
+        IReadOnlyDictionary<string, OnnxTensor> outputs = model.Run(input.Convert(pixels, height, width));
+        return ReadBoxes(model.Name, outputs, 1, Labels, height, width)[0];
     }
 
     /// <summary>Frees the model.</summary>
@@ -86,18 +77,6 @@ public sealed class EdgeDetector : IDisposable
 
     private static InvalidDataException NoDetector(string name) =>
         new($"{name} is not a detector from 'skein export': run it with {nameof(EdgePredictor)} or {nameof(OnnxModel)} instead");
-
-    private static byte[] Repack(ReadOnlySpan<byte> pixels, int from, int to)
-    {
-        int count = pixels.Length / from;
-        var packed = new byte[checked(count * to)];
-        for (int i = 0; i < count; i++)
-        {
-            for (int channel = 0; channel < Rgb; channel++) packed[(i * to) + channel] = pixels[(i * from) + (from == 1 ? 0 : channel)];
-        }
-
-        return packed;
-    }
 }
 
 /// <summary>An object that <see cref="EdgeDetector"/> has found. Its box is in pixels of the image, from the top left corner.</summary>

@@ -1,5 +1,6 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Text.Json;
+using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Records;
 using Skein.Edge.Inputs;
@@ -8,13 +9,14 @@ using Skein.Edge.Runtime;
 namespace Skein.Edge;
 
 /// <summary>
-/// Predicts from raw columns or pixels with a classifier, regressor or anomaly detector that Skein has exported. Thread-safe.
+/// Predicts from raw columns, text or pixels with a classifier, regressor or anomaly detector that Skein has exported. Thread-safe.
 /// </summary>
 public sealed class EdgePredictor : IDisposable
 {
     private const int BatchSize = 1024;
 
     private readonly OnnxModel model;
+    private readonly bool lacksTokenizer;
 
     internal EdgePredictor(OnnxModel model)
     {
@@ -27,15 +29,16 @@ public sealed class EdgePredictor : IDisposable
         }
 
         Outputs = new PredictionOutputs(model);
-        Table = model.ReadMetadata(OnnxModel.DescriptionKey, json =>
-            json?["preprocessing"] is { } input && (string?)input["kind"] == "table" ? new TableSession(model, Outputs, input) : null);
+        Pixels = PixelInput.Of(model);
+        Table = model.ReadMetadata(OnnxModel.DescriptionKey, json => OpenTable(json?["preprocessing"]));
+        lacksTokenizer = Table is null && model.Inputs.Select(static input => input.Name).SequenceEqual(BertInput.Names);
     }
 
     /// <summary>The classes, spelled as in the training data. Empty for regression and anomaly detection.</summary>
     public IReadOnlyList<string> Labels => Outputs.Labels;
 
     /// <summary>The columns that the model needs, or the one input <c>image</c>.</summary>
-    public IReadOnlyList<OnnxValueInfo> Inputs => model.Inputs;
+    public IReadOnlyList<OnnxValueInfo> Inputs => Table?.Inputs ?? model.Inputs;
 
     internal OnnxModel Model => model;
 
@@ -43,6 +46,9 @@ public sealed class EdgePredictor : IDisposable
 
     /// <summary>Null unless the model takes columns.</summary>
     internal TableSession? Table { get; }
+
+    /// <summary>Null unless the model takes images.</summary>
+    internal PixelInput? Pixels { get; }
 
     /// <summary>
     /// Returns how many values of each column and kind were <see cref="Prediction.Unusual"/> since the model was opened, including the
@@ -55,13 +61,13 @@ public sealed class EdgePredictor : IDisposable
     public static EdgePredictor Open(string path, int threads = 0) =>
         OnnxModel.Open(path, threads).HandTo(static model => new EdgePredictor(model));
 
-    /// <summary>Opens a table model to predict for records.</summary>
+    /// <summary>Opens a table or text model to predict for records.</summary>
     /// <typeparam name="TRow">Has a public property or field for each of the model's columns.</typeparam>
     /// <param name="path">A file that <c>skein export</c> wrote.</param>
     /// <param name="threads">The most threads that one prediction uses. Default 0: one for each available processor.</param>
     /// <exception cref="IOException">The file cannot be read.</exception>
     /// <exception cref="InvalidDataException">
-    /// The file is damaged or not a table model, a column has no member, or a member's type cannot hold its column.
+    /// The file is damaged or takes no columns, a column has no member, or a member's type cannot hold its column.
     /// </exception>
     public static EdgePredictor<TRow> Open<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(string path, int threads = 0) =>
         OnnxModel.Open(path, threads).HandTo(static model => new EdgePredictor<TRow>(new(model), series: null));
@@ -69,9 +75,12 @@ public sealed class EdgePredictor : IDisposable
     /// <summary>Predicts for one row.</summary>
     /// <param name="row">
     /// The value of each column, by name: a number, string, bool, date, list of numbers or <see cref="JsonElement"/>, or null if it is
-    /// missing. Strings are read as the training data was, so <c>NA</c> is missing too. Other columns are ignored.
+    /// missing. Strings are read as the training data was, so <c>NA</c> is missing too. Other columns are ignored. A text is
+    /// tokenized and truncated as in training.
     /// </param>
-    /// <exception cref="InvalidDataException">A column is absent, or its value has the wrong type; the message names it.</exception>
+    /// <exception cref="InvalidDataException">
+    /// A column is absent, or its value has the wrong type; the message names it. Or a BERT model was exported without its tokenizer.
+    /// </exception>
     public Prediction Predict(IReadOnlyDictionary<string, object?> row)
     {
         ArgumentNullException.ThrowIfNull(row);
@@ -84,13 +93,20 @@ public sealed class EdgePredictor : IDisposable
     public Prediction Predict(ReadOnlySpan<float> features) =>
         Predict(new Dictionary<string, object?> { [model.Inputs[0].Name] = features.ToArray() });
 
-    /// <summary>Predicts for one image.</summary>
-    /// <param name="pixels">Row after row, with the channels of a pixel together: grey, or red, green and blue.</param>
+    /// <summary>Predicts for one upright image of any size, which is resized and converted as the training images were.</summary>
+    /// <param name="pixels">
+    /// Row after row, with the channels of a pixel together: gray, RGB, or RGBA. Alpha is not premultiplied, and transparent pixels are put
+    /// on white.
+    /// </param>
     /// <param name="height">The number of rows.</param>
     /// <param name="width">The number of columns.</param>
-    /// <exception cref="ArgumentException">The model takes no images, or none of this size or number of channels.</exception>
-    public Prediction Predict(ReadOnlySpan<byte> pixels, int height, int width) =>
-        Outputs.Run(model, RawInputs.Of(model, pixels.ToArray(), height, width), count: 1).Single();
+    /// <exception cref="ArgumentException">The model takes no images, or the bytes are not an image of this size.</exception>
+    public Prediction Predict(ReadOnlySpan<byte> pixels, int height, int width)
+    {
+        Dictionary<string, OnnxTensor> inputs =
+            Pixels?.Convert(pixels, height, width) ?? RawInputs.Of(model, pixels.ToArray(), height, width);
+        return Outputs.Run(model, inputs, count: 1).Single();
+    }
 
     /// <summary>Predicts for rows in batches, which is faster than one at a time. The results are in the rows' order.</summary>
     /// <param name="rows">The rows, each as in <see cref="Predict(IReadOnlyDictionary{string, object})"/>.</param>
@@ -99,6 +115,7 @@ public sealed class EdgePredictor : IDisposable
     {
         ArgumentNullException.ThrowIfNull(rows);
         if (Table is not null) return Table.PredictMany(rows, Table.Write);
+        RequireTokenizer();
         var results = new List<Prediction>();
         foreach (Dictionary<string, string?>[] records in rows.Select(Rows.ToText).Chunk(BatchSize))
         {
@@ -115,6 +132,22 @@ public sealed class EdgePredictor : IDisposable
         model.Dispose();
         Table?.Dispose();
     }
+
+    /// <exception cref="InvalidDataException">The file is a BERT model that takes only token ids.</exception>
+    internal void RequireTokenizer()
+    {
+        if (!lacksTokenizer) return;
+        throw new InvalidDataException(
+            $"{model.Name} was exported without its tokenizer, so it takes no text: export the model again with 'skein export', or pass "
+            + "token ids to Run");
+    }
+
+    private TableSession? OpenTable(JsonNode? preprocessing) => (string?)preprocessing?["kind"] switch
+    {
+        "table" => TableSession.OfTable(model, Outputs, preprocessing!),
+        "text" when model.LoadTokenizer() is { } bert => TableSession.OfText(model, Outputs, preprocessing!, bert),
+        _ => null,
+    };
 
     private static string? ClassFor(string? task) => task switch
     {

@@ -6,7 +6,7 @@ using Skein.Edge.Inputs;
 
 namespace Skein.Edge;
 
-/// <summary>An exported table model that predicts for records, from <see cref="EdgePredictor.Open{TRow}"/>. Thread-safe.</summary>
+/// <summary>An exported table or text model for records, from <see cref="EdgePredictor.Open{TRow}"/>. Thread-safe.</summary>
 /// <typeparam name="TRow">
 /// Has a public property or field for each of the model's columns. Letter case, spaces, hyphens and underscores need not match, and
 /// <c>[Column("name")]</c> gives any other name. Null is a missing value, and other members are ignored.
@@ -22,6 +22,7 @@ public sealed class EdgePredictor<[DynamicallyAccessedMembers(RecordMember.Kinds
     internal EdgePredictor(EdgePredictor untyped, EdgeSeries? series)
     {
         (Untyped, string name) = (untyped, untyped.Model.Name);
+        untyped.RequireTokenizer();
         Table = untyped.Table ?? throw new InvalidDataException(
             $"{name} takes {string.Join(", ", untyped.Inputs.Select(static input => $"'{input.Name}'"))} instead of a table's columns, so "
             + $"it cannot predict for records: open it with {nameof(EdgePredictor)}.{nameof(EdgePredictor.Open)}, without a record type");

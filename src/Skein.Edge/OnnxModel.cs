@@ -2,6 +2,7 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using Microsoft.ML.OnnxRuntime;
 using Skein.Collectives.Files;
+using Skein.Data;
 using Skein.Edge.Runtime;
 
 namespace Skein.Edge;
@@ -18,6 +19,7 @@ public sealed class OnnxModel : IDisposable
     private readonly InferenceSession session;
     private readonly string[] inputNames, outputNames;
     private readonly bool isRecurrent;
+    private EmbeddedTokenizer? tokenizer;
     private bool isDisposed;
 
     private OnnxModel(string name, InferenceSession session, bool isRecurrent)
@@ -119,6 +121,7 @@ public sealed class OnnxModel : IDisposable
     {
         isDisposed = true;
         session.Dispose();
+        tokenizer?.Dispose();
     }
 
     /// <summary>Creates the object that owns this model from now on. If that fails, the model is disposed.</summary>
@@ -134,6 +137,10 @@ public sealed class OnnxModel : IDisposable
             throw;
         }
     }
+
+    /// <summary>Loads the file's tokenizer, which is freed with this model; null if the file has none. Not thread-safe.</summary>
+    /// <inheritdoc cref="EmbeddedTokenizer.Load" path="/exception"/>
+    internal BertInput? LoadTokenizer() => (tokenizer ??= EmbeddedTokenizer.Load(this))?.Input;
 
     /// <summary>Returns the task, as <c>model.json</c> spells it; null unless Skein exported the model.</summary>
     internal string? ReadTask() => ReadMetadata(DescriptionKey, static description => (string?)description?["task"]);

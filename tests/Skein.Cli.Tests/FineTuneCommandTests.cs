@@ -26,7 +26,7 @@ public sealed class FineTuneCommandTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
-    public async Task A_classifier_learns_with_adapters_and_its_export_needs_its_own_tokenizer()
+    public async Task A_classifier_learns_with_adapters_and_its_export_carries_its_tokenizer()
     {
         (string data, string run, string onnx) = (Labeled(), folder.PathOf("run"), folder.PathOf("model.onnx"));
         JsonElement trained = await JsonAsync(
@@ -40,8 +40,8 @@ public sealed class FineTuneCommandTests : IDisposable
         Assert.True(File.Exists($"{run}/model/adapter/adapter_model.safetensors"));
         Assert.Equal(accuracy, (await JsonAsync("evaluate", run, data)).GetProperty("metrics").GetProperty("accuracy").GetDouble(), 0.03);
 
-        File.AppendAllText(folder.PathOf("model.tokenizer.json"), " ");
-        await InProcess.RefusesAsync("…model.tokenizer.json is damaged or belongs to another model…", ["evaluate", onnx, data]);
+        File.Delete(folder.PathOf("model.tokenizer.json"));
+        Assert.Equal(accuracy, (await JsonAsync("evaluate", onnx, data)).GetProperty("metrics").GetProperty("accuracy").GetDouble(), 0.03);
     }
 
     [Fact]

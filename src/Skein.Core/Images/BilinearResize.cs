@@ -12,6 +12,9 @@ internal static class BilinearResize
 {
     private const int FractionBits = 22;
 
+    // Between the two passes, an image has its old height and its new width. A tall one is resized in strips of this many pixels.
+    private const int StripPixels = 1 << 22;
+
     public static void Apply(ReadOnlySpan<byte> source, int height, int width, Span<byte> target, int newHeight, int newWidth)
     {
         if (height == newHeight && width == newWidth)
@@ -20,28 +23,36 @@ internal static class BilinearResize
             return;
         }
 
-        uint[] between = ArrayPool<uint>.Shared.Rent(height * newWidth);
-        ResizeRows(MemoryMarshal.Cast<byte, uint>(source), height, width, between, newWidth);
-        ResizeRows(between, newWidth, height, MemoryMarshal.Cast<byte, uint>(target), newHeight);
+        int stripWidth = Math.Clamp(StripPixels / height, 1, newWidth);
+        uint[] between = ArrayPool<uint>.Shared.Rent(height * stripWidth);
+        for (int left = 0; left < newWidth; left += stripWidth)
+        {
+            int columns = Math.Min(stripWidth, newWidth - left);
+            Span<uint> strip = MemoryMarshal.Cast<byte, uint>(target)[left..];
+            ResizeRows(MemoryMarshal.Cast<byte, uint>(source), height, new(width, newWidth, left, columns), between, stride: height);
+            ResizeRows(between, columns, new(height, newHeight, 0, newHeight), strip, stride: newWidth);
+        }
+
         ArrayPool<uint>.Shared.Return(between);
     }
 
     // Writes the result transposed, so that a second call resizes the other axis and transposes it back.
-    private static void ResizeRows(ReadOnlySpan<uint> source, int rows, int length, Span<uint> target, int newLength)
+    private static void ResizeRows(ReadOnlySpan<uint> source, int rows, Axis axis, Span<uint> target, int stride)
     {
+        (int length, int newLength, int first, int count) = axis;
         double scale = (double)length / newLength, radius = Math.Max(1, scale);
         int most = (2 * (int)Math.Ceiling(radius)) + 1;
-        int[] table = ArrayPool<int>.Shared.Rent(newLength * (most + 2));
-        for (int i = 0; i < newLength; i++) Weigh((i + 0.5) * scale, radius, length, table.AsSpan(i * (most + 2), most + 2));
+        int[] table = ArrayPool<int>.Shared.Rent(count * (most + 2));
+        for (int i = 0; i < count; i++) Weigh((first + i + 0.5) * scale, radius, length, table.AsSpan(i * (most + 2), most + 2));
         for (int row = 0; row < rows; row++)
         {
-            for (int i = 0, entry = 0; i < newLength; i++, entry += most + 2)
+            for (int i = 0, entry = 0; i < count; i++, entry += most + 2)
             {
                 ReadOnlySpan<int> weights = table.AsSpan(entry + 2, table[entry + 1]);
                 ReadOnlySpan<uint> pixels = source.Slice((row * length) + table[entry], weights.Length);
                 Vector128<int> sum = Vector128.Create(1 << (FractionBits - 1));
                 for (int k = 0; k < weights.Length; k++) sum += Widen(pixels[k]) * weights[k];
-                target[(i * rows) + row] = Narrow(Vector128.Min(sum >> FractionBits, Vector128.Create(255)));
+                target[(i * stride) + row] = Narrow(Vector128.Min(sum >> FractionBits, Vector128.Create(255)));
             }
         }
 
@@ -65,4 +76,7 @@ internal static class BilinearResize
 
     private static uint Narrow(Vector128<int> channels) =>
         Vector128.Shuffle(channels.AsByte(), Vector128.Create(0x0C080400u).AsByte()).AsUInt32().ToScalar();
+
+    /// <summary>The old and new length of an axis, and the range of new pixels to compute.</summary>
+    private readonly record struct Axis(int Length, int NewLength, int First, int Count);
 }

@@ -114,6 +114,13 @@ internal sealed class ColumnMonitor
     public IEnumerable<KeyValuePair<UnusualValue, long>> Counts =>
         kinds.Select((kind, at) => KeyValuePair.Create(kind, Interlocked.Read(ref counts[at])));
 
+    /// <summary>Whether the column has a pretrained tokenizer instead of a vocabulary, so that no word is unseen.</summary>
+    private bool IsPretrained { get; init; }
+
+    /// <summary>Returns the monitor of a BERT model's text column.</summary>
+    public static ColumnMonitor OfPretrainedText(string name, TableReading? reading) =>
+        new(new JsonObject { ["name"] = name, ["type"] = "text" }, reading) { IsPretrained = true };
+
     /// <summary>Returns a monitor for each column of a table model's <c>preprocessing</c>, in order.</summary>
     public static ColumnMonitor[] Of(JsonNode preprocessing, TableReading? reading) =>
         [.. (preprocessing["columns"]?.AsArray() ?? []).OfType<JsonNode>().Select(encoder => new ColumnMonitor(encoder, reading))];
@@ -141,6 +148,7 @@ internal sealed class ColumnMonitor
     public UnusualValue? Check(string? text)
     {
         if (IsMissing(string.IsNullOrEmpty(text), out UnusualValue? missing)) return missing;
+        if (IsPretrained) return null;
         if (Type == "category") return known.ContainsKey(text!) ? null : Count(UnusualKind.Unseen, text);
         (int tokens, int unknown) = CountTokens(text!);
         if (unknown > 0 && (Type == "sequence" || unknown == tokens)) return Count(UnusualKind.Unseen, text);

@@ -12,7 +12,10 @@ public enum UnusualKind
     /// <summary>A missing value in a column that was filled in training.</summary>
     Missing,
 
-    /// <summary>A number, date or vector element far outside the training range, or a text far longer than the model reads.</summary>
+    /// <summary>
+    /// A number, date or vector element far outside the training range, or a text far longer than the model reads. For a BERT model, any
+    /// text that is truncated.
+    /// </summary>
     OutOfRange,
 
     /// <summary>A value that may be misread: a fraction where training had percentages, or an offset from UTC where it had none.</summary>

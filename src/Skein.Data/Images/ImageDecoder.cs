@@ -146,11 +146,9 @@ public static unsafe class ImageDecoder
             for (int x = 0, place = corner + (y * down); x < width; x++, place += right, written += shape.Channels)
             {
                 ReadOnlySpan<byte> color = rgba.Slice(place * Rgba, 3);
-                if (shape.Channels == 1) pixels[written] = Luma(color);
+                if (shape.Channels == 1) pixels[written] = RgbaPixels.Luma(color);
                 else (pixels[written], pixels[written + 1], pixels[written + 2]) = (color[0], color[1], color[2]);
             }
         }
     }
-
-    private static byte Luma(ReadOnlySpan<byte> rgb) => (byte)(((19595 * rgb[0]) + (38470 * rgb[1]) + (7471 * rgb[2]) + 32768) >> 16);
 }

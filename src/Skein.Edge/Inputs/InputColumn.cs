@@ -24,7 +24,7 @@ internal sealed class InputColumn
         bool fits = input.Shape switch
         {
             [_] when isScalar => type == typeof(float) || type == typeof(double),
-            [_] => monitor.Type is "category" or "sequence" && type == typeof(string),
+            [_] => monitor.Type is "category" or "sequence" or "text" && type == typeof(string),
             [_, > 0] => monitor.Type == "vector" ? type == typeof(float) : monitor.Type is "text" or "sequence" && type == typeof(long),
             _ => false,
         };
@@ -41,7 +41,7 @@ internal sealed class InputColumn
 
     /// <summary>Writes a value of a number or Boolean column, in which NaN is missing.</summary>
     /// <exception cref="InvalidDataException">The column is Boolean, and the value is neither 0 nor 1.</exception>
-    public void WriteNumber(BatchTensors batch, int row, double value)
+    public void WriteNumber(InputBatch batch, int row, double value)
     {
         if (declared?.ContainsNumber(value) == true) value = double.NaN;
         WriteNumber(batch, row, value, text: null);
@@ -49,7 +49,7 @@ internal sealed class InputColumn
 
     /// <summary>Writes a value of a date column: the seconds since 1970 or NaN, and any offset from UTC in minutes.</summary>
     /// <exception cref="InvalidDataException">The value needs an offset.</exception>
-    public void WriteDate(BatchTensors batch, int row, double seconds, int? offset)
+    public void WriteDate(InputBatch batch, int row, double seconds, int? offset)
     {
         if (declared?.ContainsDate(seconds) == true) seconds = double.NaN;
         Disagreement? found = double.IsNaN(seconds) ? null : Monitor.Reading?.CheckTime(ref seconds, offset);
@@ -62,7 +62,7 @@ internal sealed class InputColumn
     /// <param name="text">The value.</param>
     /// <param name="type">The type of the value. Only a string can have the decimal comma of the training data.</param>
     /// <exception cref="InvalidDataException">The value cannot be read; the message names the row and the column.</exception>
-    public void WriteText(BatchTensors batch, int row, string? text, Type type)
+    public void WriteText(InputBatch batch, int row, string? text, Type type)
     {
         bool isString = type == typeof(string);
         if (!isString && text is not null) text = Monitor.Typed.CellOf(text, type);
@@ -97,7 +97,7 @@ internal sealed class InputColumn
         }
     }
 
-    private void WriteNumber(BatchTensors batch, int row, double value, string? text)
+    private void WriteNumber(InputBatch batch, int row, double value, string? text)
     {
         if (isBoolean && value is not (0 or 1 or double.NaN))
         {
@@ -108,7 +108,7 @@ internal sealed class InputColumn
         WriteScalar(batch, row, value, text, double.IsNaN(value) ? null : Monitor.Reading?.CheckNumber(value, sign));
     }
 
-    private void WriteScalar(BatchTensors batch, int row, double value, string? text, Disagreement? found)
+    private void WriteScalar(InputBatch batch, int row, double value, string? text, Disagreement? found)
     {
         if (found is { IsRefused: true, Problem: var problem }) throw Invalid(batch, row, text, problem);
         if (found is not null) batch.Report(row, Monitor.Count(UnusualKind.Notation));
@@ -117,6 +117,6 @@ internal sealed class InputColumn
         else ((double[])batch[position]!)[row] = value;
     }
 
-    private InvalidDataException Invalid(BatchTensors batch, int row, string? text, string problem) =>
+    private InvalidDataException Invalid(InputBatch batch, int row, string? text, string problem) =>
         new($"row {batch.FirstRow + row}, column '{Monitor.Name}': {CellText.Quote(text)} {problem}");
 }

@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Csv;
 
 namespace Skein.Edge.Inputs;
@@ -22,6 +23,22 @@ internal static class RawInputs
     {
         if (!TakesImages(model)) throw new ArgumentException($"{model.Name} takes columns, not an image");
         return new() { [Image] = new OnnxTensor(pixels, 1, height, width, ChannelsOf(pixels.Length, height, width)) };
+    }
+
+    /// <summary>Splits the result of <see cref="BertInput.Pad"/> into the inputs of a BERT model.</summary>
+    public static Dictionary<string, OnnxTensor> OfTokens((long[] Values, int Length) padded)
+    {
+        (long[] values, int length) = padded;
+        int planes = BertInput.Names.Count, rows = values.Length / (planes * length);
+        Dictionary<string, OnnxTensor> inputs = [];
+        for (int plane = 0; plane < planes; plane++)
+        {
+            var part = new long[rows * length];
+            for (int row = 0; row < rows; row++) Array.Copy(values, ((row * planes) + plane) * length, part, row * length, length);
+            inputs[BertInput.Names[plane]] = new OnnxTensor(part, rows, length);
+        }
+
+        return inputs;
     }
 
     /// <summary>Returns the number of channels of an image.</summary>

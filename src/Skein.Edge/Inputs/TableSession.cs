@@ -8,33 +8,37 @@ using Skein.Edge.Runtime;
 namespace Skein.Edge.Inputs;
 
 /// <summary>Writes all columns of a program's row to the row <paramref name="index"/> of a batch.</summary>
-internal delegate void RowWriter<in TRow>(TRow row, BatchTensors batch, int index);
+internal delegate void RowWriter<in TRow>(TRow row, InputBatch batch, int index);
 
-/// <summary>Runs an exported table model on a program's rows. Thread-safe.</summary>
+/// <summary>Runs an exported table model, or a BERT model of a table's text column, on a program's rows. Thread-safe.</summary>
 internal sealed class TableSession : IDisposable
 {
     private const int BatchSize = 1024;
 
-    private readonly OnnxModel model;
-    private readonly PredictionOutputs outputs;
+    private readonly Func<int, InputBatch> createBatch;
 
     // Creating the tensors of one row takes about as long as running the model, so they are reused.
-    private readonly ConcurrentQueue<BatchTensors> idle = new();
+    private readonly ConcurrentQueue<InputBatch> idle = new();
 
-    /// <exception cref="JsonException">The description of the columns is damaged.</exception>
-    public TableSession(OnnxModel model, PredictionOutputs outputs, JsonNode preprocessing)
+    private TableSession(
+        JsonNode preprocessing, TableReading? reading, IReadOnlyList<OnnxValueInfo> inputs, ColumnMonitor[] monitors,
+        Func<int, InputBatch> createBatch)
     {
-        (this.model, this.outputs, Target) = (model, outputs, (string?)preprocessing["target"]?["name"]);
-        Reading = TableReading.FromJson(preprocessing[TableReading.Field]);
-        ColumnMonitor[] monitors = ColumnMonitor.Of(preprocessing, Reading);
+        this.createBatch = createBatch;
+        Target = (string?)preprocessing["target"]?["name"];
+        Reading = reading;
+        Inputs = inputs;
         var known = new NameLookup(monitors.Select(static monitor => monitor.Name));
         // The inputs are in the columns' order, which identifies one that was renamed because an output has its name.
-        Columns = [.. model.Inputs.Select((input, position) => new InputColumn(
+        Columns = [.. inputs.Select((input, position) => new InputColumn(
             position, input,
             monitors.ElementAtOrDefault(known.IndexOf(input.Name) is >= 0 and var at ? at : position)
                 ?? throw new JsonException($"it does not describe the input '{input.Name}'"),
             Reading))];
     }
+
+    /// <summary>The type and shape of each of <see cref="Columns"/>.</summary>
+    public IReadOnlyList<OnnxValueInfo> Inputs { get; }
 
     public InputColumn[] Columns { get; }
 
@@ -44,10 +48,30 @@ internal sealed class TableSession : IDisposable
     /// <summary>The column that the model predicts.</summary>
     public string? Target { get; }
 
+    /// <summary>Returns the session of a model whose preprocessing has the kind <c>table</c>.</summary>
+    /// <exception cref="JsonException">The description of the columns is damaged.</exception>
+    public static TableSession OfTable(OnnxModel model, PredictionOutputs outputs, JsonNode preprocessing)
+    {
+        var reading = TableReading.FromJson(preprocessing[TableReading.Field]);
+        ColumnMonitor[] monitors = ColumnMonitor.Of(preprocessing, reading);
+        return new(preprocessing, reading, model.Inputs, monitors, rows => new BatchTensors(model, outputs, rows));
+    }
+
+    /// <summary>Returns the session of a model whose preprocessing has the kind <c>text</c>.</summary>
+    /// <exception cref="JsonException">The description of the column is damaged.</exception>
+    public static TableSession OfText(OnnxModel model, PredictionOutputs outputs, JsonNode preprocessing, BertInput bert)
+    {
+        var reading = TableReading.FromJson(preprocessing[TableReading.Field]);
+        string column = (string?)preprocessing["column"] ?? throw new JsonException("it names no text column");
+        var monitor = ColumnMonitor.OfPretrainedText(column, reading);
+        var input = new OnnxValueInfo(column, typeof(string), [-1]);
+        return new(preprocessing, reading, [input], [monitor], rows => new TextBatch(model, outputs, bert, monitor, rows));
+    }
+
     /// <exception cref="InvalidDataException">A value cannot be read; the message names its column.</exception>
     public Prediction Predict<TRow>(TRow row, RowWriter<TRow> write)
     {
-        if (!idle.TryDequeue(out BatchTensors? batch)) batch = new(model, outputs, rows: 1);
+        if (!idle.TryDequeue(out InputBatch? batch)) batch = createBatch(1);
         try
         {
             batch.Reset();
@@ -67,7 +91,8 @@ internal sealed class TableSession : IDisposable
         List<Prediction> results = [];
         foreach (TRow[] chunk in rows.Chunk(BatchSize))
         {
-            using var batch = new BatchTensors(model, outputs, chunk.Length) { FirstRow = results.Count + 1 };
+            using InputBatch batch = createBatch(chunk.Length);
+            batch.FirstRow = results.Count + 1;
             for (int row = 0; row < chunk.Length; row++)
             {
                 write(chunk[row] ?? throw new ArgumentException($"row {batch.FirstRow + row} is null", nameof(rows)), batch, row);
@@ -81,7 +106,7 @@ internal sealed class TableSession : IDisposable
     }
 
     /// <summary>The <see cref="RowWriter{TRow}"/> for values by name.</summary>
-    public void Write(IReadOnlyDictionary<string, object?> row, BatchTensors batch, int index)
+    public void Write(IReadOnlyDictionary<string, object?> row, InputBatch batch, int index)
     {
         string[]? keys = null;
         NameLookup? lookup = null;
@@ -103,6 +128,6 @@ internal sealed class TableSession : IDisposable
 
     public void Dispose()
     {
-        while (idle.TryDequeue(out BatchTensors? batch)) batch.Dispose();
+        while (idle.TryDequeue(out InputBatch? batch)) batch.Dispose();
     }
 }

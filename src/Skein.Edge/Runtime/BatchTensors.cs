@@ -1,5 +1,4 @@
 using Microsoft.ML.OnnxRuntime;
-using Skein.Data;
 
 namespace Skein.Edge.Runtime;
 
@@ -7,7 +6,7 @@ namespace Skein.Edge.Runtime;
 /// The inputs and outputs of a table model for a fixed number of rows. ONNX Runtime reads and writes them in place, so they can be filled
 /// and run again without allocating. Not thread-safe.
 /// </summary>
-internal sealed class BatchTensors : IDisposable
+internal sealed class BatchTensors : InputBatch
 {
     private readonly OnnxModel model;
     private readonly PredictionOutputs layout;
@@ -15,7 +14,6 @@ internal sealed class BatchTensors : IDisposable
     private readonly OrtValue[] inputs, outputs;
     private readonly string[] outputNames;
     private readonly float[] values = [], probabilities = [];
-    private readonly List<UnusualValue>?[] unusual;
     private readonly OrtValue? labels;
     private readonly RunOptions options = new();
 
@@ -23,8 +21,9 @@ internal sealed class BatchTensors : IDisposable
     /// <param name="layout">Its outputs.</param>
     /// <param name="rows">At least 1.</param>
     public BatchTensors(OnnxModel model, PredictionOutputs layout, int rows)
+        : base(rows)
     {
-        (this.model, this.layout, unusual) = (model, layout, new List<UnusualValue>?[rows]);
+        (this.model, this.layout) = (model, layout);
         (arrays, inputs) = (new Array?[model.Inputs.Count], new OrtValue[model.Inputs.Count]);
         for (int at = 0; at < inputs.Length; at++)
         {
@@ -47,31 +46,15 @@ internal sealed class BatchTensors : IDisposable
         (outputNames, outputs) = ([.. results.Keys], [.. results.Values]);
     }
 
-    /// <summary>The number of the first row in messages.</summary>
-    public long FirstRow { get; init; } = 1;
+    public override Array? this[int input] => arrays[input];
 
-    /// <summary>Returns the elements of an input in row-major order; null if they are strings.</summary>
-    public Array? this[int input] => arrays[input];
+    public override void SetText(int input, int row, string text) => inputs[input].StringTensorSetElementAt(text.AsSpan(), row);
 
-    /// <summary>Sets one row of an input of strings.</summary>
-    public void SetText(int input, int row, ReadOnlySpan<char> text) => inputs[input].StringTensorSetElementAt(text, row);
+    public override void Run() => model.RunInPlace(options, inputs, outputNames, outputs);
 
-    /// <summary>Adds to the unusual values of a row, unless <paramref name="value"/> is null.</summary>
-    public void Report(int row, UnusualValue? value)
-    {
-        if (value is not null) (unusual[row] ??= []).Add(value);
-    }
+    public override Prediction Result(int row) => layout.Decode(row, labels?.GetStringElement(row), values, probabilities, UnusualOf(row));
 
-    /// <summary>Forgets the unusual values, before the inputs are filled again.</summary>
-    public void Reset() => Array.Clear(unusual);
-
-    /// <exception cref="InvalidDataException">The model fails.</exception>
-    public void Run() => model.RunInPlace(options, inputs, outputNames, outputs);
-
-    /// <summary>Returns a row's result of the last <see cref="Run"/>.</summary>
-    public Prediction Result(int row) => layout.Decode(row, labels?.GetStringElement(row), values, probabilities, unusual[row]);
-
-    public void Dispose()
+    public override void Dispose()
     {
         foreach (OrtValue value in inputs.Concat(outputs)) value.Dispose();
         options.Dispose();

@@ -66,11 +66,7 @@ internal sealed class ModelVersion
                 RequireNumbers(model, detector.Detect([0], 1, 1).Select(static box => box.Score));
                 return new(model, detector, new(task, null, detector.Labels, []), previous);
             case not null when outputs.Contains(PredictionOutputs.Predicted):
-                var predictor = new EdgePredictor(model);
-                string[] columns = [.. model.Inputs.Select(static input => input.Name)];
-                return predictor.Table is null
-                    ? new(model, predictor, new(task, null, predictor.Labels, tensors), previous)
-                    : OfTable(predictor, predictor, SeriesOf(predictor, previous), columns, previous);
+                return OfPredictor(new EdgePredictor(model), tensors, previous);
             default:
                 return new(model, model, new(task, string.Join(", ", outputs), [], tensors), previous);
         }
@@ -113,6 +109,25 @@ internal sealed class ModelVersion
         if (Interlocked.Decrement(ref users) > 0) return;
         runner.Dispose();
         metrics.Retire(this);
+    }
+
+    private static ModelVersion OfPredictor(EdgePredictor predictor, string[] tensors, ModelVersion? previous)
+    {
+        OnnxModel model = predictor.Model;
+        var contract = new ModelContract(model.ReadTask(), null, predictor.Labels, tensors);
+        if (predictor.Pixels is not null)
+        {
+            RequireNumbers(model, predictor.Predict([0], 1, 1).Probabilities.Values);
+            // Images are resized, so a later version may have another size.
+            return new(model, predictor, contract with { Inputs = [RawInputs.Image] }, previous);
+        }
+
+        // A program that has started on a BERT model without a tokenizer passes token ids, which a model with one takes too.
+        if (previous?.first.Inputs.SequenceEqual(tensors) == true) return new(model, predictor, contract, previous);
+        if (previous is not null) predictor.RequireTokenizer();
+        if (predictor.Table is null) return new(model, predictor, contract, previous);
+        string[] columns = [.. predictor.Inputs.Select(static input => input.Name)];
+        return OfTable(predictor, predictor, SeriesOf(predictor, previous), columns, previous);
     }
 
     private static EdgeSeries? SeriesOf(EdgePredictor predictor, ModelVersion? previous) =>

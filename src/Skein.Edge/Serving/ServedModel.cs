@@ -80,7 +80,7 @@ public sealed class ServedModel : IDisposable
     public IReadOnlyList<DetectedObject> Detect(ReadOnlyMemory<byte> pixels, int height, int width) => Use(
         (pixels, height, width), static (version, call) => version.As<EdgeDetector>().Detect(call.pixels.Span, call.height, call.width));
 
-    /// <summary>Runs a model of any task on tensors, such as a text model on token ids.</summary>
+    /// <summary>Runs a model of any task on tensors, such as a language model on token ids.</summary>
     /// <inheritdoc cref="OnnxModel.Run"/>
     public IReadOnlyDictionary<string, OnnxTensor> Run(IReadOnlyDictionary<string, OnnxTensor> inputs) =>
         Use(inputs, static (version, inputs) => version.Model.Run(inputs));

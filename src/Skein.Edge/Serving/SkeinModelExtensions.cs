@@ -40,8 +40,8 @@ public static class SkeinModelExtensions
     }
 
     /// <summary>
-    /// Registers a table model as the singleton <see cref="ServedModel{TRow}"/>, with a health check, under the name of the record type.
-    /// The host fails to start if the file cannot be loaded, or if a column has no member that can hold it.
+    /// Registers a table or text model as the singleton <see cref="ServedModel{TRow}"/>, with a health check, under the name of the record
+    /// type. The host fails to start if the file cannot be loaded, or if a column has no member that can hold it.
     /// </summary>
     /// <inheritdoc cref="AddSkeinModel{TRow}(IServiceCollection, string, string, ServedModelOptions)"/>
     public static IServiceCollection AddSkeinModel<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(

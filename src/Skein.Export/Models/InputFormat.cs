@@ -52,6 +52,9 @@ internal abstract class InputFormat
 
     public virtual IEnumerable<string> Notices => [];
 
+    /// <summary>Entries for the file's metadata, with which a program can make the inputs.</summary>
+    public virtual IReadOnlyDictionary<string, string> Metadata => new Dictionary<string, string>();
+
     /// <exception cref="InvalidDataException">The description is damaged, or does not state the model's input.</exception>
     public static InputFormat Of(ModelDescription description, string? folder = null)
     {

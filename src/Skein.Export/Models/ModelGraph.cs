@@ -92,7 +92,10 @@ internal sealed class ModelGraph
             graph.Output(Prediction, (result.Cast(DataType.Float).Reshape(-1) * Target.Spread) + Target.Center, BatchAxis);
         }
 
-        var metadata = new Dictionary<string, string> { [OnnxModel.DescriptionKey] = Encoding.UTF8.GetString(description.ToJson()) };
+        var metadata = new Dictionary<string, string>(format.Metadata)
+        {
+            [OnnxModel.DescriptionKey] = Encoding.UTF8.GetString(description.ToJson()),
+        };
         if (Target is { IsClassification: true }) metadata["labels"] = JsonSerializer.Serialize(Target.Labels);
         if (description.PreprocessingKind == ImagePreprocessing.Kind) metadata[ImageResizeKey] = ImageResize;
         return graph.Build(metadata);

@@ -1,8 +1,11 @@
+using System.Text;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Texts;
 using Skein.Edge;
+using Skein.Edge.Inputs;
+using Skein.Edge.Runtime;
 using Skein.Export.Graphs;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;
@@ -14,7 +17,7 @@ namespace Skein.Export.Models;
 
 /// <summary>A BERT classifier's inputs as a Hugging Face tokenizer returns them: three int64 tensors [batch, length].</summary>
 /// <param name="description">The model.</param>
-/// <param name="folder">The model folder; null for an exported file, whose tokenizer is beside it.</param>
+/// <param name="folder">The model folder; null for an exported file.</param>
 internal sealed class TextFormat(ModelDescription description, string? folder) : InputFormat
 {
     private const string LengthAxis = "length", TokenizerFile = "tokenizer.json";
@@ -23,12 +26,15 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
     private readonly TextPreprocessing preprocessing = TextPreprocessing.Of(description);
     private readonly Target target = description.ReadTarget();
 
-    public override IReadOnlyList<string> Names => ["input_ids", "token_type_ids", "attention_mask"];
+    public override IReadOnlyList<string> Names => BertInput.Names;
 
     public override long Width => UsualTokens;
 
     public override IReadOnlyList<DynamicAxis> DynamicAxes =>
         [.. base.DynamicAxes, new(0, 2, LengthAxis, Math.Max(preprocessing.Context, TracedLength))];
+
+    public override IReadOnlyDictionary<string, string> Metadata =>
+        new Dictionary<string, string> { [EmbeddedTokenizer.Key] = Encoding.UTF8.GetString(ReadTokenizer(folder!)) };
 
     private TextEncoder Encoder => field ??= TextEncoder.Open(Path.Combine(folder!, TokenizerFile), preprocessing);
 
@@ -89,28 +95,25 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
     public override IEnumerable<Sidecar> Sidecars(string modelFolder) =>
     [
         new(
-            TokenizerFile, File.ReadAllBytes(Path.Combine(modelFolder, TokenizerFile)),
-            "standard ONNX operators cannot tokenize, so the file takes a Hugging Face tokenizer's output of up to "
-            + $"{preprocessing.Context} tokens (skein predict tokenizes for you)"),
+            TokenizerFile, ReadTokenizer(modelFolder),
+            "skein predict and Skein.Edge take text, with the tokenizer in the file; other runtimes take a Hugging Face tokenizer's output "
+            + $"of up to {preprocessing.Context} tokens"),
     ];
 
     public override Predictor CreatePredictor(OnnxModel model)
     {
-        var encoder = TextEncoder.Open(Path.ChangeExtension(model.Name, TokenizerFile), preprocessing);
+        // Earlier releases wrote the tokenizer only beside the file.
+        Func<IReadOnlyList<string>, (long[] Values, int Length)> encode = model.LoadTokenizer() is { } embedded
+            ? embedded.Encode
+            : TextEncoder.Open(Path.ChangeExtension(model.Name, TokenizerFile), preprocessing).Encode;
         return new TextPredictor(
-            preprocessing.Column, target, texts => ModelGraph.Predict(model, Feed(encoder.Encode(texts)), target), model)
+            preprocessing.Column, target, texts => ModelGraph.Predict(model, RawInputs.OfTokens(encode(texts)), target), model)
         {
             Reading = preprocessing.Reading,
         };
     }
 
-    private Dictionary<string, OnnxTensor> Feed((long[] Values, int Length) encoded)
-    {
-        long[][] rows = [.. encoded.Values.Chunk(encoded.Length)];
-        return Names.Index().ToDictionary(static name => name.Item, name => new OnnxTensor(
-            rows.Where((_, row) => row % Names.Count == name.Index).SelectMany(static row => row).ToArray(),
-            rows.Length / Names.Count, encoded.Length));
-    }
+    private static byte[] ReadTokenizer(string modelFolder) => File.ReadAllBytes(Path.Combine(modelFolder, TokenizerFile));
 
     // Evenly spaced rows, since data is often sorted by class.
     private List<Batch> ToBatches(IReadOnlyList<LabeledText> rows, int limit, bool hasTruth) =>
@@ -122,6 +125,6 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
     private Batch ToBatch(string[] texts, double[]? truth)
     {
         (long[] values, int length) = Encoder.Encode(texts);
-        return new(Feed((values, length)), () => tensor(values, [texts.Length, Names.Count, length]), truth);
+        return new(RawInputs.OfTokens((values, length)), () => tensor(values, [texts.Length, Names.Count, length]), truth);
     }
 }

@@ -1,8 +1,7 @@
 using System.Buffers.Binary;
 using System.Buffers.Text;
-using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Core;
+using Skein.Data;
 using Tokenizers.HuggingFace.Tokenizer;
 
 namespace Skein.Workloads.Pretrained;
@@ -40,14 +39,7 @@ internal sealed class TokenizerFile
     {
         var file = new TokenizerFile(content.Path);
         file.Check(content);
-        content.Fields["truncation"] = null;
-        content.Fields["padding"] = null;
-
-        // The library reads only files.
-        using var temporary = new TemporaryDirectory("skein-tokenizer-");
-        string path = temporary.PathOf(Name);
-        File.WriteAllBytes(path, JsonSerializer.SerializeToUtf8Bytes(content.Fields));
-        return (file, file.Call(() => Tokenizer.FromFile(path)));
+        return (file, TokenizerJson.Load(content.Fields, path => file.Call(() => Tokenizer.FromFile(path))));
     }
 
     public int[] Encode(Tokenizer native, string text, bool addSpecialTokens) =>

@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Training.Data;
@@ -27,7 +28,7 @@ internal sealed class TextDataset(CorpusSplit split, Target target, int? fixedLe
             targets[row] = BitConverter.Int32BitsToSingle(stored[^1]);
         }
 
-        (long[] values, int length) = TextEncoder.Pad(rows, fixedLength);
+        (long[] values, int length) = BertInput.Pad(rows, fixedLength);
         Tensor labels = target.IsClassification ? tensor(Array.ConvertAll(targets, static label => (long)label)) : tensor(targets);
         return (PinnedMemory.Upload(tensor(values, [rows.Length, 3, length]), device), PinnedMemory.Upload(labels, device));
     }

@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
@@ -9,16 +10,15 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>Turns texts into a BERT classifier's input, in the same way for training, prediction and export. Thread-safe.</summary>
 public sealed class TextEncoder
 {
-    private readonly Func<string, IReadOnlyList<int>> encode;
-    private readonly int closingTokens;
+    private readonly BertInput input;
 
     internal TextEncoder(PretrainedModel model, int context)
         : this(model.Tokenizer.Encode, context) { }
 
     private TextEncoder(Func<string, IReadOnlyList<int>> encode, int context)
     {
-        (this.encode, Context) = (encode, context);
-        closingTokens = encode("").Count / 2;
+        input = new(encode, context);
+        Context = context;
     }
 
     /// <summary>The most tokens of a text, with the special ones.</summary>
@@ -42,20 +42,7 @@ public sealed class TextEncoder
     }
 
     /// <summary>Returns the token ids, token types and attention masks of texts: int64 [n, 3, t], padded to the longest.</summary>
-    public (long[] Values, int Length) Encode(IReadOnlyList<string> texts) => Pad([.. texts.Select(text => Tokenize(text).Tokens)], null);
-
-    internal static (long[] Values, int Length) Pad(int[][] rows, int? fixedLength)
-    {
-        int length = fixedLength ?? rows.Max(static row => row.Length);
-        var values = new long[rows.Length * 3 * length];
-        for (int row = 0, start = 0; row < rows.Length; row++, start += 3 * length)
-        {
-            rows[row].CopyTo(values, start);
-            Array.Fill(values, 1, start + (2 * length), rows[row].Length);
-        }
-
-        return (values, length);
-    }
+    public (long[] Values, int Length) Encode(IReadOnlyList<string> texts) => input.Encode(texts);
 
     internal float[] Predict(nn.Module<Tensor, Tensor> classifier, IReadOnlyList<string> texts, Target target)
     {
@@ -64,12 +51,6 @@ public sealed class TextEncoder
         return ModelScoring.Predict(classifier, features, target);
     }
 
-    /// <summary>Returns the tokens of a text. Truncation keeps the final [SEP], as in transformers.</summary>
-    internal (int[] Tokens, bool IsTruncated) Tokenize(string text)
-    {
-        IReadOnlyList<int> tokens = encode(text);
-        if (tokens.Count == 0) return ([0], false);
-        if (tokens.Count <= Context) return ([.. tokens], false);
-        return ([.. tokens.Take(Context - closingTokens), .. tokens.TakeLast(closingTokens)], true);
-    }
+    /// <inheritdoc cref="BertInput.Tokenize"/>
+    internal (int[] Tokens, bool IsTruncated) Tokenize(string text) => input.Tokenize(text);
 }

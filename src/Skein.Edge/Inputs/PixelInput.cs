@@ -1,0 +1,67 @@
+using System.Buffers;
+using Skein.Data.Images;
+using static Skein.Data.Images.RgbaPixels;
+
+namespace Skein.Edge.Inputs;
+
+/// <summary>The input of an exported image model, to which images of any size are stretched as the training images were.</summary>
+/// <param name="Height">The model's number of rows.</param>
+/// <param name="Width">Its number of columns.</param>
+/// <param name="Channels">1 for gray, 3 for RGB.</param>
+internal sealed record PixelInput(int Height, int Width, int Channels)
+{
+    private const int LargestSide = 4096;
+
+    /// <summary>Whether a fourth channel is padding. Otherwise transparent pixels are put on white.</summary>
+    public bool IgnoresAlpha { get; init; }
+
+    /// <summary>Returns the input of a model; null unless it takes gray or RGB pixels of one size.</summary>
+    public static PixelInput? Of(OnnxModel model) =>
+        RawInputs.TakesImages(model)
+        && model.Inputs[0].Shape is [_, > 0 and <= LargestSide, > 0 and <= LargestSide, Gray or Rgb] shape
+            ? new((int)shape[1], (int)shape[2], (int)shape[3])
+            : null;
+
+    /// <summary>Converts one image of gray, RGB or RGBA pixels.</summary>
+    /// <exception cref="ArgumentException">The bytes are not an image of this size.</exception>
+    public Dictionary<string, OnnxTensor> Convert(ReadOnlySpan<byte> pixels, int height, int width)
+    {
+        int channels = CountChannels(pixels.Length, height, width);
+        bool fits = (height, width, channels) == (Height, Width, Channels);
+        byte[] converted = fits ? pixels.ToArray()
+            : channels == Rgba && IgnoresAlpha ? Resize(pixels, height, width)
+            : ExpandAndResize(pixels, height, width, channels);
+        return new() { [RawInputs.Image] = new OnnxTensor(converted, 1, Height, Width, Channels) };
+    }
+
+    private static int CountChannels(int bytes, int height, int width)
+    {
+        long area = height > 0 && width > 0 ? (long)height * width : long.MaxValue;
+        (long channels, long rest) = Math.DivRem(bytes, area);
+        if (channels is not (Gray or Rgb or Rgba) || rest != 0)
+        {
+            throw new ArgumentException($"{bytes} bytes are not an image of {height} rows and {width} columns with 1, 3 or 4 channels");
+        }
+
+        return (int)channels;
+    }
+
+    private byte[] ExpandAndResize(ReadOnlySpan<byte> pixels, int height, int width, int channels)
+    {
+        int length = checked(height * width * Rgba);
+        byte[] rgba = ArrayPool<byte>.Shared.Rent(length);
+        Expand(pixels, channels, rgba);
+        byte[] resized = Resize(rgba.AsSpan(0, length), height, width);
+        ArrayPool<byte>.Shared.Return(rgba);
+        return resized;
+    }
+
+    private byte[] Resize(ReadOnlySpan<byte> rgba, int height, int width)
+    {
+        var resized = new byte[Height * Width * Rgba];
+        BilinearResize.Apply(rgba, height, width, resized, Height, Width);
+        var pixels = new byte[Height * Width * Channels];
+        Reduce(resized, Channels, pixels);
+        return pixels;
+    }
+}
