@@ -13,7 +13,7 @@ using EdgeServing;
 using Microsoft.AspNetCore.Mvc;
 using Skein.Edge;
 
-const int MostRows = 1000, MostJsonBytes = 1 << 20, MostPhotoBytes = 20 << 20;
+const int MostRows = 1000, LongestText = 20_000, MostJsonBytes = 1 << 20, MostPhotoBytes = 20 << 20;
 
 WebApplicationBuilder builder = WebApplication.CreateSlimBuilder(args);
 string? tableModel = builder.Configuration["model"];
@@ -50,8 +50,9 @@ if (tableModel is not null)
 
 if (textModel is not null)
 {
-    app.MapPost("/text", (Message message, ServedModel<Message> model) => model.Predict(message));
-    app.MapPost("/text-many", (Message[] messages, ServedModel<Message> model) => model.PredictMany(CheckList(messages)).ToArray());
+    app.MapPost("/text", (Message message, ServedModel<Message> model) => model.Predict(CheckLength(message)));
+    app.MapPost("/text-many", (Message[] messages, ServedModel<Message> model) =>
+        model.PredictMany(CheckList(messages).Select(CheckLength)).ToArray());
 }
 
 if (photoModel is not null) app.MapPost("/photo", ClassifyPhotoAsync).WithMetadata(new RequestSizeLimitAttribute(MostPhotoBytes));
@@ -69,6 +70,11 @@ static async Task<Prediction> ClassifyPhotoAsync(Stream body, ServedModel model,
 static T[] CheckList<T>(T[] records) => records.Length > MostRows || Array.Exists(records, record => record is null)
     ? throw new InvalidDataException($"send a list of at most {MostRows} records, none of which is null")
     : records;
+
+// A text is tokenized whole before it is truncated, which takes far more memory than the text.
+static Message CheckLength(Message message) => message.Text?.Length > LongestText
+    ? throw new InvalidDataException($"the text has {message.Text.Length} characters: send at most {LongestText}")
+    : message;
 
 // Skein throws InvalidDataException for a value that it cannot read, and Kestrel the other one for a body that is too large.
 static async Task RefuseBadInputAsync(HttpContext context, RequestDelegate next)
