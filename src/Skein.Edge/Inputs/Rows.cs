@@ -1,3 +1,4 @@
+using System.Text.Json;
 using Skein.Collectives.Files;
 using Skein.Data.Csv;
 using Skein.Data.Records;
@@ -89,6 +90,7 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
 
     /// <summary>Converts one value to the text that a CSV file would have; null if it is missing.</summary>
     /// <exception cref="ArgumentException">The value has a type that no column can have.</exception>
+    /// <exception cref="InvalidDataException">The value is a JSON string that is not valid Unicode.</exception>
     public static string? TextOf(string column, object? value)
     {
         try
@@ -98,6 +100,11 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
         catch (ArgumentException error)
         {
             throw new ArgumentException($"the column '{column}': {error.Message}", error);
+        }
+        catch (InvalidOperationException error) when (value is JsonElement)
+        {
+            // A client that shortens a text may cut an emoji in half, which JSON can spell but .NET does not read.
+            throw new InvalidDataException($"the column '{column}' is not valid Unicode text: {error.Message}", error);
         }
     }
 

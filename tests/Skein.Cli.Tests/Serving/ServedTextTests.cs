@@ -48,6 +48,8 @@ public sealed class ServedTextTests : IDisposable
         Assert.Equal(typed.Predict(new("tea \uFFFD")).Probabilities, typed.Predict(new("tea \uD83D")).Probabilities);
         var lacking = Assert.Throws<InvalidDataException>(() => untyped.Predict(new Dictionary<string, object?> { ["body"] = "tea" }));
         MessageAssert.Names("'note'…body", lacking.Message);
+        Dictionary<string, object?> halfEmoji = new() { ["note"] = JsonElement.Parse("\"tea \\uD83D\"") };
+        MessageAssert.Names("'note'…Unicode", Assert.Throws<InvalidDataException>(() => untyped.Predict(halfEmoji)).Message);
     }
 
     [Fact]
