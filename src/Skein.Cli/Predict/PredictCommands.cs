@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.Diagnostics;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.Data;
+using Skein.Cli.Generate;
 using Skein.Cli.LibTorch;
 using Skein.Collectives;
 using Skein.Data;
@@ -12,6 +13,7 @@ using Skein.Jobs.RemoteRuns;
 using Skein.Workloads;
 using Skein.Workloads.Anomalies;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 using TorchSharp;
 using Device = TorchSharp.torch.Device;
@@ -57,8 +59,8 @@ internal static class PredictCommands
     public static Command CreatePredict() => NewCommand.Of(
         "predict", "Write a trained model's predictions for new data",
         [
-            Model, Data, Output, Workers, LocalData, Copy, Explain, Interval, Top, Threshold, MaxBoxes, DeviceOption.Option,
-            .. TableFlags.All, CheckpointPlace.Endpoint,
+            Model, Data, Output, Workers, LocalData, Copy, Explain, Interval, Top, Threshold, MaxBoxes, .. SamplingFlags.All,
+            JobFlags.Get("--chat-template"), DeviceOption.Option, .. TableFlags.All, CheckpointPlace.Endpoint,
         ],
         static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
         {
@@ -67,23 +69,27 @@ internal static class PredictCommands
                 parsed.GetValue(Copy)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) ?? [];
             options = options with { CopyColumns = copied, Explain = parsed.GetValue(Explain), Top = parsed.GetValue(Top) };
             (string? url, bool isRank) = (RunUrl.Of(output), PredictionRanks.IsRank);
+            long start = Stopwatch.GetTimestamp();
             long rows = url is not null
                 ? RemotePredictions.Write(predictor, data, url, parsed.GetValue(CheckpointPlace.Endpoint), options, asParts: isRank)
                 : isRank ? predictor.PredictParts(data, output, options) : predictor.Predict(data, output, options);
-            return (new { Rows = rows, Output = url ?? Path.GetFullPath(output) }, $"wrote {rows:N0} predictions to {output}");
+            string written = url ?? Path.GetFullPath(output);
+            string text = $"wrote {rows:N0} predictions to {output}";
+            if (predictor is not LanguagePredictor language) return (new { Rows = rows, Output = written }, text);
+
+            long tokens = options.Group.Total(language.GeneratedTokens);
+            double speed = tokens / Stopwatch.GetElapsedTime(start).TotalSeconds;
+            var result = new { Rows = rows, Output = written, Tokens = tokens, TokensPerSecond = speed };
+            return (result, $"{text}: {Plural.Count(tokens, "token")}, {speed:N1} tokens/s");
         }));
 
     public static Command CreateEvaluate() => NewCommand.Of(
         "evaluate", "Measure a trained model on labeled data",
         [
-            Model, Data, Labels, History, Workers, LocalData, Threshold, MaxBoxes, DeviceOption.Option, .. TableFlags.All,
-            .. ExampleInspection.Flags, CheckpointPlace.Endpoint,
+            Model, Data, Labels, History, Workers, LocalData, Threshold, MaxBoxes, LanguageScoring.Generate, .. SamplingFlags.All,
+            DeviceOption.Option, .. TableFlags.All, .. ExampleInspection.Flags, CheckpointPlace.Endpoint,
         ],
-        static (parsed, _) => IsPretrainedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
-            ? RunAsync(parsed, OpenLanguageAsync, (opened, data, options) => EvaluateLanguage(parsed, opened, data, options))
-            : ExampleInspection.Flags.FirstOrDefault(parsed.IsWritten) is { } useless
-                ? throw new UsageException($"{useless.Name} applies only to pretrained language models")
-                : RunAsync(parsed, OpenForEvaluationAsync, Evaluate));
+        static (parsed, _) => EvaluateAsync(parsed));
 
     public static Command CreateExplain() => NewCommand.Of(
         "explain", "Rank a table model's columns by importance",
@@ -96,6 +102,20 @@ internal static class PredictCommands
             return (report, ImportanceTable.Format(report, predictor.Target));
         }));
 
+    private static Task<int> EvaluateAsync(ParseResult parsed)
+    {
+        bool generates = parsed.GetValue(LanguageScoring.Generate);
+        if (generates || LanguageModelFolder.IsAt(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model))))
+        {
+            return RunAsync(
+                parsed, static (parsed, path, _) => LanguageScoring.OpenAsync(parsed, path),
+                (scoring, data, options) => scoring.Evaluate(parsed, data, options));
+        }
+
+        LanguageScoring.RefuseTokenFlags(parsed);
+        return RunAsync(parsed, OpenForEvaluationAsync, Evaluate);
+    }
+
     private static (object Json, string Text) Evaluate(Predictor predictor, string data, PredictionOptions options)
     {
         TaskScore score = predictor.Score(data, options);
@@ -107,48 +127,15 @@ internal static class PredictCommands
         return (json, score.Note is null ? table : $"{table}\n{new Notice(NoticeCode.ScoreCaveat, score.Note)}");
     }
 
-    private static (object Json, string Text) EvaluateLanguage(
-        ParseResult parsed, (PretrainedModel Model, Device Device) opened, string source, PredictionOptions options)
-    {
-        if (options.Threshold is not null) throw DecisionThresholds.Unusable(null);
-        if (options.Given.FirstOrDefault() is { } option) throw new UsageException($"{option} does not apply to a language model");
-        (LanguageData data, FineTuningOptions settings) = ExampleInspection.Read(parsed, source);
-        (int rows, long tokens, double loss) = LanguageEvaluation.OfPretrained(opened.Model, data, settings, options, opened.Device);
-        return (
-            new { Rows = rows, Tokens = tokens, Metrics = new { Loss = loss, Perplexity = Math.Exp(loss) } },
-            $"{rows:N0} sequences, {tokens:N0} tokens: loss {loss:F4}, perplexity {Math.Exp(loss):G4}");
-    }
-
-    private static bool IsPretrainedLanguageModel(string model)
-    {
-        try
-        {
-            return IsFromElsewhere(model)
-                ? PretrainedModel.Open(model).Family != ModelFamily.Bert
-                : ModelFolder.Describe(model).PreprocessingKind == FineTuningWorkload.Name;
-        }
-        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or ArgumentException)
-        {
-            // It is an exported file, or opening it reports the problem.
-            return false;
-        }
-    }
-
-    private static bool IsFromElsewhere(string model) =>
-        PretrainedModel.IsFolder(model) && !File.Exists(Path.Combine(model, ModelFolder.DescriptionFile));
-
     private static async Task<Predictor> OpenForEvaluationAsync(ParseResult parsed, string model, Workload? workload)
     {
-        if (!IsFromElsewhere(model)) return await OpenAsync(parsed, model, workload);
+        if (!PretrainedModel.IsFromElsewhere(model)) return await OpenAsync(parsed, model, workload);
         var pretrained = PretrainedModel.Open(model);
         var table = Table.Open(parsed.GetRequiredValue(Data), TableFlags.Read(parsed));
         (Predictor predictor, string column) = PretrainedClassifier.Open(pretrained, table, await DeviceOption.LoadAsync(parsed));
         NoticeLog.Raise(NoticeCode.InferredTarget, $"predicting {CellText.Quote(predictor.Target.Name)} from {CellText.Quote(column)}");
         return predictor;
     }
-
-    private static async Task<(PretrainedModel, Device)> OpenLanguageAsync(ParseResult parsed, string path, Workload? _) =>
-        (PretrainedModel.Find(path) ?? PretrainedModel.Open(ModelFolder.Find(path)), await DeviceOption.LoadAsync(parsed));
 
     private static async Task<Predictor> OpenAsync(ParseResult parsed, string model, Workload? workload)
     {
@@ -161,7 +148,7 @@ internal static class PredictCommands
         if (isOnnx && (workload is null || !File.Exists(model))) return OnnxPredictor.Open(model);
 
         // A wrong path is reported before LibTorch is downloaded or loaded.
-        if (!isOnnx) ModelFolder.Describe(model);
+        if (!isOnnx && !LanguageModelFolder.IsAt(model)) ModelFolder.Describe(model);
         Device device = await DeviceOption.LoadAsync(parsed);
 
         // The workers are the parallelism, and one thread each keeps the results independent of their number.
@@ -174,6 +161,7 @@ internal static class PredictCommands
         Func<TModel, string, PredictionOptions, (object Json, string Text)> run)
     {
         Usage.AtLeast(Workers.Name, parsed.GetValue(Workers) ?? 1, 1);
+        SamplingFlags.Validate(parsed);
         TableOptions table = TableFlags.Read(parsed);
         bool isJson = parsed.GetValue(CommonOptions.Json);
         NoticeLog.Begin();
@@ -209,7 +197,7 @@ internal static class PredictCommands
         };
         try
         {
-            options = PredictionRanks.Divided(options, group);
+            options = PredictionRanks.Divided(SamplingFlags.Read(parsed, options), group);
             PredictionRanks.CheckModel(options.Group, path);
             string data = parsed.GetRequiredValue(Data);
             LakeTables.BeginJob();

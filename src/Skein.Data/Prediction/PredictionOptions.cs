@@ -41,6 +41,30 @@ public sealed record PredictionOptions
     /// </summary>
     public string? History { get; init; }
 
+    /// <summary>The most tokens in a language model's answer, 1 or more. Other models refuse it. Default null: the model's, or 200.</summary>
+    public int? Tokens { get; init; }
+
+    /// <summary>
+    /// A language model's sampling temperature; 0 is greedy decoding. Other models refuse it. Default null: greedy, unless
+    /// <see cref="TopK"/> or <see cref="TopP"/> is set.
+    /// </summary>
+    public double? Temperature { get; init; }
+
+    /// <summary>Makes a language model sample from this many most likely tokens, 1 or more. Other models refuse it.</summary>
+    public int? TopK { get; init; }
+
+    /// <summary>
+    /// Makes a language model sample from the most likely tokens whose probabilities add up to this value, in (0, 1]. Other models refuse
+    /// it.
+    /// </summary>
+    public double? TopP { get; init; }
+
+    /// <summary>The seed of sampled answers, 0 or more. An answer depends only on it and on the row's prompt. Default null: 0.</summary>
+    public long? Seed { get; init; }
+
+    /// <summary>A Jinja file that replaces a pretrained language model's chat template. Other models refuse it.</summary>
+    public string? ChatTemplateFile { get; init; }
+
     /// <summary>The column with the labels by which to evaluate a model that was trained without any. Default null: none.</summary>
     public string? TargetColumn { get; init; }
 
@@ -65,6 +89,9 @@ public sealed record PredictionOptions
     /// <summary>The ranks that divide the data. Each predicts a consecutive share, and all get the score of the whole.</summary>
     internal ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 
+    /// <summary>The flags of the options that only language models take.</summary>
+    internal static IReadOnlyList<string> LanguageFlags { get; } = ["--tokens", "--temperature", "--top-k", "--top-p", "--chat-template"];
+
     /// <summary>The flags of the options that are set, of those that apply to some models only.</summary>
     internal IEnumerable<string> Given => new[]
     {
@@ -72,6 +99,8 @@ public sealed record PredictionOptions
         Threshold is null ? null : "--threshold", TargetColumn is null ? null : "--target", History is null ? null : "--history",
         Interval is null ? null : "--interval",
         MaxBoxes is null ? null : "--max-boxes",
+        Tokens is null ? null : "--tokens", Temperature is null ? null : "--temperature", TopK is null ? null : "--top-k",
+        TopP is null ? null : "--top-p", ChatTemplateFile is null ? null : "--chat-template",
     }.OfType<string>();
 
     /// <summary>Opens this rank's share of a table, for one pass. Collective.</summary>

@@ -249,6 +249,8 @@ public abstract class Predictor : IDisposable
         { Top: not null } or { History: not null } => throw new ArgumentException(
             $"{(options.Top is null ? "--history" : "--top")} needs a model of --task recommend: remove the option"),
         { MaxBoxes: not null } => throw new ArgumentException("--max-boxes needs a model of --task detection: remove the option"),
+        _ when options.Given.Intersect(PredictionOptions.LanguageFlags).FirstOrDefault() is { } flag =>
+            throw new ArgumentException($"{flag} needs a language model: remove the option"),
         { TargetColumn: { } name } when Csv.NameLookup.Simplify(name) != Csv.NameLookup.Simplify(Target.Name) =>
             throw new ArgumentException($"--target is '{name}', but the model predicts '{Target.Name}': remove the option"),
         _ => Target.DecidingAt(options.Threshold),

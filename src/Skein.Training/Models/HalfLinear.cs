@@ -35,11 +35,7 @@ public static class HalfLinear
     {
         ArgumentNullException.ThrowIfNull(layer);
         ArgumentNullException.ThrowIfNull(input);
-        if (layer is not Linear { weight.dtype: ScalarType.BFloat16 or ScalarType.Float16 } linear || Autocast.IsOn
-            || (input.dtype != float32 && !IsSlowFor(input)))
-        {
-            return layer.call(input);
-        }
+        if (layer is not Linear linear || Autocast.IsOn || !Replaces(linear, input)) return layer.call(input);
 
         using DisposeScope scope = NewDisposeScope();
         foreach (Action<nn.Module> hook in Of<Action<nn.Module>>(Before)) hook(layer);
@@ -60,6 +56,10 @@ public static class HalfLinear
         Dictionary<string, T>.ValueCollection Of<T>(FieldInfo hooks) => ((Dictionary<string, T>)hooks.GetValue(layer)!).Values;
     }
 
+    private static bool Replaces(Linear layer, Tensor input) => layer is { weight.dtype: ScalarType.BFloat16 or ScalarType.Float16 }
+        ? input.dtype == float32 || IsSlowFor(input)
+        : RowProducts.IsPreferred && RowProducts.Suits(input, layer.weight);
+
     private static FieldInfo Hooks(string name) => typeof(Linear).GetField(name, BindingFlags.Instance | BindingFlags.NonPublic)
         ?? throw new NotSupportedException($"this version of TorchSharp has no '{name}' in its modules: use float32 weights");
 
@@ -67,10 +67,12 @@ public static class HalfLinear
     private static Tensor Product(Tensor input, Tensor weight)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor rows = input.flatten(0, -2).to(float32);
+        Tensor single = input.to(float32);
+        if (RowProducts.Suits(single, weight)) return RowProducts.Multiply(single, weight).to(input.dtype).MoveToOuterDisposeScope();
+
+        Tensor rows = single.flatten(0, -2);
         Tensor output = input.new_empty([.. input.shape[..^1], weight.shape[0]]), flat = output.flatten(0, -2);
-        if (BFloat16Kernel.Suits(rows, weight)) flat.copy_(BFloat16Kernel.Product(rows.contiguous(), weight));
-        else ForEachBlock(weight, (first, block) => flat.narrow(1, first, block.shape[0]).copy_(rows.mm(block.t())));
+        ForEachBlock(weight, (first, block) => flat.narrow(1, first, block.shape[0]).copy_(rows.mm(block.t())));
         return output.MoveToOuterDisposeScope();
     }
 

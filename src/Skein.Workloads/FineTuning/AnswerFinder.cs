@@ -45,7 +45,7 @@ internal sealed partial class AnswerFinder
     /// <exception cref="FormatException">The template rejects the conversation.</exception>
     public (string Text, List<Range> Answers) Render(Conversation chat, ExampleFindings findings)
     {
-        chat = chat.Turns.Any(static turn => turn.Calls.Count > 0) ? WithSuitableCalls(chat) : chat;
+        chat = WithSuitableCalls(chat);
         string text = template.Render(chat);
         List<Range> answers = [];
         string others = "";
@@ -72,6 +72,10 @@ internal sealed partial class AnswerFinder
 
         return (text, answers);
     }
+
+    /// <summary>Returns the text from which a model generates the answer that follows a conversation.</summary>
+    /// <exception cref="FormatException">The template rejects the conversation.</exception>
+    public string RenderPrompt(Conversation chat) => PromptFor(WithSuitableCalls(chat), chat.Turns.Count);
 
     // Templates trim, escape and rearrange a message, so only its letters and digits are compared, part by part.
     private static bool Holds(string letters, string? content) => content is null || Switches().Split(content).All(part =>
@@ -167,6 +171,7 @@ internal sealed partial class AnswerFinder
     // fails, prints "None", quotes the JSON a second time or drops the call.
     private Conversation WithSuitableCalls(Conversation chat)
     {
+        if (chat.Turns.All(static turn => turn.Calls.Count == 0)) return chat;
         Func<ToolCall, ToolCall>[] spellings = [static call => call, static call => call.Parsed(), static call => call.Serialized()];
         return ((string?[])["", null]).SelectMany(_ => spellings, Form).FirstOrDefault(Suits) ?? Form("", spellings[1]);
 

@@ -47,6 +47,15 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
         return sequence;
     }
 
+    /// <summary>Returns the tokens that precede the answer in training: of a pair's prompt, or of a conversation that awaits one.</summary>
+    /// <exception cref="FormatException">The template rejects the conversation.</exception>
+    public int[] EncodePrompt(Example example) => example switch
+    {
+        CompletionExample pair => tokenizer.EncodePrompt(pair.Prompt),
+        Conversation chat => Plain(FinderFor(chat).RenderPrompt(chat)),
+        _ => EncodeLong(((DocumentExample)example).Text),
+    };
+
     /// <summary>Tokenizes the next documents on several threads, for <see cref="Encode(Example, ExampleFindings)"/> to find.</summary>
     public void EncodeAhead(string[] documents, CorpusOptions options)
     {

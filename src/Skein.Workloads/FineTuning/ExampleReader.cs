@@ -5,7 +5,7 @@ using Skein.Workloads.FineTuning.Jinja;
 namespace Skein.Workloads.FineTuning;
 
 /// <summary>Recognizes the columns of a table of conversations, prompts and completions, or documents, and parses its rows.</summary>
-internal sealed class ExampleReader
+internal sealed partial class ExampleReader
 {
     public const string Chat = "chat", Completions = "completions", Instructions = "instructions", Documents = "documents";
 

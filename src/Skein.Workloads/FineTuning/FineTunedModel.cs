@@ -27,6 +27,9 @@ internal static class FineTunedModel
         Input = new("int64", [context]),
     };
 
+    /// <summary>Returns the format of the data that a language model was trained on; null if it is not recorded.</summary>
+    public static string? FormatOf(ModelDescription description) => description.Preprocessing?["data"]?.ToString();
+
     /// <summary>Describes a classifier.</summary>
     public static ModelDescription Describe(
         PretrainedModel model, int context, string column, Target target, TableReading? reading = null) => new ModelDescription

@@ -115,7 +115,9 @@ internal sealed class SequenceTokenizer
             new Tally(rows, truncated, dropped, longest, reader.Skipped, unused, [.. encoder.EndTokens], encoder.UsedTemplate));
         Tally all = tallies.Aggregate(static (sum, next) => sum.Add(next));
         Notice[] notices = [.. table.GatherFindings(), .. ofRows, .. Describe(all, path)];
-        if (all.Rows > all.Dropped) return new(reader.Format, notices, all.EndTokens, all.UsedTemplate);
+        // The model records its format, by which later prompts are wrapped. Completions that hold messages were wrapped too.
+        string format = reader.Format == ExampleReader.Completions && all.UsedTemplate ? ExampleReader.Instructions : reader.Format;
+        if (all.Rows > all.Dropped) return new(format, notices, all.EndTokens, all.UsedTemplate);
         throw new InvalidDataException(
             all.Truncated > 0 ? notices[^1].Text : string.Join("; ", new DataReport([$"{path} has no usable rows"], ofRows)));
 

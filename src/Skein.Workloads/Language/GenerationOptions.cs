@@ -66,4 +66,14 @@ public sealed record GenerationOptions
 
         if (Seed < 0) throw new ArgumentException($"the seed is {Seed}: it must be at least 0");
     }
+
+    /// <summary>Returns a model's settings with those that a user has given. Asking for top-k or top-p turns sampling on.</summary>
+    internal GenerationOptions Override(int? tokens, double? temperature, int? topK, double? topP, long seed) => this with
+    {
+        Tokens = tokens ?? Tokens,
+        Temperature = temperature ?? (Temperature == 0 && (topK is not null || topP is not null) ? 1 : Temperature),
+        TopK = topK ?? TopK,
+        TopP = topP ?? TopP,
+        Seed = seed,
+    };
 }

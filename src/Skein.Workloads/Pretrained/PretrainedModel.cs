@@ -186,6 +186,9 @@ public sealed class PretrainedModel
     public void SaveAdapter(string folder, nn.Module model, PretrainedSaveOptions? options = null) =>
         new AdapterWriter(this, new ModelWriter(this, model, options ?? new())).Write(folder);
 
+    /// <summary>Returns whether a path is a Hugging Face folder that no run of Skein has written.</summary>
+    internal static bool IsFromElsewhere(string path) => IsFolder(path) && !File.Exists(Path.Combine(path, ModelFolder.DescriptionFile));
+
     /// <summary>Returns the pretrained model that created a module; null for any other module.</summary>
     internal static PretrainedModel? SourceOf(nn.Module module) => Sources.TryGetValue(module, out PretrainedModel? source) ? source : null;
 

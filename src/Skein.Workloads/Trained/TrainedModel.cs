@@ -6,6 +6,7 @@ using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
+using Skein.Workloads.Language;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -83,8 +84,11 @@ public sealed class TrainedModel : IDisposable
     }
 
     /// <summary>Loads a model that was trained on your own data, with its preprocessing, to predict or evaluate more of it.</summary>
-    /// <param name="path">A run directory, or its <c>model</c> folder.</param>
-    /// <returns>A predictor for tables, images or texts. The caller disposes it.</returns>
+    /// <param name="path">A run directory, or its <c>model</c> folder. For a language model, also a Hugging Face folder.</param>
+    /// <returns>
+    /// A predictor for tables, images or texts. That of a language model answers prompts, and its <see cref="Predictor.Score"/> has the
+    /// metrics <c>exact_match</c> and <c>chrf</c>. The caller disposes it.
+    /// </returns>
     /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
     /// <exception cref="InvalidDataException">The folder cannot be loaded, or its model does not read data files.</exception>
     public static Predictor LoadPredictor(string path) => LoadPredictor(path, null, CPU);
@@ -111,6 +115,12 @@ public sealed class TrainedModel : IDisposable
     public static Predictor LoadPredictor(string path, Workload? workload, Device device)
     {
         ArgumentNullException.ThrowIfNull(device);
+        if (workload is null && LanguageModelFolder.IsAt(path))
+        {
+            var language = LanguageModelFolder.Open(path);
+            return new LanguagePredictor(language, language.Load(device));
+        }
+
         ModelDescription description = ModelFolder.Describe(path);
         if (workload is not null)
         {
@@ -125,7 +135,7 @@ public sealed class TrainedModel : IDisposable
         }
 
         throw new InvalidDataException(description.Task == ModelTasks.LanguageModel
-            ? $"{path} holds a language model: use skein generate"
+            ? $"{path} holds a language model that records no tokenizer: run it with TrainedModel.Load and a TextGenerator"
             : $"{path} holds a model of the workload '{description.Architecture.Workload}', which names no input columns: pass that "
                 + "name as DATA to test a classifier, or train on your own file with skein train DATA --target COLUMN");
     }

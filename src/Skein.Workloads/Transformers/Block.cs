@@ -52,11 +52,11 @@ internal sealed class Block : nn.Module<Tensor, Tensor>
         return MaskedStates.Join(norm2.call(attended + mlp.call(attended)), mask).MoveToOuterDisposeScope();
     }
 
-    /// <summary>Does the same for tokens that follow those in the cache.</summary>
-    internal Tensor Read(Tensor input, KeyValueCache cache, int layer)
+    /// <summary>Does the same for tokens that follow those in the caches of some texts.</summary>
+    internal Tensor Read(Tensor input, CachedTexts texts, int layer)
     {
         using var scope = NewDisposeScope();
-        return Rest(input, attention.Read(norm1.call(input), cache, layer)).MoveToOuterDisposeScope();
+        return Rest(input, attention.Read(norm1.call(input), texts, layer)).MoveToOuterDisposeScope();
     }
 
     private Tensor Rest(Tensor input, Tensor attended)
@@ -96,7 +96,10 @@ internal sealed class FeedForward : nn.Module<Tensor, Tensor>
     private Tensor Inner(Tensor input)
     {
         using var scope = NewDisposeScope();
-        Tensor activated = Activate(HalfLinear.Call(gate ?? up, input));
+        Tensor projected = HalfLinear.Call(gate ?? up, input);
+        // LibTorch rounds the last elements of a tensor differently, which would make a generated text depend on its place in the batch.
+        bool isByRow = RowProducts.IsPreferred && projected.device_type == TorchSharp.DeviceType.CPU && projected.shape[0] > 1;
+        Tensor activated = isByRow ? cat(Array.ConvertAll(projected.split(1), Activate), 0) : Activate(projected);
         return (gate is null ? activated : activated * HalfLinear.Call(up, input)).MoveToOuterDisposeScope();
     }
 

@@ -20,14 +20,14 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
 
     private readonly ModuleList<nn.Module<Tensor, Tensor>> layers;
     private readonly RotaryPositions?[] rotaries;
-    private readonly int? shortContext;
     private readonly bool isDecoder;
 
     internal Gpt(GptConfiguration shape)
         : base(nameof(Gpt))
     {
         shape.Validate();
-        (rotaries, shortContext) = (RotariesOf(shape), shape.Rotary?.LongRope?.Context);
+        rotaries = RotariesOf(shape);
+        ShortContext = shape.Rotary?.LongRope?.Context;
         isDecoder = shape.Encoder is null;
         Embedding tokens = Embedding(shape, shape.Vocabulary);
         layers = nn.ModuleList<nn.Module<Tensor, Tensor>>(
@@ -42,6 +42,9 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
 
     /// <inheritdoc/>
     public ModuleList<nn.Module<Tensor, Tensor>> Layers => layers;
+
+    /// <summary>The length beyond which LongRoPE switches its frequencies, for the earlier tokens too; null without LongRoPE.</summary>
+    internal int? ShortContext { get; }
 
     /// <inheritdoc/>
     public override Tensor forward(Tensor input)
@@ -59,23 +62,24 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         return states.MoveToOuterDisposeScope();
     }
 
-    /// <summary>Reads tokens [n, t] after those in the cache, and returns the logits [n, vocabulary] of what follows the last
-    /// one.</summary>
-    /// <param name="input">One token, unless the cache is empty.</param>
-    /// <param name="cache">Has room for them.</param>
-    internal Tensor Read(Tensor input, KeyValueCache cache)
+    /// <summary>Reads the next tokens of some texts, and returns the logits [n, vocabulary] of what follows each.</summary>
+    /// <param name="input">[n, t]: one token for each text, unless all caches are empty.</param>
+    /// <param name="caches">One for each text, with room for its tokens. All stay on one side of <see cref="ShortContext"/>.</param>
+    /// <remarks>Several threads may call it at once, each with its own caches.</remarks>
+    internal Tensor Read(Tensor input, IReadOnlyList<KeyValueCache> caches)
     {
         using var scope = NewDisposeScope();
-        if (cache.Length > 0 && cache.Length <= shortContext && cache.Length + input.shape[1] > shortContext)
+        using var noGradient = no_grad();
+        using IDisposable products = RowProducts.Prefer();
+        var texts = new CachedTexts(caches, input.device);
+        Tensor hidden = ((InputLayer)layers[0]).Read(input, texts);
+        for (int layer = 1; layer < layers.Count - 1; layer++)
         {
-            // LongRoPE now switches its frequencies, for the earlier tokens too.
-            input = cat([cache.Tokens, input], 1);
-            cache.Clear();
+            using Tensor before = hidden;
+            hidden = ((Block)layers[layer]).Read(before, texts, layer - 1);
         }
 
-        Tensor hidden = ((InputLayer)layers[0]).Read(input, cache.Length);
-        for (int layer = 1; layer < layers.Count - 1; layer++) hidden = ((Block)layers[layer]).Read(hidden, cache, layer - 1);
-        cache.Advance(input);
+        foreach (KeyValueCache cache in caches) cache.Advance((int)input.shape[1]);
         return layers[layers.Count - 1].call(hidden.narrow(1, -1, 1)).squeeze(1).MoveToOuterDisposeScope();
     }
 
@@ -175,12 +179,12 @@ internal sealed class InputLayer : nn.Module<Tensor, Tensor>
     }
 
     /// <inheritdoc/>
-    public override Tensor forward(Tensor input) => Read(input, 0);
+    public override Tensor forward(Tensor input) => Read(input, texts: null);
 
-    /// <summary>Does the same for tokens that begin at another position.</summary>
-    internal Tensor Read(Tensor input, int start)
+    /// <summary>Does the same for tokens that follow those in the caches of some texts.</summary>
+    internal Tensor Read(Tensor input, CachedTexts? texts)
     {
-        long end = start + input.shape[^1];
+        long end = (texts?.Longest ?? 0) + input.shape[^1];
         if (positions is not null && end > shape.Context)
         {
             throw new ArgumentException($"{end} tokens exceed the model's context length of {shape.Context}", nameof(input));
@@ -191,7 +195,7 @@ internal sealed class InputLayer : nn.Module<Tensor, Tensor>
         Tensor vectors = tokens.call(packed is null ? input : input.select(1, 0));
         if (shape.WidensWeights) vectors = vectors.to(float32);
         if (shape.EmbeddingScale != 1) vectors *= tensor(shape.EmbeddingScale, vectors.dtype, CPU);
-        if (positions is not null) vectors += positions.call(packed ?? arange(start, end, int64, input.device));
+        if (positions is not null) vectors += positions.call(packed ?? texts?.Positions ?? arange(0, end, int64, input.device));
         vectors = dropout.call(vectors);
         return (packed is null ? vectors : MaskedStates.Join(vectors, starts.call(packed.eq(0)).unsqueeze(2))).MoveToOuterDisposeScope();
     }

@@ -39,13 +39,12 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
     }
 
     /// <inheritdoc/>
-    public override Tensor forward(Tensor input) => Attend(input, 0, static (keys, values) => (keys, values));
+    public override Tensor forward(Tensor input) => Attend(input, texts: null, layer: 0);
 
-    /// <summary>Does the same for tokens that follow those in the cache: one of them, unless it is empty.</summary>
-    internal Tensor Read(Tensor input, KeyValueCache cache, int layer) =>
-        Attend(input, cache.Length, (keys, values) => cache.Add(layer, keys, values));
+    /// <summary>Does the same for tokens that follow those in the caches of some texts.</summary>
+    internal Tensor Read(Tensor input, CachedTexts texts, int layer) => Attend(input, texts, layer);
 
-    private Tensor Attend(Tensor input, int start, Func<Tensor, Tensor, (Tensor Keys, Tensor Values)> withEarlier)
+    private Tensor Attend(Tensor input, CachedTexts? texts, int layer)
     {
         using var scope = NewDisposeScope();
         (Tensor? visible, PackedExamples? packed) = (null, null);
@@ -59,28 +58,50 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
 
         Tensor queries = Heads(query, input), keys = Heads(key, input), values = Heads(value, input);      // [n, t, h, d]
         if (shape.NormalizesQueries) (queries, keys) = (queryNorm!.call(queries), keyNorm!.call(keys));
-        Tensor? positions = packed?.Positions;
+        Tensor? positions = packed?.Positions ?? texts?.Positions;
+        int start = texts?.Longest ?? 0;
         if (rotary is not null) (queries, keys) = (rotary.Apply(queries, start, positions), rotary.Apply(keys, start, positions));
         if (shape.QueryScalar is { } scalar && scalar != shape.HeadWidth) queries *= Math.Sqrt(shape.HeadWidth / scalar);
-        (keys, values) = withEarlier(keys, values);
         bool widens = HalfLinear.IsSlowFor(queries);
         if (widens) (queries, keys, values) = (queries.to(float32), keys.to(float32), values.to(float32));
 
-        Tensor mixed = packed is null
-            ? Mix(queries, keys, values, start, visible)
-            : packed.Attend(queries, keys, values, (q, k, v) => Mix(q, k, v, 0, null));
+        Tensor mixed = texts is not null ? MixCached(queries, keys, values, texts, layer)
+            : packed is not null ? packed.Attend(queries, keys, values, (q, k, v) => Mix(q, k, v, null))
+            : Mix(queries, keys, values, visible);
         if (widens) mixed = mixed.to(input.dtype);
         return dropout.call(HalfLinear.Call(output, mixed)).MoveToOuterDisposeScope();
     }
 
-    // Queries [n, t, h, d] from the position start on, and all keys and values so far, to [n, t, h * d].
-    private Tensor Mix(Tensor queries, Tensor keys, Tensor values, int start, Tensor? visible)
+    // Each text attends to its own cache, so none is padded, and none depends on the lengths of the others.
+    private Tensor MixCached(Tensor queries, Tensor keys, Tensor values, CachedTexts texts, int layer)
     {
-        long end = start + queries.shape[1];
-        if (window < end) visible = WindowMask(start, end, queries.device);
+        var mixed = new Tensor[texts.Caches.Count];
+        foreach ((int text, KeyValueCache cache) in texts.Caches.Index())
+        {
+            (Tensor allKeys, Tensor allValues) = cache.Add(layer, keys.narrow(0, text, 1), values.narrow(0, text, 1));
+            Tensor own = queries.narrow(0, text, 1);
+            mixed[text] = cache.Length == 0 ? Mix(own, allKeys, allValues, null) : MixLast(own, allKeys, allValues);
+        }
+
+        return cat(mixed, 0);
+    }
+
+    // The last token's queries [1, 1, h, d], and the keys and values of all tokens, to [1, 1, h * d].
+    private Tensor MixLast(Tensor queries, Tensor keys, Tensor values)
+    {
+        if (window is { } last && last < keys.shape[1]) (keys, values) = (keys.narrow(1, -last, last), values.narrow(1, -last, last));
+        // The heads that share a key head pass as its sequence of queries, which saves repeating the cache for each of them.
+        Tensor grouped = queries.reshape(1, keys.shape[2], -1, shape.HeadWidth);
+        return nn.functional.scaled_dot_product_attention(grouped, keys.transpose(1, 2), values.transpose(1, 2)).reshape(1, 1, -1);
+    }
+
+    // Queries [n, t, h, d], and the keys and values of the same tokens, to [n, t, h * d].
+    private Tensor Mix(Tensor queries, Tensor keys, Tensor values, Tensor? visible)
+    {
+        long length = queries.shape[1];
+        if (window < length) visible = WindowMask(length, queries.device);
         (queries, keys, values) = (queries.transpose(1, 2), ForEachQueryHead(keys), ForEachQueryHead(values));
-        // With a cache, the one new token attends to all.
-        bool isCausal = visible is null && start == 0;
+        bool isCausal = visible is null;
         // Without dropout LibTorch never holds the [t, t] weights (Dao et al. 2022, "FlashAttention"). is_casual means causal.
         Tensor mixed = training && isCausal && shape.AttentionDropout == 0 && CausalAttention.IsFasterFor(queries)
             ? CausalAttention.Apply(queries, keys, values)
@@ -89,10 +110,10 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
         return mixed.transpose(1, 2).flatten(2);
     }
 
-    // [end - start, end]: true where the key is the query's token or before it, in its window.
-    private Tensor WindowMask(long start, long end, Device device)
+    // [length, length]: true where the key is the query's token or before it, in its window.
+    private Tensor WindowMask(long length, Device device)
     {
-        Tensor distance = arange(start, end, int64, device).unsqueeze(1) - arange(0, end, int64, device);
+        Tensor distance = arange(0, length, int64, device).unsqueeze(1) - arange(0, length, int64, device);
         return distance.ge(0).logical_and(distance.lt(window!.Value));
     }
 

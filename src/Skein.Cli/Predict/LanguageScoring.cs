@@ -1,0 +1,89 @@
+using System.CommandLine;
+using Skein.Cli.Data;
+using Skein.Cli.Generate;
+using Skein.Cli.LibTorch;
+using Skein.Data.Prediction;
+using Skein.Workloads;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
+using TorchSharp;
+using Device = TorchSharp.torch.Device;
+
+namespace Skein.Cli.Predict;
+
+/// <summary><c>skein evaluate</c> of a language model: its loss and, with <c>--generate</c>, the scores of its answers.</summary>
+/// <param name="pretrained">The model whose loss is measured; null for a built-in model.</param>
+/// <param name="folder">The model that answers; null without <c>--generate</c>.</param>
+/// <param name="device">The device of the network.</param>
+internal sealed class LanguageScoring(PretrainedModel? pretrained, LanguageModelFolder? folder, Device device)
+{
+    public static Option<bool> Generate { get; } = NewOption.Flag(
+        "--generate", "Also let a language model answer the prompts, and compare its answers with the data's: exact_match and chrf");
+
+    /// <summary>Checks the options against the model, and loads LibTorch.</summary>
+    public static async Task<LanguageScoring> OpenAsync(ParseResult parsed, string path)
+    {
+        LanguageModelFolder? folder = parsed.GetValue(Generate) ? LanguageModelFolder.Open(path) : null;
+        if (folder is null && SamplingFlags.All.FirstOrDefault(parsed.IsWritten) is { } sampling)
+        {
+            throw new UsageException($"{sampling.Name} requires {Generate.Name}");
+        }
+
+        // The loss does not depend on the settings of generation, so it must not fail on one that is not implemented.
+        PretrainedModel? pretrained = folder is null ? OpenForLoss(path) : folder.Pretrained;
+        if (pretrained is null) RefuseTokenFlags(parsed);
+        return new(pretrained, folder, await DeviceOption.LoadAsync(parsed));
+    }
+
+    /// <summary>Refuses the options that need a pretrained language model.</summary>
+    public static void RefuseTokenFlags(ParseResult parsed)
+    {
+        if (ExampleInspection.Flags.FirstOrDefault(parsed.IsWritten) is not { } useless) return;
+        throw new UsageException($"{useless.Name} applies only to pretrained language models");
+    }
+
+    public (object Json, string Text) Evaluate(ParseResult parsed, string source, PredictionOptions options)
+    {
+        if (options.Threshold is not null) throw DecisionThresholds.Unusable(null);
+        if (options.Given.Except(PredictionOptions.LanguageFlags).FirstOrDefault() is { } option)
+        {
+            throw new UsageException($"{option} does not apply to a language model");
+        }
+
+        if (pretrained is null)
+        {
+            TaskScore alone = ScoreAnswers(source, options);
+            return (new { alone.Rows, Answers = alone.Rows, alone.Metrics }, Format(alone));
+        }
+
+        (LanguageData data, FineTuningOptions settings) = ExampleInspection.Read(parsed, source);
+        (int rows, long tokens, double loss) = LanguageEvaluation.OfPretrained(pretrained, data, settings, options, device);
+        var metrics = new Dictionary<string, double> { ["loss"] = loss, ["perplexity"] = Math.Exp(loss) };
+        string text = $"{rows:N0} sequences, {tokens:N0} tokens: loss {loss:F4}, perplexity {Math.Exp(loss):G4}";
+        if (folder is null) return (new { Rows = rows, Tokens = tokens, Metrics = metrics }, text);
+
+        TaskScore score = ScoreAnswers(source, options);
+        foreach ((string name, double value) in score.Metrics) metrics[name] = value;
+        return (new { Rows = rows, Tokens = tokens, Answers = score.Rows, Metrics = metrics }, $"{text}\n{Format(score)}");
+    }
+
+    private static PretrainedModel OpenForLoss(string path)
+    {
+        if (PretrainedModel.Find(path) is { } found) return found;
+        return ModelFolder.Describe(path).PreprocessingKind == FineTuningWorkload.Name
+            ? PretrainedModel.Open(ModelFolder.Find(path))
+            : throw new UsageException($"{path} holds a built-in language model, of which only the answers are scored: pass {Generate.Name}");
+    }
+
+    private static string Format(TaskScore score) =>
+        $"{Plural.Count(score.Rows, "answer")}: exact match {score.Metrics["exact_match"]:F4}, chrF {score.Metrics["chrf"]:F2}";
+
+    private TaskScore ScoreAnswers(string source, PredictionOptions options)
+    {
+        // As in skein predict, so that the answers are the same.
+        torch.set_num_threads(1);
+        using var predictor = new LanguagePredictor(folder!, folder!.Load(device));
+        return predictor.Score(source, options);
+    }
+}

@@ -1,0 +1,91 @@
+using System.Threading.Channels;
+using Skein.Collectives;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>
+/// Generates the answers to concurrent requests as one <see cref="GenerationBatch"/>, which they join in their order of arrival.
+/// Thread-safe.
+/// </summary>
+/// <remarks>
+/// One dedicated thread runs the model, with all of LibTorch's threads. A thread for each request would read the weights once for each,
+/// and their teams would compete for the cores.
+/// </remarks>
+internal sealed class ChatScheduler : IDisposable
+{
+    private readonly nn.Module<Tensor, Tensor> model;
+    private readonly GenerationBatch batch;
+    private readonly Channel<ChatRequest> waiting = Channel.CreateUnbounded<ChatRequest>(new() { SingleReader = true });
+    private readonly List<ChatRequest> running = [];
+    private readonly Thread thread;
+    private volatile bool isDisposed;
+
+    /// <param name="model">The network, which it frees when it is disposed.</param>
+    /// <param name="context">The model's context length.</param>
+    public ChatScheduler(nn.Module<Tensor, Tensor> model, int context)
+    {
+        this.model = model;
+        batch = new(model, context);
+        thread = new(Run) { Name = "Skein chat", IsBackground = true };
+        thread.Start();
+    }
+
+    /// <exception cref="ObjectDisposedException">It has been disposed.</exception>
+    public void Enqueue(ChatRequest request) => ObjectDisposedException.ThrowIf(!waiting.Writer.TryWrite(request), typeof(SkeinChatClient));
+
+    /// <summary>Waits for the model's current step, fails the unfinished requests, and frees the model.</summary>
+    public void Dispose()
+    {
+        isDisposed = true;
+        if (!waiting.Writer.TryComplete()) return;
+        thread.Join();
+        batch.Dispose();
+        model.Dispose();
+    }
+
+    private void Run()
+    {
+        while (running.Count > 0 || waiting.Reader.WaitToReadAsync().AsTask().Block())
+        {
+            Admit();
+            try
+            {
+                ObjectDisposedException.ThrowIf(isDisposed, typeof(SkeinChatClient));
+                Step();
+            }
+            catch (Exception error)
+            {
+                // The requests that wait may still succeed, as after a lack of memory.
+                foreach (ChatRequest request in running) request.Fail(error);
+                Release(static _ => true);
+            }
+        }
+    }
+
+    private void Admit()
+    {
+        while (!batch.IsFull && waiting.Reader.TryRead(out ChatRequest? request))
+        {
+            if (request.IsOver) continue;
+            running.Add(request);
+            batch.Add(request.Text);
+        }
+    }
+
+    private void Step()
+    {
+        batch.Step(CancellationToken.None);
+        foreach (ChatRequest request in running) request.Publish();
+        Release(static request => request.IsOver);
+    }
+
+    private void Release(Predicate<ChatRequest> isDone)
+    {
+        foreach (ChatRequest request in running.FindAll(isDone))
+        {
+            running.Remove(request);
+            batch.Remove(request.Text);
+        }
+    }
+}

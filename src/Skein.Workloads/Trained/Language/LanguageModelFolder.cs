@@ -1,0 +1,148 @@
+using Skein.Collectives.Files;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Pretrained;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>
+/// A stored language model, whether built in, fine-tuned or from Hugging Face, with everything that generation needs. Only
+/// <see cref="Load"/> needs LibTorch. Immutable and thread-safe.
+/// </summary>
+internal sealed class LanguageModelFolder
+{
+    private readonly Func<nn.Module<Tensor, Tensor>> load;
+
+    private LanguageModelFolder(string path, TextTokenizer tokenizer, int context, Func<nn.Module<Tensor, Tensor>> load)
+    {
+        Path = path;
+        Tokenizer = tokenizer;
+        Context = context;
+        this.load = load;
+    }
+
+    /// <summary>The path as the user wrote it.</summary>
+    public string Path { get; }
+
+    public TextTokenizer Tokenizer { get; }
+
+    /// <summary>The most tokens that the model reads at once.</summary>
+    public int Context { get; }
+
+    /// <summary>The Hugging Face folder; null for a built-in model.</summary>
+    public PretrainedModel? Pretrained { get; private init; }
+
+    /// <summary>The model's own sampling settings and end-of-sequence tokens.</summary>
+    public GenerationOptions Defaults { get; private init; } = new();
+
+    /// <summary>The reasons why transformers may generate another text.</summary>
+    public IReadOnlyList<Notice> Notices { get; private init; } = [];
+
+    /// <summary>Returns whether a path holds a model that <see cref="Open"/> takes. It reads no weights.</summary>
+    public static bool IsAt(string path)
+    {
+        try
+        {
+            return PretrainedModel.IsFromElsewhere(path)
+                ? PretrainedModel.Open(path).Family != ModelFamily.Bert
+                : ModelFolder.Describe(path).PreprocessingKind is FineTuningWorkload.Name or LanguageModel.PreprocessingKind;
+        }
+        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or ArgumentException)
+        {
+            // It is an exported file, or opening it reports the problem.
+            return false;
+        }
+    }
+
+    /// <summary>Opens a run directory, a model folder or a Hugging Face folder.</summary>
+    /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
+    /// <exception cref="InvalidDataException">The model is damaged, or is no language model.</exception>
+    public static LanguageModelFolder Open(string path)
+    {
+        if (PretrainedModel.Find(path) is { } pretrained) return OpenPretrained(path, pretrained);
+        StoredFormat.RunDirectory.CheckFolder(path);
+        if (EarlyLanguageRun.Describe(path) is { } early) return OpenBuiltIn(path, early, () => LoadEarly(path, early));
+
+        ModelDescription description = ModelFolder.Describe(path);
+        return description.PreprocessingKind switch
+        {
+            LanguageModel.PreprocessingKind => OpenBuiltIn(path, description, () => TrainedModel.Load(path).Module),
+            FineTuningWorkload.Name => OpenPretrained(path, PretrainedModel.Open(ModelFolder.Find(path))),
+            _ => throw new InvalidDataException(
+                $"{path} holds a model of {description.Architecture.Workload}, which is not a language model: train one with skein "
+                + "train language-model"),
+        };
+    }
+
+    /// <summary>Loads the network in evaluation mode. The caller disposes it.</summary>
+    public nn.Module<Tensor, Tensor> Load(Device device)
+    {
+        nn.Module<Tensor, Tensor> module = load();
+        try
+        {
+            module.eval();
+            return module.MoveTo(device);
+        }
+        catch
+        {
+            module.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>Returns whether a prompt is too long to answer. A built-in model has learned to continue the end of any text.</summary>
+    public bool Exceeds(IReadOnlyList<int> prompt) => Pretrained is not null && prompt.Count > Context;
+
+    /// <summary>Starts the answer to a prompt that fits. It ends with the context, rather than forget the start of the prompt.</summary>
+    public Generation StartAnswer(IReadOnlyList<int> prompt, GenerationOptions options, long stream)
+    {
+        int room = Pretrained is null ? options.Tokens : Context - prompt.Count + 1;
+        return new(prompt, options with { Tokens = Math.Min(options.Tokens, room) }, Tokenizer, stream);
+    }
+
+    private static LanguageModelFolder OpenPretrained(string path, PretrainedModel model)
+    {
+        if (model.Family == ModelFamily.Bert)
+        {
+            throw new InvalidDataException($"{path} holds BERT, which cannot generate text: run a classifier with skein predict");
+        }
+
+        List<Notice> notices = [];
+        if (model.Tokenizer.Difference is { } difference) notices.Add(NoticeCode.TokenizerDifference, difference);
+        if (GenerationConfig.Unused(model.Folder) is [_, ..] unused)
+        {
+            notices.Add(NoticeCode.OptionEffect, $"these settings of {GenerationConfig.Name} are not used: {string.Join(", ", unused)}");
+        }
+
+        return new(path, model.Tokenizer, model.Context, () => model.LoadLanguageModel(WeightDtype.AsStored))
+        {
+            Pretrained = model,
+            Defaults = model.ReadGenerationOptions(),
+            Notices = notices,
+        };
+    }
+
+    private static LanguageModelFolder OpenBuiltIn(string path, ModelDescription description, Func<nn.Module<Tensor, Tensor>> load)
+    {
+        LanguageOptions language = LanguageModel.OptionsOf(description);
+        return new(path, TextTokenizer.Create(language.Tokenizer!), language.Context!.Value, load);
+    }
+
+    private static nn.Module<Tensor, Tensor> LoadEarly(string path, ModelDescription description)
+    {
+        nn.Module<Tensor, Tensor> module = TaskRegistry.Named(description.Architecture.Workload).CreateModel(description);
+        try
+        {
+            SafeTensors.Load(System.IO.Path.Combine(path, ModelFolder.WeightsFile), module);
+            return module;
+        }
+        catch
+        {
+            module.Dispose();
+            throw;
+        }
+    }
+}

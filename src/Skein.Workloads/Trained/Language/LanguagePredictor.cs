@@ -1,0 +1,120 @@
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Training;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>Writes a language model's answers to a table of prompts, or scores them against the table's own answers.</summary>
+/// <param name="folder">The stored model.</param>
+/// <param name="module">Its network, which all workers share. Disposed with this predictor.</param>
+internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Tensor, Tensor> module)
+    : TaskPredictor(ModelTasks.LanguageModel, module, ["--copy", .. PredictionOptions.LanguageFlags])
+{
+    // Several batches, so that a chunk's batch stays full for most of its time.
+    private const int RowsPerChunk = 4 * GenerationBatch.Capacity;
+
+    private long generatedTokens;
+
+    /// <summary>The number of tokens that this process has generated, including end-of-sequence tokens.</summary>
+    public long GeneratedTokens => Interlocked.Read(ref generatedTokens);
+
+    internal override bool DividesRows => true;
+
+    protected override PredictionTable Tabulate(string data, PredictionOptions options)
+    {
+        GenerationOptions settings = ChooseSettings(options);
+        var prompts = PromptTable.Open(folder, data, options, isScored: false);
+        ColumnSpec[] specs = [.. prompts.Copied.Append("prediction").Select(static name => new ColumnSpec(name, ColumnKind.Text))];
+        return new(prompts.Files, specs, Batches()) { Conclude = options.Group.Size > 1 ? prompts.Conclude : null };
+
+        IEnumerable<IReadOnlyList<Column>> Batches()
+        {
+            foreach (Answer[] answers in AnswerAll(prompts, settings, options))
+            {
+                IEnumerable<Column> copied = prompts.Copied.Select(
+                    (name, at) => Column.FromTexts(name, Array.ConvertAll(answers, answer => answer.Row.Copied[at])));
+                yield return [.. copied, Column.FromTexts(specs[^1].Name, Array.ConvertAll(answers, static answer => answer.Text))];
+            }
+
+            if (options.Group.Size == 1) prompts.Conclude();
+        }
+    }
+
+    protected override TaskScore Measure(string data, PredictionOptions options)
+    {
+        GenerationOptions settings = ChooseSettings(options);
+        var prompts = PromptTable.Open(folder, data, options, isScored: true);
+        var score = new AnswerScore();
+        options.Group.Together(() =>
+        {
+            foreach (Answer answer in AnswerAll(prompts, settings, options).SelectMany(static answers => answers))
+            {
+                score.Add(answer.Text ?? "", answer.Row.Reference!);
+            }
+        });
+        score.Merge(options.Group);
+        if (score.Rows == 0) throw PromptTable.LacksAnswers(data);
+        prompts.Conclude();
+        return new(score.Rows, new Dictionary<string, double> { ["exact_match"] = score.ExactMatch, ["chrf"] = score.ChrF })
+        {
+            Unit = "answers",
+        };
+    }
+
+    // The prompt selects the random numbers, so an answer depends neither on its row's place nor on the other rows.
+    private static long HashTokens(IReadOnlyList<int> tokens) =>
+        (long)tokens.Aggregate(0UL, static (hash, token) => SplitMix64.Hash(hash ^ (uint)token));
+
+    // Each worker gets an equal part of the last rows, or of a small file.
+    private static IEnumerable<PromptRow[]> Divide(IEnumerable<PromptRow> rows, int workers) =>
+        rows.Chunk(workers * RowsPerChunk).SelectMany(round => round.Chunk((round.Length + workers - 1) / workers));
+
+    private GenerationOptions ChooseSettings(PredictionOptions options)
+    {
+        bool asksToSample = options.TopK is not null || options.TopP is not null;
+        GenerationOptions defaults = asksToSample ? folder.Defaults : folder.Defaults with { Temperature = 0 };
+        GenerationOptions settings = defaults.Override(options.Tokens, options.Temperature, options.TopK, options.TopP, options.Seed ?? 0);
+        settings.Validate();
+        foreach (Notice notice in folder.Notices) options.Notify(notice);
+        if (settings.Temperature == 0 && (asksToSample || options.Seed is not null))
+        {
+            options.Notify(NoticeCode.OptionEffect,
+                "decoding is greedy, so --seed, --top-k and --top-p have no effect; pass a --temperature above 0 to sample");
+        }
+
+        return settings;
+    }
+
+    private IEnumerable<Answer[]> AnswerAll(PromptTable prompts, GenerationOptions settings, PredictionOptions options)
+    {
+        // InOrder refuses a number of workers that is out of range.
+        IEnumerable<Func<(int, Answer[])>> chunks = Divide(prompts.Read(), Math.Clamp(options.Workers, 1, short.MaxValue))
+            .Select(rows => (Func<(int, Answer[])>)(() => (rows.Length, AnswerChunk(rows, settings, options.CancellationToken))));
+        bool expectsEnd = !prompts.HoldsDocuments && settings.StopTokens.Count > 0;
+        foreach (Answer[] answers in InOrder(chunks, options))
+        {
+            foreach (Answer answer in answers.Where(answer => expectsEnd && answer.Generation is { HasStopped: false }))
+            {
+                string limit = answer.Generation!.NewTokens == settings.Tokens
+                    ? $"{Plural.Count(settings.Tokens, "token")}; --tokens allows more"
+                    : "the end of the model's context";
+                prompts.Note(answer.Row, NoticeCode.UnfinishedAnswers, $"the answer is cut off at {limit}");
+            }
+
+            yield return answers;
+        }
+    }
+
+    private Answer[] AnswerChunk(PromptRow[] rows, GenerationOptions settings, CancellationToken cancellationToken)
+    {
+        Generation?[] texts =
+            Array.ConvertAll(rows, row => row.Tokens is { } prompt ? folder.StartAnswer(prompt, settings, HashTokens(prompt)) : null);
+        GenerationBatch.Complete(module, folder.Context, texts.OfType<Generation>(), afterStep: null, cancellationToken);
+        Interlocked.Add(ref generatedTokens, texts.Sum(static text => (long)(text?.NewTokens ?? 0)));
+        return [.. rows.Zip(texts, static (row, text) => new Answer(row, text, text?.Decode()))];
+    }
+
+    /// <summary>A row and its answer, whose parts are null if the prompt cannot be answered.</summary>
+    private sealed record Answer(PromptRow Row, Generation? Generation, string? Text);
+}

@@ -1,0 +1,70 @@
+using Skein.Data;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Pretrained;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>Wraps and tokenizes prompts as a stored model saw them in training. Thread-safe.</summary>
+internal sealed class PromptFormat
+{
+    private readonly LanguageModelFolder folder;
+    private readonly Lock encoding = new();
+
+    // Null for a built-in model.
+    private readonly ExampleEncoder? encoder;
+    private readonly bool hasOwnTemplate;
+
+    // The format of the training data; null for a model from elsewhere.
+    private readonly string? trained;
+
+    /// <param name="folder">The model.</param>
+    /// <param name="templateFile">A Jinja file that replaces the model's chat template, or null.</param>
+    /// <exception cref="InvalidDataException">The template is missing or unsupported.</exception>
+    /// <exception cref="ArgumentException">A built-in model is given a template.</exception>
+    public PromptFormat(LanguageModelFolder folder, string? templateFile)
+    {
+        this.folder = folder;
+        if (folder.Pretrained is not { } model)
+        {
+            if (templateFile is not null) throw new ArgumentException("--chat-template applies only to pretrained language models");
+            trained = ExampleReader.Completions;
+            return;
+        }
+
+        string? source = templateFile is null
+            ? ChatSettings.Read(model.Folder).Template
+            : PretrainedTokenizer.ReadTemplate(templateFile) ?? throw new InvalidDataException($"--chat-template {templateFile} is no file");
+        hasOwnTemplate = source is not null;
+        encoder = new(model, source is null ? null : ChatTemplate.Of(model, source, templateFile ?? model.Folder));
+        trained = PretrainedModel.IsFromElsewhere(model.Folder) ? null : FineTunedModel.FormatOf(ModelDescription.Read(model.Folder));
+    }
+
+    /// <summary>Whether a chat template has been used so far.</summary>
+    public bool UsedTemplate => encoder?.UsedTemplate == true;
+
+    private bool HasTemplate => hasOwnTemplate || folder.Pretrained?.Tokenizer.ChatTemplate is not null;
+
+    /// <summary>Recognizes the columns of a table of prompts. Collective.</summary>
+    public ExampleReader OpenReader(Table table) => ExampleReader.OpenPrompts(table, HasTemplate, hasOwnTemplate, trained);
+
+    /// <summary>Returns the prompt for a chat's messages.</summary>
+    /// <exception cref="FormatException">They need a chat template, and the model has none.</exception>
+    public Example FromMessages(IReadOnlyList<Turn> turns)
+    {
+        bool learnedPlainPrompts = trained == ExampleReader.Completions && !hasOwnTemplate;
+        if (turns is [{ Role: Turn.User, Content: { } text }] && (learnedPlainPrompts || !HasTemplate)) return new CompletionExample(text, "");
+        return HasTemplate ? new Conversation(turns) : throw LacksTemplate();
+    }
+
+    /// <summary>Returns the tokens after which the model's answer starts.</summary>
+    /// <exception cref="FormatException">The chat template rejects a conversation, or there is none.</exception>
+    public IReadOnlyList<int> Encode(Example prompt)
+    {
+        if (prompt is Conversation && !HasTemplate) throw LacksTemplate();
+        if (encoder is null) return folder.Tokenizer.Encode(prompt is CompletionExample pair ? pair.Prompt : ((DocumentExample)prompt).Text);
+        lock (encoding) return encoder.EncodePrompt(prompt);
+    }
+
+    private FormatException LacksTemplate() =>
+        new($"{folder.Path} has no chat template, so it takes a single prompt, but not a conversation or a system message");
+}
