@@ -72,8 +72,10 @@ public static class HalfLinear
 
         Tensor rows = single.flatten(0, -2);
         Tensor output = input.new_empty([.. input.shape[..^1], weight.shape[0]]), flat = output.flatten(0, -2);
-        ForEachBlock(weight, (first, block) => flat.narrow(1, first, block.shape[0]).copy_(rows.mm(block.t())));
+        ForEachBlock(weight, (first, block) => flat.narrow(1, first, block.shape[0]).copy_(Multiply(block)));
         return output.MoveToOuterDisposeScope();
+
+        Tensor Multiply(Tensor block) => RowProducts.Suits(rows, block) ? RowProducts.Multiply(rows, block) : rows.mm(block.t());
     }
 
     private static void ForEachBlock(Tensor weight, Action<long, Tensor> use)

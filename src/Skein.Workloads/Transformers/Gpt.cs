@@ -72,11 +72,12 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         using var noGradient = no_grad();
         using IDisposable products = RowProducts.Prefer();
         var texts = new CachedTexts(caches, input.device);
-        Tensor hidden = ((InputLayer)layers[0]).Read(input, texts);
+        // In a model that is being trained, activation checkpointing may have wrapped the layers.
+        Tensor hidden = ((InputLayer)ModuleTree.Unwrap(layers[0])).Read(input, texts);
         for (int layer = 1; layer < layers.Count - 1; layer++)
         {
             using Tensor before = hidden;
-            hidden = ((Block)layers[layer]).Read(before, texts, layer - 1);
+            hidden = ((Block)ModuleTree.Unwrap(layers[layer])).Read(before, texts, layer - 1);
         }
 
         foreach (KeyValueCache cache in caches) cache.Advance((int)input.shape[1]);

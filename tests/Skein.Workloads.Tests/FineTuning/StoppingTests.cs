@@ -104,7 +104,7 @@ public sealed class StoppingTests : IDisposable
         float[] logits = [.. Enumerable.Range(0, 102).Select(static token => token / 100f)];
         GenerationOptions options = model.ReadGenerationOptions();
         Assert.Equal(
-            reachable, Enumerable.Range(0, 500).Select(at => TextGenerator.Choose(logits, options, at / 500.0)).Distinct().Count());
+            reachable, Enumerable.Range(0, 500).Select(at => TokenSampler.Choose(logits, options, at / 500.0)).Distinct().Count());
     }
 
     [Theory]

@@ -222,13 +222,13 @@ public sealed class LanguageModelTests : IDisposable
         manual_seed(5);
         using var noGradient = no_grad();
         using var model = new Gpt(shape);
-        using var cache = new KeyValueCache(24);
+        using KeyValueCache cache = new(24), second = new(24);
         Tensor tokens = randint(0, 50, [2, 24]);
         using Tensor expected = model.call(tokens);
         for (int read = 0; read < 24;)
         {
             int count = read == 0 ? 7 : 1;
-            using Tensor logits = model.Read(tokens.narrow(1, read, count), cache);
+            using Tensor logits = model.Read(tokens.narrow(1, read, count), [cache, second]);
             read += count;
             Assert.Equal(read, cache.Length);
             Assert.InRange((logits - expected.select(1, read - 1)).abs().max().ToDouble(), 0, 1e-5);
@@ -258,7 +258,7 @@ public sealed class LanguageModelTests : IDisposable
         {
             const int Points = 100_000;
             int[] counts = new int[logits.Length];
-            for (int i = 0; i < Points; i++) counts[TextGenerator.Choose(logits, options, (i + 0.5) / Points)]++;
+            for (int i = 0; i < Points; i++) counts[TokenSampler.Choose(logits, options, (i + 0.5) / Points)]++;
             return [.. counts.Select(static count => (int)Math.Round(count / (Points / 1000.0)))];
         }
     }

@@ -17,7 +17,7 @@ namespace Skein.Workloads;
 public sealed class SkeinChatClient : IChatClient
 {
     private readonly LanguageModelFolder folder;
-    private readonly PromptFormat format;
+    private readonly PromptEncoder format;
     private readonly ChatScheduler scheduler;
     private readonly string modelId;
 

@@ -17,7 +17,7 @@ internal sealed record PromptRow(IReadOnlyList<int>? Tokens, string? Reference, 
 internal sealed class PromptTable
 {
     private readonly LanguageModelFolder folder;
-    private readonly PromptFormat format;
+    private readonly PromptEncoder format;
     private readonly Table table;
     private readonly ExampleReader reader;
     private readonly PredictionOptions options;
@@ -26,7 +26,7 @@ internal sealed class PromptTable
     private long skipped;
 
     private PromptTable(
-        LanguageModelFolder folder, PromptFormat format, Table table, ExampleReader reader, PredictionOptions options, bool isScored)
+        LanguageModelFolder folder, PromptEncoder format, Table table, ExampleReader reader, PredictionOptions options, bool isScored)
     {
         this.folder = folder;
         this.format = format;
@@ -53,7 +53,7 @@ internal sealed class PromptTable
     /// <exception cref="InvalidDataException">The table lacks a column that is needed.</exception>
     public static PromptTable Open(LanguageModelFolder folder, string data, PredictionOptions options, bool isScored)
     {
-        var format = new PromptFormat(folder, options.ChatTemplateFile);
+        var format = new PromptEncoder(folder, options.ChatTemplateFile);
         Table table = options.OpenShare(data, options.Table with { KeepsEmptyRows = !isScored });
         ExampleReader reader = format.OpenReader(table);
         if (isScored && reader.LacksAnswers) throw LacksAnswers(table.Name);

@@ -5,7 +5,7 @@ using Skein.Workloads.Pretrained;
 namespace Skein.Workloads.Language;
 
 /// <summary>Wraps and tokenizes prompts as a stored model saw them in training. Thread-safe.</summary>
-internal sealed class PromptFormat
+internal sealed class PromptEncoder
 {
     private readonly LanguageModelFolder folder;
     private readonly Lock encoding = new();
@@ -21,7 +21,7 @@ internal sealed class PromptFormat
     /// <param name="templateFile">A Jinja file that replaces the model's chat template, or null.</param>
     /// <exception cref="InvalidDataException">The template is missing or unsupported.</exception>
     /// <exception cref="ArgumentException">A built-in model is given a template.</exception>
-    public PromptFormat(LanguageModelFolder folder, string? templateFile)
+    public PromptEncoder(LanguageModelFolder folder, string? templateFile)
     {
         this.folder = folder;
         if (folder.Pretrained is not { } model)
@@ -36,7 +36,7 @@ internal sealed class PromptFormat
             : PretrainedTokenizer.ReadTemplate(templateFile) ?? throw new InvalidDataException($"--chat-template {templateFile} is no file");
         hasOwnTemplate = source is not null;
         encoder = new(model, source is null ? null : ChatTemplate.Of(model, source, templateFile ?? model.Folder));
-        trained = PretrainedModel.IsFromElsewhere(model.Folder) ? null : FineTunedModel.FormatOf(ModelDescription.Read(model.Folder));
+        trained = FineTunedModel.ReadDataFormat(model.Folder);
     }
 
     /// <summary>Whether a chat template has been used so far.</summary>
@@ -48,12 +48,13 @@ internal sealed class PromptFormat
     public ExampleReader OpenReader(Table table) => ExampleReader.OpenPrompts(table, HasTemplate, hasOwnTemplate, trained);
 
     /// <summary>Returns the prompt for a chat's messages.</summary>
-    /// <exception cref="FormatException">They need a chat template, and the model has none.</exception>
+    /// <exception cref="FormatException">The only message is empty, and no template wraps it.</exception>
     public Example FromMessages(IReadOnlyList<Turn> turns)
     {
         bool learnedPlainPrompts = trained == ExampleReader.Completions && !hasOwnTemplate;
-        if (turns is [{ Role: Turn.User, Content: { } text }] && (learnedPlainPrompts || !HasTemplate)) return new CompletionExample(text, "");
-        return HasTemplate ? new Conversation(turns) : throw LacksTemplate();
+        bool takesPlainPrompt = learnedPlainPrompts || !HasTemplate;
+        if (!takesPlainPrompt || turns is not [{ Role: Turn.User } only]) return new Conversation(turns);
+        return only.Content is [_, ..] text ? new CompletionExample(text, "") : throw new FormatException("the message is empty");
     }
 
     /// <summary>Returns the tokens after which the model's answer starts.</summary>

@@ -1,0 +1,138 @@
+using System.Text;
+using Skein.Training;
+using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
+using Skein.Workloads.Tests.Pretrained;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tests.Language;
+
+[Trait("Kind", "Numeric")]
+public sealed class GenerationBatchTests
+{
+    public static TheoryData<string> Models => [.. Fixtures.LanguageModels];
+
+    [Theory]
+    [MemberData(nameof(Models))]
+    public void Texts_of_different_lengths_equal_those_of_a_model_without_a_cache(string name)
+    {
+        PretrainedModel pretrained = Fixtures.Open(name);
+        using nn.Module<Tensor, Tensor> model = pretrained.LoadLanguageModel(WeightDtype.AsStored);
+        // More than one batch holds, and with different ends, so that texts join while others run.
+        Generation[] texts =
+        [
+            .. Enumerable.Range(0, GenerationBatch.Capacity + 3).Select(text => new Generation(
+                CreatePrompt(1 + (2 * text)), new() { Temperature = 0, Tokens = 2 + (text % 4) }, pretrained.Tokenizer, stream: 0)),
+        ];
+
+        GenerationBatch.Complete(model, pretrained.Context, texts, afterStep: null, TestContext.Current.CancellationToken);
+
+        using var scope = NewDisposeScope();
+        using var noGradient = no_grad();
+        foreach (Generation text in texts)
+        {
+            List<int> expected = [.. text.Tokens.Take(text.PromptTokens)];
+            while (expected.Count < text.MostTokens) expected.Add((int)model.call(ToRow(expected))[0, -1].argmax().item<long>());
+            Assert.Equal(expected, text.Tokens);
+        }
+    }
+
+    [Theory]
+    [MemberData(nameof(Models))]
+    [InlineData("built-in")]
+    public void A_text_has_the_same_logits_bit_for_bit_in_any_batch(string name)
+    {
+        using var scope = NewDisposeScope();
+        // These widths fill no whole vector.
+        using Gpt model = name == "built-in"
+            ? new Gpt(GptConfiguration.Tiny(97, 64) with { Width = 20, Heads = 2, InnerWidth = 43, Activation = Activation.Silu })
+            : (Gpt)Fixtures.Open(name).LoadLanguageModel(WeightDtype.AsStored);
+        model.eval();
+        int[] lengths = [9, 1, 4, 7, 2, 8, 3];
+
+        Tensor together = ReadOneMore(lengths);
+
+        Assert.All(lengths.Index(), text => Assert.True(together[text.Index].Equals(ReadOneMore([text.Item])[0])));
+
+        Tensor ReadOneMore(int[] prompts)
+        {
+            KeyValueCache[] caches = Array.ConvertAll(prompts, static length => new KeyValueCache(length + 1));
+            foreach ((int length, KeyValueCache cache) in prompts.Zip(caches)) model.Read(ToRow(CreatePrompt(length)), [cache]);
+            Tensor logits = model.Read(ToRow(prompts).t(), caches);
+            Array.ForEach(caches, static cache => cache.Dispose());
+            return logits;
+        }
+    }
+
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public void Row_products_equal_a_product_in_double_precision(bool isBFloat16)
+    {
+        using var scope = NewDisposeScope();
+        using var generator = new Generator(1);
+        foreach ((int rows, int width, int outputs) in ((int, int, int)[])[(1, 1, 1), (2, 7, 4), (5, 35, 3), (7, 64, 8), (16, 200, 170)])
+        {
+            Tensor input = randn([rows, width], generator: generator);
+            Tensor weight = randn([outputs, width], generator: generator).to(isBFloat16 ? bfloat16 : float32);
+            Fixtures.AssertClose(input.to(float64).mm(weight.to(float64).t()), RowProducts.Multiply(input, weight));
+        }
+    }
+
+    [Fact]
+    public void A_piece_never_ends_inside_a_character()
+    {
+        byte[] bytes = Encoding.UTF8.GetBytes("a😀é東");
+        var text = new Generation([65], new() { Temperature = 0, Tokens = bytes.Length }, TextTokenizer.Create("bytes"), stream: 0);
+        List<string> pieces = [];
+        foreach (byte next in bytes)
+        {
+            float[] logits = new float[256];
+            logits[next] = 1;
+            text.Append(logits);
+            pieces.Add(text.TakePiece());
+        }
+
+        Assert.Equal(["a", "", "", "", "😀", "", "é", "", "", "東"], pieces);
+    }
+
+    [Theory]
+    [InlineData("a|<|/|s|>|b", "a||||", true)]
+    [InlineData("a<|/|b|c", "a||</b|c", false)]
+    [InlineData("a<|</|s>", "a|<|", true)]
+    [InlineData("a|END b</s>", "a|", true)]
+    [InlineData("a|EN", "a|EN", false)]
+    public void No_part_of_a_stop_sequence_is_passed_on(string pieces, string expected, bool isFound)
+    {
+        var stops = new StopSequences(["</s>", "END"]);
+        string[] all = pieces.Split('|');
+        List<string> passed = [];
+        for (int at = 0; at < all.Length && !stops.IsFound; at++) passed.Add(stops.Filter(all[at], isLast: at == all.Length - 1));
+
+        Assert.Equal((expected, isFound), (string.Join('|', passed), stops.IsFound));
+    }
+
+    [Fact]
+    public void A_cancelled_generation_stops_before_its_next_token()
+    {
+        using var model = new Gpt(GptConfiguration.Tiny(128, 8));
+        using var cancellation = new CancellationTokenSource();
+        List<string> pieces = [];
+        var generator = new TextGenerator(model, TextTokenizer.Create("bytes"), 8)
+        {
+            CancellationToken = cancellation.Token,
+            TextGenerated = piece =>
+            {
+                pieces.Add(piece);
+                cancellation.Cancel();
+            },
+        };
+
+        Assert.Throws<OperationCanceledException>(() => generator.Generate("a", new()));
+        Assert.Single(pieces);
+    }
+
+    private static int[] CreatePrompt(int length) => [.. Enumerable.Range(0, length).Select(at => 3 + (((7 * at) + length) % 90))];
+
+    private static Tensor ToRow(IEnumerable<int> tokens) => tensor(tokens.Select(static token => (long)token).ToArray()).unsqueeze(0);
+}
