@@ -13,6 +13,7 @@
     - href: tasks/tables.md
     - href: tasks/models.md
     - href: tasks/text.md
+    - href: tasks/prompts.md
     - href: tasks/images.md
     - href: tasks/forecasts.md
     - href: tasks/anomalies.md
@@ -42,6 +43,7 @@
   items:
     - href: deploy/export.md
     - href: deploy/serve.md
+    - href: deploy/chat.md
 - name: Federate
   items:
     - href: federate/simulate.md

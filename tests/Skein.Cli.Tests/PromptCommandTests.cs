@@ -64,7 +64,8 @@ public sealed class PromptCommandTests : IDisposable
         JsonElement row = JsonElement.Parse(File.ReadAllText(folder.PathOf("answers.jsonl")));
         Assert.Equal(generated.GetProperty("text").GetString(), row.GetProperty("prediction").GetString());
         Assert.Equal("truncated", result.GetProperty("notices").EnumerateArray().Single().GetProperty("code").GetString());
-        Assert.Equal(0, (await JsonAsync("evaluate", run, data, "--generate")).GetProperty("metrics").GetProperty("exact_match").GetDouble());
+        JsonElement metrics = (await JsonAsync("evaluate", run, data, "--generate", "--tokens", "20")).GetProperty("metrics");
+        Assert.Equal(0, metrics.GetProperty("exact_match").GetDouble());
         await InProcess.RefusesAsync("…built-in language model…--generate", "evaluate", run, data);
     }
 
@@ -79,8 +80,9 @@ public sealed class PromptCommandTests : IDisposable
     {
         string[] words = command.Split(' ');
         string[] output = words[0] == "predict" ? ["--output", folder.PathOf("answers.csv")] : [];
+        string data = Write("a.csv", "prompt,completion", "a,b");
 
-        await InProcess.RefusesAsync(message, [words[0], Model(words[1]), Write("a.csv", "prompt,completion", "a,b"), .. words[2..], .. output]);
+        await InProcess.RefusesAsync(message, [words[0], Model(words[1]), data, .. words[2..], .. output]);
 
         Assert.False(File.Exists(folder.PathOf("answers.csv")));
     }
@@ -88,7 +90,8 @@ public sealed class PromptCommandTests : IDisposable
     [Fact]
     public async Task One_line_registers_a_chat_client()
     {
-        IServiceCollection services = new ServiceCollection().AddSkeinChatClient(Model("llama2")).AddSkeinChatClient("small", Model("gpt2"));
+        IServiceCollection services = new ServiceCollection().AddSkeinChatClient(Model("llama2"));
+        services.AddSkeinChatClient("small", Model("gpt2"));
         await using ServiceProvider provider = services.BuildServiceProvider();
 
         ChatResponse response = await provider.GetRequiredService<IChatClient>()

@@ -73,7 +73,7 @@ internal sealed class LanguageScoring(PretrainedModel? pretrained, LanguageModel
         if (PretrainedModel.Find(path) is { } found) return found;
         return ModelFolder.Describe(path).PreprocessingKind == FineTuningWorkload.Name
             ? PretrainedModel.Open(ModelFolder.Find(path))
-            : throw new UsageException($"{path} holds a built-in language model, of which only the answers are scored: pass {Generate.Name}");
+            : throw new UsageException($"{path} holds a built-in language model, whose answers alone are scored: pass {Generate.Name}");
     }
 
     private static string Format(TaskScore score) =>

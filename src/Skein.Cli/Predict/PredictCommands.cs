@@ -226,7 +226,8 @@ internal static class PredictCommands
             TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
             if (elapsed < due) return;
             due = elapsed + ProgressInterval;
-            Console.Error.WriteLine($"{rows:N0} rows  {rows / elapsed.TotalSeconds:N0} rows/s");
+            double speed = rows / elapsed.TotalSeconds;
+            Console.Error.WriteLine(speed < 10 ? $"{rows:N0} rows  {speed:N2} rows/s" : $"{rows:N0} rows  {speed:N0} rows/s");
         };
     }
 }

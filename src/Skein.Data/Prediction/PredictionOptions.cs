@@ -41,7 +41,7 @@ public sealed record PredictionOptions
     /// </summary>
     public string? History { get; init; }
 
-    /// <summary>The most tokens in a language model's answer, 1 or more. Other models refuse it. Default null: the model's, or 200.</summary>
+    /// <summary>The most tokens in a language model's answer, 1 or more. Other models refuse it. Default null: its own, or 200.</summary>
     public int? Tokens { get; init; }
 
     /// <summary>

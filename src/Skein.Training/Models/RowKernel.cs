@@ -11,7 +11,7 @@ namespace Skein.Training;
 /// The loops of <see cref="RowProducts"/> for one call. Each result is a dot product whose terms are added in a fixed order, whatever the
 /// other rows and the number of threads. All tensors are contiguous, and the caller keeps them alive.
 /// </summary>
-/// <typeparam name="TWeight"><see cref="float"/>, or <see cref="ushort"/> for the bits of bfloat16, which is widened in registers.</typeparam>
+/// <typeparam name="TWeight"><see cref="float"/>, or <see cref="ushort"/> for bfloat16, which is widened in registers.</typeparam>
 internal sealed unsafe class RowKernel<TWeight>(Tensor input, Tensor weight, Tensor output) : IParallelBody
     where TWeight : unmanaged
 {

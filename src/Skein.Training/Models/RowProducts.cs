@@ -23,7 +23,7 @@ internal static class RowProducts
     /// <summary>Whether this thread is within <see cref="Prefer"/>.</summary>
     public static bool IsPreferred => isPreferred;
 
-    /// <summary>Makes <see cref="HalfLinear"/> use it on this thread, which must not record gradients, until the result is disposed.</summary>
+    /// <summary>Makes <see cref="HalfLinear"/> use it on this thread until the result is disposed. Gradients must be off.</summary>
     public static IDisposable Prefer()
     {
         bool before = isPreferred;
@@ -35,7 +35,7 @@ internal static class RowProducts
     public static bool Suits(Tensor input, Tensor weight)
     {
         bool takesWeight = weight.dtype == ScalarType.BFloat16 || (isPreferred && weight.dtype == ScalarType.Float32);
-        if (!takesWeight || weight.device_type != DeviceType.CPU || !weight.is_contiguous()) return false;
+        if (!takesWeight || weight is not { device_type: DeviceType.CPU, Dimensions: 2 } || !weight.is_contiguous()) return false;
         if (input is not { dtype: ScalarType.Float32, device_type: DeviceType.CPU, NumberOfElements: > 0 }) return false;
         long width = weight.size(1);
         return input.size(-1) == width && input.NumberOfElements / width <= (isPreferred ? MostRows : FewRows);

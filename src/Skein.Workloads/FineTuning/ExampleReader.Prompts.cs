@@ -3,7 +3,7 @@ using Skein.Data.Csv;
 
 namespace Skein.Workloads.FineTuning;
 
-/// <summary>Reads rows as prompts to answer. They take the path of training rows, so that a model sees them as it did in training.</summary>
+/// <summary>Reads rows as prompts to answer. They take the path of training rows, so a model sees them as in training.</summary>
 internal sealed partial class ExampleReader
 {
     // Stands in for a missing answer, which is cut off again after parsing.

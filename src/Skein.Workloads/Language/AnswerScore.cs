@@ -9,7 +9,8 @@ namespace Skein.Workloads.Language;
 /// automatic MT evaluation"). It keeps only counts, so the score does not depend on how the rows are divided.
 /// </summary>
 /// <remarks>
-/// chrF has sacreBLEU's default settings, <c>case:mixed|eff:yes|nc:6|nw:0|space:no</c> with β = 2. Characters are code points, as in Python.
+/// chrF has sacreBLEU's default settings, <c>case:mixed|eff:yes|nc:6|nw:0|space:no</c> with β = 2.
+/// Characters are code points, as in Python.
 /// </remarks>
 internal sealed class AnswerScore
 {

@@ -64,7 +64,8 @@ public sealed class ChatClientTests : IDisposable
     {
         using SkeinChatClient client = LoadEndless();
         var options = new ChatOptions { MaxOutputTokens = 20, Temperature = 99 };
-        Assert.NotEqual((await client.GetResponseAsync("q", options, Token)).Text, (await client.GetResponseAsync("q", options, Token)).Text);
+        ChatResponse first = await client.GetResponseAsync("q", options, Token);
+        Assert.NotEqual(first.Text, (await client.GetResponseAsync("q", options, Token)).Text);
     }
 
     [Theory(Timeout = 60_000)]

@@ -137,7 +137,7 @@ public sealed class PromptTests : IDisposable
     public void A_classifier_refuses_the_options_of_a_language_model()
     {
         string file = folder.Write("a.csv", "body,kind", "the fox,card");
-        using Predictor classifier = PretrainedClassifier.Open(Pretrained.Fixtures.Open("bert"), Table.Open(file), TorchSharp.torch.CPU).Predictor;
+        using Predictor classifier = PretrainedClassifier.Open(Pretrained.Fixtures.Open("bert"), Table.Open(file)).Predictor;
         MessageAssert.Names("--top-k", Assert.Throws<ArgumentException>(() => classifier.Score(file, new() { TopK = 3 })).Message);
     }
 

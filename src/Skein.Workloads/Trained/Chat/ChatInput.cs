@@ -25,7 +25,11 @@ internal static class ChatInput
     /// <exception cref="NotSupportedException">An option is not implemented.</exception>
     public static GenerationOptions ReadSettings(ChatOptions options, GenerationOptions defaults, string modelId)
     {
-        if (FindUnsupported(options) is { } name) throw new NotSupportedException($"Skein does not support ChatOptions.{name}: leave it unset");
+        if (FindUnsupported(options) is { } name)
+        {
+            throw new NotSupportedException($"Skein does not support ChatOptions.{name}: leave it unset");
+        }
+
         if (options.ModelId is { } asked && asked != modelId)
         {
             throw new NotSupportedException($"ChatOptions.ModelId is '{asked}', but this client has only '{modelId}': leave it unset");

@@ -66,7 +66,8 @@ public sealed class SkeinChatClient : IChatClient
     /// <exception cref="NotSupportedException">An option or a message's content is not supported; the message names it.</exception>
     /// <exception cref="ObjectDisposedException">The client was disposed before the answer was complete.</exception>
     public async IAsyncEnumerable<ChatResponseUpdate> GetStreamingResponseAsync(
-        IEnumerable<ChatMessage> messages, ChatOptions? options = null, [EnumeratorCancellation] CancellationToken cancellationToken = default)
+        IEnumerable<ChatMessage> messages, ChatOptions? options = null,
+        [EnumeratorCancellation] CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(messages);
         ChatRequest request = CreateRequest(messages, options ?? new(), cancellationToken);

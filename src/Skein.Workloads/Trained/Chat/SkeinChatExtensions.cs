@@ -23,7 +23,7 @@ public static class SkeinChatExtensions
     /// <summary>Registers one of several language models. A handler asks for it with <c>[FromKeyedServices(name)]</c>.</summary>
     /// <param name="services">The application's services.</param>
     /// <param name="name">The service's key.</param>
-    /// <param name="path">A run directory, a model folder or a Hugging Face folder. A relative path starts at the current directory.</param>
+    /// <param name="path">A run directory, model folder or Hugging Face folder, absolute or relative to the current directory.</param>
     /// <param name="device">The device of the network; null for the CPU.</param>
     /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
     /// <exception cref="InvalidDataException">The model is damaged, or is no language model.</exception>

@@ -31,9 +31,7 @@ internal sealed class PromptEncoder
             return;
         }
 
-        string? source = templateFile is null
-            ? ChatSettings.Read(model.Folder).Template
-            : PretrainedTokenizer.ReadTemplate(templateFile) ?? throw new InvalidDataException($"--chat-template {templateFile} is no file");
+        string? source = templateFile is null ? ChatSettings.Read(model.Folder).Template : ReadTemplate(templateFile);
         hasOwnTemplate = source is not null;
         encoder = new(model, source is null ? null : ChatTemplate.Of(model, source, templateFile ?? model.Folder));
         trained = FineTunedModel.ReadDataFormat(model.Folder);
@@ -61,11 +59,20 @@ internal sealed class PromptEncoder
     /// <exception cref="FormatException">The chat template rejects a conversation, or there is none.</exception>
     public IReadOnlyList<int> Encode(Example prompt)
     {
-        if (prompt is Conversation && !HasTemplate) throw LacksTemplate();
-        if (encoder is null) return folder.Tokenizer.Encode(prompt is CompletionExample pair ? pair.Prompt : ((DocumentExample)prompt).Text);
+        if (prompt is Conversation && !HasTemplate)
+        {
+            throw new FormatException($"{folder.Path} has no chat template, so it takes a single prompt, but no conversation");
+        }
+
+        if (encoder is null)
+        {
+            string text = prompt is CompletionExample pair ? pair.Prompt : ((DocumentExample)prompt).Text;
+            return folder.Tokenizer.Encode(text);
+        }
+
         lock (encoding) return encoder.EncodePrompt(prompt);
     }
 
-    private FormatException LacksTemplate() =>
-        new($"{folder.Path} has no chat template, so it takes a single prompt, but not a conversation or a system message");
+    private static string ReadTemplate(string file) =>
+        PretrainedTokenizer.ReadTemplate(file) ?? throw new InvalidDataException($"--chat-template {file} is no file");
 }

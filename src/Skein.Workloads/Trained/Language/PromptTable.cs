@@ -116,9 +116,13 @@ internal sealed class PromptTable
         try
         {
             (Example? prompt, string? reference) = reader.ParsePrompt(Cell, isScored);
-            if (!isScored || reference is not null) return new(Tokenize(prompt), reference, Array.ConvertAll(Copied, Cell), batch.Places, row);
-            findings.Add(NoticeCode.UnusedRows, "the row does not end with a text that training would learn, so no answer is scored");
-            return null;
+            if (isScored && reference is null)
+            {
+                findings.Add(NoticeCode.UnusedRows, "the row does not end with a text that training would learn, so no answer is scored");
+                return null;
+            }
+
+            return new(Tokenize(prompt), reference, Array.ConvertAll(Copied, Cell), batch.Places, row);
         }
         catch (FormatException error)
         {
