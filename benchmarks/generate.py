@@ -152,7 +152,7 @@ def main() -> None:
     parser.add_argument("mode", choices=["limit", "one", "batch", "workers"])
     parser.add_argument("folder", type=Path)
     parser.add_argument("--skein", default="./skein")
-    parser.add_argument("--tokens", type=int, default=64)
+    parser.add_argument("--tokens", type=int, default=48)
     parser.add_argument("--runs", type=int, default=3)
     asked = parser.parse_args()
     if not (asked.folder / "config.json").exists():
