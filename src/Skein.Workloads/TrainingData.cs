@@ -40,6 +40,9 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
     /// <summary>Whether the epoch is cross-fitted on several ranks as on one, although they divide the validation rows.</summary>
     internal bool CrossFitsDividedRows { get; init; }
 
+    /// <summary>For a pretrained language model, the way to compare it before and after training; otherwise null.</summary>
+    internal Tasks.BaseComparison? BaseComparison { get; init; }
+
     /// <summary>Returns a view of the splits as in-memory tensors. Dispose either the view or this object.</summary>
     /// <exception cref="NotSupportedException">A split is not an <see cref="InMemoryDataset"/>.</exception>
     public WorkloadData InMemory() => (Train, Test) is (InMemoryDataset train, InMemoryDataset test)

@@ -33,7 +33,7 @@ internal static class GenerateCommand
     private static readonly Option<int> Texts = NewOption.Count("--texts", "N", "Number of completions, generated as one batch");
 
     private static readonly Option<bool> Chat = NewOption.Flag(
-        "--chat", "Send the prompt as a user's message in the model's chat template, and print the answer");
+        "--chat", "Send the prompt as a user's message in the model's chat template [default: after training on instructions]");
 
     private static readonly Option<string?> SystemMessage = NewOption.Text(
         "--system", "TEXT", "System message that precedes the prompt; implies --chat");
@@ -100,8 +100,10 @@ internal static class GenerateCommand
         }
 
         PretrainedTokenizer tokenizer = pretrained.Tokenizer;
+        ChatTemplate? learned = asked.IsChat || !asked.Parsed.IsWritten(Chat) ? PromptFormat.Find(pretrained) : null;
+        if (learned is not null && !PromptFormat.IsApplied(learned, asked.Prompt)) asked = asked with { IsChat = true };
         IReadOnlyList<int> prompt = asked.IsChat
-            ? tokenizer.Encode(Conversation(asked, ChatTemplate.Of(pretrained)), addSpecialTokens: false)
+            ? tokenizer.Encode(Conversation(asked, learned ?? ChatTemplate.Of(pretrained)), addSpecialTokens: false)
             : tokenizer.EncodePrompt(asked.Prompt);
         if (prompt.Count == 0 || prompt.Count > pretrained.Context)
         {

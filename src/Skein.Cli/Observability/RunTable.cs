@@ -30,7 +30,9 @@ internal static class RunTable
     {
         string of = state.Steps is { } steps ? Text($"/{steps}") : "";
         string epoch = state.Epoch is { } number ? Text($"epoch {number}/{state.Epochs}  ") : "";
-        string speed = state.SamplesPerSecond is { } samples ? Text($"  {samples:0} samples/s") : "";
+        string speed = state.TokensPerSecond is { } tokens ? Text($"  {tokens:0} tokens/s")
+            : state.SamplesPerSecond is { } samples ? Text($"  {samples:0} samples/s")
+            : "";
         return Text($"{epoch}step {state.Step}{of}  loss {state.Loss:0.0000}{speed}");
     }
 

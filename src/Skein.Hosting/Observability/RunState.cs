@@ -70,6 +70,11 @@ public sealed class RunState
     /// <summary>The recent throughput, or the overall throughput of a finished run.</summary>
     public double? SamplesPerSecond { get; private init; }
 
+    /// <summary>For a language model, <see cref="SamplesPerSecond"/> in tokens; otherwise null.</summary>
+    internal double? TokensPerSecond => SamplesPerSecond * TokensPerSample;
+
+    private double? TokensPerSample { get; init; }
+
     /// <summary>The training time so far.</summary>
     public TimeSpan Elapsed { get; private init; }
 
@@ -123,6 +128,7 @@ public sealed class RunState
             // A task without batches, such as trees, has no such throughput.
             SamplesPerSecond = asked.Number("batch_size") == 0 ? null : result.Number("samples_per_second")
                 ?? (step > 0 ? Mean(static line => line.Samples) / step : null),
+            TokensPerSample = asked.Number("tokens_per_sample"),
             Elapsed = TimeSpan.FromSeconds(result.Number("wall_seconds") ?? last?.ElapsedSeconds ?? 0),
             Remaining = goesOn && step > 0 && steps > done ? TimeSpan.FromSeconds((steps.Value - done) * step) : null,
             Generation = RunTimeline.Generations(directory) is [.., var now] ? now.Number : null,

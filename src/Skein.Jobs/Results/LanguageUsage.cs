@@ -21,10 +21,13 @@ internal static class LanguageUsage
         // At once on all: workers that share cores then share what these can do.
         : strategy.Gather([PeakFlops.Measure(device)]).Sum(static rank => rank[0]);
 
+    /// <summary>Returns the mean number of tokens in a language model's training sample; null for another kind of model.</summary>
+    public static double? CountTokensPerSample(Workload? workload) => workload?.Language?.Context ?? workload?.TokensPerSample;
+
     /// <summary>Adds the fields of a language model, if the workload is one.</summary>
     public static TrainSummary Add(TrainSummary summary, Workload workload, double peak)
     {
-        if ((workload.Language?.Context ?? workload.TokensPerSample) is not { } tokens) return summary;
+        if (CountTokensPerSample(workload) is not { } tokens) return summary;
         double tokensPerSecond = summary.SamplesPerSecond * tokens;
         double? flops = workload.Models.First(model => model.Name == summary.Model).FlopsPerToken;
         return summary with

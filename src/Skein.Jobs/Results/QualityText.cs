@@ -16,8 +16,9 @@ internal static class QualityText
         "",
         MetricTable.Format(
             $"{run.TestRows:N0} held-out {run.TestUnit ?? "rows"}", OmitLoss(run.TestMetrics!), run.BaselineMetrics, run.TestIntervals,
-            run.InitialMetrics, run.Baseline),
+            run.BaselineLoss is null ? run.InitialMetrics : null, run.Baseline),
         run.Validation?.ForPeople(),
+        run.BestStep is { } best ? $"saved: step {best:N0} of {run.Steps:N0}, which had the lowest validation loss" : null,
         DescribeUnseen(run),
         run.Refitted && run.Validation?.Folds is null ? "the saved model was trained again on all rows" : null,
         "",
@@ -27,9 +28,11 @@ internal static class QualityText
         run.DecisionThreshold is { } least ? $"It predicts {NamePositive(run)} from a probability of {least:G3} upwards." : null,
     ];
 
-    /// <summary>Leaves out the loss, which is in the model's internal units, unless it is the only metric.</summary>
+    /// <summary>Leaves out the loss, which is in the model's internal units, unless it is the only metric or a language model's.</summary>
     public static IReadOnlyDictionary<string, double> OmitLoss(IReadOnlyDictionary<string, double> metrics) =>
-        metrics.Count == 1 ? metrics : new OrderedDictionary<string, double>(metrics.Where(static metric => metric.Key != "loss"));
+        metrics.Count == 1 || metrics.ContainsKey("perplexity")
+            ? metrics
+            : new OrderedDictionary<string, double>(metrics.Where(static metric => metric.Key != "loss"));
 
     private static string? DescribeUnseen(TrainSummary run)
     {

@@ -37,7 +37,8 @@ internal static class SummaryText
     [
         hasOwnData ? DescribeModel(run) : DescribeThroughput(run),
         // A learner's training loss, and the loss of a scaled target, are in units that mean nothing to the user.
-        run.StepUnit is not null || QualityText.IsMeasured(run) ? null : $"train loss {run.TrainLoss:0.0000}, {TestLoss(run)}",
+        run.StepUnit is not null || (QualityText.IsMeasured(run) && run.Perplexity is null) ? null
+            : $"train loss {run.TrainLoss:0.0000}, {TestLoss(run)}",
         run.WorkloadMetrics is { } own ? $"test {string.Join(", ", own.Select(static m => $"{m.Key} {m.Value:G6}"))}"
             : run.TestRmse is null ? null
             : $"test RMSE {run.TestRmse:0.0000} (global-mean baseline {run.BaselineRmseGlobalMean:0.0000}, biases only "

@@ -22,6 +22,7 @@ internal sealed record TrainConfiguration
     public long? MaxSteps => asked.Spec.MaxSteps;
     public int BatchSize => asked.BatchSize;
     public int? TrainSamples { get; init; }
+    public double? TokensPerSample => LanguageUsage.CountTokensPerSample(asked.Network);
     public string Optimizer => asked.Optimizer;
     public double LearningRate => asked.LearningRate;
     public int WarmupSteps => asked.Defaults?.WarmupSteps ?? 0;

@@ -389,6 +389,21 @@ public sealed record TrainSummary
     public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
 
     /// <summary>
+    /// For a fine-tuned language model, the <see cref="TestLoss"/> of the model that it started from: the base model, or that of
+    /// <see cref="JobSpec.InitFrom"/>.
+    /// </summary>
+    public double? BaselineLoss { get; init; }
+
+    /// <summary>Whether a fine-tuned language model's <see cref="TestLoss"/> is below the <see cref="BaselineLoss"/>.</summary>
+    public bool? Improved { get; init; }
+
+    /// <summary>
+    /// The step of a fine-tuned language model that was saved for its validation loss; 0 if none beat the starting weights. Null if the
+    /// last step was saved without a choice.
+    /// </summary>
+    public long? BestStep { get; init; }
+
+    /// <summary>
     /// The metrics of the <see cref="JobSpec.InitFrom"/> model on the same held-out data; for a language model, its loss and perplexity.
     /// </summary>
     public IReadOnlyDictionary<string, double>? InitialMetrics { get; init; }

@@ -26,7 +26,7 @@ internal static class Verdict
         double baseline = baselines.GetValueOrDefault(metric, double.NaN);
         if (double.IsNaN(value) || double.IsNaN(baseline)) return null;
 
-        bool isBetter = metric is "rmse" or "mae" or "mase" ? value < baseline : value > baseline;
+        bool isBetter = run.Improved ?? (metric is "rmse" or "mae" or "mase" ? value < baseline : value > baseline);
         bool mayBeChance = run.TestIntervals?.GetValueOrDefault(metric) is [var low, var high] && low <= baseline && baseline <= high;
         string figures = $"{metric} {MetricTable.Text(value)} against {MetricTable.Text(baseline)}";
         if (!isBetter) return $"The model does not beat the baseline: {figures}.";

@@ -23,9 +23,11 @@ internal sealed class NetworkFit : WorkerFit
     private readonly QuantizationAwareTraining? quantization;
     private readonly GradualPruning? pruning;
     private readonly RowLoans? loans;
+    private readonly StartingScore? start;
     private readonly long parameterCount;
     private readonly long? trainableCount;
     private string? accountTable;
+    private EvaluationReport? test;
 
     private NetworkFit(Worker worker, JoinedStrategy job, string? run, BalanceMode balance)
         : base(worker, job, run)
@@ -50,6 +52,10 @@ internal sealed class NetworkFit : WorkerFit
         bool isOnGpu = worker.Device.type == DeviceType.CUDA;
         if (watching is not null && !isOnGpu) objective = objective.Watched(watching.Watch);
         loans = worker.Fold is null ? WorkerBalance.CreateLoans(worker) : null;
+        bool measuresStart = Splits.BaseComparison is not null && options.Strategy.CanValidate;
+        start = measuresStart ? new(Splits, token => Trainer!.Evaluator.Measure(Splits.Test, token), AnsweringModel) : null;
+        // The guard is last, so that the step that ends the run is recorded.
+        ITrainerCallback?[] callbacks = [turns, quantization, pruning, pause, Recording, start, Progress, guard];
         Trainer = new Trainer(worker.Model, job.CreateOptimizer, objective)
         {
             Strategy = job.Strategy,
@@ -69,9 +75,7 @@ internal sealed class NetworkFit : WorkerFit
             MixedPrecision = PrecisionSettings.MixedOf(options.Precision),
             Validation = ValidationOf(options, Splits),
             StepCompleted = account is null ? null : account.Add,
-            // The guard is last, so that the step that ends the run is recorded.
-            Callbacks =
-                [.. new ITrainerCallback?[] { turns, quantization, pruning, pause, Recording, Progress, guard }.OfType<ITrainerCallback>()],
+            Callbacks = [.. callbacks.OfType<ITrainerCallback>()],
         };
         // Reading each loss at once would make the host wait for the GPU.
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;
@@ -101,6 +105,10 @@ internal sealed class NetworkFit : WorkerFit
 
     private TrainingData Splits => Worker.Splits;
 
+    // A divided model would take a collective pass over all of its layers for each token.
+    private nn.Module<Tensor, Tensor>? AnsweringModel =>
+        Recording.OwnedDirectory is null || Options.Strategy.DividesModel ? null : Worker.Model;
+
     /// <exception cref="UsageException">An option does not suit the model.</exception>
     public static Task<NetworkFit> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
@@ -122,6 +130,7 @@ internal sealed class NetworkFit : WorkerFit
         // After cross-validation no rows are held out.
         if (options.Data?.Options.ScoredFits is not null && data.Validation is null) return null;
         Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.CanValidate ? data.Validation : null;
+        if (validation is { IncludesEnds: true }) validation = ValidationPace.Apply(validation, options, data.Train.Count);
         if (validation is not null && options.Strategy is ServerTraining) validation = validation with { KeepBest = false };
         // An earlier model has not reached the final sparsity.
         if (validation is not null && options.Spec.Sparsity is not null) validation = validation with { Patience = null, KeepBest = false };
@@ -157,7 +166,7 @@ internal sealed class NetworkFit : WorkerFit
         if (isLeftToScoring) Job.Strategy.SynchronizeBuffers();
         bool validates = !isLeftToScoring && Data.Options is { ValidationMetrics: true, ScoredFits: null };
         TrainingData? heldOut = validates ? Splits with { Test = Splits.Validation!.Data } : null;
-        EvaluationReport? validation = heldOut is null ? null : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken), test = null;
+        EvaluationReport? validation = heldOut is null ? null : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken);
         // Otherwise the folds give the test loss.
         if (!isLeftToScoring && (Worker.Folds is null || Splits.Test != Splits.Train))
         {
@@ -195,9 +204,12 @@ internal sealed class NetworkFit : WorkerFit
         var saving = new NetworkSaving(Worker, Trainer, folder, peers);
         if (Data.IsScored) return saving.ScoreAndSave(description);
         SavedModel saved = saving.Save(description);
-        if (Data.Options.Initial is not { } initial || await saving.EvaluateInitialAsync(initial) is not { } report) return saved;
-        var score = new TaskScore(report.Samples, MetricsOf(new(report.Loss, null, 0), null));
-        return saved with { Initial = score, Overlap = Data.CheckOverlap(peers!) };
+        double? startingLoss = start?.Loss ?? await MeasureStartAgainAsync(saving);
+        if (peers is null || startingLoss is not { } before) return saved;
+        if (Splits.BaseComparison is { } comparison) saved = saved.With(Compare(comparison, before), Options);
+        if (Data.Options.Initial is null) return saved;
+        var score = new TaskScore(test!.Samples, MetricsOf(new(before, null, 0), null));
+        return saved with { Initial = score, Overlap = Data.CheckOverlap(peers) };
     }
 
     public override void PrintDetails()
@@ -210,7 +222,32 @@ internal sealed class NetworkFit : WorkerFit
         Trainer.Optimizer?.Dispose();
         pruning?.Dispose();
         loans?.Dispose();
+        start?.Dispose();
         return base.DisposeAsync();
+    }
+
+    /// <summary>Loads the model that training started from, and returns its test loss; null if there is none to compare.</summary>
+    private async Task<double?> MeasureStartAgainAsync(NetworkSaving saving)
+    {
+        if (Data.Options.Initial is { } initial) return (await saving.EvaluateInitialAsync(initial))?.Loss;
+        if (Splits.BaseComparison is not null && start is null) return (await saving.EvaluateBaseAsync())?.Loss;
+        if (start is { HasOtherTestData: true } && Recording.OwnedDirectory is not null)
+        {
+            NoticeLog.Raise(NoticeCode.ScoreCaveat,
+                "the run began with other test data, so the base model's loss is unknown: measure it with skein evaluate");
+        }
+
+        return null;
+    }
+
+    private FineTuneOutcome Compare(BaseComparison comparison, double baseLoss)
+    {
+        // Without a validation split, --evaluate-every measures the test split.
+        IReadOnlyList<EvaluationInfo> validations = Splits.Validation is null ? [] : Report!.Evaluations;
+        var outcome = new FineTuneOutcome(test!, baseLoss, validations, KeepsBest: Trainer.Validation is { KeepBest: true });
+        string[] before = start?.ReadAnswers() ?? [];
+        if (before is [] || AnsweringModel is not { } model) return outcome;
+        return outcome with { Answers = [.. comparison.ListPrompts().Zip(before, comparison.Answer(model))] };
     }
 
     private IReadOnlyDictionary<string, double>? Evaluate(TrainingData splits)

@@ -61,14 +61,29 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         if (isDivided && !HasRoomFor(model)) return null;
         if (!isDivided) model.MoveToIfItFits(worker.Device);
         using Strategy strategy = isDivided ? CreateInitialStrategy() : new SingleProcess();
+        EvaluationReport report = await EvaluateAsync(model, strategy);
+        return peers is null ? null : report;
+    }
+
+    /// <summary>Returns a pretrained model's loss on the test rows, on the ranks that score. For a model that is not divided.</summary>
+    public async Task<EvaluationReport?> EvaluateBaseAsync()
+    {
+        if (peers is null) return null;
+        using nn.Module<Tensor, Tensor> model = Data.CreateModel(Options.Model);
+        model.MoveToIfItFits(worker.Device);
+        using var strategy = new SingleProcess();
+        return await EvaluateAsync(model, strategy);
+    }
+
+    private async Task<EvaluationReport> EvaluateAsync(nn.Module<Tensor, Tensor> model, Strategy strategy)
+    {
         int rowsPerRank = Math.Max(1, Options.BatchSize / (Options.WorldSize * Options.GradientAccumulation));
         var evaluator = new Trainer(model, all => OptimizerChoice.Create(Options, all), Options.Workload.Objective)
         {
             Strategy = strategy,
             BatchSize = rowsPerRank * strategy.WorldSize,
         };
-        EvaluationReport report = await evaluator.EvaluateAsync(worker.Splits.Test);
-        return peers is null ? null : report;
+        return await evaluator.EvaluateAsync(worker.Splits.Test);
     }
 
     private SavedModel ScoreAndSaveInParts(ModelDescription description)

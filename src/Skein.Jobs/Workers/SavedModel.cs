@@ -26,6 +26,8 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
 
     private TaskScore? Validation { get; init; }
 
+    private FineTuneOutcome? FineTune { get; init; }
+
     /// <summary>The largest peak memory of the ranks that have scored. They do not wait for the one that saves.</summary>
     private long PeakBytes { get; init; }
 
@@ -94,6 +96,9 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         return this with { Initial = score, Overlap = overlap, PeakBytes = Math.Max(PeakBytes, peakBytes) };
     }
 
+    /// <summary>Returns this result with the score of a fine-tuned language model.</summary>
+    public SavedModel With(FineTuneOutcome outcome, TrainOptions job) => this with { Test = outcome.ToScore(job), FineTune = outcome };
+
     /// <summary>Returns the summary with this model's fields.</summary>
     public TrainSummary AddTo(TrainSummary summary, TaskData data)
     {
@@ -110,9 +115,11 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
             summary = summary with { ValidationMetrics = metrics };
         }
 
+        summary = summary with { BaselineLoss = FineTune?.BaseLoss, Improved = FineTune?.IsImproved, BestStep = FineTune?.BestStep };
         if (Initial is null) return summary;
         foreach (Notice notice in Overlap) NoticeLog.Raise(notice);
-        WarnIfWorse(summary, Initial.Metrics, data);
+        // The initial model is a fine-tune's baseline, so its score has that warning already.
+        if (FineTune is null) WarnIfWorse(summary, Initial.Metrics, data);
         return summary.With(Initial.Doubts);
     }
 

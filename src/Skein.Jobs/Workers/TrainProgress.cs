@@ -18,6 +18,9 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, Func<st
     private string? chosen;
     private BatchShares? shares;
 
+    /// <summary>For a language model, the factor that turns its samples into tokens.</summary>
+    public double? TokensPerSample { get; init; }
+
     /// <summary>Returns whether a line is a progress line, which a launcher with a live view omits.</summary>
     public static bool IsLine(string line) =>
         line.StartsWith(Beginning, StringComparison.Ordinal) || line.StartsWith(LearnerBeginning, StringComparison.Ordinal);
@@ -40,8 +43,15 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, Func<st
         samples += info.Samples;
         if (!IsDue(elapsed)) return;
         double speed = samples / elapsed.TotalSeconds;
-        Messages.Inform(
-            $"{Beginning}{info.Epoch + 1}/{fit.Epochs}  step {info.Step}  loss {info.Loss:0.0000}  {speed:0} samples/s");
+        string line = $"{Beginning}{info.Epoch + 1}/{fit.Epochs}  step {info.Step}  loss {info.Loss:0.0000}";
+        if (TokensPerSample is not { } tokens)
+        {
+            Messages.Inform($"{line}  {speed:0} samples/s");
+            return;
+        }
+
+        string validation = ((FitState)fit).Evaluations?.All is [.., var last] ? $"  validation loss {last.Report.Loss:0.0000}" : "";
+        Messages.Inform($"{line}{validation}  {speed * tokens:0} tokens/s");
     }
 
     /// <summary>Shows a step of a learner without gradients.</summary>

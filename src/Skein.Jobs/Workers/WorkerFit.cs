@@ -35,7 +35,8 @@ internal abstract class WorkerFit : IWorkerFit
         Job = job;
         Recording = new RunRecording(worker, job, run);
         bool showsProgress = Recording.OwnedDirectory is not null || worker.Fold is { IsShown: true };
-        Progress = showsProgress ? new TrainProgress(Options.Runner, run, job.Choice) : null;
+        double? tokensPerSample = LanguageUsage.CountTokensPerSample(Options.Network);
+        Progress = showsProgress ? new TrainProgress(Options.Runner, run, job.Choice) { TokensPerSample = tokensPerSample } : null;
         Saving = worker.Fold?.Saving ?? (Options.Strategy.HasRunDirectory ? Options.Checkpoints.ToOptions(run ?? "", Options) : null);
         bytesBefore = job.BytesSent();
     }

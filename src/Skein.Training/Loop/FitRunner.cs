@@ -99,9 +99,10 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         try
         {
             state.StartFit(fit);
+            validation?.ValidateStart();
             validation?.CatchUp();
             new TrainingLoop<TBatch>(fit, source, step).Run();
-            report = fit.IsResizing ? PrepareResize() : Complete(fit);
+            report = fit.IsResizing ? PrepareResize() : Complete(fit, validation);
         }
         catch (Exception error)
         {
@@ -133,11 +134,18 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         return null;
     }
 
-    private TrainingReport Complete(FitState fit)
+    private TrainingReport Complete(FitState fit, ValidationCallback<TBatch>? validation)
     {
         state.NextFitStart = source.NextFitStart;
         // Saved before the strategy completes the fit, because a resumed fit completes it again.
         state.Checkpoints.SaveFinal(fit);
+        // After the save, so that a fit that is resumed with more steps has the validations of an uninterrupted one.
+        if (validation?.TryValidateEnd() == false)
+        {
+            fit.End = FitEnd.Cancellation;
+            state.Checkpoints.SaveFinal(fit);
+        }
+
         state.Strategy.CompleteFit();
         // After a failed save, the supervisor tries again, and needs the last step's weights instead of the best ones.
         bool savesAgain = state.Control is { IsSupervised: true, IsSavingToStop: true } && state.Checkpoints.SavedStep is null;

@@ -11,8 +11,8 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
     private const string Sums = StateKinds.EpochLoss;
 
     private readonly Queue<float> history = new();
-    private readonly TimeSpan communicationAtStart = strategy.CommunicationTime;
-    private readonly long started = Stopwatch.GetTimestamp();
+    private TimeSpan communicationAtStart = strategy.CommunicationTime;
+    private long started = Stopwatch.GetTimestamp();
     private double epochLoss;
     private double epochWeight;
     private double trainLoss = double.NaN;
@@ -22,6 +22,13 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
     /// The mean loss of the epoch that goes on or has just ended; that of the one before where nothing in it had a weight.
     /// </summary>
     public double EpochLoss => epochWeight > 0 ? epochLoss / epochWeight : trainLoss;
+
+    /// <summary>Leaves the work before the first step out of the report's times.</summary>
+    public void RestartClock()
+    {
+        started = Stopwatch.GetTimestamp();
+        communicationAtStart = strategy.CommunicationTime;
+    }
 
     /// <summary>Begins an epoch, or goes on with one.</summary>
     /// <param name="step">How many of its steps have been done.</param>

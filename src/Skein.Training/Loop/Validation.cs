@@ -50,6 +50,9 @@ public sealed record Validation<TBatch>(Dataset<TBatch> Data)
     /// </summary>
     public bool KeepBest { get; init; }
 
+    /// <summary>Whether the model is also validated before its first step and after its last, so that either can be the best.</summary>
+    internal bool IncludesEnds { get; init; }
+
     /// <summary>Sees the outputs of one trainer's validations, or null.</summary>
     internal IValidationJudge? Judge { get; init; }
 }

@@ -4,49 +4,84 @@ using Skein.Workloads.Language;
 
 namespace Skein.Workloads.FineTuning;
 
-/// <summary>This rank's sequences of a corpus of examples, on the two sides of its split.</summary>
-/// <param name="Training">The sequences to train on.</param>
-/// <param name="HeldOut">The others.</param>
-/// <param name="Learned">The number of learned tokens in the training sequences of all ranks.</param>
-/// <param name="Notices">A warning if held-out rows have copies in training.</param>
-internal sealed record ExampleShare(IndexedSequence[] Training, IndexedSequence[] HeldOut, long Learned, Notice[] Notices)
+/// <summary>This rank's rows of a corpus of examples, each with its role in the split. A row keeps all of its windows.</summary>
+/// <param name="corpus">The examples, which start as training rows.</param>
+/// <param name="group">The ranks.</param>
+internal sealed class ExampleShare(TokenCorpus corpus, ReadingGroup group)
 {
-    /// <summary>Holds out random rows, each with all of its windows. Collective.</summary>
-    /// <param name="corpus">The examples.</param>
-    /// <param name="holdOut">Chooses the rows; null holds out none.</param>
-    /// <param name="group">The ranks.</param>
-    public static ExampleShare Split(TokenCorpus corpus, HoldOut? holdOut, ReadingGroup group)
-    {
-        IEnumerable<ulong> ofSequences = corpus.ReadShare().Select(static one => one.Record.RowHash);
-        ulong[] hashes = holdOut is null ? [] : [.. ofSequences.Where(static hash => hash != 0)];
-        long[] starts = group.Starts(hashes.Length);
-        ValidationSplit? split = holdOut?.Stratified([starts[^1]]);
-        bool[] areHeldOut = [.. hashes.Select((_, row) => split!.IsHeldOut(label: 0, starts[group.Rank] + row))];
+    // A few frequent rows could otherwise make a split many times too large, or leave it nearly empty.
+    private const int MostDeviation = 3;
 
-        List<IndexedSequence> training = new(corpus.ShareCount), heldOut = [];
-        long learned = 0;
-        int current = -1;
-        foreach ((long start, TokenRecord record) in corpus.ReadShare())
+    private readonly ulong[] hashes = [.. corpus.ReadShare().Select(static one => one.Record.RowHash).Where(static hash => hash != 0)];
+
+    private RowRole[] Roles => field ??= new RowRole[hashes.Length];
+
+    /// <summary>Returns the number of all ranks' rows with a role. Collective.</summary>
+    public long CountRows(RowRole role) => group.Total(Roles.Count(own => own == role));
+
+    /// <summary>Gives random training rows another role. Collective.</summary>
+    /// <param name="role">Their new role.</param>
+    /// <param name="holdOut">Chooses them.</param>
+    /// <param name="keepsCopiesTogether">Whether equal rows share their role, unless too few rows differ for that.</param>
+    public void SetAside(RowRole role, HoldOut holdOut, bool keepsCopiesTogether)
+    {
+        int[] rows = [.. Enumerable.Range(0, hashes.Length).Where(row => Roles[row] == RowRole.Training)];
+        long[] starts = group.Starts(rows.Length);
+        ValidationSplit split = holdOut.Stratified([starts[^1]]);
+        bool[] areChosen = [.. rows.Select((_, at) => split.IsHeldOut(label: 0, starts[group.Rank] + at))];
+        if (keepsCopiesTogether)
         {
-            if (record.RowHash != 0) current++;
-            // A document of a single token has nothing to predict.
-            if (record.Length < 2) continue;
-            bool isHeldOut = split is not null && areHeldOut[current];
-            (isHeldOut ? heldOut : training).Add(new(start, record.Length, record.Checksum));
-            if (!isHeldOut) learned += record.Tag;
+            bool[] together = ChooseWithCopies(Array.ConvertAll(rows, row => hashes[row]), areChosen, starts[group.Rank]);
+            long chosen = group.Total(together.Count(static isChosen => isChosen));
+            bool isNearPlan = chosen * MostDeviation >= split.ValidationRows && chosen <= split.ValidationRows * MostDeviation;
+            if (isNearPlan && chosen < starts[^1]) areChosen = together;
         }
 
-        learned = group.Total(learned);
-        Notice[] notices = split is null ? [] : WarnOfCopies(hashes, areHeldOut, split.ValidationRows, group);
-        return new([.. training], [.. heldOut], learned, notices);
+        foreach ((int at, int row) in rows.Index())
+        {
+            if (areChosen[at]) Roles[row] = role;
+        }
     }
 
-    private static Notice[] WarnOfCopies(ulong[] hashes, bool[] areHeldOut, long heldOutRows, ReadingGroup group)
+    /// <summary>Returns this rank's sequences with a role, and the number of their learned tokens.</summary>
+    public (IndexedSequence[] Sequences, long Learned) ListSequences(RowRole role)
     {
-        int[] trainedCopies = Array.ConvertAll(areHeldOut, static isHeldOut => isHeldOut ? 0 : 1);
-        ByKey.Sum(group, hashes, trainedCopies);
-        long copies = group.Total(areHeldOut.Where((isHeldOut, row) => isHeldOut && trainedCopies[row] > 0).Count());
-        string warning = $"{copies:N0} of {heldOutRows:N0} held-out examples have a copy in training, so the test loss is too low";
+        List<IndexedSequence> sequences = [];
+        long learned = 0;
+        int row = -1;
+        foreach ((long start, TokenRecord record) in corpus.ReadShare())
+        {
+            if (record.RowHash != 0) row++;
+            // A document of a single token has nothing to predict.
+            if (record.Length < 2 || Roles[row] != role) continue;
+            sequences.Add(new(start, record.Length, record.Checksum));
+            learned += record.Tag;
+        }
+
+        return ([.. sequences], learned);
+    }
+
+    /// <summary>Returns a warning if test rows have copies among the other rows. Collective.</summary>
+    /// <param name="separate">The rows of separate test data; null if the test rows are among these.</param>
+    public Notice[] WarnOfCopies(ExampleShare? separate)
+    {
+        ulong[] all = separate is null ? hashes : [.. hashes, .. separate.hashes];
+        int[] trainedCopies = [.. all.Select((_, row) => IsTest(row) ? 0 : 1)];
+        ByKey.Sum(group, all, trainedCopies);
+        long testRows = group.Total(Enumerable.Range(0, all.Length).Count(IsTest));
+        long copies = group.Total(Enumerable.Range(0, all.Length).Count(row => IsTest(row) && trainedCopies[row] > 0));
+        string warning = $"{copies:N0} of {testRows:N0} held-out examples have a copy in training, so the test loss is too low";
         return copies == 0 ? [] : [new(NoticeCode.DuplicateLeakage, warning)];
+
+        bool IsTest(int row) => row >= hashes.Length || Roles[row] == RowRole.Test;
+    }
+
+    // Each copy follows the first one.
+    private bool[] ChooseWithCopies(ulong[] ofRows, bool[] areChosen, long offset)
+    {
+        int[] firstRows = ByKey.First(group, ofRows);
+        int[] votes = [.. firstRows.Select((first, at) => first == offset + at && areChosen[at] ? 1 : 0)];
+        ByKey.Sum(group, ofRows, votes);
+        return Array.ConvertAll(votes, static vote => vote > 0);
     }
 }

@@ -12,18 +12,23 @@ namespace Skein.Workloads.FineTuning;
 /// </summary>
 internal static class FineTunedModel
 {
-    private const string BaseModel = "base_model";
+    private const string BaseModel = "base_model", DataFormat = "data";
 
     /// <summary>Returns the folder of the model that was fine-tuned; null for a model of another kind.</summary>
     public static string? BaseOf(ModelDescription description) =>
         description.Architecture.Workload == FineTuningWorkload.Name ? description.Architecture.Options?[BaseModel]?.ToString() : null;
+
+    /// <summary>Returns the format of the data that a language model was last trained on; null for a folder from elsewhere.</summary>
+    public static string? ReadDataFormat(string folder) => File.Exists(Path.Combine(folder, ModelFolder.DescriptionFile))
+        ? ModelDescription.Read(folder).Preprocessing?[DataFormat]?.ToString()
+        : null;
 
     /// <summary>Describes a language model that was trained on data of the given format.</summary>
     public static ModelDescription Describe(PretrainedModel model, int context, string format) => new()
     {
         Architecture = ArchitectureOf(model),
         Task = ModelTasks.LanguageModel,
-        Preprocessing = new() { ["kind"] = FineTuningWorkload.Name, ["context"] = context, ["data"] = format },
+        Preprocessing = new() { ["kind"] = FineTuningWorkload.Name, ["context"] = context, [DataFormat] = format },
         Input = new("int64", [context]),
     };
 

@@ -54,16 +54,19 @@ public static class FineTuningWorkload
         return outline.FittedBy(() =>
         {
             var prepared = PreparedSequences.Prepare(model, data, options);
-            int longest = data.IsPacked ? context : Math.Max(prepared.Training.Longest, prepared.Test.Longest) - 1;
+            CorpusSplit[] splits = [.. new[] { prepared.Training, prepared.Validation, prepared.Test }.OfType<CorpusSplit>()];
+            int longest = data.IsPacked ? context : splits.Max(static split => split.Longest) - 1;
             int? length = FixedLength(options, longest, context);
             SequenceDataset training = new(prepared.Training, length, data.IsPacked), test = new(prepared.Test, length, data.IsPacked);
+            SequenceDataset? validation = prepared.Validation is { } heldOut ? new(heldOut, length, data.IsPacked) : null;
+            var footprint = new MemoryFootprint(model, length ?? longest);
             bool trainsTokens = options.ForLora && options.Rules.TrainsUnusedTokens;
             int[] untrained = trainsTokens ? UntrainedTokens.In(prepared, model, options.Corpus.Group) : [];
             // The windows of a text need no index.
-            CorpusSplit[] indexed = prepared.Format == SequenceTokenizer.PlainText ? [] : [prepared.Training, prepared.Test];
+            CorpusSplit[] indexed = prepared.Format == SequenceTokenizer.PlainText ? [] : splits;
             Workload fitted = outline with
             {
-                EstimateMemory = new MemoryFootprint(model, length ?? longest).Estimate,
+                EstimateMemory = use => footprint.Estimate(use with { KeepsBest = validation is not null }),
                 EstimateHostMemory = use => CorpusSplit.EstimateIndex(indexed, SequenceBytes, use),
                 CreateExcerpt = () => model.CreateExcerpt(model.Config.Shape),
                 TokensPerSample = training.MeanLength,
@@ -78,7 +81,13 @@ public static class FineTuningWorkload
                 notices.Add(NoticeCode.ModelChoice, $"the base model {adapter!.Base} is gone, so new adapters start on the merged one");
             }
 
-            return Fit(fitted, new(lines, notices), new(training, test));
+            var answers = new SampleAnswers(model, prepared, test.Owned);
+            var loaded = new TrainingData(training, test)
+            {
+                Validation = validation is null ? null : new(validation) { KeepBest = true, IncludesEnds = true },
+                BaseComparison = new(DescribeTestSplit(data, prepared), answers.ListPrompts, answers.Answer),
+            };
+            return Fit(fitted, new(lines, notices), loaded);
         });
     }
 
@@ -155,6 +164,9 @@ public static class FineTuningWorkload
 
         TextDataset Open(CorpusSplit split, int? fixedLength) => new(split, target, fixedLength);
     }
+
+    private static HeldOutRows DescribeTestSplit(LanguageData data, PreparedSequences prepared) =>
+        new(data.TestData is not null ? "file" : prepared.Format == SequenceTokenizer.PlainText ? "time" : "random", GroupColumn: null);
 
     // A multiple of 8 suits sequence parallelism.
     private static int? FixedLength(FineTuningOptions options, int longest, int context) =>

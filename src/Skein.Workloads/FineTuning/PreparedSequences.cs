@@ -15,10 +15,13 @@ namespace Skein.Workloads.FineTuning;
 internal sealed record PreparedSequences(
     string Format, CorpusSplit Training, CorpusSplit Test, DataReport Report, IReadOnlyCollection<int> EndTokens, string? TemplateSource)
 {
+    /// <summary>The samples that choose the step to keep; null if there are none.</summary>
+    public CorpusSplit? Validation { get; private init; }
+
     /// <summary>Tokenizes and splits the data. Collective.</summary>
     /// <exception cref="InvalidDataException">The data is bad or too small, or the chat template is missing or unsupported.</exception>
     public static PreparedSequences Prepare(PretrainedModel model, LanguageData data, FineTuningOptions options) =>
-        new Preparation(model, data, FineTuningWorkload.ContextOf(model, options), options).Run();
+        new Preparation(model, data, FineTuningWorkload.ContextOf(model, options), options, options.Rules.ValidatesFineTunes).Run();
 
     /// <summary>Prepares data without holding any of it out.</summary>
     /// <exception cref="ArgumentException">The model is an encoder, or the context length is out of range.</exception>
@@ -26,20 +29,34 @@ internal sealed record PreparedSequences(
     {
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(data);
-        return model.Family != ModelFamily.Bert
-            ? Prepare(model, data with { TestData = data.Path, IsPacked = false }, (options ?? new()) with { Rules = DataRuleSet.Latest })
-            : throw new ArgumentException($"{model.Folder} holds an encoder, not a language model: fine-tune it with --target first");
+        if (model.Family == ModelFamily.Bert)
+        {
+            throw new ArgumentException($"{model.Folder} holds an encoder, not a language model: fine-tune it with --target first");
+        }
+
+        DataRuleSet rules = PromptFormat.IsUnsaved(model) ? DataRuleSet.OfUnsavedPromptFormat : DataRuleSet.Latest;
+        options = (options ?? new()) with { Rules = rules };
+        LanguageData whole = data with { TestData = data.Path, IsPacked = false };
+        return new Preparation(model, whole, FineTuningWorkload.ContextOf(model, options), options, validates: false).Run();
     }
 
     /// <summary>One side of the split, before its samples move to their ranks.</summary>
     /// <param name="Sequences">The number of its sequences on all ranks.</param>
     /// <param name="Tokens">The number of tokens that a model reads of them.</param>
-    /// <param name="Learned">The number of learned tokens, if it is trained on.</param>
+    /// <param name="Learned">The number of learned tokens.</param>
     /// <param name="Place">Takes the sequences to score, or null for training, and moves them. Collective.</param>
     private sealed record Side(long Sequences, long Tokens, long Learned, Func<EvenSample?, CorpusSplit> Place);
 
-    private sealed class Preparation(PretrainedModel model, LanguageData data, int context, FineTuningOptions options)
+    /// <summary>The sides of some files, with their rows unless they are plain text. A side that was not asked for is null.</summary>
+    private sealed record Sides(TokenFindings Findings, Side Training, Side? Validation, Side? Test, ExampleShare? Rows);
+
+    private sealed class Preparation(PretrainedModel model, LanguageData data, int context, FineTuningOptions options, bool validates)
     {
+        private const int FewestRowsToValidate = 10, FewestTokensToValidate = 200;
+
+        // A large corpus is validated many times, so its validation split is smaller than its test sample.
+        private const int TestTokensPerValidationToken = 8;
+
         private readonly HoldOut holdOut = HoldOut.Of(data.ValidationSplit ?? HoldOut.DefaultShare, data.Seed);
         private readonly SequenceTokenizer tokenizer = new(model, data, context, options);
         private readonly List<Notice> notices = [];
@@ -58,26 +75,45 @@ internal sealed record PreparedSequences(
             // No earlier release read a large text, so no stored run has another order of one.
             isLarge = files.Bytes > options.Corpus.MostSmallBytes && (files.IsText || options.Rules.StreamsCorpora);
 
-            (TokenFindings findings, Side training, Side test) = Open(files, data.TestData is null ? holdOut : null);
-            if (data.ChatTemplateFile is not null && !findings.UsedTemplate)
+            bool testsOnTraining = data.TestData == data.Path;
+            Sides sides = Open(files, data.TestData is null ? holdOut : null, validates && !testsOnTraining);
+            // Before the test data, which must not decide the model's format.
+            string? template = tokenizer.TemplateSource;
+            if (data.ChatTemplateFile is not null && !sides.Findings.UsedTemplate)
             {
                 notices.Add(NoticeCode.OptionEffect, $"{data.Path} has no conversations for --chat-template to format");
             }
 
-            if (data.TestData is not null) test = testFiles is null ? training : Open(testFiles, split: null).Training;
+            Sides? separate = testFiles is null ? null : Open(testFiles, split: null, holdsOutValidation: false);
+            Side training = sides.Training;
+            Side test = sides.Test ?? separate?.Training ?? training;
             if (training.Sequences == 0 || test.Sequences == 0)
             {
                 throw new InvalidDataException(
                     $"{data.Path} is too small to train on one part and test on another: add data, or pass --test-data");
             }
 
+            if (sides.Rows is { } rows && (sides.Test is not null || separate?.Rows is not null))
+            {
+                notices.AddRange(rows.WarnOfCopies(separate?.Rows));
+            }
+
+            Side? validation = sides.Validation is { Sequences: > 0 } ? sides.Validation : null;
+            if (validates && validation is null) notices.Add(ExplainMissingValidation(testsOnTraining));
             int? mostScored = data is { TestData: null, ValidationSplit: null } ? options.Corpus.MostScoredTokens : null;
             var scored = EvenSample.OfTokens(test.Sequences, test.Tokens, mostScored);
             notices.AddRange(scored.Describe("sequences"));
             CorpusSplit trained = training.Place(null);
             CorpusSplit tested = test.Place(scored);
-            return new(findings.Format, trained, tested, Describe(findings.Format, training, test), endTokens, tokenizer.TemplateSource);
+            CorpusSplit? validated = validation?.Place(new(validation.Sequences, validation.Sequences));
+            DataReport report = Describe(sides.Findings.Format, training, validation, test);
+            return new(sides.Findings.Format, trained, tested, report, endTokens, template) { Validation = validated };
         }
+
+        private Notice ExplainMissingValidation(bool testsOnTraining) => testsOnTraining
+            ? new(NoticeCode.DuplicateLeakage,
+                "--test-data is the training data, so nothing is held out: the last step is saved, and the test loss is too low")
+            : new(NoticeCode.ScoreCaveat, $"{data.Path} is too small to validate on a part of it, so the last step is saved");
 
         // Earlier releases read everything but one plain file as a table, also a folder of CSV files that end in .txt.
         private CorpusFiles Find(string path)
@@ -108,23 +144,48 @@ internal sealed record PreparedSequences(
             }
         }
 
-        private (TokenFindings Findings, Side Training, Side HeldOut) Open(CorpusFiles files, HoldOut? split)
+        private Sides Open(CorpusFiles files, HoldOut? split, bool holdsOutValidation)
         {
             (TokenCorpus corpus, TokenFindings findings) = tokenizer.Open(files, split?.Share ?? 0);
             notices.AddRange([.. files.Notices, .. findings.Notices]);
             endTokens.UnionWith(findings.EndTokens);
-            if (files.IsText)
-            {
-                var all = new TokenWindows(corpus, context, KeepsRest: true);
-                (TokenWindows training, TokenWindows heldOut) = split is null ? (all, all) : all.Split(split, least: 2);
-                return (findings, CreateSide(training), CreateSide(heldOut));
-            }
+            HoldOut? validation = holdsOutValidation ? PlanValidation(corpus) : null;
+            return files.IsText ? SplitText(corpus, findings, split, validation) : SplitRows(corpus, findings, split, validation);
+        }
 
-            var share = ExampleShare.Split(corpus, split, Group);
-            notices.AddRange(share.Notices);
-            Side trained = CreateSide(corpus, share.Training, share.Learned);
-            Side held = CreateSide(corpus, share.HeldOut, learned: 0);
-            return (findings, trained, held);
+        private HoldOut PlanValidation(TokenCorpus corpus)
+        {
+            double mostTokens = (double)options.Corpus.MostScoredTokens / TestTokensPerValidationToken;
+            return HoldOut.Of(Math.Min(HoldOut.DefaultShare, mostTokens / corpus.Length), data.Seed);
+        }
+
+        private Sides SplitText(TokenCorpus corpus, TokenFindings findings, HoldOut? test, HoldOut? validation)
+        {
+            var training = new TokenWindows(corpus, context, KeepsRest: true);
+            Side? tested = test is null ? null : SetAside(test);
+            Side? validated = validation is null || training.End < FewestTokensToValidate ? null : SetAside(validation);
+            return new(findings, CreateSide(training), validated, tested, Rows: null);
+
+            Side SetAside(HoldOut share)
+            {
+                (training, TokenWindows heldOut) = training.Split(share, least: 2);
+                return CreateSide(heldOut);
+            }
+        }
+
+        private Sides SplitRows(TokenCorpus corpus, TokenFindings findings, HoldOut? test, HoldOut? validation)
+        {
+            var rows = new ExampleShare(corpus, Group);
+            Side? tested = test is null ? null : SetAside(RowRole.Test, test);
+            long remaining = rows.CountRows(RowRole.Training);
+            Side? validated = validation is null || remaining < FewestRowsToValidate ? null : SetAside(RowRole.Validation, validation);
+            return new(findings, CreateSide(corpus, rows, RowRole.Training), validated, tested, rows);
+
+            Side SetAside(RowRole role, HoldOut share)
+            {
+                rows.SetAside(role, share, keepsCopiesTogether: validates);
+                return CreateSide(corpus, rows, role);
+            }
         }
 
         // Full windows leave no room for packing.
@@ -138,8 +199,10 @@ internal sealed record PreparedSequences(
             });
         }
 
-        private Side CreateSide(TokenCorpus corpus, IndexedSequence[] own, long learned)
+        private Side CreateSide(TokenCorpus corpus, ExampleShare rows, RowRole role)
         {
+            (IndexedSequence[] own, long ownLearned) = rows.ListSequences(role);
+            long learned = Group.Total(ownLearned);
             long sequences = Group.Total(own.Length);
             long tokens = Group.Total(own.Sum(static sequence => sequence.Length - 1L));
             return new(sequences, tokens, learned, scored =>
@@ -166,9 +229,10 @@ internal sealed record PreparedSequences(
             return CorpusSplit.JoinChecksums(Group, checksum, bytes);
         }
 
-        private DataReport Describe(string format, Side training, Side test)
+        private DataReport Describe(string format, Side training, Side? validation, Side test)
         {
-            string split = data.TestData == data.Path ? "" : $"training and {test.Sequences:N0} test ";
+            string validated = validation is null ? "" : $", {validation.Sequences:N0} validation";
+            string split = data.TestData == data.Path ? "" : $"training{validated} and {test.Sequences:N0} test ";
             string learned = training.Learned == training.Tokens ? "all" : $"{training.Learned:N0} in the answers";
             return new(
             [

@@ -25,7 +25,7 @@ internal sealed class SequenceTokenizer
     private readonly int context;
     private readonly FineTuningOptions options;
     private readonly int[] earlierEndTokens;
-    private readonly ChatTemplate? template;
+    private ChatTemplate? template;
 
     /// <exception cref="InvalidDataException">The chat template is missing or unsupported.</exception>
     public SequenceTokenizer(PretrainedModel model, LanguageData data, int context, FineTuningOptions options)
@@ -44,10 +44,17 @@ internal sealed class SequenceTokenizer
         template = TemplateSource is null ? null : ChatTemplate.Of(model, TemplateSource, data.ChatTemplateFile ?? earlier);
     }
 
-    /// <summary>The text of the user's own chat template, from this run or from the one that it continues; or null.</summary>
-    public string? TemplateSource { get; }
+    /// <summary>
+    /// The text of the chat template that replaces the model's, or null: the user's, that of the run that this one continues, or
+    /// Alpaca's once instructions were opened for a model without any.
+    /// </summary>
+    public string? TemplateSource { get; private set; }
 
     private ReadingGroup Group => options.Corpus.Group;
+
+    private bool HasTemplate => (TemplateSource ?? model.Tokenizer.ChatTemplate) is not null;
+
+    private bool MayUseAlpaca => !HasTemplate && options.Rules.SavesPromptFormat;
 
     /// <summary>Returns a text that changes with anything in a model's folder that shapes its tokens.</summary>
     public static string Identify(PretrainedModel model) => JsonSerializer.Serialize(new
@@ -64,14 +71,23 @@ internal sealed class SequenceTokenizer
     public (TokenCorpus Corpus, TokenFindings Findings) Open(CorpusFiles files, double heldOut)
     {
         bool isWhole = files.IsShortFile && !options.Rules.StreamsCorpora;
-        string shape = files.IsText ? $"{isWhole}" : $"{context} {PlanDigest.Compute(reading with { Progress = null })}\n{TemplateSource}";
+        string? source = MayUseAlpaca ? PromptFormat.WriteAlpaca(model) : TemplateSource;
+        string shape = files.IsText
+            ? $"{isWhole}"
+            : $"{context} {PlanDigest.Compute(reading with { Progress = null })}{(MayUseAlpaca ? " for instructions" : "")}\n{source}";
         string settings = $"{Identify(model)} {string.Join(',', earlierEndTokens)} {shape}";
         int width = CorpusWriter.ChooseWidth(model.Tokenizer.Vocabulary);
         CorpusRecipe<TokenFindings> recipe = files.IsText
             ? new(settings, [files], width, writer => ReadTexts(files, heldOut, isWhole, writer))
             : new(settings, [files], sizeof(int), writer => ReadTable(files, writer));
-        return CorpusCache.Open(recipe, options.Corpus);
+        (TokenCorpus corpus, TokenFindings findings) = CorpusCache.Open(recipe, options.Corpus);
+        template = ChooseTemplate(findings.Format);
+        if (template is not null) TemplateSource = source;
+        return (corpus, findings);
     }
+
+    private ChatTemplate? ChooseTemplate(string format) =>
+        MayUseAlpaca && format == ExampleReader.Instructions ? PromptFormat.CreateAlpaca(model) : template;
 
     private TokenFindings ReadTexts(CorpusFiles files, double heldOut, bool isWhole, CorpusWriter writer)
     {
@@ -99,8 +115,8 @@ internal sealed class SequenceTokenizer
     {
         Table table = pass.Table;
         string path = table.Name;
-        var reader = ExampleReader.Open(table, (TemplateSource ?? model.Tokenizer.ChatTemplate) is not null, TemplateSource is not null);
-        var encoder = new ExampleEncoder(model, template);
+        var reader = ExampleReader.Open(table, HasTemplate || MayUseAlpaca, TemplateSource is not null);
+        var encoder = new ExampleEncoder(model, ChooseTemplate(reader.Format));
         encoder.EndTokens.UnionWith(earlierEndTokens);
         var findings = new ExampleFindings();
         long rows = 0, truncated = 0, dropped = 0;

@@ -24,8 +24,10 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
         // Autocast's copies of the trained weights stay until the backward pass.
         if (use is { IsMixed: true, RecomputesActivations: false }) activations += sizeof(ushort) * trained;
         bool hasCopy = use is { SavesCheckpoints: true, IsOnGpu: false };
-        double checkpoint = hasCopy ? sizeof(float) * updated * (1 + use.OptimizerStates) / replicas : 0;
-        return checkpoint + (use.Zero == 0 ? EstimateReplica(activations) : EstimateShard(activations));
+        int weightCopies = use.KeepsBest ? 2 : 1;
+        double checkpoint = hasCopy ? sizeof(float) * updated * (weightCopies + use.OptimizerStates) / replicas : 0;
+        double best = use is { KeepsBest: true, IsOnGpu: false } ? sizeof(float) * updated / (use.Zero == 0 ? 1 : replicas) : 0;
+        return checkpoint + best + (use.Zero == 0 ? EstimateReplica(activations) : EstimateShard(activations));
     }
 
     private double CountTrainedBytes(LayerWeights layer) =>

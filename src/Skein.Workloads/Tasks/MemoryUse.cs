@@ -35,6 +35,9 @@ internal sealed record MemoryUse(int Samples, int MicroBatches, int OptimizerSta
     /// <summary>Whether the worker keeps a copy of its state in host memory, from which checkpoints are written.</summary>
     public bool SavesCheckpoints { get; init; }
 
+    /// <summary>Whether the worker keeps the trained weights of the best validation in host memory.</summary>
+    public bool KeepsBest { get; init; }
+
     public bool RecomputesActivations { get; init; }
 
     public MeshShape Mesh { get; init; } = new();

@@ -73,8 +73,13 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
             cache.Clear();
         }
 
-        Tensor hidden = ((InputLayer)layers[0]).Read(input, cache.Length);
-        for (int layer = 1; layer < layers.Count - 1; layer++) hidden = ((Block)layers[layer]).Read(hidden, cache, layer - 1);
+        // In a model that is being trained, activation checkpointing may have wrapped the layers.
+        Tensor hidden = ((InputLayer)ModuleTree.Unwrap(layers[0])).Read(input, cache.Length);
+        for (int layer = 1; layer < layers.Count - 1; layer++)
+        {
+            hidden = ((Block)ModuleTree.Unwrap(layers[layer])).Read(hidden, cache, layer - 1);
+        }
+
         cache.Advance(input);
         return layers[layers.Count - 1].call(hidden.narrow(1, -1, 1)).squeeze(1).MoveToOuterDisposeScope();
     }

@@ -24,6 +24,9 @@ internal sealed record DataRuleSet(int Version)
     /// <summary>The rules of a table that a program prepares itself. Its checkpoints record no rules, so these never change.</summary>
     public static DataRuleSet OfPrograms { get; } = new(2);
 
+    /// <summary>The rules by which a language model is evaluated if it learned instructions, and has no template for them.</summary>
+    public static DataRuleSet OfUnsavedPromptFormat { get; } = new(4);
+
     /// <summary>Whether new runs have later rules, so that a resumed job must name these.</summary>
     public bool IsOlderThanLatest => !Since(LatestVersion);
 
@@ -105,6 +108,8 @@ internal sealed record DataRuleSet(int Version)
     // Language models
     public bool TrainsUnusedTokens => Since(2);
     public bool StreamsCorpora => Since(5);
+    public bool ValidatesFineTunes => Since(5);
+    public bool SavesPromptFormat => Since(5);
 
     // Federations
     public bool SplitsSitesLikeTraining => Since(3);

@@ -77,6 +77,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
                 state.Loss,
                 state.Accuracy,
                 state.SamplesPerSecond,
+                state.TokensPerSecond,
                 ElapsedSeconds = state.Elapsed.TotalSeconds,
                 RemainingSeconds = state.Remaining?.TotalSeconds,
                 state.Generation,

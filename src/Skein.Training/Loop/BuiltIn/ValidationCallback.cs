@@ -40,6 +40,23 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     // Each step is evaluated once, although both its epoch's end and its boundary may ask.
     private bool IsStepDue => state.Position.TotalSteps % settings.EverySteps == 0 && Evaluations.TotalSteps < state.Position.TotalSteps;
 
+    /// <summary>Validates a model that has taken no step, if the settings include the ends.</summary>
+    public void ValidateStart()
+    {
+        if (!settings.IncludesEnds || state.Position.TotalSteps > 0 || Evaluations.All.Count > 0) return;
+        Validate(epoch: 0);
+        state.Fit!.Tally.RestartClock();
+    }
+
+    /// <summary>Validates a last step that was not due, if the settings include the ends. Returns false if that is cancelled.</summary>
+    public bool TryValidateEnd()
+    {
+        FitState fit = state.Fit!;
+        if (!settings.IncludesEnds || fit.End == FitEnd.Cancellation || Evaluations.TotalSteps == state.Position.TotalSteps) return true;
+        int epoch = state.Position.Epoch - (state.Position.Step == 0 ? 1 : 0);
+        return CommonModel.Run(() => Evaluate(fit, epoch)) != FitEnd.Cancellation;
+    }
+
     /// <summary>Before a resumed fit's first step, repeats a validation that a signal or a failure had interrupted.</summary>
     public void CatchUp()
     {

@@ -132,10 +132,11 @@ function describe() {
   const isFederation = run.epoch == null && run.step > 0, members = isFederation ? 'Clients' : 'Ranks';
   tabs.querySelector('[data-view=ranks]').textContent = members;
   const fact = (name, value, more) => value !== '–' && make('div', make('dt', name), make('dd', value, more && make('small', more)));
+  const speed = run.tokens_per_second ?? run.samples_per_second;
   facts.replaceChildren(...[
     fact(isFederation ? 'Round' : 'Step', format(run.step), run.steps > 0 && run.steps >= run.step && ` of ${format(run.steps)}`),
     fact(run.phase === 'finished' ? 'Test loss' : 'Loss', format(run.loss)), fact('Accuracy', format(run.accuracy, 'share')),
-    fact('Samples/s', format(run.samples_per_second && Math.round(run.samples_per_second))), fact('Elapsed', duration(run.elapsed_seconds)),
+    fact(run.tokens_per_second == null ? 'Samples/s' : 'Tokens/s', format(speed && Math.round(speed))), fact('Elapsed', duration(run.elapsed_seconds)),
     fact('Remaining', duration(run.remaining_seconds)), fact(members, run.workers ?? '–', run.strategy && ` ${run.strategy}`),
   ].filter(Boolean));
   progress.hidden = run.phase !== 'running' || !(run.steps > 0);

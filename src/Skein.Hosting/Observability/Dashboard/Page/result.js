@@ -1,4 +1,5 @@
 import { detectionCards } from './detection.js';
+import { fineTuningCards, fineTuningVerdict, languageGoal } from './language.js';
 import { cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
 import { classifierCards, forecastCard, residualCards } from './quality.js';
 
@@ -15,7 +16,8 @@ import { classifierCards, forecastCard, residualCards } from './quality.js';
  *   own_metrics?: Metrics | Metrics[], refitted?: boolean,
  *   test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
  *   forecast?: import('./quality.js').ForecastChart },
- *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }} Summary
+ *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }
+ *   & import('./language.js').LanguageResult} Summary
  * @typedef {{ name: string, detail: { result?: Summary, target?: string, has_test_data?: boolean } }} ShownRun
  */
 
@@ -77,6 +79,7 @@ function resultCards({ detail }) {
     ...warnings.map(warning => htmlNode('p', '', warning)));
   return [
     htmlNode('div', 'columns', overviewCard(detail, result, main), metricsCard(result)), ...(warnings.length > 0 ? [warned] : []),
+    ...fineTuningCards(result),
     htmlNode('div', 'charts',
       ...(importance ? [importanceCard(importance)] : []), ...(candidates?.length ? [candidatesCard(candidates, main)] : []),
       ...(charts ? classifierCards(charts, result.decision_threshold ?? 0.5) : []), ...(residuals ? residualCards(residuals) : []),
@@ -112,6 +115,12 @@ function mainMetric(result) {
   return suited in metrics ? suited : Object.keys(metrics)[0];
 }
 
+/**
+ * Returns the metrics of the model that a run was retrained from, unless they are its baseline already.
+ * @param {Summary} result
+ */
+const previousMetrics = result => (result.baseline_loss == null ? result.initial_metrics : undefined);
+
 /** @param {number[] | undefined} interval */
 const intervalText = interval => (interval ? `${numberText(interval[0])} to ${numberText(interval[1])}` : '–');
 
@@ -121,12 +130,12 @@ const intervalText = interval => (interval ? `${numberText(interval[0])} to ${nu
  * @param {string} main
  */
 function overviewCard(detail, result, main) {
-  const value = metricsOf(result)[main], baseline = result.baseline_metrics?.[main], initial = result.initial_metrics?.[main];
+  const value = metricsOf(result)[main], baseline = result.baseline_metrics?.[main], initial = previousMetrics(result)?.[main];
   const interval = result.test_intervals?.[main], target = result.target ?? detail.target, charts = result.test_charts;
   const classes = charts ? charts.labels.length + charts.omitted_classes : 0, positive = charts?.positive_label ?? charts?.curves[0]?.label;
   const own = {
     detection: 'Finds objects in images', recommend: 'Recommends items to users', forecast: `Forecasts ${target ?? 'a series'}`,
-    anomaly: 'Flags unusual rows',
+    anomaly: 'Flags unusual rows', 'language-model': languageGoal(result),
   }[result.task ?? ''];
   const goal = typeof own === 'string' ? own
     : classes === 2 && positive != null ? `Predicts whether ${target ?? 'the label'} is “${positive}”`
@@ -140,6 +149,7 @@ function overviewCard(detail, result, main) {
       fact('Baseline', baseline, result.baseline ?? `predicts the ${main === 'rmse' ? 'mean' : 'most frequent class'}`),
       fact('Previous model', initial, `on the same ${result.test_unit ?? 'rows'}`), fact('Threshold', classes === 2 ? result.decision_threshold ?? 0.5 : undefined)),
     baseline == null || !interval || main === 'false_alarm_rate' ? '' : verdictLine(main, interval, baseline),
+    ...fineTuningVerdict(result),
     htmlNode('p', '', heldOutText(detail, result)), htmlNode('p', 'hint', Object.hasOwn(metricMeanings, main) ? metricMeanings[main] : ''));
 }
 
@@ -158,13 +168,13 @@ function verdictLine(metric, [low, high], baseline) {
  * @param {ShownRun['detail']} detail
  * @param {Summary} result
  */
-function heldOutText(detail, { validation, refitted, test_rows: count, test_unit: unit }) {
+function heldOutText(detail, { task, validation, refitted, test_rows: count, test_unit: unit }) {
   if (count == null) return '';
   const rows = `${numberText(count)} ${unit ?? 'rows'}`, folds = validation?.kind === 'file' ? 0 : validation?.folds;
   const how = {
     random: 'held out at random', file: 'of separate test data',
     group: `held out by ${validation?.group_column ?? 'group'}, so that no group was also trained on`,
-    time: `that are later by ${validation?.time_column ?? 'time'} than the training rows`,
+    time: task === 'language-model' ? 'at the end of the text' : `that are later by ${validation?.time_column ?? 'time'} than the training rows`,
   }[validation?.kind ?? (detail.has_test_data ? 'file' : '')] ?? 'that were held out';
   const refit = folds ? `, in ${folds} folds of cross-validation. The saved model was then trained on all rows`
     : refitted ? '. The saved model was trained again on all rows' : '';
@@ -173,7 +183,7 @@ function heldOutText(detail, { validation, refitted, test_rows: count, test_unit
 
 /** @param {Summary} result */
 function metricsCard(result) {
-  const metrics = metricsOf(result), { test_intervals: intervals, baseline_metrics: baseline, initial_metrics: initial } = result;
+  const metrics = metricsOf(result), { test_intervals: intervals, baseline_metrics: baseline } = result, initial = previousMetrics(result);
   const own = Array.isArray(result.own_metrics) ? undefined : result.own_metrics;
   /** @type {[string, unknown, (name: string) => string][]} */
   const all = [

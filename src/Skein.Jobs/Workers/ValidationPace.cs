@@ -1,0 +1,23 @@
+using Skein.Training;
+
+namespace Skein.Jobs;
+
+/// <summary>Decides how often a fine-tune validates, and when it stops early. An epoch of a large corpus may be the whole run.</summary>
+internal static class ValidationPace
+{
+    // Validating then takes a few percent of the time, since a forward pass costs a third of a step.
+    private const int TrainedPerValidated = 10;
+
+    private const int MostPerEpoch = 10;
+
+    /// <summary>Returns the settings with an interval, and with a patience that lasts the same epochs whatever that interval.</summary>
+    public static Validation<TBatch> Apply<TBatch>(Validation<TBatch> validation, TrainOptions job, int trainingSamples)
+    {
+        int epochSteps = ((trainingSamples - 1) / job.BatchSize) + 1;
+        int perEpoch = Math.Clamp(trainingSamples / TrainedPerValidated / validation.Data.Count, 1, MostPerEpoch);
+        int? interval = job.Spec.EvaluateEvery ?? (perEpoch > 1 ? ((epochSteps - 1) / perEpoch) + 1 : null);
+        long patientEpochs = (job.Defaults! with { Epochs = job.Epochs }).Patience();
+        long patience = patientEpochs * Math.Max(1, epochSteps / (interval ?? epochSteps));
+        return validation with { EverySteps = interval, Patience = (int)Math.Min(patience, int.MaxValue) };
+    }
+}

@@ -1,0 +1,56 @@
+using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.FineTuning;
+
+/// <summary>
+/// Takes prompts from the first test sequences, and lets a model answer them. A prompt is all that precedes an example's last answer, or
+/// the start of a text.
+/// </summary>
+/// <param name="model">The base model.</param>
+/// <param name="data">The tokenized data.</param>
+/// <param name="owned">The test samples of this rank.</param>
+internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences data, (int First, int Count) owned)
+{
+    private const int TextPromptTokens = 24;
+
+    public SamplePrompt[] ListPrompts() => [.. ReadExamples().Select(Decode)];
+
+    public string[] Answer(nn.Module<Tensor, Tensor> module)
+    {
+        var generator = new TextGenerator(module, model.Tokenizer, model.Context);
+        var greedy = new GenerationOptions { Tokens = BaseComparison.MostTokens, Temperature = 0, StopTokens = [.. data.EndTokens] };
+        return [.. ReadExamples().Select(example => KeepStart(generator.Generate(example.Prompt, greedy, count: 1)[0]))];
+    }
+
+    private static (int[] Prompt, int[] Answer) Divide(int[] values)
+    {
+        // A token that is not learned has a negative value.
+        int end = Array.FindLastIndex(values, static value => value >= 0) + 1;
+        int start = Array.FindLastIndex(values, end - 1, static value => value < 0) + 1;
+        if (start == 0) start = Math.Min(TextPromptTokens, end / 2);
+        int[] tokens = Array.ConvertAll(values, TokenSequence.DecodeToken);
+        return (tokens[..start], tokens[start..Math.Min(end, start + BaseComparison.MostTokens)]);
+    }
+
+    private static string KeepStart(string text) => text.Length <= BaseComparison.MostCharacters
+        ? text
+        : $"{string.Concat(text[..(BaseComparison.MostCharacters - 1)].EnumerateRunes())}…";
+
+    private static string KeepEnd(string text) => text.Length <= BaseComparison.MostCharacters
+        ? text
+        : $"…{string.Concat(text[^(BaseComparison.MostCharacters - 1)..].EnumerateRunes())}";
+
+    private SamplePrompt Decode((int[] Prompt, int[] Answer) example)
+    {
+        string prompt = model.Tokenizer.Continuation([.. example.Prompt], promptLength: 0);
+        string expected = model.Tokenizer.Continuation([.. example.Prompt, .. example.Answer], example.Prompt.Length);
+        return new(KeepEnd(prompt), KeepStart(expected));
+    }
+
+    private IEnumerable<(int[] Prompt, int[] Answer)> ReadExamples() => Enumerable.Range(owned.First, owned.Count)
+        .SelectMany(sample => data.Test.RangesOf(sample)).Take(BaseComparison.MostPrompts)
+        .Select(sequence => Divide(data.Test.Corpus.Read(sequence)));
+}

@@ -1,0 +1,17 @@
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>Asks a job to compare a language model with the weights that it starts from, on the test split.</summary>
+/// <param name="HeldOut">How that split was chosen.</param>
+/// <param name="ListPrompts">Returns the first few test samples that this rank holds, as text.</param>
+/// <param name="Answer">Returns the greedy answers of a whole model to those prompts. It calls no other rank.</param>
+internal sealed record BaseComparison(
+    HeldOutRows HeldOut, Func<SamplePrompt[]> ListPrompts, Func<nn.Module<Tensor, Tensor>, string[]> Answer)
+{
+    /// <summary>The most prompts, the most tokens of an answer, and the most characters of any of these texts.</summary>
+    public const int MostPrompts = 3, MostTokens = 32, MostCharacters = 400;
+}
+
+/// <summary>The end of a held-out prompt, and the start of the answer that the data has for it.</summary>
+internal sealed record SamplePrompt(string Prompt, string Expected);
