@@ -94,6 +94,47 @@ public sealed class FineTuneCommandTests : IDisposable
             (await JsonAsync(["evaluate", .. arguments])).GetProperty("metrics").GetProperty("loss").GetDouble();
     }
 
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData("5")]
+    [InlineData("4")]
+    public async Task A_model_that_learned_instructions_answers_a_bare_one(string rules)
+    {
+        (string data, string run) = (folder.PathOf("rows.jsonl"), folder.PathOf("run"));
+        File.WriteAllText(data, """{"instruction": "the lazy", "output": "dog jumps"}""");
+        await JsonAsync(
+            "train", data, "--test-data", data, "--model", Model("llama2"), "--epochs", "40", "--learning-rate", "0.03",
+            "--data-rules", rules, "--run-dir", run);
+
+        Assert.Equal("dog jumps", await AnswerAsync(run, "the lazy"));
+        Assert.Equal("dog jumps", await AnswerAsync(run, "the lazy", "--chat"));
+        Assert.Equal("dog jumps", await AnswerAsync(run, "### Instruction:\nthe lazy\n\n### Response:\n"));
+        Assert.NotEqual("dog jumps", await AnswerAsync(run, "the lazy", "--chat", "false"));
+
+        static async Task<string?> AnswerAsync(string model, params string[] prompt) =>
+            (await JsonAsync(["generate", model, "--tokens", "20", "--temperature", "0", "--prompt", .. prompt]))
+                .GetProperty("text").GetString();
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Alpacas_template_is_in_the_adapter_the_export_and_the_retrained_model()
+    {
+        (string data, string run, string next) = (folder.PathOf("rows.jsonl"), folder.PathOf("run"), folder.PathOf("next"));
+        File.WriteAllText(data, """{"instruction": "the lazy", "output": "dog jumps"}""");
+        string[] train = ["train", data, "--test-data", data, "--max-steps", "1"];
+        await JsonAsync([.. train, "--model", Model("llama2"), "--lora", "2", "--run-dir", run]);
+        await JsonAsync([.. train, "--init-from", run, "--run-dir", next]);
+        await JsonAsync("export", run, "--format", "huggingface", "--output", folder.PathOf("merged"));
+        await JsonAsync("export", run, "--format", "peft", "--output", folder.PathOf("adapter"));
+
+        string template = File.ReadAllText($"{run}/model/chat_template.jinja");
+        Assert.Contains("### Instruction:", template);
+        Assert.All(
+            ["next/model", "next/model/adapter", "merged", "adapter"],
+            name => Assert.Equal(template, File.ReadAllText(folder.PathOf($"{name}/chat_template.jinja"))));
+    }
+
     [Fact]
     public async Task A_classifier_from_elsewhere_is_evaluated_on_the_column_with_its_labels()
     {

@@ -74,14 +74,15 @@ internal sealed partial class AnswerFinder
     }
 
     // Templates trim, escape and rearrange a message, so only its letters and digits are compared, part by part.
-    private static bool Holds(string letters, string? content) => content is null || Switches().Split(content).All(part =>
+    private static bool Holds(string letters, string? content) => content is null || PartEnds().Split(content).All(part =>
         letters.Contains(Letters(part), StringComparison.Ordinal)
         || letters.Contains(Letters(JinjaJson.Default.Write(part)), StringComparison.Ordinal));
 
     private static string Letters(string text) => string.Concat(text.Where(char.IsLetterOrDigit));
 
-    [GeneratedRegex("</?think>|/think|/no_think")]
-    private static partial Regex Switches();
+    // Switches for reasoning may be removed, and a heading may come between two paragraphs.
+    [GeneratedRegex(@"</?think>|/think|/no_think|\n\n")]
+    private static partial Regex PartEnds();
 
     /// <summary>Reports the parts of a message that its text lacks. Returns false if that makes it unfit to learn.</summary>
     private bool Check(Turn turn, string letters, ExampleFindings findings)

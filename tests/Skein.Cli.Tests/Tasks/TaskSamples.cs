@@ -69,8 +69,7 @@ internal static class TaskSamples
         ["LanguageFineTuningTask"] = new(Completions, new() { Model = Pretrained("llama2"), BatchSize = 6 })
         {
             Training = (6, 1e-2),
-            // The baseline is the pretrained model.
-            Errors = static run => (run.TestLoss, run.LossHistory[0]),
+            Errors = static run => (run.TestLoss, run.BaselineLoss!.Value),
             Exemptions = { [TaskCheck.ExportPredictsAlike] = "it is exported as a Hugging Face folder, not as ONNX" },
         },
         ["SquaresTask"] = new(Table, new() { Target = "label", Model = "squares", BatchSize = 12 })

@@ -81,6 +81,7 @@ public sealed class DashboardPageTests : IDisposable
         await ShowOtherKindsAsync(browser);
         await ShowResultAsync(browser);
         await ShowStudyAsync(browser);
+        await ShowFineTuneAsync(browser);
         Assert.Empty(errors);
     }
 
@@ -168,6 +169,29 @@ public sealed class DashboardPageTests : IDisposable
         Assert.Equal(["1", "0", "2"], await numbers.AllTextContentsAsync());
         Assert.Equal((3, 0), (await page.Locator(".coordinates polyline").CountAsync(), await page.Locator("main b").CountAsync()));
         await page.CloseAsync();
+    }
+
+    private async Task ShowFineTuneAsync(IBrowser browser)
+    {
+        other.Write(
+            "summary.json",
+            """
+            {"workload":"pretrained","task":"language-model","model":"/models/<b>llama","steps":30,"test_loss":1.25,"test_rows":5,
+            "test_metrics":{"loss":1.25},"baseline":"the base model","baseline_metrics":{"loss":2.5},"baseline_loss":2.5,"improved":true,
+            "best_step":10,"task_charts":{"fine_tuning":{"validation":[[0,2.4],[10,1.2],[30,1.6]],"answer_tokens":32,"is_divided":false,
+            "answers":[{"prompt":"<b>q","expected":"<b>a","before":"","after":"<b>b"}]}}}
+            """);
+        string report = Path.Combine(other.Root, "report.html");
+        RunReport.Write(other.Directory, report);
+        IPage page = await OpenAsync(browser, new Uri(report), 400, ColorScheme.Light, ".overview");
+
+        Assert.Matches(
+            "^Fine-tuned from <b>llama.*Loss1.25.*Baseline2.5.*better than the base model",
+            await page.Locator(".overview").TextContentAsync());
+        Assert.Equal("Step 10: 1.2", await page.Locator(".fine-tuning circle[r='5']").TextContentAsync());
+        Assert.Equal(["<b>q", "<b>a", "no text", "<b>b"], await page.Locator(".sample-answer dd").AllTextContentsAsync());
+        await page.EvaluateAsync(new BundledAxeScriptProvider().GetScript());
+        await CheckViewAsync(page, "fine-tune", "{}");
     }
 
     private async Task<IPage> OpenAsync(IBrowser browser, Uri address, int width, ColorScheme theme, string? shows = null)
