@@ -1,6 +1,7 @@
 using System.Text.Json;
 using Skein.Cli.Tests.Faults;
 using Skein.TestKit;
+using Skein.Training;
 
 namespace Skein.Cli.Tests;
 
@@ -101,7 +102,9 @@ public sealed class FineTuneOutcomeTests : IDisposable
 
         Assert.Equal(first.TestLoss, second.BaselineLoss!.Value, 1e-5);
         Assert.Equal(first.TestLoss, await EvaluateAsync(second.RunDirectory, job.TestData!), 1e-5);
-        Assert.Equal(["worse-than-initial"], second.Notices.Select(static notice => notice.Code).Where(code => code.StartsWith("worse")));
+        Assert.Equal(["worse-than-initial"], second.Notices.Select(static notice => notice.Code).Where(IsWorse));
+
+        static bool IsWorse(string code) => code.StartsWith("worse", StringComparison.Ordinal);
     }
 
     [Fact]
@@ -166,6 +169,32 @@ public sealed class FineTuneOutcomeTests : IDisposable
         Assert.Equal(3, run.TaskCharts!["fine_tuning"]!["answers"]!.AsArray().Count);
     }
 
+    [Theory]
+    [InlineData(0)]
+    [InlineData(2)]
+    public async Task SIGTERM_during_the_first_or_the_last_evaluation_saves_the_run(int signalStep)
+    {
+        JobSpec job = Overfitting with { MaxSteps = 2 };
+        TrainSummary whole = await TrainAsync(job);
+        job = job with { RunDirectory = Path.Combine(folder, "run") };
+        await using (var cluster = new ThreadCluster(job, workers: 2))
+        {
+            cluster.Entering = (_, phase) => TerminateIf(phase == JobPhase.Fit && signalStep == 0);
+            cluster.Stepped = (_, step) => TerminateIf(step == signalStep);
+            Assert.All(await cluster.RunAsync(), static end => Assert.IsType<TrainingCanceledException>(end));
+
+            void TerminateIf(bool isDue)
+            {
+                if (isDue) cluster.Terminate();
+            }
+        }
+
+        TrainSummary resumed = await TrainAsync(job with { Resume = true });
+        Assert.Equal((signalStep, 2), (resumed.ResumedFromStep, resumed.BestStep));
+        Assert.Equal(whole.BaselineLoss!.Value, resumed.BaselineLoss!.Value, 1e-5);
+        Assert.Equal(whole.TestLoss, resumed.TestLoss, 1e-4);
+    }
+
     [Fact]
     public async Task Progress_is_shown_in_tokens()
     {
@@ -173,7 +202,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
         string[] lines = await InProcess.SucceedsAsync(
             "train", Overfitting.Workload!, "--model", Base, "--max-steps", "1", "--verbose", "--run-dir", run);
 
-        Assert.Matches(@"validation loss [\d.]+  \d+ tokens/s$", Assert.Single(lines, static line => line.StartsWith("epoch ")));
+        Assert.Matches(@"validation loss [\d.]+  \d+ tokens/s$", Assert.Single(lines, TrainProgress.IsLine));
         Assert.Equal(TrainSummary.Read(run)!.TokensPerSecond, Hosting.Observability.RunState.Read(run).TokensPerSecond);
     }
 

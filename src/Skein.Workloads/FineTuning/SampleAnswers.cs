@@ -25,16 +25,6 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
         return [.. ReadExamples().Select(example => KeepStart(generator.Generate(example.Prompt, greedy, count: 1)[0]))];
     }
 
-    private static (int[] Prompt, int[] Answer) Divide(int[] values)
-    {
-        // A token that is not learned has a negative value.
-        int end = Array.FindLastIndex(values, static value => value >= 0) + 1;
-        int start = Array.FindLastIndex(values, end - 1, static value => value < 0) + 1;
-        if (start == 0) start = Math.Min(TextPromptTokens, end / 2);
-        int[] tokens = Array.ConvertAll(values, TokenSequence.DecodeToken);
-        return (tokens[..start], tokens[start..Math.Min(end, start + BaseComparison.MostTokens)]);
-    }
-
     private static string KeepStart(string text) => text.Length <= BaseComparison.MostCharacters
         ? text
         : $"{string.Concat(text[..(BaseComparison.MostCharacters - 1)].EnumerateRunes())}…";
@@ -42,6 +32,20 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
     private static string KeepEnd(string text) => text.Length <= BaseComparison.MostCharacters
         ? text
         : $"…{string.Concat(text[^(BaseComparison.MostCharacters - 1)..].EnumerateRunes())}";
+
+    private (int[] Prompt, int[] Answer) Divide(int[] values)
+    {
+        int[] tokens = Array.ConvertAll(values, TokenSequence.DecodeToken);
+        // A token that is not learned has a negative value.
+        int end = Array.FindLastIndex(values, static value => value >= 0) + 1;
+        int start = Array.FindLastIndex(values, end - 1, static value => value < 0) + 1;
+        if (start == 0) start = FindWordStart(tokens, Math.Min(TextPromptTokens, end / 2));
+        return (tokens[..start], tokens[start..Math.Min(end, start + BaseComparison.MostTokens)]);
+    }
+
+    // Some scripts have no spaces, and their prompts end at the latest position.
+    private int FindWordStart(int[] tokens, int latest) => Enumerable.Range(1, latest).Skip(latest / 2).LastOrDefault(
+        at => model.Tokenizer.Continuation([.. tokens[..(at + 1)]], at).StartsWith(' '), defaultValue: latest);
 
     private SamplePrompt Decode((int[] Prompt, int[] Answer) example)
     {

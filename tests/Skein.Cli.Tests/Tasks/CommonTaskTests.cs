@@ -48,7 +48,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         Assert.Equal(one.LossHistory, three.LossHistory, static (a, b) => Math.Abs(a - b) <= 1e-4 * Math.Abs(a));
         if (double.IsFinite(one.TestLoss)) Assert.Equal(one.TestLoss, three.TestLoss, 1e-4 * Math.Abs(one.TestLoss));
         Assert.Equal(one.TestRows, three.TestRows);
-        Assert.All(one.TestMetrics?.ToArray() ?? [], metric => Assert.Equal(metric.Value, three.TestMetrics![metric.Key], 1e-5));
+        Assert.All(one.TestMetrics?.ToArray() ?? [], metric => AssertHas(three.TestMetrics!, metric));
     }
 
     [Theory]
@@ -164,10 +164,14 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         });
 
         IReadOnlyDictionary<string, double> expected = run.TestMetrics ?? new Dictionary<string, double> { ["loss"] = run.TestLoss };
-        Assert.All(expected, metric => Assert.Equal(metric.Value, again.InitialMetrics![metric.Key], 1e-5));
+        Assert.All(expected, metric => AssertHas(again.InitialMetrics!, metric));
         Assert.Equal(before.DigestPreprocessing(), Workloads.ModelFolder.Describe(again.RunDirectory).DigestPreprocessing());
         if (takesGradientSteps) Assert.Equal(run.TestLoss, again.TestLoss, 1e-5);
     }
+
+    // A perplexity is the exponential of a loss, so the loss's absolute error is its relative one.
+    private static void AssertHas(IReadOnlyDictionary<string, double> metrics, KeyValuePair<string, double> expected) =>
+        Assert.Equal(expected.Value, metrics[expected.Key], 1e-5 * (expected.Key == "perplexity" ? expected.Value : 1));
 
     private static bool AreAlike(string a, string b) => a == b || Math.Abs(NumberIn(a) - NumberIn(b)) < 1e-4;
 
