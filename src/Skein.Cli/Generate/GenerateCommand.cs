@@ -20,7 +20,7 @@ internal static class GenerateCommand
     private static readonly Option<int> Texts = NewOption.Count("--texts", "N", "Number of completions, generated in batches");
 
     private static readonly Option<bool> Chat = NewOption.Flag(
-        "--chat", "Send the prompt as a user's message in the model's chat template, and print the answer");
+        "--chat", "Send the prompt as a user's message in the model's chat template [default: after training on instructions]");
 
     private static readonly Option<string?> SystemMessage = NewOption.Text(
         "--system", "TEXT", "System message that precedes the prompt; implies --chat");
@@ -41,7 +41,10 @@ internal static class GenerateCommand
     private static async Task<int> GenerateAsync(Asked asked, CancellationToken cancellationToken)
     {
         var folder = LanguageModelFolder.Open(asked.Directory);
-        IReadOnlyList<int> prompt = Tokenize(asked, folder);
+        bool mayChat = asked.IsChat || !asked.Parsed.IsWritten(Chat);
+        ChatTemplate? learned = mayChat && folder.Pretrained is { } pretrained ? PromptFormat.Find(pretrained) : null;
+        if (learned is not null && !PromptFormat.IsApplied(learned, asked.Prompt)) asked = asked with { IsChat = true };
+        IReadOnlyList<int> prompt = Tokenize(asked, folder, learned);
         if (prompt.Count == 0 || folder.Exceeds(prompt))
         {
             throw new UsageException($"--prompt has {prompt.Count} tokens, but the model takes from 1 to {folder.Context}");
@@ -62,7 +65,7 @@ internal static class GenerateCommand
         return ExitCodes.Done;
     }
 
-    private static IReadOnlyList<int> Tokenize(Asked asked, LanguageModelFolder folder)
+    private static IReadOnlyList<int> Tokenize(Asked asked, LanguageModelFolder folder, ChatTemplate? learned)
     {
         if (folder.Pretrained is not { } model)
         {
@@ -72,7 +75,7 @@ internal static class GenerateCommand
         }
 
         return asked.IsChat
-            ? model.Tokenizer.Encode(Conversation(asked, ChatTemplate.Of(model)), addSpecialTokens: false)
+            ? model.Tokenizer.Encode(Conversation(asked, learned ?? ChatTemplate.Of(model)), addSpecialTokens: false)
             : model.Tokenizer.EncodePrompt(asked.Prompt);
     }
 

@@ -14,6 +14,9 @@ internal sealed class PromptEncoder
     private readonly ExampleEncoder? encoder;
     private readonly bool hasOwnTemplate;
 
+    // Earlier releases wrapped instructions in Alpaca's format without a template. Tables still get that text, and chats its template.
+    private readonly bool hasUnsavedTemplate;
+
     // The format of the training data; null for a model from elsewhere.
     private readonly string? trained;
 
@@ -33,14 +36,18 @@ internal sealed class PromptEncoder
 
         string? source = templateFile is null ? ChatSettings.Read(model.Folder).Template : ReadTemplate(templateFile);
         hasOwnTemplate = source is not null;
+        hasUnsavedTemplate = source is null && PromptFormat.IsUnsaved(model);
+        if (hasUnsavedTemplate) source = PromptFormat.WriteAlpaca(model);
         encoder = new(model, source is null ? null : ChatTemplate.Of(model, source, templateFile ?? model.Folder));
-        trained = FineTunedModel.ReadDataFormat(model.Folder);
+        trained = FineTunedModel.ReadDataFormat(model.Folder) ?? (PromptFormat.Find(model) is null ? null : ExampleReader.Instructions);
     }
 
     /// <summary>Whether a chat template has been used so far.</summary>
     public bool UsedTemplate => encoder?.UsedTemplate == true;
 
     private bool HasTemplate => hasOwnTemplate || folder.Pretrained?.Tokenizer.ChatTemplate is not null;
+
+    private bool TakesConversations => HasTemplate || hasUnsavedTemplate;
 
     /// <summary>Recognizes the columns of a table of prompts. Collective.</summary>
     public ExampleReader OpenReader(Table table) => ExampleReader.OpenPrompts(table, HasTemplate, hasOwnTemplate, trained);
@@ -50,7 +57,7 @@ internal sealed class PromptEncoder
     public Example FromMessages(IReadOnlyList<Turn> turns)
     {
         bool learnedPlainPrompts = trained == ExampleReader.Completions && !hasOwnTemplate;
-        bool takesPlainPrompt = learnedPlainPrompts || !HasTemplate;
+        bool takesPlainPrompt = learnedPlainPrompts || !TakesConversations;
         if (!takesPlainPrompt || turns is not [{ Role: Turn.User } only]) return new Conversation(turns);
         return only.Content is [_, ..] text ? new CompletionExample(text, "") : throw new FormatException("the message is empty");
     }
@@ -59,7 +66,7 @@ internal sealed class PromptEncoder
     /// <exception cref="FormatException">The chat template rejects a conversation, or there is none.</exception>
     public IReadOnlyList<int> Encode(Example prompt)
     {
-        if (prompt is Conversation && !HasTemplate)
+        if (prompt is Conversation && !TakesConversations)
         {
             throw new FormatException($"{folder.Path} has no chat template, so it takes a single prompt, but no conversation");
         }
