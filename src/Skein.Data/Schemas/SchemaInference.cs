@@ -7,7 +7,7 @@ namespace Skein.Data.Schemas;
 /// <summary>Drafts a schema from a table, in bounded memory. No value of a single row appears in it, except as a label.</summary>
 internal static class SchemaInference
 {
-    public const int MinimumCount = 5;
+    public const int MinimumCount = SchemaFields.DefaultMinimumCount;
 
     private const int MostValues = 5000, LongestText = 256;
     private const double Day = 86_400, Tail = 0.01;

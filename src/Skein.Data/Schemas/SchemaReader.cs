@@ -1,6 +1,5 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Collectives.Files;
 using Skein.Data.Anomalies;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
@@ -13,36 +12,14 @@ namespace Skein.Data.Schemas;
 /// <param name="source">The file's name, for error messages.</param>
 internal sealed class SchemaReader(string source)
 {
-    public const string FormatName = "skein-schema", Anomaly = "anomaly";
+    public const string Anomaly = "anomaly";
 
-    private const int MostColumns = 10_000, LongestVector = 1 << 16, DefaultTokens = 64;
+    private const int MostColumns = 10_000, LongestVector = 1 << 16;
 
-    public static StoredFormat Format { get; } = new(FormatName, 1);
+    public DataSchema Read(string json) => SchemaFields.Read(json, source, Read);
 
-    public DataSchema Read(string json)
+    private DataSchema Read(SchemaFields root)
     {
-        try
-        {
-            var options = new JsonDocumentOptions { CommentHandling = JsonCommentHandling.Skip, AllowTrailingCommas = true, MaxDepth = 8 };
-            using JsonDocument document = JsonDocument.Parse(json, options);
-            return Read(document.RootElement);
-        }
-        catch (Exception error) when (error is JsonException or InvalidOperationException)
-        {
-            string line = error is JsonException { LineNumber: { } number } ? $", line {number + 1}" : "";
-            throw new InvalidDataException($"{source}{line} is not valid JSON: {error.Message.Split(" LineNumber:")[0]}", error);
-        }
-    }
-
-    private DataSchema Read(JsonElement json)
-    {
-        var root = new Fields(this, json, "the schema");
-        if (root.Text("format") != FormatName)
-        {
-            throw Invalid($"its 'format' is not \"{FormatName}\": write a schema with skein data inspect DATA --write-schema FILE");
-        }
-
-        Format.Check(source, root.Integer("version", 1, int.MaxValue) ?? 1);
         string? task = root.Text("task");
         if (task is not (null or "classification" or "regression" or Anomaly))
         {
@@ -51,10 +28,10 @@ internal sealed class SchemaReader(string source)
 
         DataSchema schema = task == Anomaly
             ? new() { Target = new(Table.NoTarget, ColumnType.Number) }
-            : ReadTarget(new Fields(this, root.Take("target") ?? throw Invalid("it has no 'target'"), "the target"), task);
+            : ReadTarget(new SchemaFields(source, root.Take("target") ?? throw Invalid("it has no 'target'"), "the target"), task);
         schema = schema with
         {
-            Image = root.Take("image") is { } image ? ReadImage(new Fields(this, image, "'image'")) : null,
+            Image = root.Take("image") is { } image ? ReadImage(new SchemaFields(source, image, "'image'")) : null,
             Columns = [.. (root.List("columns") ?? []).Select(ReadColumn)],
             MinimumCount = root.Integer("min_count", 1, int.MaxValue) ?? SchemaInference.MinimumCount,
         };
@@ -63,7 +40,7 @@ internal sealed class SchemaReader(string source)
         return schema;
     }
 
-    private DataSchema ReadTarget(Fields target, string? task)
+    private DataSchema ReadTarget(SchemaFields target, string? task)
     {
         (string[]? labels, string? positive) = (target.Texts("labels"), target.Text("positive"));
         bool isClassification = task is null ? labels is not null : task == "classification";
@@ -104,7 +81,7 @@ internal sealed class SchemaReader(string source)
         }
     }
 
-    private ImageShape ReadImage(Fields image)
+    private ImageShape ReadImage(SchemaFields image)
     {
         int Side(string name) => image.Integer(name, 1, ImagePreprocessing.MaxSide) ?? throw Invalid($"'image' has no '{name}'");
         var shape = new ImageShape(Side("height"), Side("width"), image.Integer("channels", 1, 3) ?? 3);
@@ -114,7 +91,7 @@ internal sealed class SchemaReader(string source)
 
     private SchemaColumn ReadColumn(JsonElement json, int index)
     {
-        var fields = new Fields(this, json, $"column {index + 1}");
+        var fields = new SchemaFields(source, json, $"column {index + 1}");
         string name = fields.Text("name") ?? throw Invalid($"column {index + 1} has no 'name'");
         fields.Owner = $"column '{name}'";
         string? typeName = fields.Text("type")?.Trim();
@@ -138,7 +115,7 @@ internal sealed class SchemaReader(string source)
             ColumnType.Number or ColumnType.DateTime => WithRange(column, fields),
             ColumnType.Vector =>
                 WithRange(column, fields) with { Length = length ?? throw Invalid($"the vector '{name}' has no 'length'") },
-            ColumnType.Text or ColumnType.Sequence => column with { Length = length ?? DefaultTokens },
+            ColumnType.Text or ColumnType.Sequence => column with { Length = length ?? SchemaFields.DefaultTokens },
             _ => column,
         };
         _ = (fields.Take("min"), fields.Take("max"));
@@ -146,7 +123,7 @@ internal sealed class SchemaReader(string source)
         return column;
     }
 
-    private SchemaColumn WithRange(SchemaColumn column, Fields fields)
+    private SchemaColumn WithRange(SchemaColumn column, SchemaFields fields)
     {
         (double? minimum, double? maximum) = (Bound("min"), Bound("max"));
         return (minimum is null && maximum is null) || minimum < maximum
@@ -171,69 +148,5 @@ internal sealed class SchemaReader(string source)
         }
     }
 
-    private InvalidDataException Invalid(string problem) => new($"{source} is not a valid schema: {problem}");
-
-    /// <summary>The fields of a JSON object that have not been read yet. Names ignore letter case, and null counts as absent.</summary>
-    private sealed class Fields
-    {
-        private readonly Dictionary<string, JsonElement> unread = new(StringComparer.OrdinalIgnoreCase);
-        private readonly SortedSet<string> known = new(StringComparer.Ordinal);
-        private readonly SchemaReader reader;
-
-        public Fields(SchemaReader reader, JsonElement json, string owner)
-        {
-            (this.reader, Owner) = (reader, owner);
-            if (json.ValueKind != JsonValueKind.Object) throw reader.Invalid($"{owner} must be an object in braces");
-            foreach (JsonProperty field in json.EnumerateObject())
-            {
-                if (!unread.TryAdd(field.Name, field.Value)) throw reader.Invalid($"{owner} has '{field.Name}' twice");
-            }
-        }
-
-        public string Owner { get; set; }
-
-        public JsonElement? Take(string name)
-        {
-            known.Add(name);
-            return unread.Remove(name, out JsonElement value) && value.ValueKind != JsonValueKind.Null ? value : null;
-        }
-
-        public string? Text(string name) => Take(name) is { } value ? TextOf(value, name) : null;
-
-        public bool? Flag(string name) =>
-            Text(name) is not { } text ? null : bool.TryParse(text, out bool flag) ? flag : throw Wrong(name, "true or false");
-
-        public int? Integer(string name, int least, int most) => Text(name) is not { } text ? null
-            : decimal.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out decimal value) && decimal.IsInteger(value)
-                && value >= least && value <= most ? (int)value
-            : throw Wrong(name, $"a whole number from {least} to {most}");
-
-        public JsonElement[]? List(string name) => Take(name) is not { } value ? null
-            : value.ValueKind == JsonValueKind.Array ? [.. value.EnumerateArray()]
-            : throw Wrong(name, "a list in brackets");
-
-        public string[]? Texts(string name)
-        {
-            string[]? texts = List(name)?.Select(value => TextOf(value, name)).ToArray();
-            return texts?.CountBy(static text => text).FirstOrDefault(static one => one.Value > 1).Key is { } twice
-                ? throw reader.Invalid($"'{name}' of {Owner} has '{twice}' twice")
-                : texts;
-        }
-
-        public void End()
-        {
-            if (unread.Keys.FirstOrDefault() is not { } name) return;
-            throw reader.Invalid($"{Owner} has the unknown field '{name}'; its fields are {string.Join(", ", known)}");
-        }
-
-        // A label may be written as 1 or true, without quotes.
-        private string TextOf(JsonElement value, string name) => value.ValueKind switch
-        {
-            JsonValueKind.String when value.GetString() is { } text && !string.IsNullOrWhiteSpace(text) => text,
-            JsonValueKind.Number or JsonValueKind.True or JsonValueKind.False => value.GetRawText(),
-            _ => throw Wrong(name, "made of numbers or text that is not empty"),
-        };
-
-        private InvalidDataException Wrong(string name, string expected) => reader.Invalid($"'{name}' of {Owner} must be {expected}");
-    }
+    private InvalidDataException Invalid(string problem) => SchemaFields.Invalid(source, problem);
 }

@@ -17,7 +17,7 @@ internal static class SchemaWriter
             : FieldsOf(schema.Target).Where(static field => field.Name != "type");
         List<string> lines =
         [
-            $"\"format\": \"{SchemaReader.FormatName}\"", $"\"version\": {SchemaReader.Format.Version}",
+            $"\"format\": \"{SchemaFields.Format.Name}\"", $"\"version\": {SchemaFields.Format.Version}",
             $"\"task\": \"{(isClassification ? "classification" : schema.HasTarget ? "regression" : SchemaReader.Anomaly)}\"",
         ];
         if (schema.HasTarget) lines.Add($"\"target\": {Line(target)}");

@@ -1,0 +1,106 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.Collectives.Files;
+
+namespace Skein.Data.Schemas;
+
+/// <summary>The unread fields of an object in a schema file. Names ignore letter case, and null counts as absent.</summary>
+internal sealed class SchemaFields
+{
+    /// <summary>The values of an absent <c>min_count</c>, and of a text's absent <c>length</c>.</summary>
+    public const int DefaultMinimumCount = 5, DefaultTokens = 64;
+
+    private readonly Dictionary<string, JsonElement> unread = new(StringComparer.OrdinalIgnoreCase);
+    private readonly SortedSet<string> known = new(StringComparer.Ordinal);
+    private readonly string source;
+
+    /// <param name="source">The file's name, for error messages.</param>
+    /// <param name="json">The object.</param>
+    /// <param name="owner">Its name in error messages.</param>
+    public SchemaFields(string source, JsonElement json, string owner)
+    {
+        (this.source, Owner) = (source, owner);
+        if (json.ValueKind != JsonValueKind.Object) throw Invalid(source, $"{owner} must be an object in braces");
+        foreach (JsonProperty field in json.EnumerateObject())
+        {
+            if (!unread.TryAdd(field.Name, field.Value)) throw Invalid(source, $"{owner} has '{field.Name}' twice");
+        }
+    }
+
+    public static StoredFormat Format { get; } = new("skein-schema", 1);
+
+    public string Owner { get; set; }
+
+    /// <summary>Parses a schema file, checks its format and version, and passes its other fields to a reader.</summary>
+    /// <exception cref="InvalidDataException">The text is invalid, or from a newer version of Skein.</exception>
+    public static T Read<T>(string json, string source, Func<SchemaFields, T> read)
+    {
+        try
+        {
+            var options = new JsonDocumentOptions { CommentHandling = JsonCommentHandling.Skip, AllowTrailingCommas = true, MaxDepth = 8 };
+            using JsonDocument document = JsonDocument.Parse(json, options);
+            var root = new SchemaFields(source, document.RootElement, "the schema");
+            if (root.Text("format") != Format.Name)
+            {
+                throw Invalid(
+                    source, $"its 'format' is not \"{Format.Name}\": write a schema with skein data inspect DATA --write-schema FILE");
+            }
+
+            Format.Check(source, root.Integer("version", 1, int.MaxValue) ?? 1);
+            return read(root);
+        }
+        catch (Exception error) when (error is JsonException or InvalidOperationException)
+        {
+            string line = error is JsonException { LineNumber: { } number } ? $", line {number + 1}" : "";
+            throw new InvalidDataException($"{source}{line} is not valid JSON: {error.Message.Split(" LineNumber:")[0]}", error);
+        }
+    }
+
+    public static InvalidDataException Invalid(string source, string problem) => new($"{source} is not a valid schema: {problem}");
+
+    public JsonElement? Take(string name)
+    {
+        known.Add(name);
+        return unread.Remove(name, out JsonElement value) && value.ValueKind != JsonValueKind.Null ? value : null;
+    }
+
+    public string? Text(string name) => Take(name) is { } value ? TextOf(value, name) : null;
+
+    public bool? Flag(string name) =>
+        Text(name) is not { } text ? null : bool.TryParse(text, out bool flag) ? flag : throw Wrong(name, "true or false");
+
+    public int? Integer(string name, int least, int most) => Text(name) is not { } text ? null
+        : decimal.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out decimal value) && decimal.IsInteger(value)
+            && value >= least && value <= most ? (int)value
+        : throw Wrong(name, $"a whole number from {least} to {most}");
+
+    public JsonElement[]? List(string name) => Take(name) is not { } value ? null
+        : value.ValueKind == JsonValueKind.Array ? [.. value.EnumerateArray()]
+        : throw Wrong(name, "a list in brackets");
+
+    public string[]? Texts(string name)
+    {
+        string[]? texts = List(name)?.Select(value => TextOf(value, name)).ToArray();
+        return texts?.CountBy(static text => text).FirstOrDefault(static one => one.Value > 1).Key is { } twice
+            ? throw Invalid(source, $"'{name}' of {Owner} has '{twice}' twice")
+            : texts;
+    }
+
+    /// <summary>Refuses any unread field that is not among the <paramref name="ignored"/>.</summary>
+    public void End(params string[] ignored)
+    {
+        foreach (string field in ignored) Take(field);
+        if (unread.Keys.FirstOrDefault() is not { } name) return;
+        throw Invalid(source, $"{Owner} has the unknown field '{name}'; its fields are {string.Join(", ", known)}");
+    }
+
+    // A label may be written as 1 or true, without quotes.
+    private string TextOf(JsonElement value, string name) => value.ValueKind switch
+    {
+        JsonValueKind.String when value.GetString() is { } text && !string.IsNullOrWhiteSpace(text) => text,
+        JsonValueKind.Number or JsonValueKind.True or JsonValueKind.False => value.GetRawText(),
+        _ => throw Wrong(name, "made of numbers or text that is not empty"),
+    };
+
+    private InvalidDataException Wrong(string name, string expected) => Invalid(source, $"'{name}' of {Owner} must be {expected}");
+}
