@@ -29,7 +29,7 @@ public sealed class EdgeClient : IDisposable
     /// <summary>Opens and locks the device's state directory. It does not connect yet.</summary>
     /// <param name="connection">The coordinator, the credentials, the privacy policy and the traffic limit.</param>
     /// <param name="options">The data and the other limits. Default: no file, one thread.</param>
-    /// <exception cref="FederatedException">The directory is in use or damaged, or the address or certificate is invalid.</exception>
+    /// <exception cref="FederatedException">The directory is in use or damaged, or the address or a file is invalid.</exception>
     /// <exception cref="IOException">A data file cannot be read.</exception>
     /// <exception cref="InvalidDataException">A data file is not CSV.</exception>
     public EdgeClient(FederatedClientOptions connection, EdgeOptions? options = null)
@@ -85,11 +85,13 @@ public sealed class EdgeClient : IDisposable
 
     /// <summary>
     /// Takes part in the federation until the coordinator's last round has ended, retrying while it is unreachable. After an error or a
-    /// restart, call it again to resume. A device without data waits for its first record.
+    /// restart, call it again to resume. A device without data waits for its first record. If the coordinator begins another training,
+    /// the device fetches that model and its preprocessing, and continues there.
     /// </summary>
-    /// <returns>The number of rounds that accepted its update.</returns>
+    /// <returns>The number of rounds that accepted its update, in the latest training.</returns>
     /// <exception cref="FederatedException">
-    /// The model cannot be trained without LibTorch or within the limits, or the coordinator refuses the device or stays unreachable.
+    /// The model cannot be trained without LibTorch or within the limits, the job exceeds <see cref="FederatedClientOptions.Schema"/>, or
+    /// the coordinator refuses the device or stays unreachable.
     /// </exception>
     /// <exception cref="InvalidDataException">
     /// A row of a data file does not fit the model; the message names its line and column. With a schema, the device has not enrolled.
@@ -98,13 +100,7 @@ public sealed class EdgeClient : IDisposable
     {
         var data = new LocalData(options.Data, records, connection.Logger);
         await WaitForDataAsync(data, cancellationToken).ConfigureAwait(false);
-        await CheckFilesAsync(cancellationToken).ConfigureAwait(false);
-        TrainingPackage package = await DownloadPackageAsync(data, cancellationToken).ConfigureAwait(false);
-        SampleEncoder current = await CreateEncoderAsync(package, data, cancellationToken).ConfigureAwait(false);
-        using var samples = new LocalSamples(data, current, connection.StateDirectory, package.Width);
-        using var trainer = new OnnxTrainer(package, samples, options, model => DeviceFiles.Write(ModelPath, file => file.Write(model)));
-        await Task.Run(() => samples.Load(options.TestData, cancellationToken), cancellationToken).ConfigureAwait(false);
-        return await device.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
+        return await device.FollowRunsAsync(run => TrainAsync(run, data, cancellationToken), cancellationToken).ConfigureAwait(false);
     }
 
     /// <summary>Closes the connection and unlocks the state directory. <see cref="RunAsync"/> must have ended.</summary>
@@ -113,6 +109,19 @@ public sealed class EdgeClient : IDisposable
         Use(null);
         records.Dispose();
         device.Dispose();
+    }
+
+    // Whatever depends on the run is created here, so that a later run gets nothing of an earlier one.
+    private async Task<int> TrainAsync(FederationInfo run, LocalData data, CancellationToken cancellationToken)
+    {
+        Use(null);
+        await CheckFilesAsync(run, cancellationToken).ConfigureAwait(false);
+        TrainingPackage package = await DownloadPackageAsync(data, cancellationToken).ConfigureAwait(false);
+        SampleEncoder current = await CreateEncoderAsync(package, data, cancellationToken).ConfigureAwait(false);
+        using var samples = new LocalSamples(data, current, connection.StateDirectory, package.Width);
+        using var trainer = new OnnxTrainer(package, samples, options, model => DeviceFiles.Write(ModelPath, file => file.Write(model)));
+        await Task.Run(() => samples.Load(options.TestData, cancellationToken), cancellationToken).ConfigureAwait(false);
+        return await device.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
     }
 
     private void Store(Dictionary<string, string?>[] added)
@@ -152,13 +161,14 @@ public sealed class EdgeClient : IDisposable
     }
 
     // Before the device enrols, so that the others do not wait for it and its rows do not enter the column statistics.
-    private async Task CheckFilesAsync(CancellationToken cancellationToken)
+    private async Task CheckFilesAsync(FederationInfo run, CancellationToken cancellationToken)
     {
         string[] files = [.. new[] { options.Data, options.TestData }.OfType<string>()];
-        if (files.Length == 0) return;
-        FederationInfo info = await FederationInfo.FetchAsync(connection, cancellationToken: cancellationToken).ConfigureAwait(false);
-        if (PublishedSchema.Find(info.Description) is not { } schema) return;
-        await Task.Run(() => Array.ForEach(files, file => schema.Check(file, cancellationToken)), cancellationToken).ConfigureAwait(false);
+        if (JobSchema.Find(run) is not { } schema) return;
+        foreach (string file in files)
+        {
+            await Task.Run(() => FileCheck.Run(schema, file, cancellationToken), cancellationToken).ConfigureAwait(false);
+        }
     }
 
     private async Task<TrainingPackage> DownloadPackageAsync(LocalData data, CancellationToken cancellationToken)
@@ -166,7 +176,8 @@ public sealed class EdgeClient : IDisposable
         string path = PathOf("package.zip");
         long largest = Math.Min(LargestPackage, options.MemoryLimit ?? LargestPackage);
         byte[] known = File.Exists(path) ? BoundedFile.ReadAllBytes(path, LargestPackage) : [];
-        byte[] content = await device.DownloadPackageAsync(known, largest, data.ToColumns, cancellationToken).ConfigureAwait(false);
+        byte[] content = await device.DownloadPackageAsync(known, largest, () => data.ToColumns(device.Schema), cancellationToken)
+            .ConfigureAwait(false);
         var package = new TrainingPackage(content, largest);
         if (content != known) DeviceFiles.Write(path, file => file.Write(content));
         return package;
@@ -177,6 +188,7 @@ public sealed class EdgeClient : IDisposable
         var created = new SampleEncoder(package, options.Threads);
         try
         {
+            created.CheckInputs(device.Schema);
             if (package.Manifest.IsPositional)
             {
                 IReadOnlyList<string> own = data.Read(created.PositionalColumnsOf, batchSize: 1).FirstOrDefault([]);

@@ -20,21 +20,26 @@ public sealed class DeviceClient : IDisposable
     private readonly DeviceState state;
     private readonly PolicyGuard policy;
     private readonly CoordinatorConnection coordinator;
+    private readonly RunFollower runs;
     private ScoringMember? scoring;
 
     /// <summary>Locks the device's state directory and loads its privacy account. It does not connect yet.</summary>
-    /// <exception cref="FederatedException">The directory is in use or damaged, or the address or certificate is invalid.</exception>
+    /// <exception cref="FederatedException">The directory is in use or damaged, or the address or a file is invalid.</exception>
     public DeviceClient(FederatedClientOptions options)
     {
         ArgumentNullException.ThrowIfNull(options);
+        SentRecord sent = options.Sent ?? new(options);
+        options = options with { Sent = sent };
         this.options = options;
+        Schema = new JobSchema(options.Schema);
         state = new DeviceState(options.StateDirectory);
         try
         {
-            options.Sent?.Open();
+            sent.Open();
             if (options.Run is { } run) state.JoinRun(run);
             policy = new PolicyGuard(options, state);
             coordinator = new CoordinatorConnection(options, state);
+            runs = new RunFollower(coordinator, state, Schema, options.Logger);
         }
         catch
         {
@@ -48,6 +53,8 @@ public sealed class DeviceClient : IDisposable
 
     /// <summary>The ε that the device has spent; null unless it has a <see cref="DevicePolicy.MaximumEpsilon"/>.</summary>
     public double? Epsilon => policy.Epsilon;
+
+    internal JobSchema Schema { get; }
 
     /// <summary>Answers the coordinator's queries about held-out rows; null if the device takes no part in them.</summary>
     internal IHeldOutScorer? Scorer { get; init; }
@@ -69,12 +76,17 @@ public sealed class DeviceClient : IDisposable
     {
         ArgumentNullException.ThrowIfNull(known);
         ArgumentNullException.ThrowIfNull(columns);
-        await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
-        while (true)
+        return await runs.RunPreparedAsync(DownloadAsync, model: null, cancellationToken).ConfigureAwait(false);
+
+        async Task<byte[]> DownloadAsync()
         {
-            byte[]? package = await coordinator.DownloadPackageAsync(known, largest, cancellationToken).ConfigureAwait(false);
-            if (package is not null) return package;
-            await ContributeAsync(columns(), cancellationToken).ConfigureAwait(false);
+            await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
+            while (true)
+            {
+                byte[]? package = await coordinator.DownloadPackageAsync(known, largest, cancellationToken).ConfigureAwait(false);
+                if (package is not null) return package;
+                await ContributeAsync(columns(), cancellationToken).ConfigureAwait(false);
+            }
         }
     }
 
@@ -87,27 +99,38 @@ public sealed class DeviceClient : IDisposable
         (await coordinator.DescribeAsync(model, columns, cancellationToken).ConfigureAwait(false)).Columns;
 
     /// <summary>Enrols if necessary, and trains whenever selected until the coordinator's last round has ended.</summary>
-    /// <returns>The number of rounds that accepted its update.</returns>
+    /// <returns>The number of rounds that accepted its update, in the latest training.</returns>
     /// <exception cref="FederatedException">The coordinator refuses the device, its model or its update, or stays unreachable.</exception>
     public async Task<int> RunAsync(ILocalTrainer trainer, CancellationToken cancellationToken)
     {
         ArgumentNullException.ThrowIfNull(trainer);
-        await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
-        // A traffic limit that fits a round need not fit the sums.
-        scoring = Scorer is null || options.MaxBytesPerDay is not null
-            ? null
-            : new(coordinator, state, policy, options, Scorer, trainer.Length);
-        await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers, scoring is not null)
+        return await runs.RunPreparedAsync(() => JoinAsync(trainer, cancellationToken), trainer.Signature, cancellationToken)
             .ConfigureAwait(false);
-        return await WithdrawOnErrorAsync(RunRoundsAsync(trainer, cancellationToken)).ConfigureAwait(false);
     }
 
+    /// <inheritdoc cref="RunFollower.FollowAsync"/>
+    internal Task<T> FollowRunsAsync<T>(Func<FederationInfo, Task<T>> takePart, CancellationToken cancellationToken) =>
+        runs.FollowAsync(takePart, cancellationToken);
+
     /// <inheritdoc cref="DeviceStatistics.ContributeAsync"/>
-    internal async Task<string> ContributeAsync(LocalColumns columns, CancellationToken cancellationToken)
+    internal Task<string> ContributeAsync(LocalColumns columns, CancellationToken cancellationToken)
+    {
+        return runs.RunPreparedAsync(AnswerAsync, model: null, cancellationToken);
+
+        async Task<string> AnswerAsync()
+        {
+            await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
+            var member = new StatisticsMember(coordinator, state, policy, columns, options);
+            return await WithdrawOnErrorAsync(member.RunAsync(cancellationToken)).ConfigureAwait(false);
+        }
+    }
+
+    /// <inheritdoc cref="ScoreOnlyMember.RunAsync"/>
+    internal async Task<bool> ScoreAsync(Func<byte[], long[]> score, CancellationToken cancellationToken)
     {
         await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
-        var member = new StatisticsMember(coordinator, state, policy, columns, options);
-        return await WithdrawOnErrorAsync(member.RunAsync(cancellationToken)).ConfigureAwait(false);
+        var member = new ScoreOnlyMember(coordinator, state, policy, options);
+        return await WithdrawOnErrorAsync(member.RunAsync(score, cancellationToken)).ConfigureAwait(false);
     }
 
     /// <inheritdoc cref="SiteClient.RunAsync"/>
@@ -127,11 +150,23 @@ public sealed class DeviceClient : IDisposable
         {
             return await work.ConfigureAwait(false);
         }
-        catch (Exception error) when (error is not OperationCanceledException)
+        catch (Exception error) when (error is not (OperationCanceledException or FederatedException { IsNewRun: true }))
         {
             await coordinator.WithdrawAsync().ConfigureAwait(false);
             throw;
         }
+    }
+
+    private async Task<int> JoinAsync(ILocalTrainer trainer, CancellationToken cancellationToken)
+    {
+        await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
+        // A traffic limit that fits a round need not fit the sums.
+        scoring = Scorer is null || options.MaxBytesPerDay is not null
+            ? null
+            : new(coordinator, state, policy, options, Scorer, trainer.Length);
+        await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers, scoring is not null)
+            .ConfigureAwait(false);
+        return await WithdrawOnErrorAsync(RunRoundsAsync(trainer, cancellationToken)).ConfigureAwait(false);
     }
 
     private async Task<int> RunRoundsAsync(ILocalTrainer trainer, CancellationToken cancellationToken)

@@ -13,7 +13,10 @@ public sealed record FederatedClientOptions
     /// <summary>The path of the coordinator's enrolment token. It is needed only until the device has enrolled.</summary>
     public required string TokenFile { get; init; }
 
-    /// <summary>The folder for the device's identity and any undelivered update. Each device needs its own.</summary>
+    /// <summary>
+    /// The folder for the device's identity, any undelivered update, and <c>sent.jsonl</c>, which has a line for each message that it
+    /// sends. Each device needs its own.
+    /// </summary>
     public required string StateDirectory { get; init; }
 
     /// <summary>
@@ -33,6 +36,19 @@ public sealed record FederatedClientOptions
     /// the peers that the coordinator announces.
     /// </summary>
     public string? Members { get; init; }
+
+    /// <summary>
+    /// The path of a file that names the sites whose joining this site accepts after it has grown trees under required secure aggregation,
+    /// in the format of <see cref="Members"/>. It also accepts that sites have left, if it lists exactly the sites that take part now.
+    /// Setting it makes secure aggregation mandatory. Default null: any change of sites is refused.
+    /// </summary>
+    public string? AcceptedSites { get; init; }
+
+    /// <summary>
+    /// The path of the schema file that the device has accepted. A job without a schema, or with another target, a further column or listed
+    /// value, or a lower <c>min_count</c>, is refused before the device enrols or sends data. Default null: any job is accepted.
+    /// </summary>
+    public string? Schema { get; init; }
 
     /// <summary>The minimum privacy protection that the device requires from the coordinator before it trains. Default: none.</summary>
     public DevicePolicy Policy { get; init; } = new();
@@ -76,9 +92,9 @@ public sealed record FederatedClientOptions
     /// <summary>The bytes of a reply that may arrive in one round trip. Null: 64 KB, so a coordinator sees a download's pace.</summary>
     internal int? ReceiveWindow { get; init; }
 
-    /// <summary>Records each message before it is sent; null for no record.</summary>
+    /// <summary>Records each message before it is sent; null for a new record in <see cref="StateDirectory"/>.</summary>
     internal Devices.SentRecord? Sent { get; init; }
 
-    /// <summary>The <see cref="FederationInfo.Run"/> that the device has accepted; null for any.</summary>
+    /// <summary>The <see cref="FederationInfo.Run"/> that the caller has prepared for; null to follow the coordinator.</summary>
     internal int? Run { get; init; }
 }

@@ -7,4 +7,10 @@ public sealed class FederatedException : SkeinException
 {
     /// <summary>Creates the exception with a message and an optional cause.</summary>
     public FederatedException(string message, Exception? inner = null) : base(message, inner) { }
+
+    /// <summary>
+    /// True if the coordinator has begun another training, whose schema or preprocessing the device's samples may not suit. Prepare the
+    /// model and the samples again, and join with a new client.
+    /// </summary>
+    public bool IsNewRun { get; internal init; }
 }

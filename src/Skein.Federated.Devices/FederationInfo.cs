@@ -14,9 +14,12 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
     /// <summary>Whether the training had ended before the coordinator started.</summary>
     internal bool WasFinished { get; private init; }
 
+    /// <summary>Whether the run scores a model instead of training one.</summary>
+    internal bool OnlyScores { get; private init; }
+
     /// <summary>
-    /// Asks the coordinator, with the device's credentials or the enrolment token. No file of the device is changed. A coordinator of an
-    /// older release gives an empty result.
+    /// Asks the coordinator, with the device's credentials or the enrolment token. An enrolled device records the call in its
+    /// <c>sent.jsonl</c>, and no other file is changed. A coordinator of an older release gives an empty result.
     /// </summary>
     /// <param name="options">The device's settings.</param>
     /// <param name="model">The device's model, which must then equal the coordinator's; null if it is not built yet.</param>
@@ -28,14 +31,18 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
         CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(options);
+        DeviceIdentity? identity = DeviceState.Peek(options.StateDirectory);
+        SentRecord sent = options.Sent ?? new(options);
+        if (identity?.Client is not null) sent.Open();
         // The traffic count is a file in the state directory, so this one small call is not counted.
-        using var coordinator =
-            new CoordinatorConnection(options with { MaxBytesPerDay = null }, DeviceState.Peek(options.StateDirectory));
-        DescribeReply reply = await coordinator.DescribeAsync(model, columns ?? [], cancellationToken).ConfigureAwait(false);
-        return new FederationInfo(reply.HasDescription ? reply.Description : null, [.. reply.Columns])
-        {
-            Run = reply.Run,
-            WasFinished = reply.WasFinished,
-        };
+        using var coordinator = new CoordinatorConnection(options with { MaxBytesPerDay = null, Sent = sent }, identity);
+        return Of(await coordinator.DescribeAsync(model, columns ?? [], cancellationToken).ConfigureAwait(false));
     }
+
+    internal static FederationInfo Of(DescribeReply reply) => new(reply.HasDescription ? reply.Description : null, [.. reply.Columns])
+    {
+        Run = reply.Run,
+        WasFinished = reply.WasFinished,
+        OnlyScores = reply.OnlyScores,
+    };
 }

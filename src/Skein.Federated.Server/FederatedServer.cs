@@ -23,7 +23,7 @@ namespace Skein.Federated.Server;
 /// The coordinator of federated learning: it enrols devices, runs rounds and aggregates their updates. After a crash, a server started on
 /// the same state resumes and produces an identical model.
 /// </summary>
-public sealed class FederatedServer : IAsyncDisposable
+public sealed partial class FederatedServer : IAsyncDisposable
 {
     private const string TokenFile = "enrolment.token";
     private static readonly TimeSpan Glance = TimeSpan.FromMilliseconds(20);
@@ -316,6 +316,12 @@ public sealed class FederatedServer : IAsyncDisposable
     {
         if (preparation is not null)
         {
+            if (options.OnlyScores)
+            {
+                await AwaitScoreAsync().ConfigureAwait(false);
+                return;
+            }
+
             PooledStatistics? statistics = null;
             while (statistics is null) statistics = await ReadStatisticsAsync(10 * Pause).ConfigureAwait(false);
             statistics = statistics with { NeedsPlainScales = options.NeedsPlainScales };

@@ -150,6 +150,15 @@ public sealed record FederatedServerOptions
     /// <summary>Whether the devices grow trees in lockstep after the column statistics, instead of training the model in rounds.</summary>
     internal bool GrowsTrees { get; init; }
 
+    /// <summary>Whether the sites only score the model that <see cref="CreateTrainingPackage"/> packs, in one query.</summary>
+    internal bool OnlyScores { get; init; }
+
+    /// <summary>The number of integers in that query's sum.</summary>
+    internal int ScoreLength { get; init; }
+
+    /// <summary>Whether that query waits for every enrolled site, even if they are more than <see cref="Clients"/>.</summary>
+    internal bool AwaitsEnrolledSites { get; init; }
+
     /// <summary>Whether sites train on their own data, as a schema describes it.</summary>
     internal bool HasSchema { get; init; }
 

@@ -10,7 +10,7 @@ internal static class OptionChecks
     {
         string? problem = options switch
         {
-            { Rounds: < 1 } => $"Rounds must be at least 1, but is {options.Rounds}",
+            { Rounds: < 1, OnlyScores: false } => $"Rounds must be at least 1, but is {options.Rounds}",
             { MinimumClients: < 1 } => $"MinimumClients must be at least 1, but is {options.MinimumClients}",
             { Fraction: not (> 0 and <= 1) } => $"Fraction must be in (0, 1], but is {options.Fraction}",
             { OverSelection: not (>= 1 and < double.PositiveInfinity) } =>

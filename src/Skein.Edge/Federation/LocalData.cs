@@ -2,6 +2,7 @@ using Microsoft.Extensions.Logging;
 using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Edge.Inputs;
+using Skein.Federated.Devices;
 using Skein.Federated.Statistics;
 
 namespace Skein.Edge.Federation;
@@ -60,15 +61,20 @@ internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
     }
 
     /// <summary>Returns the rows that exist now for the column statistics. A column is read when the coordinator asks for it.</summary>
-    public LocalColumns ToColumns()
+    /// <param name="schema">The columns that it may ask for.</param>
+    public LocalColumns ToColumns(JobSchema schema)
     {
         int count = Math.Max(1, Read(static rows => rows.Count, StatisticsBatch).Sum());
         return new LocalColumns(
-            count, name => ValuesOf(new NumberReader(name).Read, double.NaN), name => ValuesOf(rows => RawInputs.Texts(rows, name), ""));
+            count, name => ValuesOf(name, new NumberReader(name).Read, double.NaN),
+            name => ValuesOf(name, rows => RawInputs.Texts(rows, name), ""));
 
         // Skipped records count as missing values.
-        IEnumerable<T> ValuesOf<T>(Func<Rows, T[]> read, T missing) =>
-            Read(read, StatisticsBatch).SelectMany(static values => values).Concat(Enumerable.Repeat(missing, count)).Take(count);
+        IEnumerable<T> ValuesOf<T>(string name, Func<Rows, T[]> read, T missing)
+        {
+            schema.CheckColumn(name);
+            return Read(read, StatisticsBatch).SelectMany(static values => values).Concat(Enumerable.Repeat(missing, count)).Take(count);
+        }
     }
 
     // The file is read many times.

@@ -1,6 +1,8 @@
 using System.Globalization;
 using Skein.Data.Csv;
 using Skein.Edge.Inputs;
+using Skein.Federated;
+using Skein.Federated.Devices;
 
 namespace Skein.Edge.Federation;
 
@@ -74,6 +76,14 @@ internal sealed class SampleEncoder(TrainingPackage package, int threads) : IDis
             ? (features, targets)
             : throw new InvalidDataException(
                 $"{rows.Place(invalid / package.Width)} has a missing or infinite value, which this model cannot use");
+    }
+
+    /// <exception cref="FederatedException">The package reads something that the device has not accepted.</exception>
+    public void CheckInputs(JobSchema schema)
+    {
+        if (manifest.IsPositional) schema.CheckAllColumns();
+        else if (RawInputs.TakesImages(graph)) schema.CheckImages();
+        else foreach (string column in graph.Inputs.Select(static input => input.Name).Append(Target)) schema.CheckColumn(column);
     }
 
     public void Dispose() => graph.Dispose();

@@ -94,7 +94,8 @@ internal sealed class CoordinatorChannel : IDisposable
         {
             if (failure is not RpcException error) return false;
             cancellationToken.ThrowIfCancellationRequested();
-            if (Refusal(error) is { } refusal) throw new FederatedException(refusal, error);
+            bool isNewRun = error.Status.Detail.StartsWith(RunFollower.NewRun, StringComparison.Ordinal);
+            if (Refusal(error) is { } refusal) throw new FederatedException(refusal, error) { IsNewRun = isNewRun };
             if (sinceAnswer.Elapsed > options.Patience)
             {
                 throw new FederatedException(

@@ -17,6 +17,9 @@ internal sealed class CoordinatorConnection : IDisposable
     /// <summary>Headers that <c>federation.proto</c> explains.</summary>
     public const string RevisionHeader = "skein-revision", RunHeader = "skein-run";
 
+    /// <summary>The value of <see cref="RevisionHeader"/>.</summary>
+    public const int Revision = 2;
+
     private const int PartBytes = 64 << 10;
 
     private static readonly TimeSpan WithdrawalTimeout = TimeSpan.FromSeconds(5);
@@ -38,9 +41,13 @@ internal sealed class CoordinatorConnection : IDisposable
     public CoordinatorConnection(FederatedClientOptions options, DeviceIdentity? known)
     {
         (this.options, this.known) = (options, known);
+        Run = options.Run;
         channel = new CoordinatorChannel(options);
         calls = new(options.Sent is { } record ? channel.Grpc.Intercept(record) : channel.Grpc.CreateCallInvoker());
     }
+
+    /// <summary>The <see cref="FederationInfo.Run"/> of all calls, which a later run refuses; null before the device knows it.</summary>
+    public int? Run { get; set; }
 
     /// <inheritdoc cref="FederationInfo.FetchAsync"/>
     public async Task<DescribeReply> DescribeAsync(ModelSignature? model, IEnumerable<string> columns, CancellationToken cancellationToken)
@@ -310,8 +317,17 @@ internal sealed class CoordinatorConnection : IDisposable
         AskAsync(calls.StepAsync, step, cancellationToken);
 
     /// <summary>Says that the device has the last model, and how good that is for it.</summary>
-    public Task LeaveAsync(Evaluation? evaluation, CancellationToken cancellationToken) =>
-        AskAsync(calls.LeaveAsync, new Farewell { Evaluation = evaluation }, cancellationToken);
+    public async Task LeaveAsync(Evaluation? evaluation, CancellationToken cancellationToken)
+    {
+        try
+        {
+            await AskAsync(calls.LeaveAsync, new Farewell { Evaluation = evaluation }, cancellationToken).ConfigureAwait(false);
+        }
+        catch (FederatedException error) when (error.IsNewRun)
+        {
+            // The device's training is complete, and its coordinator no longer waits for it.
+        }
+    }
 
     public void Dispose() => channel.Dispose();
 
@@ -326,8 +342,8 @@ internal sealed class CoordinatorConnection : IDisposable
     {
         { "authorization", $"Bearer {Identity?.Token}" },
         { "skein-session", session },
-        { RevisionHeader, "1" },
-        { RunHeader, $"{options.Run}" },
+        { RevisionHeader, $"{Revision}" },
+        { RunHeader, $"{Run}" },
     };
 
     private Task<TReply> AskAsync<TRequest, TReply>(

@@ -156,9 +156,12 @@ internal sealed class DeviceState : IDisposable
     /// <summary>Writes what the others of a secure sum may be given, so that they know this device.</summary>
     public void Publish(int client, ClientIdentity signer)
     {
-        string line = $"{client} {Convert.ToHexStringLower(signer.PublicKey.Span)}\n";
+        string line = $"{DescribeMember(client, signer.PublicKey.Span)}\n";
         DeviceFiles.Write(PathOf("member"), file => file.Write(Encoding.ASCII.GetBytes(line)));
     }
+
+    /// <summary>Returns the line by which a list of members names a device.</summary>
+    public static string DescribeMember(int client, ReadOnlySpan<byte> key) => $"{client} {Convert.ToHexStringLower(key)}";
 
     // The latest first. What a crash has left half written has no such name.
     private string[] RestsBefore(int round) =>

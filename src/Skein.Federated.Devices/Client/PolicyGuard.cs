@@ -28,12 +28,14 @@ internal sealed partial class PolicyGuard
     {
         (path, knowsMembers) = (Path.Combine(options.StateDirectory, "privacy.json"), options.Members is not null);
         sent = options.Sent;
+        Sites = new KnownSites(options);
         account = Load();
         Measure();
         DevicePolicy asked = options.Policy, stored = account.Policy;
         DevicePolicy policy = asked with
         {
-            RequiresSecureAggregation = asked.RequiresSecureAggregation || asked.MinimumSumClients is not null || knowsMembers,
+            RequiresSecureAggregation = asked.RequiresSecureAggregation || asked.MinimumSumClients is not null || knowsMembers
+                || options.AcceptedSites is not null,
             MaximumEpsilon = asked.MaximumEpsilon ?? stored.MaximumEpsilon,
             Delta = asked.Delta ?? stored.Delta,
         };
@@ -56,6 +58,10 @@ internal sealed partial class PolicyGuard
 
     public bool RequiresSecureAggregation => account.Policy.RequiresSecureAggregation;
 
+    public bool RequiresNoise => account.Policy is not { Scope: null, MinimumNoiseMultiplier: null, MaximumEpsilon: null };
+
+    public KnownSites Sites { get; }
+
     private double Delta => account.Policy.Delta ?? DefaultDelta;
 
     /// <summary>Checks a task against the policy, and records its cost on disk before the device trains for it.</summary>
@@ -64,8 +70,13 @@ internal sealed partial class PolicyGuard
     {
         sent?.Protection = task.Protection ?? new();
         DevicePolicy policy = account.Policy;
-        if (policy.RequiresSecureAggregation) CheckSum(task, policy);
-        if (policy is { Scope: null, MinimumNoiseMultiplier: null, MaximumEpsilon: null }) return;
+        if (policy.RequiresSecureAggregation)
+        {
+            CheckSum(task, policy);
+            Sites.Admit(task.Protection!.Sum);
+        }
+
+        if (!RequiresNoise) return;
         Release release = ReleaseOf(task);
         // Costs under different definitions of neighbouring data do not add up.
         foreach (PrivacyScope? required in (PrivacyScope?[])[policy.Scope, account.Spent.FirstOrDefault()?.Scope])

@@ -98,7 +98,11 @@ internal sealed class SentRecord(FederatedClientOptions options) : Interceptor
     {
         try
         {
-            using var file = new FileStream(path, FileMode.Append, FileAccess.Write, FileShare.ReadWrite | FileShare.Delete, bufferSize: 0);
+            const FileShare Shared = FileShare.ReadWrite | FileShare.Delete;
+            using var file = new FileStream(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, Shared, bufferSize: 0);
+            // A power cut may have left half a line, which must not swallow the next one.
+            file.Position = Math.Max(0, file.Length - 1);
+            if (file.ReadByte() is not (-1 or '\n')) file.WriteByte((byte)'\n');
             file.Write(pending.WrittenSpan);
             pending.ResetWrittenCount();
         }

@@ -151,7 +151,7 @@ internal sealed class SumMember
 
         foreach ((int client, ReadOnlyMemory<byte> key) in members)
         {
-            if (known.Contains($"{client} {Convert.ToHexStringLower(key.Span)}")) continue;
+            if (known.Contains(DeviceState.DescribeMember(client, key.Span))) continue;
             throw new FederatedException(
                 $"the coordinator lists client {client} with a key that is not in {file}: if you trust that device, append the "
                 + "file 'member' from its state directory");

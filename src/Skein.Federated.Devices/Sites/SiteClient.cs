@@ -104,21 +104,9 @@ internal sealed class SiteClient(
             if (options.Members is { } known) SumMember.Check(known, SumMember.MembersOf(opened.Sum));
             (session, step, masks) = (opened.Name, 0, opened.Sum is null ? null : fresh);
             masks?.Agree(opened, [.. records.Prepend(Encoding.UTF8.GetBytes(settings)).SelectMany(static one => SHA256.HashData(one))]);
-            if (policy.RequiresSecureAggregation) KeepSites(opened.Sum!);
+            if (policy.RequiresSecureAggregation) policy.Sites.Keep(opened.Sum!);
             return true;
         }
-    }
-
-    // The difference between the sums over two sets of sites is the sum over those that only one set has.
-    private void KeepSites(SecureSum sum)
-    {
-        string path = Path.Combine(options.StateDirectory, "sites");
-        string sites = string.Concat(sum.Members.Select(static one => $"{one.Client} {Convert.ToHexStringLower(one.Content.Span)}\n"));
-        if (!File.Exists(path)) DeviceFiles.Write(path, file => file.Write(Encoding.ASCII.GetBytes(sites)));
-        if (File.ReadAllText(path) == sites) return;
-        throw new FederatedException(
-            "this device's policy refuses to continue the trees with other sites, because the difference of the sums would reveal the "
-            + $"histograms of a site that left: delete {path} to accept that");
     }
 
     private sealed class BrokenSessionException() : IOException("the sites' session has ended");

@@ -11,7 +11,7 @@ namespace Skein.Federated.Server.FrontEnd;
 
 /// <summary>Authenticates devices, and admits one process per identity whose model matches the coordinator's. Thread-safe.</summary>
 internal sealed class DeviceSessions(
-    IGrainFactory grains, ModelSlot model, TrainingWatch watch, FinalDelivery delivery, FederatedServerOptions options)
+    IGrainFactory grains, ModelSlot model, TrainingWatch watch, FinalDelivery delivery, RunGuard runs, FederatedServerOptions options)
 {
     /// <summary>The length limit of a device's name and secret.</summary>
     public const int LongestName = 255;
@@ -31,11 +31,14 @@ internal sealed class DeviceSessions(
     private bool Regularizes => strategy.Configure(options.Local) is not { WeightDecay: null, MaxGradientNorm: null };
 
     /// <summary>Returns the client that made a call for the training.</summary>
+    /// <param name="context">The call.</param>
+    /// <param name="mayPrecedeJoin">Whether the call may still belong to the column statistics.</param>
     /// <exception cref="RpcException">The device is unknown, revoked, superseded, or too old for this training run.</exception>
-    public async Task<int> IdentifyAsync(ServerCallContext context)
+    public async Task<int> IdentifyAsync(ServerCallContext context, bool mayPrecedeJoin = false)
     {
         string? session = context.RequestHeaders.GetValue(SessionHeader);
         int client = await AuthenticateAsync(context, session).ConfigureAwait(false);
+        if (!mayPrecedeJoin) await runs.CheckSessionAsync(client, context).ConfigureAwait(false);
         await AwaitTrainingAsync(context).ConfigureAwait(false);
         if (session is null) await AdmitOldDeviceAsync(client).ConfigureAwait(false);
         delivery.See(client, ConnectionOf(context));
@@ -52,6 +55,7 @@ internal sealed class DeviceSessions(
             throw UpdateReceiver.Refusal($"joining needs a '{SessionHeader}' header and a name of at most {LongestName} characters");
         }
 
+        await runs.CheckJoinAsync(client, context).ConfigureAwait(false);
         await AwaitTrainingAsync(context).ConfigureAwait(false);
         if (request.Model != model.Value.Signature.Digest)
         {
@@ -97,7 +101,9 @@ internal sealed class DeviceSessions(
         }
 
         int client = await AuthenticateAsync(context, isFirst ? null : session).ConfigureAwait(false);
-        if (isFirst) await grains.GetGrain<IDeviceGrain>(client).BeginSessionAsync(session, null).ConfigureAwait(false);
+        if (!isFirst) return client;
+        await runs.CheckJoinAsync(client, context).ConfigureAwait(false);
+        await grains.GetGrain<IDeviceGrain>(client).BeginSessionAsync(session, null).ConfigureAwait(false);
         return client;
     }
 
@@ -121,7 +127,7 @@ internal sealed class DeviceSessions(
             Credentials credentials = await grains.GetGrain<IDeviceGrain>(client).AuthenticateAsync(secret, session).ConfigureAwait(false);
             if (credentials == Credentials.Valid)
             {
-                CheckRun(context);
+                await runs.CheckCallAsync(client, context).ConfigureAwait(false);
                 CheckRevision(context);
                 await NameEarlierSiteAsync(client, context).ConfigureAwait(false);
                 return client;
@@ -146,19 +152,15 @@ internal sealed class DeviceSessions(
     /// <exception cref="RpcException">The caller's release would ignore an option of this run.</exception>
     public void CheckRevision(ServerCallContext context)
     {
-        if (options.OptionOfCurrentSites is not { } option || !IsOfEarlierRelease(context)) return;
+        string? option = options.OnlyScores && RunGuard.RevisionOf(context) < CoordinatorConnection.Revision ? "--rounds 0"
+            : IsOfEarlierRelease(context) ? options.OptionOfCurrentSites
+            : null;
+        if (option is null) return;
         throw new RpcException(new Status(
             StatusCode.FailedPrecondition, $"this site runs an older version of Skein, which cannot follow {option}: upgrade it"));
     }
 
-    private static bool IsOfEarlierRelease(ServerCallContext context) =>
-        context.RequestHeaders.Get(CoordinatorConnection.RevisionHeader) is null;
-
-    private void CheckRun(ServerCallContext context)
-    {
-        if (!int.TryParse(context.RequestHeaders.GetValue(CoordinatorConnection.RunHeader), out int run) || run == options.Run) return;
-        throw new RpcException(new Status(StatusCode.FailedPrecondition, "another training has begun: start this site again to join it"));
-    }
+    private static bool IsOfEarlierRelease(ServerCallContext context) => RunGuard.RevisionOf(context) == 0;
 
     private async Task NameEarlierSiteAsync(int client, ServerCallContext context)
     {
@@ -231,6 +233,7 @@ internal sealed class DeviceSessions(
             .ConfigureAwait(false);
     }
 
-    private static CancellationToken ConnectionOf(ServerCallContext context) =>
+    /// <summary>Returns the token that the closing of a call's connection cancels.</summary>
+    public static CancellationToken ConnectionOf(ServerCallContext context) =>
         context.GetHttpContext().Features.Get<IConnectionLifetimeFeature>()!.ConnectionClosed;
 }

@@ -16,7 +16,7 @@ namespace Skein.Federated.Server.FrontEnd;
 internal sealed class FederationService(
     IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, UpdateReceiver reception, Aggregation aggregation,
     DeviceSessions sessions, FinalDelivery delivery, PackageSource package, Preparation preparation, ModelSlot model,
-    FederatedServerOptions options)
+    RunGuard runs, FederatedServerOptions options)
     : Federation.FederationBase
 {
     // Devices ask again before anything on the way takes the connection for dead.
@@ -42,9 +42,15 @@ internal sealed class FederationService(
         return await preparation.DescribeAsync(request).ConfigureAwait(false);
     }
 
-    public override async Task<QueryReply> NextQuery(NextQueryRequest request, ServerCallContext context) => await preparation
-        .NextQueryAsync(await sessions.AuthenticateAsync(context).ConfigureAwait(false), request.LeftRound, context.CancellationToken)
-        .ConfigureAwait(false);
+    public override async Task<QueryReply> NextQuery(NextQueryRequest request, ServerCallContext context)
+    {
+        int client = await sessions.AuthenticateAsync(context).ConfigureAwait(false);
+        if (options.GrowsTrees) await Sites.ExpectAsync(client).ConfigureAwait(false);
+        if (options.OnlyScores) delivery.Join(client, DeviceSessions.ConnectionOf(context));
+        QueryReply reply = await preparation.NextQueryAsync(client, request.LeftRound, context.CancellationToken).ConfigureAwait(false);
+        if (options.OnlyScores && reply.HasPreprocessing) delivery.Release(client);
+        return reply;
+    }
 
     public override async Task<UpdateReply> Answer(IAsyncStreamReader<AnswerPart> requestStream, ServerCallContext context) =>
         await preparation
@@ -93,7 +99,8 @@ internal sealed class FederationService(
         PackageRequest request, IServerStreamWriter<PackagePart> responseStream, ServerCallContext context)
     {
         int client = await sessions.AuthenticateAsync(context, session: null).ConfigureAwait(false);
-        await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(encodesRows: false).ConfigureAwait(false);
+        await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(encodesRows: options.OnlyScores).ConfigureAwait(false);
+        if (options.OnlyScores) delivery.Join(client, DeviceSessions.ConnectionOf(context));
         await package.SendAsync(request, responseStream, context.CancellationToken).ConfigureAwait(false);
     }
 
@@ -204,6 +211,7 @@ internal sealed class FederationService(
     {
         const int SignedKeyBytes = 96;
         int client = await sessions.IdentifySiteAsync(context, request.IsFirst).ConfigureAwait(false);
+        await runs.CheckSessionAsync(client, context).ConfigureAwait(false);
         if (request.Key.Length != SignedKeyBytes) throw UpdateReceiver.Refusal($"a signed key has {SignedKeyBytes} bytes");
         GatherReply reply = GatherReply.Parser.ParseFrom(await Sites.GatherAsync(client, request.ToByteArray()).ConfigureAwait(false));
         if (reply.HasEnded) delivery.Release(client);
@@ -300,7 +308,9 @@ internal sealed class FederationService(
     private async Task<(int Client, IRoundsGrain Rounds)> IdentifyInPhaseAsync(ServerCallContext context)
     {
         IRoundsGrain rounds = model.CurrentGrain(grains);
-        Task<int> client = rounds is ITrainingGrain ? sessions.IdentifyAsync(context) : sessions.AuthenticateAsync(context);
+        Task<int> client = rounds is ITrainingGrain
+            ? sessions.IdentifyAsync(context, mayPrecedeJoin: true)
+            : sessions.AuthenticateAsync(context);
         return (await client.ConfigureAwait(false), rounds);
     }
 }

@@ -8,10 +8,13 @@ using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server.FrontEnd;
 
-/// <summary>Serves the training package, which is created once, when the first device without LibTorch asks. Thread-safe.</summary>
+/// <summary>
+/// Serves the training package, which is created once, when the first device without LibTorch asks; or the model of a run that only
+/// scores. Thread-safe.
+/// </summary>
 internal sealed class PackageSource(ModelSlot model, FederatedServerOptions options)
 {
-    private readonly Lazy<Task<Package>> package = new(() => Task.Run(() => Create(options, model.Value.Preprocessing)));
+    private readonly Lazy<Task<Package>> package = new(() => Task.Run(() => Create(options, model.Preprocessing)));
 
     /// <summary>Sends the package from the requested offset, or only its hash if the device has it.</summary>
     /// <exception cref="RpcException">There is no package for this model.</exception>
@@ -33,7 +36,7 @@ internal sealed class PackageSource(ModelSlot model, FederatedServerOptions opti
             throw Refusal($"edge devices cannot tokenize the column '{text.Name}': use a LibTorch client, or remove it from the schema");
         }
 
-        if (!model.Filled.IsCompleted)
+        if (!model.Filled.IsCompleted && !options.OnlyScores)
         {
             await parts.WriteAsync(new PackagePart { NeedsStatistics = true }, cancellationToken).ConfigureAwait(false);
             return;

@@ -24,7 +24,7 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
     {
         if (options.GrowsTrees && !request.KnowsTrees) throw DeviceSessions.NeedsTrees();
         bool wasFinished = await model.WasFinished.Task.WaitAsync(BuildTime).ConfigureAwait(false);
-        var reply = new DescribeReply { Run = options.Run, WasFinished = wasFinished };
+        var reply = new DescribeReply { Run = options.Run, WasFinished = wasFinished, OnlyScores = options.OnlyScores };
         if (options.Description is { } description) reply.Description = description;
         if (request.HasModel && model.Plan is null && request.Model != model.Value.Signature.Digest)
         {
@@ -70,7 +70,8 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
 
         if (!model.Filled.IsCompleted) return new QueryReply { Nothing = new() };
         await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(encodesRows: true).ConfigureAwait(false);
-        return new QueryReply { Preprocessing = model.Preprocessing };
+        bool isCounted = options.OnlyScores && (await statistics.ListAnsweredAsync().ConfigureAwait(false)).Contains(client);
+        return new QueryReply { Preprocessing = model.Preprocessing, IsCounted = isCounted };
     }
 
     /// <summary>Stores a client's answer, and then lets it count.</summary>

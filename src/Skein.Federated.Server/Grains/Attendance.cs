@@ -74,5 +74,6 @@ internal sealed class Attendance(TimeSpan roundTime, Func<TimeSpan> now)
     /// <summary>Notes the members that delivered no usable update, which the next round does not wait for.</summary>
     public void Close(IEnumerable<int> dropped) => expected?.ExceptWith(dropped);
 
-    private bool IsGone(int client) => withdrawn.Contains(client) || revoked.Contains(client);
+    /// <summary>Tells whether a client has withdrawn or was revoked.</summary>
+    public bool IsGone(int client) => withdrawn.Contains(client) || revoked.Contains(client);
 }

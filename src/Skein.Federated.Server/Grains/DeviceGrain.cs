@@ -23,7 +23,7 @@ internal interface IDeviceGrain : IGrainWithIntegerKey
     /// <param name="fewestInSum">See <see cref="DeviceRecord.FewestInSum"/>.</param>
     Task BeginSessionAsync(string session, string? name, bool scores = false, int fewestInSum = 0);
 
-    /// <summary>Sets <see cref="DeviceRecord.EncodesRows"/>.</summary>
+    /// <summary>Notes that the device has this training's preprocessing: as text, or else in a training package.</summary>
     Task NoteEncodingAsync(bool encodesRows);
 
     /// <summary>Notes that the device's process has ended, with the final model or with an error.</summary>
@@ -122,6 +122,15 @@ internal sealed record DeviceRecord
     /// <summary>Whether it last asked for the preprocessing as text, and not for a training package, whose graphs apply it.</summary>
     public bool EncodesRows { get; init; }
 
+    /// <summary>Whether it last asked for a training package.</summary>
+    public bool HasPackage { get; init; }
+
+    /// <summary>Whether it was enrolled before this training, and has not joined it yet.</summary>
+    public bool HasEarlierSession { get; init; }
+
+    /// <summary>Whether it was enrolled before this training, and has fetched neither its preprocessing nor its package yet.</summary>
+    public bool HasEarlierPreprocessing { get; init; }
+
     /// <summary>Returns the update that the device delivered or began in that round; null if there is none.</summary>
     public DeviceUpdate? UpdateOf(int round) => Update is { } update && (update.Round == round || update.Begun == round) ? update : null;
 
@@ -162,7 +171,15 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
 {
     public override Task OnActivateAsync(CancellationToken cancellationToken)
     {
-        if (stored.State.Run != options.Run) stored.State = stored.State with { Run = options.Run, Update = null, Session = null };
+        if (stored.State.Run == options.Run) return Task.CompletedTask;
+        stored.State = stored.State with
+        {
+            Run = options.Run,
+            Update = null,
+            Session = null,
+            HasEarlierSession = true,
+            HasEarlierPreprocessing = true,
+        };
         return Task.CompletedTask;
     }
 
@@ -186,10 +203,20 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
         : Credentials.Valid);
 
     public Task BeginSessionAsync(string session, string? name, bool scores, int fewestInSum) => stored.ReplaceAsync(
-        stored.State with { Session = session, Name = name ?? stored.State.Name, Scores = scores, FewestInSum = fewestInSum });
+        stored.State with
+        {
+            Session = session,
+            Name = name ?? stored.State.Name,
+            Scores = scores,
+            FewestInSum = fewestInSum,
+            HasEarlierSession = false,
+        });
 
-    public Task NoteEncodingAsync(bool encodesRows) =>
-        stored.State.EncodesRows == encodesRows ? Task.CompletedTask : stored.ReplaceAsync(stored.State with { EncodesRows = encodesRows });
+    public Task NoteEncodingAsync(bool encodesRows)
+    {
+        DeviceRecord next = stored.State with { EncodesRows = encodesRows, HasPackage = !encodesRows, HasEarlierPreprocessing = false };
+        return next == stored.State ? Task.CompletedTask : stored.ReplaceAsync(next);
+    }
 
     public Task EndSessionAsync() =>
         stored.State.Session is null ? Task.CompletedTask : stored.ReplaceAsync(stored.State with { Session = null });

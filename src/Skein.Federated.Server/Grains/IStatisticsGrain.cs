@@ -31,7 +31,7 @@ internal interface IRoundsGrain : IGrainWithIntegerKey
     Task<bool> AnswerAsync(int client, int round);
 }
 
-/// <summary>Computes the column statistics that precede the first round, one query at a time.</summary>
+/// <summary>Computes the column statistics that precede the first round, one query at a time; or the one sum of a scoring run.</summary>
 internal interface IStatisticsGrain : IRoundsGrain
 {
     /// <summary>Waits briefly for the statistics, and returns null if they are not complete by then.</summary>
@@ -40,6 +40,9 @@ internal interface IStatisticsGrain : IRoundsGrain
     /// <summary>Checks a client in, and waits briefly for a query that it has not answered or left.</summary>
     /// <returns>A serialized <c>StatisticsTask</c>; null if there is none.</returns>
     Task<byte[]?> NextAsync(int client, int left, Guid visit);
+
+    /// <summary>Returns <see cref="StatisticsState.Answered"/>.</summary>
+    Task<int[]> ListAnsweredAsync();
 }
 
 /// <summary>The stored progress of the column statistics. The sums themselves are separate values in the store.</summary>
@@ -53,6 +56,9 @@ internal sealed record StatisticsState
 
     /// <summary>The number of devices that the next query waits for; null before the first.</summary>
     public int? Expected { get; init; }
+
+    /// <summary>In a run that only scores, the sites that its sum includes.</summary>
+    public int[] Answered { get; init; } = [];
 
     /// <summary>The open query's members and secure sum. Its number is negative, and its model is the query's hash.</summary>
     public OpenRound? Open { get; init; }

@@ -3,6 +3,7 @@ using Google.Protobuf;
 using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
 using Orleans.Concurrency;
+using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server.Storage;
 using Skein.Federated.Statistics;
@@ -20,12 +21,20 @@ internal sealed class StatisticsGrain(
     FederatedServerOptions options, IHostApplicationLifetime host)
     : RoundsGrain(options.RoundTime, options.Logger, host.ApplicationStopping), IStatisticsGrain
 {
-    private readonly StatisticsSurvey survey = options.CreateSurvey(model.Plan!);
+    // Null in a run that only scores.
+    private readonly StatisticsSurvey? survey = options.OnlyScores ? null : options.CreateSurvey(model.Plan!);
     private StatisticsState state = new();
 
     protected override OpenRound? Open => state.Open;
 
-    protected override (OpenRound Round, int Length)? Query => state.Open is { } open ? (open, survey.Query!.Length) : null;
+    protected override (OpenRound Round, int Length)? Query => state.Open is { } open ? (open, Length) : null;
+
+    private bool IsComplete => survey is null ? state.Completed > 0 : survey.Query is null;
+
+    private int Length => survey is null ? options.ScoreLength : survey.Query!.Length;
+
+    /// <summary>Returns the name under which the sum of a query is stored, followed by its number of devices.</summary>
+    public static string SumName(int query) => $"statistics/sum-{query}";
 
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {
@@ -37,13 +46,14 @@ internal sealed class StatisticsGrain(
         }
 
         await ResumeQueryAsync(store);
-        rounds = RunRoundsAsync(() => survey.Query is null, RunQueryAsync);
+        rounds = RunRoundsAsync(() => IsComplete, RunQueryAsync);
     }
 
     public async Task<PooledStatistics?> ResultAsync(TimeSpan limit)
     {
-        if (survey.Query is not null) await change.WaitAsync(limit, end.Token);
-        return survey.Query is null ? survey.Result : null;
+        if (!IsComplete) await change.WaitAsync(limit, end.Token);
+        if (!IsComplete) return null;
+        return survey?.Result ?? new(null, new Dictionary<string, NumberStatistics>(), new Dictionary<string, IReadOnlyList<string>>());
     }
 
     public async Task<byte[]?> NextAsync(int client, int left, Guid visit)
@@ -51,7 +61,7 @@ internal sealed class StatisticsGrain(
         if (TaskFor(client, left) is { } task) return task;
         attendance.CheckIn(client, 2 * LongestWait, visit);
         arrival.Set();
-        if (survey.Query is not null) await change.WaitAsync(LongestWait, end.Token);
+        if (!IsComplete) await change.WaitAsync(LongestWait, end.Token);
         return TaskFor(client, left);
     }
 
@@ -64,14 +74,16 @@ internal sealed class StatisticsGrain(
         return Task.CompletedTask;
     }
 
-    private static string SumName(int query) => $"statistics/sum-{query}";
+    public Task<int[]> ListAnsweredAsync() => Task.FromResult(state.Answered);
+
+    private byte[] DescribeQuery() => survey?.Query!.ToJson() ?? [];
 
     private byte[]? TaskFor(int client, int left) =>
         state.Open is { } round && round.Number != left && Awaits(client, round.Number) && !answered.Contains(client)
             ? new StatisticsTask
             {
                 Round = round.Number,
-                Query = ByteString.CopyFrom(survey.Query!.ToJson()),
+                Query = ByteString.CopyFrom(DescribeQuery()),
                 Sum = SumExchange.Describe(round, options),
             }.ToByteArray()
             : null;
@@ -83,13 +95,15 @@ internal sealed class StatisticsGrain(
         byte[]? total = await store.ReadAsync(SumName(state.Completed));
         if (total is null && await CollectAsync(store, options) is { } collected)
         {
-            survey.Query!.Noise?.AddOnCoordinator(collected.AsSpan(..^1));
+            survey?.Query!.Noise?.AddOnCoordinator(collected.AsSpan(..^1));
             total = await store.AddAsync(SumName(state.Completed), MemoryMarshal.AsBytes(collected.AsSpan()).ToArray());
         }
 
-        if (total is null) options.Logger.LogWarning("too few devices answered a query for column statistics; it will be repeated");
+        string subject = survey is null ? "the score" : "column statistics";
+        if (total is null) options.Logger.LogWarning("too few devices answered a query for {Subject}; it will be repeated", subject);
         int expected = total is null ? state.Expected ?? round.Clients.Length : answered.Count;
-        await ReplaceAsync(state with { Open = null, Completed = state.Completed + (total is null ? 0 : 1), Expected = expected });
+        StatisticsState next = state with { Open = null, Completed = state.Completed + (total is null ? 0 : 1), Expected = expected };
+        await ReplaceAsync(survey is null && total is not null ? next with { Answered = [.. answered.Order()] } : next);
         if (total is not null) Apply(total);
         attendance.Close(round.Clients.Except(answered));
         change.Set();
@@ -102,14 +116,17 @@ internal sealed class StatisticsGrain(
         int least = FewestInSum(options);
         int[] clients;
         attendance.BeginWait();
-        while ((clients = attendance.Available([])).Length < least
-            || !attendance.IsComplete(clients.Length, state.Expected, options.Clients))
+        while (true)
         {
+            int awaited = await CountAwaitedAsync();
+            clients = attendance.Available([]);
+            if (clients.Length >= least && attendance.IsComplete(clients.Length, state.Expected, awaited)) break;
             await arrival.WaitAsync(Pause, end.Token);
         }
 
-        OpenRound round =
-            await PlanQueryAsync(-(state.Attempts + 1), clients, least, CoordinatorStore.HashOf(survey.Query!.ToJson()), options);
+        // A site's record tells held-out sums from column statistics by the query's number.
+        int first = survey is null ? ScoringMember.FirstQuery : -1;
+        OpenRound round = await PlanQueryAsync(first - state.Attempts, clients, least, CoordinatorStore.HashOf(DescribeQuery()), options);
         deadline.Begin([]);
         await ReplaceAsync(state with { Attempts = state.Attempts + 1, Open = round });
         attendance.Open(clients, clients);
@@ -118,10 +135,19 @@ internal sealed class StatisticsGrain(
         return round;
     }
 
+    /// <summary>Returns the number of devices that the first query waits for. Edge devices cannot score.</summary>
+    private async Task<int> CountAwaitedAsync()
+    {
+        if (!options.AwaitsEnrolledSites) return options.Clients;
+        IEnumerable<int> enrolled = (await GrainFactory.ListAsync()).Select(static device => device.Client);
+        DeviceRecord?[] sites = await GrainFactory.DescribeAsync(enrolled.Where(client => !attendance.IsGone(client)));
+        return Math.Max(options.Clients, sites.Count(static site => site is { IsRevoked: false, HasPackage: false }));
+    }
+
     private void Apply(ReadOnlySpan<byte> total)
     {
         ReadOnlySpan<long> numbers = MemoryMarshal.Cast<byte, long>(total);
-        survey.Apply(numbers[..^1], (int)Math.Clamp(numbers[^1], 1, int.MaxValue));
+        survey?.Apply(numbers[..^1], (int)Math.Clamp(numbers[^1], 1, int.MaxValue));
     }
 
     private async Task ReplaceAsync(StatisticsState next)

@@ -100,7 +100,7 @@ internal sealed record TrainingOrigin(string Text)
             + "pass the same options again, or use an empty state or --new-run"
             + (pair.First.StartsWith(Schema, StringComparison.Ordinal)
                 ? ". That hash also covers --model, --trees, --tree-option, --privacy, --positive, --threshold, --group-column, "
-                    + "--time-column, --refit and --init-from"
+                    + "--time-column, --refit, --init-from and --rounds 0"
                 : ""))
         .FirstOrDefault();
 }

@@ -22,6 +22,9 @@ internal interface ISitesGrain : IGrainWithIntegerKey
     /// <summary>Stops waiting for a site that has withdrawn or was revoked.</summary>
     Task RemoveAsync(int client);
 
+    /// <summary>Waits for a site again that withdrew during the column statistics, and has come back before the first session.</summary>
+    Task ExpectAsync(int client);
+
     /// <summary>Returns records that follow the known ones; null if the training has ended without any.</summary>
     Task<SiteRecord[]?> FollowAsync(int known);
 
@@ -125,6 +128,12 @@ internal sealed class SitesGrain(CoordinatorStore store, FederatedServerOptions 
         await DropAsync(client, "has left");
         return new Nothing();
     });
+
+    public Task ExpectAsync(int client)
+    {
+        if (log.Sites is null) drops.Remove(client);
+        return Task.CompletedTask;
+    }
 
     public async Task<SiteRecord[]?> FollowAsync(int known)
     {

@@ -10,7 +10,9 @@ namespace Skein.Federated;
 /// change. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// The client retries while the coordinator is unreachable. An undelivered update is kept on disk and survives a restart.
+/// The client retries while the coordinator is unreachable. An undelivered update is kept on disk and survives a restart. If the
+/// coordinator begins another training, the client joins it, unless that has another schema or column statistics of its own: the
+/// samples must then be prepared again, and <see cref="FederatedException.IsNewRun"/> says so.
 /// </remarks>
 public sealed class FederatedClient : IDisposable
 {

@@ -86,7 +86,7 @@ public sealed class EdgeClientTests : IDisposable
             while (true)
             {
                 string state = string.Concat(Directory.GetFiles(connection.StateDirectory)
-                    .Where(static path => !path.EndsWith(".tmp", StringComparison.Ordinal))
+                    .Where(static path => !path.EndsWith(".tmp", StringComparison.Ordinal) && Path.GetFileName(path) != "sent.jsonl")
                     .Order().Select(static path => path + Convert.ToHexString(SHA256.HashData(File.ReadAllBytes(path)))));
                 int left = visits[state] = visits.GetValueOrDefault(state, -1) + 1;
                 DeviceFiles.Observer.Value = path =>

@@ -1,0 +1,85 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data.Schemas;
+
+namespace Skein.Federated.Devices;
+
+/// <summary>Reads the schema of a coordinator's job, and holds the job to <see cref="FederatedClientOptions.Schema"/>.</summary>
+internal sealed class JobSchema
+{
+    private readonly string? path;
+    private readonly SchemaTerms? accepted;
+
+    /// <param name="path">The file of the accepted schema; null to accept any job.</param>
+    /// <exception cref="FederatedException">The file cannot be read, or is no schema.</exception>
+    public JobSchema(string? path)
+    {
+        this.path = path;
+        try
+        {
+            if (path is not null) accepted = SchemaTerms.Parse(CoordinatorChannel.ReadFile(path, "accepted schema"), path);
+        }
+        catch (InvalidDataException error)
+        {
+            throw new FederatedException(error.Message, error);
+        }
+    }
+
+    /// <summary>Returns the text of a job's schema; null if it has none.</summary>
+    public static string? FindText(FederationInfo job)
+    {
+        try
+        {
+            var task = JsonNode.Parse(job.Description ?? "null") as JsonObject;
+            return task?["schema"] is JsonValue text ? text.ToString() : null;
+        }
+        catch (JsonException)
+        {
+            // A program's own coordinator may publish any text.
+            return null;
+        }
+    }
+
+    /// <summary>Returns a job's schema; null if it has none that this version can read.</summary>
+    public static SchemaTerms? Find(FederationInfo job)
+    {
+        try
+        {
+            return FindText(job) is { } text ? SchemaTerms.Parse(text, "the coordinator's schema") : null;
+        }
+        catch (InvalidDataException)
+        {
+            return null;
+        }
+    }
+
+    /// <exception cref="FederatedException">The job asks for more than the device has accepted.</exception>
+    public void Check(FederationInfo job)
+    {
+        if (accepted is null) return;
+        string? excess = Find(job) is { } asked ? asked.FindExcess(accepted) : "it has no schema that this version of Skein can read";
+        if (excess is not null) throw Refuse(excess);
+    }
+
+    /// <summary>Checks a column that a query or a model really reads, which need not be one that the coordinator has published.</summary>
+    /// <exception cref="FederatedException">The accepted schema lacks it.</exception>
+    public void CheckColumn(string name)
+    {
+        if (accepted?.Includes(name) == false) throw Refuse($"it reads the column '{name}'");
+    }
+
+    /// <exception cref="FederatedException">The device has accepted only a schema's columns.</exception>
+    public void CheckAllColumns()
+    {
+        if (accepted is not null) throw Refuse("it reads every column of the data");
+    }
+
+    /// <exception cref="FederatedException">The accepted schema is that of a table.</exception>
+    public void CheckImages()
+    {
+        if (accepted is { Image: null }) throw Refuse("it reads images");
+    }
+
+    private FederatedException Refuse(string excess) =>
+        new($"the coordinator's job is not within this device's schema {path}, because {excess}: agree on one schema");
+}

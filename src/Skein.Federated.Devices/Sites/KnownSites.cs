@@ -1,0 +1,75 @@
+using System.Text;
+using Skein.Federated.Devices.Protocol;
+
+namespace Skein.Federated.Devices;
+
+/// <summary>
+/// The sites with which this one has grown trees under required secure aggregation, in the file <c>sites</c> of its state. The difference
+/// between the sums over two sets of sites is the sum over those that only one set has, so only the site's owner may change the set.
+/// </summary>
+internal sealed class KnownSites
+{
+    private readonly string path;
+    private readonly HashSet<string> accepted;
+
+    /// <exception cref="FederatedException">The file of <see cref="FederatedClientOptions.AcceptedSites"/> cannot be read.</exception>
+    public KnownSites(FederatedClientOptions options)
+    {
+        path = Path.Combine(options.StateDirectory, "sites");
+        accepted = options.AcceptedSites is { } file ? Parse(CoordinatorChannel.ReadFile(file, "list of accepted sites")) : [];
+    }
+
+    /// <summary>Checks any secure sum, which need not include all sites, for sites that have joined.</summary>
+    /// <exception cref="FederatedException">The owner has not accepted one.</exception>
+    public void Admit(SecureSum sum)
+    {
+        if (Read() is not { } known) return;
+        string[] joined = [.. List(sum).Except(known)];
+        if (joined is []) return;
+        if (joined.Except(accepted).ToArray() is [_, ..] strangers)
+        {
+            throw new FederatedException(
+                $"this site's policy refuses a secure sum with {Name(strangers)}, which joined after it grew trees with {Name(known)}: to "
+                + "accept that, get the file 'member' from each new site's --state, and pass their lines as --accept-sites FILE");
+        }
+
+        Write(known.Concat(joined));
+    }
+
+    /// <summary>Checks a session of trees, which includes all sites, for sites that have left, and records its sites.</summary>
+    /// <exception cref="FederatedException">The owner has not accepted these sites.</exception>
+    public void Keep(SecureSum session)
+    {
+        string[] sites = List(session);
+        HashSet<string>? known = Read();
+        if (known?.SetEquals(sites) == true) return;
+
+        // A file that only allows sites to join must not let the coordinator drop any.
+        if (known?.Except(sites).ToArray() is [_, ..] left && !accepted.SetEquals(sites))
+        {
+            throw new FederatedException(
+                $"this site's policy refuses to grow trees without {Name(left)}, because the difference of the sums would reveal the "
+                + $"histograms of a site that left: to accept that, pass --accept-sites FILE with exactly the lines of {Name(sites)} from "
+                + path);
+        }
+
+        Write(sites);
+    }
+
+    private static string[] List(SecureSum sum) =>
+        [.. sum.Members.Select(static member => DeviceState.DescribeMember(member.Client, member.Content.Span))];
+
+    private static HashSet<string> Parse(string text) =>
+        [.. text.Split('\n', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries)];
+
+    private static string Name(IEnumerable<string> sites) =>
+        string.Join(", ", sites.Select(static line => $"client {line.Split(' ')[0]}"));
+
+    private HashSet<string>? Read() => File.Exists(path) ? Parse(File.ReadAllText(path)) : null;
+
+    private void Write(IEnumerable<string> sites)
+    {
+        string text = string.Concat(sites.Select(static line => $"{line}\n"));
+        DeviceFiles.Write(path, file => file.Write(Encoding.ASCII.GetBytes(text)));
+    }
+}
