@@ -81,6 +81,31 @@ public sealed class FederatedMonthlyTests : IDisposable
         Assert.Empty(scored.IntersectBy(first.Train.Rows.Select(row => row / unit), row => row / unit));
     }
 
+    [Theory]
+    [InlineData(50, null, null, true)]
+    [InlineData(15, null, null, true)]
+    [InlineData(0, null, null, false)]
+    [InlineData(50, "patient", "patient", false)]
+    [InlineData(50, null, "patient", true)]
+    public void Changed_cells_are_warned_of_unless_groups_identify_their_rows(int changed, string? before, string? after, bool warns)
+    {
+        var task = SchemaFederation.Of(JobOf("linear", 1));
+        DeviceJob site = federation.Site("site", ListVisits(0, 50));
+        string state = site.Options.StateDirectory;
+        var files = OwnFiles.Find(site.Data!, null);
+        var first = SiteSplit.Read(site with { GroupColumn = before }, task, files);
+        SiteHistory.Read(state).Save(state, 0, first, first.Train);
+        IEnumerable<string> updated = ListVisits(0, 50)
+            .Select((visit, row) => row < changed * Visits ? visit.Replace("note,", "note,1", StringComparison.Ordinal) : visit);
+        federation.Site("site", updated.Concat(ListVisits(1, 10)).Reverse());
+        var second = SiteSplit.Read(site with { GroupColumn = after }, task, files);
+
+        NoticeLog.Begin();
+        SiteHistory.Read(state).KeepFittedRowsInTraining(1, second);
+
+        Assert.Equal(warns, NoticeLog.All.Any(static notice => notice.Code == "already-trained"));
+    }
+
     [Fact]
     public async Task A_new_private_training_replaces_the_stored_noisy_statistics()
     {

@@ -21,7 +21,7 @@ public sealed class FederatedUsageTests
         "--strategy", "krum:2", "--fraction", "0.5")]
     [InlineData("--fraction is 1.5: … 0 … 1", "--fraction", "1.5")]
     [InlineData("--dropout is -0.1: … 0 … 1", "--dropout", "-0.1")]
-    [InlineData("--rounds is 0: … 1", "--rounds", "0")]
+    [InlineData("--rounds is 0: … 1, … --init-from …", "--rounds", "0")]
     [InlineData("unknown partition 'drawn:0': … iid, …natural…drawn:K…", "--partition", "drawn:0")]
     [InlineData(
         "the data of digits have a single source, so the natural partition is not available; it works for hospitals, lecture-ratings, …",

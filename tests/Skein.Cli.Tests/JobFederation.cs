@@ -13,6 +13,10 @@ internal sealed class JobFederation : IDisposable
     private readonly string folder = Directory.CreateTempSubdirectory("skein-federated-job-").FullName;
     private readonly CancellationTokenSource end = new();
     private IPEndPoint endpoint = new(IPAddress.Loopback, 0);
+    private CancellationTokenSource? serving;
+
+    /// <summary>The port of all its coordinators, so that a running device finds the next one; 0 for any free port.</summary>
+    public int Port { get; init; }
 
     public static string ChecksumOf(string run)
     {
@@ -22,18 +26,26 @@ internal sealed class JobFederation : IDisposable
 
     public string PathOf(string name) => Path.Combine(folder, name);
 
-    /// <summary>Returns the job with its state, run directory and a free port.</summary>
+    /// <summary>Returns the job with its state, run directory and port.</summary>
     public CoordinatorJob Placed(CoordinatorJob job) =>
-        job with { State = PathOf("state"), RunDirectory = PathOf("run"), Listen = new IPEndPoint(IPAddress.Loopback, 0) };
+        job with { State = PathOf("state"), RunDirectory = PathOf("run"), Listen = new IPEndPoint(IPAddress.Loopback, Port) };
 
     /// <summary>Starts a coordinator, and returns its run once devices can connect.</summary>
     public async Task<Task<FederatedResult>> StartAsync(CoordinatorJob job)
     {
         var started = new TaskCompletionSource<IPEndPoint>(TaskCreationOptions.RunContinuationsAsynchronously);
-        Task<FederatedResult> run = (Placed(job) with { Started = server => started.SetResult(server.Endpoint) }).RunAsync(end.Token);
+        serving = CancellationTokenSource.CreateLinkedTokenSource(end.Token);
+        Task<FederatedResult> run = (Placed(job) with { Started = server => started.SetResult(server.Endpoint) }).RunAsync(serving.Token);
         await await Task.WhenAny(started.Task, run).WaitAsync(Timeout);
         endpoint = await started.Task;
         return run.WaitAsync(Timeout);
+    }
+
+    /// <summary>Interrupts the latest coordinator, whose run this is.</summary>
+    public async Task StopAsync(Task run)
+    {
+        await serving!.CancelAsync();
+        await Assert.ThrowsAnyAsync<OperationCanceledException>(() => run);
     }
 
     /// <summary>Waits for devices, and throws the first error at once, because the others would wait for the failed one.</summary>
@@ -77,6 +89,7 @@ internal sealed class JobFederation : IDisposable
     public void Dispose()
     {
         end.Cancel();
+        serving?.Dispose();
         end.Dispose();
         Directory.Delete(folder, recursive: true);
     }

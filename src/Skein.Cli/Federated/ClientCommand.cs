@@ -43,6 +43,10 @@ internal static class ClientCommand
         "--members", "FILE",
         "Trusted peers for secure aggregation: a file with the line from each device's 'member' file [default: the peers that the "
         + "coordinator announces]");
+    private static readonly Option<string?> AcceptedSites = NewOption.Text(
+        "--accept-sites", "FILE",
+        "Accept that the sites in this file of 'member' lines join after trees were grown with required secure aggregation; if sites have "
+        + "left, list exactly those that take part now [default: refuse any change]");
     private static readonly Option<string?> State = NewOption.Text(
         "--state", "DIR", "Directory for the device's token and any undelivered update [default: in the user's cache]");
     private static readonly Option<string?> Name = NewOption.Text(
@@ -52,7 +56,7 @@ internal static class ClientCommand
         "client", "Join a federated run as a device and train until the last round",
         [
             Server, TokenFile, Certificate, Authority, FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members,
-            State, Name, Compare, Schema, .. JobFlags.Named("--group-column", "--time-column", "--ignore"),
+            AcceptedSites, State, Name, Compare, Schema, .. JobFlags.Named("--group-column", "--time-column", "--ignore"),
             .. PrivacyPolicySyntax.Options, .. TableFlags.All,
         ],
         RunAsync);
@@ -91,6 +95,7 @@ internal static class ClientCommand
             StateDirectory = parsed.GetValue(State) ?? UsualState(certificate ?? tokenFile, address, data ?? part),
             Client = data is null ? client % clients : null,
             Members = parsed.GetValue(Members),
+            AcceptedSites = parsed.GetValue(AcceptedSites),
             Policy = PrivacyPolicySyntax.Read(parsed),
             Patience = LauncherEnvironment.ReadTimeout() ?? TimeSpan.FromDays(1),
             Logger = LauncherEnvironment.CreateLogger(variable =>
@@ -122,10 +127,18 @@ internal static class ClientCommand
     {
         using var interruption = new Interruption();
         DeviceResult result = await Usage.Of(() => Read(parsed)).RunAsync(interruption.Token);
+        if (result.ModelDirectory.Length == 0) return parsed.Print(result, DescribeScore(result));
         return parsed.Print(result,
             $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
                 + $"{result.ParameterChecksum[..12]}, saved in {result.ModelDirectory}"
                 + (result.ComparisonText is { } table ? $"\n{table}" : ""));
+    }
+
+    private static string DescribeScore(DeviceResult result)
+    {
+        IEnumerable<string> metrics = result.TestMetrics?.Select(static metric => $", {metric.Key} {metric.Value:0.0000}") ?? [];
+        return $"client {result.Client} scored the model {result.ParameterChecksum[..12]} on {result.TestRows ?? 0} rows"
+            + $"{string.Concat(metrics)}; results in {result.RunDirectory}";
     }
 
     // The same device for the same coordinator, and another one for each part of the data.

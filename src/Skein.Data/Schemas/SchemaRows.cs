@@ -103,7 +103,7 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
     {
         TablePlan plan = Plan(asked, Table, Schema.Inputs.Select(static column => (column.Name, column.Type)), Schema.ToTarget());
         // The federation fits the encoders, from the statistics of all sites.
-        TableStage[] stages = [.. plan.Stages.Splitting, .. plan.Stages.Checks, new VariationCheck()];
+        TableStage[] stages = [.. plan.Stages.Splitting.Select(WithoutFolds), .. plan.Stages.Checks, new VariationCheck()];
         TableDraft draft = TablePreparation.RunAlone(plan, new(Table, test), stages);
         foreach (Notice found in draft.Notices.Where(static found => !OfOwnModel.Contains(found.Kind)))
         {
@@ -119,6 +119,11 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
 
         return draft;
     }
+
+    // A federation has no --folds to advise.
+    private TableStage WithoutFolds(TableStage stage) => stage is SplitStage split && Schema.HasTarget
+        ? new SplitStage { DefaultShare = split.DefaultShare, EffectOfFewGroups = "the metrics on them are uncertain: add further groups" }
+        : stage;
 
     private static string[] Combine(Column[] groups) =>
         [.. Enumerable.Range(0, groups[0].Length).Select(row => string.Join('\0', groups.Select(one => one.Texts[row])).TrimEnd('\0'))];

@@ -19,7 +19,10 @@ public sealed record CoordinatorJob : FederatedJob
     /// <inheritdoc cref="FederatedServerOptions.MinimumClients"/>
     public int MinimumClients { get; init; } = 2;
 
-    /// <summary>The number of devices to wait for before the first round. Default null: <see cref="MinimumClients"/>.</summary>
+    /// <summary>
+    /// The number of devices to wait for before the first round. Default null: <see cref="MinimumClients"/>; a run that only scores also
+    /// waits for every enrolled site.
+    /// </summary>
     public int? Clients { get; init; }
 
     /// <inheritdoc cref="FederatedServerOptions.RoundTime"/>
@@ -36,7 +39,7 @@ public sealed record CoordinatorJob : FederatedJob
 
     /// <summary>
     /// A run directory or model folder to start from. It supplies the weights or trees, and a table's preprocessing, and must have the
-    /// schema's columns and classes. Default null.
+    /// schema's columns and classes. With <see cref="FederatedJob.Rounds"/> = 0, the sites only score it. Default null.
     /// </summary>
     public string? InitFrom { get => Spec.InitFrom; init => Spec = Spec with { InitFrom = value }; }
 
@@ -78,14 +81,35 @@ public sealed record CoordinatorJob : FederatedJob
 
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without connecting to anything or loading LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
-    public void Validate() => Inherit(OpenInitialModel()).Resolve();
+    public void Validate() => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : Inherit(OpenInitialModel())).Resolve();
 
     /// <inheritdoc/>
     public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
     {
         NoticeLog.Begin();
+        if (OnlyScores) return await ScoreAsync(cancellationToken);
         InitialModel? initial = OpenInitialModel();
         return await Inherit(initial).CoordinateAsync(initial, cancellationToken);
+    }
+
+    /// <summary>Says how devices reach the server.</summary>
+    internal void Announce(FederatedServer server)
+    {
+        if (server.SiloEndpoint is { } silo) Messages.Inform($"other servers of this run connect to {silo}");
+        Messages.Inform(
+            $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need "
+            + $"{(Certificate is null ? "server.crt" : "its authority's certificate")} and enrolment.token of {server.Folder}");
+    }
+
+    private async Task<FederatedResult> ScoreAsync(CancellationToken cancellationToken)
+    {
+        var request = ScoreRequest.Of(this);
+        CoordinatorJob job = request.Adapt(this);
+        (FederatedTask task, FederatedServerOptions options) = job.Resolve();
+        await InstallLibTorch();
+        var coordination = new ScoreCoordination(job, request);
+        return await RunClaim.RunAsync(
+            RunDirectory, task.Name, isPrivate: false, claim => coordination.RunAsync(options, claim, cancellationToken));
     }
 
     private InitialModel? OpenInitialModel()
@@ -137,10 +161,7 @@ public sealed record CoordinatorJob : FederatedJob
         });
         ReportEarlierTraining(server);
         ReportUnused(task, options.Local);
-        if (server.SiloEndpoint is { } silo) Messages.Inform($"other servers of this run connect to {silo}");
-        Messages.Inform(
-            $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need "
-            + $"{(Certificate is null ? "server.crt" : "its authority's certificate")} and enrolment.token of {server.Folder}");
+        Announce(server);
         foreach (Notice warning in PrivacyWarnings.OfServer(Privacy, options.CreatePrivacy?.Invoke(), Rounds, Fraction, options.Clients))
         {
             NoticeLog.Raise(warning);
@@ -165,7 +186,8 @@ public sealed record CoordinatorJob : FederatedJob
         {
             NoticeLog.Raise(NoticeCode.HeldOutRows,
                 "sites score no row that they recorded as fitted. If the initial model comes from elsewhere or from an older version of "
-                + "Skein, and has fitted some of today's rows, the score is too good");
+                + "Skein, and has fitted some of today's rows, the score is too good. So it is if their cells have changed since, unless "
+                + "--group-column identifies them: ask the sites whether they were warned");
         }
 
         if (Privacy.Scope is not null && (server.Run > 0 || InitFrom is not null))
@@ -198,6 +220,7 @@ public sealed record CoordinatorJob : FederatedJob
         {
             Rounds = task.Learner?.MostRounds(stopsEarly: true) ?? Rounds,
             GrowsTrees = GrowsTrees,
+            OnlyScores = OnlyScores,
             MinimumClients = MinimumClients,
             Clients = clients,
             CreateStrategy = () => AlgorithmChoice.Create(Strategy, clients),

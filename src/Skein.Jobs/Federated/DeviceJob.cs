@@ -2,13 +2,15 @@ using System.ComponentModel;
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated;
+using Skein.Federated.Devices;
 using Skein.Workloads;
 
 namespace Skein.Jobs;
 
 /// <summary>
 /// Joins a federation as a device, as <c>skein federated client</c> does, and saves the final global model. Nothing is written until the
-/// coordinator has accepted the device's credentials and model, and the data has been checked. Immutable.
+/// coordinator has accepted the device's credentials and model, and the data has been checked, except that an enrolled device records
+/// every message in <c>sent.jsonl</c>. If the coordinator begins another training, the job starts again and joins that. Immutable.
 /// </summary>
 public sealed record DeviceJob
 {
@@ -35,7 +37,8 @@ public sealed record DeviceJob
 
     /// <summary>
     /// The schema that the device has accepted. A job with another target, a further column or listed value, or a lower
-    /// <see cref="DataSchema.MinimumCount"/> is refused before any data is sent. Default null: any job is accepted.
+    /// <see cref="DataSchema.MinimumCount"/> is refused before any data is sent. Default null: the file of
+    /// <see cref="FederatedClientOptions.Schema"/>, or else any job is accepted.
     /// </summary>
     public DataSchema? Schema { get; init; }
 
@@ -78,34 +81,20 @@ public sealed record DeviceJob
     internal bool WasFinished { get; private init; }
 
     /// <summary>Trains whenever selected until the coordinator's last round has ended, and writes the run directory.</summary>
-    /// <exception cref="UsageException">A setting or the data is invalid. No file has changed.</exception>
+    /// <exception cref="UsageException">A setting or the data is invalid. No file but <c>sent.jsonl</c> has changed.</exception>
     /// <exception cref="FederatedException">The coordinator or the device's policy refuses, or the coordinator is unreachable.</exception>
     public async Task<DeviceResult> RunAsync(CancellationToken cancellationToken = default)
     {
-        NoticeLog.Begin();
         Usage.AtLeast("--seed", Seed, 0);
         if (Data is null && TestData is not null) throw new UsageException("--test-data requires --data");
+        if (Schema is not null && Options.Schema is not null) throw new UsageException("set either Schema or Options.Schema, not both");
         OwnFiles? files = Data is null ? null : OwnFiles.Find(Data, TestData);
-        FederatedClientOptions options = Options with { Sent = Options.Sent ?? new(Options) };
-        FederationInfo? info = Workload is null ? await FederationInfo.FetchAsync(options, cancellationToken: cancellationToken) : null;
-        DeviceJob job = this with { Options = options with { Run = info?.Run }, WasFinished = info is { WasFinished: true } };
-        FederatedTask published = FederatedTask.Parse(info?.Description, Model) ?? new WorkloadTask(Workload, Model);
-        FederatedTask task = published.ForDevice(job);
-        if (job.WasFinished)
+        DeviceJob job = this with
         {
-            NoticeLog.Raise(NoticeCode.FinishedFederation,
-                "the coordinator's training has already finished, so this site only fetches its model: to train on today's rows, ask for "
-                + "a --new-run");
-        }
-
-        await InstallLibTorch();
-        task.Learner?.Load();
-        // A site's run directory stays with its data.
-        return await RunClaim.RunAsync(RunDirectory, task.Name, isPrivate: false, async claim =>
-        {
-            using DeviceData data = await task.LoadAsync(job, files, cancellationToken);
-            return await new DeviceRun(job, task, data, claim).RunAsync(cancellationToken);
-        });
+            Options = Options with { Sent = Options.Sent ?? new(Options) },
+            Schema = Options.Schema is { } path ? SchemaFiles.Load(path) : Schema,
+        };
+        return await RunFollower.RepeatAsync(() => job.JoinLatestRunAsync(files, cancellationToken), Options.Logger);
     }
 
     /// <exception cref="UsageException">The coordinator's option names a column that this site keeps to itself.</exception>
@@ -122,5 +111,26 @@ public sealed record DeviceJob
     {
         if (GroupColumn is null && TimeColumn is null && Ignore is []) return;
         throw new UsageException("--ignore, --group-column and --time-column need a coordinator with the schema of a table");
+    }
+
+    private async Task<DeviceResult> JoinLatestRunAsync(OwnFiles? files, CancellationToken cancellationToken)
+    {
+        NoticeLog.Begin();
+        FederationInfo? info = Workload is null ? await FederationInfo.FetchAsync(Options, cancellationToken: cancellationToken) : null;
+        DeviceJob job = this with { Options = Options with { Run = info?.Run }, WasFinished = info is { WasFinished: true } };
+        FederatedTask published = FederatedTask.Parse(info?.Description, Model) ?? new WorkloadTask(Workload, Model);
+        FederatedTask task = published.ForDevice(job);
+        if (info is { WasFinished: true, OnlyScores: false })
+        {
+            NoticeLog.Raise(NoticeCode.FinishedFederation,
+                "the coordinator's training has already finished, so this site only fetches its model: to train on today's rows, ask for "
+                + "a --new-run");
+        }
+
+        await InstallLibTorch();
+        task.Learner?.Load();
+        // A site's run directory stays with its data.
+        return await RunClaim.RunAsync(
+            RunDirectory, task.Name, isPrivate: false, claim => task.JoinAsync(job, files, claim, cancellationToken));
     }
 }

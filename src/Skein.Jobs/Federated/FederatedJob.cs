@@ -44,7 +44,7 @@ public abstract record FederatedJob
     /// <summary>The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>.</summary>
     public string Strategy { get; init; } = DefaultStrategy;
 
-    /// <summary>The number of rounds, 1 or more. Default 20.</summary>
+    /// <summary>The number of rounds. 0 trains nothing, and scores the model of <c>InitFrom</c> at all sites. Default 20.</summary>
     public int Rounds { get => Spec.Rounds ?? 20; init => Spec = Spec with { Rounds = value }; }
 
     /// <summary>The fraction of the clients that each round samples, in (0, 1]. Default 1.</summary>
@@ -125,6 +125,8 @@ public abstract record FederatedJob
     internal JobSpec Spec { get; init; } = new();
 
     internal bool GrowsTrees => Schema is not null && Model == TreeFederation.Model;
+
+    internal bool OnlyScores => Rounds == 0;
 
     internal CompressionSpec? UpdateCodec => CodecOf("--compression", Compression);
 

@@ -14,13 +14,13 @@ internal static class FederatedTraining
     public static void Validate(JobSpec spec)
     {
         SimulationJob job = Read(spec);
-        if (!LacksSchema(job)) job.Validate();
+        if (!DraftsSchema(job)) job.Validate();
     }
 
     public static async Task<JobResult> RunAsync(JobSpec spec, JobRunner runner, CancellationToken cancellationToken)
     {
         SimulationJob job = Read(spec) with { Verbose = runner.Verbose, InstallLibTorch = LoadLibTorchAsync, HasRunner = true };
-        if (LacksSchema(job)) job = job with { Schema = DraftSchema(job) };
+        if (DraftsSchema(job)) job = job with { Schema = DraftSchema(job) };
         job.Validate();
         StrategyTable.ReportUnused(spec, StrategyTable.FederatedKind);
         using var interruption = new Interruption(cancellationToken: cancellationToken);
@@ -67,14 +67,17 @@ internal static class FederatedTraining
             throw new UsageException($"{flag} applies only to your own data: name a file, such as ./data.csv");
         }
 
-        if (job.Model == TreeFederation.Model) TreeFederation.Check(job);
-        return LacksSchema(job) && job.Privacy.Scope is not null
+        if (job.Model == TreeFederation.Model && !job.OnlyScores) TreeFederation.Check(job);
+        return DraftsSchema(job) && job.Privacy.Scope is not null
             ? throw new UsageException(
                 "epsilon would not cover a schema drafted from the private data: pass a public one as --schema (see skein data inspect)")
             : job;
     }
 
     private static bool LacksSchema(SimulationJob job) => job is { Data: not null, Schema: null };
+
+    // A model that is only scored brings its own columns.
+    private static bool DraftsSchema(SimulationJob job) => LacksSchema(job) && !job.OnlyScores;
 
     // The column that names the clients is no feature.
     private static DataSchema DraftSchema(SimulationJob job) => SchemaFiles.Draft(

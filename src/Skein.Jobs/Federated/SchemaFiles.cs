@@ -31,6 +31,12 @@ internal static class SchemaFiles
             throw new UsageException($"--task anomaly learns without labels: replace --target with --ignore {ShellWord.Quote(labels)}");
         }
 
+        if (spec is { Target: null, Task: not "anomaly" } && TaskOptions.MayBePlainText(data))
+        {
+            throw new UsageException(
+                $"pass --target with the column of {data} to predict. A schema cannot describe plain text: for that, use skein train");
+        }
+
         TaskOptions options = (spec with { Workload = data, TestData = null }).ToTaskOptions();
         if (hasImages) return DataSchema.Infer(data, new ImageTask { Size = spec.ImageSize, SkipBadImages = spec.SkipBadRows });
         TablePlan plan = TaskRegistry.PlanTable(options);

@@ -24,6 +24,12 @@ public sealed record SimulationJob : FederatedJob
     /// <summary>The share of <see cref="Data"/> to hold out in place of test data, above 0 and below 1. Default null: 0.2.</summary>
     public double? ValidationSplit { get => Spec.ValidationSplit; init => Spec = Spec with { ValidationSplit = value }; }
 
+    /// <summary>
+    /// The run directory or model folder that <see cref="FederatedJob.Rounds"/> = 0 scores, on <see cref="TestData"/> or else on all of
+    /// <see cref="Data"/>. It needs no schema. Default null.
+    /// </summary>
+    public string? InitFrom { get => Spec.InitFrom; init => Spec = Spec with { InitFrom = value }; }
+
     /// <summary>How tables are read, and whether bad rows and images are skipped. Default: detected, and not skipped.</summary>
     public TableOptions TableOptions { get; init; } = new();
 
@@ -73,16 +79,28 @@ public sealed record SimulationJob : FederatedJob
 
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without loading data or LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
-    public void Validate() => Resolve();
+    public void Validate() => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : this).Resolve();
 
     /// <inheritdoc/>
     public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
     {
         if (!HasRunner) NoticeLog.Begin();
+        if (OnlyScores) return await ScoreAsync(cancellationToken);
         (FederatedTask task, ClientSplit split, LocalTraining local) = Resolve();
         await InstallLibTorch();
         return await RunClaim.RunAsync(
             RunDirectory, task.Name, Privacy.Scope is not null, claim => SimulateAsync(task, split, local, claim, cancellationToken));
+    }
+
+    private async Task<FederatedResult> ScoreAsync(CancellationToken cancellationToken)
+    {
+        var request = ScoreRequest.Of(this);
+        SimulationJob job = request.Adapt(this);
+        (FederatedTask task, ClientSplit split, _) = job.Resolve();
+        await InstallLibTorch();
+        var simulation = new ScoreSimulation(job, request, split);
+        return await RunClaim.RunAsync(
+            RunDirectory, task.Name, isPrivate: false, claim => Task.FromResult(simulation.Run(claim, cancellationToken)));
     }
 
     private async Task<FederatedResult> SimulateAsync(
@@ -126,6 +144,11 @@ public sealed record SimulationJob : FederatedJob
 
     private (FederatedTask Task, ClientSplit Split, LocalTraining Local) Resolve()
     {
+        if (InitFrom is not null && !OnlyScores)
+        {
+            throw new UsageException("a simulation takes --init-from only with --rounds 0, which scores it: to train it, use a server");
+        }
+
         FederatedTask task = CreateTask();
         if (Data is null != Schema is null) throw new UsageException("simulating your own data needs both the data and a schema");
         if (Data is null && (TestData is not null || ValidationSplit is not null))

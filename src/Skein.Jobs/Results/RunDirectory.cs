@@ -56,5 +56,8 @@ public sealed class RunDirectory : IDisposable
     /// <summary>Records that the model and the summary are written.</summary>
     internal void Finish() => status.Finish(Round);
 
+    /// <summary>Records that the summary of a run that only scores is written.</summary>
+    internal void FinishScore() => status.Finish(Round, "the score is stored");
+
     internal void Fail(string message) => status.Fail(Round, message, replacesPreviousRun: true);
 }

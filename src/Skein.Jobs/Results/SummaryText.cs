@@ -45,12 +45,12 @@ internal static class SummaryText
         run.Perplexity is null ? null
             : $"perplexity {run.Perplexity:0.00} ({run.TestLoss / Math.Log(2):0.000} bits per token); {run.TokensPerSecond:0} tokens/s"
                 + (run.ModelFlopsUtilization is { } used ? $", {used:P0} model FLOPs utilization" : ""),
-        .. run.Rounds is null ? [] : Federation(run),
+        .. run.Rounds is null or 0 ? [] : Federation(run),
         run.Invocations is null ? null
             : $"{run.Invocations} invocations ({run.Retries} retries): {run.FunctionSeconds:0.0} function-seconds{Cost(run.FunctionCost)}; "
                 + $"on processes about {run.ProcessSeconds:0.0} process-seconds{Cost(run.ProcessCost)}",
         .. QualityText.IsMeasured(run) ? QualityText.Describe(run) : [],
-        ComparedClients(run),
+        ComparedClients(run) ?? ScoredClients(run),
         run.TestMetrics is null && run.InitialMetrics?.TryGetValue("loss", out double loss) == true
             ? $"initial model: test loss {loss:0.0000}, perplexity {Math.Exp(loss):0.00}"
             : null,
@@ -60,6 +60,7 @@ internal static class SummaryText
 
     private static string DescribeModel(TrainSummary run)
     {
+        if (run.Rounds == 0) return Notice.Printable($"Scored a model ({run.Model}) at {Plural.Count(run.Clients ?? 0, "site")}.");
         string goal = run.Target is { Length: > 0 } target ? $" to predict '{target}'" : "";
         string workers = run is { Workers: > 1, Rounds: null } ? $" on {run.Workers} workers" : "";
         return Notice.Printable($"Trained a model ({run.Model}){goal} in {run.WallSeconds:0.0} s{workers}{DescribeGpu(run)}.");
@@ -108,14 +109,30 @@ internal static class SummaryText
     private static string? ComparedClients(TrainSummary run)
     {
         if (run is not { OwnMetrics: { } own, SharedMetrics: { } shared, PooledMetrics: { } pooled, TestMetrics: { } all }) return null;
-        string metric = run.TestCharts?.PositiveLabel is not null && all.ContainsKey("auc") ? "auc" : all.Keys.First();
+        string metric = ChooseMainMetric(run, all);
         return string.Join('\n', own
             .Select((one, client) => Notice.Printable(
                 $"{client,6}  {Cell(one)}  {Cell(shared[client])}  {Cell(pooled[client])}  {run.ClientNames?[client]}".TrimEnd()))
             .Prepend($"client       alone   federated      pooled  ({metric})"));
 
-        string Cell(IReadOnlyDictionary<string, double> metrics) => $"{MetricTable.Text(metrics.GetValueOrDefault(metric, double.NaN)),10}";
+        string Cell(IReadOnlyDictionary<string, double> metrics) => FormatCell(metrics, metric);
     }
+
+    /// <summary>Returns the same table for a simulation that only scores; null for another run.</summary>
+    private static string? ScoredClients(TrainSummary run)
+    {
+        if (run is not { Rounds: 0, SharedMetrics: { } shared, TestMetrics: { } all }) return null;
+        string metric = ChooseMainMetric(run, all);
+        return string.Join('\n', shared
+            .Select((one, client) => Notice.Printable($"{client,6}  {FormatCell(one, metric)}  {run.ClientNames?[client]}".TrimEnd()))
+            .Prepend($"client  {metric,10}"));
+    }
+
+    private static string ChooseMainMetric(TrainSummary run, IReadOnlyDictionary<string, double> metrics) =>
+        run.TestCharts?.PositiveLabel is not null && metrics.ContainsKey("auc") ? "auc" : metrics.Keys.First();
+
+    private static string FormatCell(IReadOnlyDictionary<string, double> metrics, string metric) =>
+        $"{MetricTable.Text(metrics.GetValueOrDefault(metric, double.NaN)),10}";
 
     private static string Cost(double? cost) => cost is null ? "" : $", cost {cost:0.######}";
 }

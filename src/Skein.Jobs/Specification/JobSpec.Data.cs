@@ -88,7 +88,8 @@ public sealed partial record JobSpec
     /// <summary>A run directory or model folder to start from. It supplies the weights, task, target, model and preprocessing.</summary>
     [JobOption(
         HelpGroup.Data, "--init-from", "MODEL", "Start from a trained model, with its task, target and preprocessing", IsPath = true,
-        For = Strategies.Workers | Strategies.Coordinator)]
+        For = Strategies.Workers | Strategies.Simulation | Strategies.Coordinator,
+        FederatedHelp = "The model that --rounds 0 scores, or that a server's training starts from")]
     public string? InitFrom { get; init; }
 
     /// <summary>Of two classes, the one that F1, average precision and the threshold refer to.</summary>

@@ -13,8 +13,10 @@ public sealed partial record JobSpec
         AtMost = 1)]
     public double? Fraction { get; init; }
 
-    /// <summary>The number of rounds, 1 or more. <see cref="Epochs"/> means the same.</summary>
-    [JobOption(HelpGroup.Federated, "--rounds", "R", "Maximum number of rounds [default: 20]", AtLeast = 1)]
+    /// <summary>The number of rounds. <see cref="Epochs"/> means the same. 0 only scores the model of <see cref="InitFrom"/>.</summary>
+    [JobOption(
+        HelpGroup.Federated, "--rounds", "R", "Maximum number of rounds; 0 only scores the model of --init-from [default: 20]",
+        AtLeast = 0)]
     public int? Rounds { get; init; }
 
     /// <summary>The epochs that a client trains in a round, 1 or more.</summary>

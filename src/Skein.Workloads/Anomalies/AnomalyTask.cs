@@ -121,6 +121,7 @@ internal sealed class AnomalyTask : DetectorTask
             DefaultsAlone = (agreed, rows, _) =>
                 Outline(TableWorkload.DefaultsFor(TablePreprocessor.FromJson(agreed.Preprocessing!), rows)).Defaults,
             Calibration = new(ScoreHistogram.Names(), Calibration.Count, Calibration.OfFederation),
+            Score = Calibration.OfSites,
             Defaults = new(Epochs: 2, BatchSize: 32, "adam", FederatedRate),
             SgdRate = FederatedRate,
         };

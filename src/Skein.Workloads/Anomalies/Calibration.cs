@@ -15,6 +15,11 @@ internal static class Calibration
     /// <summary>The rows that are scored at once, each of which has a distance to every stored row.</summary>
     public const int BatchRows = 1024;
 
+    /// <summary>The two halves of <see cref="Measure"/>.</summary>
+    public static FederatedScore OfSites { get; } = new(
+        Length: 3, static context => SumRows(context, initialInput: null),
+        static (description, rows, sums) => ScoreSums(description, rows, sums, hasLoss: true));
+
     /// <summary>Returns the scores and the losses of a batch of raw features, from a model in evaluation mode. Thread-safe.</summary>
     public static (float[] Scores, float[] Losses) Run(nn.Module<Tensor, Tensor> model, Tensor features)
     {
@@ -91,29 +96,10 @@ internal static class Calibration
     /// <param name="initialInput">For the model of <c>--init-from</c>, turns the rows into its input; otherwise null.</param>
     public static TaskScore Measure(ScoreContext context, Func<Tensor, Tensor>? initialInput)
     {
-        Dataset<(Tensor Features, Tensor Labels)> rows = context.Rows;
-        (ModelDescription description, float threshold) = (context.Description, AnomalySettings.ThresholdOf(context.Description));
-        var limits = new ColumnLimits(TablePreprocessor.FromJson(description.Preprocessing!));
-        ScoredShare? own = ((DetectorModel)context.Model).CalibratedOn;
-        if (own?.Rows != rows) own = ScoreShare(context.Model, rows, context.Peers, initialInput);
-        double[] sums = [own.Scores.Count(score => score >= threshold), own.LossSum, 0];
-        ForEachBatch(rows, context.Peers, features =>
-            sums[2] += limits.Score(features.data<float>().ToArray()).Count(static score => score >= ColumnLimits.Threshold));
-        context.Peers.Sum(sums);
-        OrderedDictionary<string, double> metrics =
-            new() { [AlarmCounts.FalseAlarmRate] = sums[0] / rows.Count, ["loss"] = sums[1] / rows.Count };
+        double[] sums = SumRows(context, initialInput);
         // A loss is relative to the model's own levels and spreads, so it cannot be compared with the retrained model's.
-        if (initialInput is not null && AnomalySettings.Of(description).Levels is not null) metrics.Remove("loss");
-        return new(rows.Count, metrics)
-        {
-            Baseline = ColumnLimits.Name,
-            BaselineMetrics = new Dictionary<string, double> { [AlarmCounts.FalseAlarmRate] = sums[2] / rows.Count },
-            Intervals = new Dictionary<string, double[]>
-            {
-                [AlarmCounts.FalseAlarmRate] = MetricIntervals.OfShare(metrics[AlarmCounts.FalseAlarmRate], rows.Count),
-            },
-            Note = $"a score from {threshold:G4} upwards is an anomaly",
-        };
+        bool hasLoss = initialInput is null || AnomalySettings.Of(context.Description).Levels is null;
+        return ScoreSums(context.Description, context.Rows.Count, sums, hasLoss);
     }
 
     /// <summary>Visits the features of this rank's share of the rows, each batch in its own dispose scope.</summary>
@@ -148,6 +134,37 @@ internal static class Calibration
         }
 
         return settings with { Threshold = Math.Max(limit, ScoreHistogram.ThresholdBelow(outliers.Min())) };
+    }
+
+    /// <summary>Returns the model's alarms, its summed loss, and the baseline's alarms. Collective.</summary>
+    private static double[] SumRows(ScoreContext context, Func<Tensor, Tensor>? initialInput)
+    {
+        Dataset<(Tensor Features, Tensor Labels)> rows = context.Rows;
+        float threshold = AnomalySettings.ThresholdOf(context.Description);
+        var limits = new ColumnLimits(TablePreprocessor.FromJson(context.Description.Preprocessing!));
+        ScoredShare? own = ((DetectorModel)context.Model).CalibratedOn;
+        if (own?.Rows != rows) own = ScoreShare(context.Model, rows, context.Peers, initialInput);
+        double[] sums = [own.Scores.Count(score => score >= threshold), own.LossSum, 0];
+        ForEachBatch(rows, context.Peers, features =>
+            sums[2] += limits.Score(features.data<float>().ToArray()).Count(static score => score >= ColumnLimits.Threshold));
+        context.Peers.Sum(sums);
+        return sums;
+    }
+
+    private static TaskScore ScoreSums(ModelDescription description, long rows, double[] sums, bool hasLoss)
+    {
+        OrderedDictionary<string, double> metrics = new() { [AlarmCounts.FalseAlarmRate] = sums[0] / rows };
+        if (hasLoss) metrics["loss"] = sums[1] / rows;
+        return new(rows, metrics)
+        {
+            Baseline = ColumnLimits.Name,
+            BaselineMetrics = new Dictionary<string, double> { [AlarmCounts.FalseAlarmRate] = sums[2] / rows },
+            Intervals = new Dictionary<string, double[]>
+            {
+                [AlarmCounts.FalseAlarmRate] = MetricIntervals.OfShare(metrics[AlarmCounts.FalseAlarmRate], rows),
+            },
+            Note = $"a score from {AnomalySettings.ThresholdOf(description):G4} upwards is an anomaly",
+        };
     }
 
     private static ScoredShare ScoreShare(

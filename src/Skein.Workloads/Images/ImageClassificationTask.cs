@@ -160,7 +160,7 @@ internal sealed class ImageClassificationTask : LearningTask
         }
 
         return usable.Length > 0
-            ? new([.. usable.Select(static image => (double)image.Class)], (_, samples) => Encode(samples))
+            ? new([.. usable.Select(static image => (double)image.Class)], Encode)
             {
                 Hashes = Array.ConvertAll(usable, static image => BitConverter.ToInt64(SHA256.HashData(image.Pixels!))),
             }
@@ -180,8 +180,10 @@ internal sealed class ImageClassificationTask : LearningTask
             }
         }
 
-        InMemoryDataset Encode(int[] samples)
+        InMemoryDataset Encode(ModelDescription agreed, int[] samples)
         {
+            // A model that is only scored brings its own scaling.
+            var scaling = ImagePreprocessing.FromJson(agreed.Preprocessing);
             Tensor bytes = empty([samples.Length, shape.Height, shape.Width, shape.Channels], uint8);
             for (int i = 0; i < samples.Length; i++)
             {
@@ -190,7 +192,7 @@ internal sealed class ImageClassificationTask : LearningTask
             }
 
             Tensor classes = tensor(Array.ConvertAll(samples, sample => usable[sample].Class));
-            return new InMemoryDataset(bytes, classes, batch => ImageDataset.Standardize(batch, preprocessing)) { HasPureTransform = true };
+            return new InMemoryDataset(bytes, classes, batch => ImageDataset.Standardize(batch, scaling)) { HasPureTransform = true };
         }
     }
 }

@@ -51,7 +51,17 @@ internal sealed record FederatedRecipe(
 
     /// <summary>What follows the last round; null for nothing.</summary>
     public FederatedCalibration? Calibration { get; init; }
+
+    /// <summary>How the parties pool the score of a task without a target; null for the others.</summary>
+    public FederatedScore? Score { get; init; }
 }
+
+/// <summary><see cref="LearningTask.Score"/> in two halves, between which a federation adds up the parties' sums.</summary>
+/// <param name="Length">The number of sums.</param>
+/// <param name="Sum">Returns the sums over one party's rows.</param>
+/// <param name="Finish">Returns the score of a model, from the number of all rows and the total sums.</param>
+internal sealed record FederatedScore(
+    int Length, Func<ScoreContext, double[]> Sum, Func<ModelDescription, long, double[], TaskScore> Finish);
 
 /// <summary><see cref="LearningTask.Calibrate"/> in two halves, between which a federation carries the parties' statistics.</summary>
 /// <param name="Names">The names of all possible counts, in their order in a summed vector.</param>

@@ -205,6 +205,9 @@ internal sealed record TaskOptions
     /// <summary>Opens the files of a plan, with this job's progress and threads.</summary>
     public OpenedTables OpenTables(TablePlan plan) => SplitFiles.Open(plan, Progress, prefetches: HasSpareCore());
 
+    /// <summary>Returns whether a file's name suggests prose rather than a table.</summary>
+    public static bool MayBePlainText(string data) => Path.GetExtension(data) is ".txt" or ".md";
+
     private TableOptions ParseFormat() =>
         TableOptions.Parse(Separator, Decimal, DateOrder, Header, Encoding, Sheet, Missing).WithQuoting(Quote, Escape);
 
@@ -217,7 +220,7 @@ internal sealed record TaskOptions
 
     private ArgumentException MissingTarget()
     {
-        string text = Path.GetExtension(Data) is ".txt" or ".md" ? $"; for plain text, pass --task {ModelTasks.LanguageModel}" : "";
+        string text = MayBePlainText(Data) ? $"; for plain text, pass --task {ModelTasks.LanguageModel}" : "";
         try
         {
             IReadOnlyList<string> names = Table.Open(Data, Reading).ColumnNames;

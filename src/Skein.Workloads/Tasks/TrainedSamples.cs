@@ -72,6 +72,21 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         static Notice Warn(string text) => new(NoticeCode.AlreadyTrained, $"the initial model {text}");
     }
 
+    /// <summary>Returns a warning unless a model's run shows that it has not trained on some samples, which it is to score.</summary>
+    public static Notice[] CheckScored(InitialModel model, Dataset<(Tensor Features, Tensor Labels)> scored)
+    {
+        if (Find(model.Folder) is not { } trained)
+        {
+            return [new(NoticeCode.AlreadyTrained,
+                "the model has no record of its training rows. If any are scored now, the metrics are too good: score newer data")];
+        }
+
+        long[] hashes = HashesOf(scored, MostCompared, static features => features, ReadingGroup.Alone);
+        double share = trained.ShareOf(hashes, allowsChance: true);
+        return share < NotableOverlap ? [] : [new(NoticeCode.AlreadyTrained,
+            $"the model was trained on about {100 * share:0}% of the scored rows, so the metrics are too good: score newer data")];
+    }
+
     // Group hashes are random, so the smallest are a sample that does not depend on the ranks.
     private static int[] SmallestGroups(RowKeys keys, int most) =>
         [.. keys.Group.Concat(keys.Groups.Order().Take(most).ToArray()).Distinct().Order().Take(most)];

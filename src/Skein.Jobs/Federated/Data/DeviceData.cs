@@ -36,6 +36,9 @@ internal sealed record DeviceData(
     /// <summary>The samples of <c>--refit</c>; null without it.</summary>
     public InMemoryDataset? All { get; init; }
 
+    /// <summary>The run whose order of columns a workload's samples have; null with a schema.</summary>
+    public int? Run { get; init; }
+
     public SiteRows Rows => new(Train, Validation, Test) { TestBlocks = TestBlocks };
 
     /// <summary>Reads the device's own files for a workload's model, or else its partition of the workload's data.</summary>
@@ -46,17 +49,17 @@ internal sealed record DeviceData(
         if (files is null)
         {
             DeviceData part = PartOf(job, workload, model, (await workload.LoadPublicAsync(cancellationToken))!);
-            await IntroduceAsync(job, model, null, cancellationToken);
-            return part;
+            FederationInfo joined = await IntroduceAsync(job, model, null, cancellationToken);
+            return part with { Run = joined.Run };
         }
 
         var reader = new SampleFile(workload.Workload, model, job.TableOptions);
         IReadOnlyList<string> own = reader.FeaturesOf(files.Train);
         DeviceData data = Read(own);
-        IReadOnlyList<string> agreed = await IntroduceAsync(job, model, own, cancellationToken);
-        if (agreed.Count == 0 || agreed.SequenceEqual(own)) return data;
+        FederationInfo agreed = await IntroduceAsync(job, model, own, cancellationToken);
+        if (agreed.Columns.Count == 0 || agreed.Columns.SequenceEqual(own)) return data with { Run = agreed.Run };
         data.Dispose();
-        return Read(agreed);
+        return Read(agreed.Columns) with { Run = agreed.Run };
 
         DeviceData Read(IReadOnlyList<string> features)
         {
@@ -129,14 +132,14 @@ internal sealed record DeviceData(
         };
     }
 
-    /// <summary>Has the coordinator check the credentials and the model, and returns the federation's order of the features.</summary>
-    private static async Task<IReadOnlyList<string>> IntroduceAsync(
+    /// <summary>Has the coordinator check the credentials and the model, and returns the run with its order of the features.</summary>
+    private static async Task<FederationInfo> IntroduceAsync(
         DeviceJob job, nn.Module model, IReadOnlyList<string>? features, CancellationToken cancellationToken)
     {
         FederationInfo info = await FederationInfo.FetchAsync(job.Options, ModuleSignature.Of(model), features, cancellationToken);
         return FederatedTask.HasSchema(info.Description)
             ? throw new UsageException("the coordinator trains with a schema: pass --data, and omit --workload")
-            : info.Columns;
+            : info;
     }
 
     private static DeviceData PartOf(DeviceJob job, WorkloadTask task, nn.Module<Tensor, Tensor> model, WorkloadData data)

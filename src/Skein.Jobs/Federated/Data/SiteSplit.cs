@@ -93,6 +93,14 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         UsageException TooFew() => new($"{files.Train} has too few rows to hold some out for the threshold: add rows");
     }
 
+    /// <summary>Reads a device's data without splitting it.</summary>
+    /// <exception cref="UsageException">The data is bad.</exception>
+    public static SiteSplit ReadWhole(DeviceJob job, SchemaFederation task, OwnFiles files)
+    {
+        ColumnRoles roles = PlanSplit(task, job.GroupColumn, time: null, job.Seed).Roles.Ignore(job.Ignore);
+        return Read(task, files, job.TableOptions, sourceColumn: null, roles);
+    }
+
     /// <summary>Returns the split in which some held-out samples train instead. Separate test data stays as it is.</summary>
     public SiteSplit MoveToTraining(Func<int, bool> moves)
     {
@@ -205,6 +213,11 @@ internal sealed record Selection(PartySamples Samples, int[] Rows)
 
     /// <exception cref="UsageException">The description does not suit the samples.</exception>
     public InMemoryDataset Encode(ModelDescription agreed) => Usage.OfData(() => Samples.Encode(agreed, Rows));
+
+    /// <summary>Returns <see cref="SiteRows.TestBlocks"/> that keep each group whole; null without groups.</summary>
+    public byte[]? ListGroupBlocks() => Samples.Rows?.Groups is null
+        ? null
+        : Array.ConvertAll(Rows, row => (byte)((ulong)(RowHashes.HashGroup(Samples, row) ?? row) % RowKeys.UnitBlocks));
 
     /// <summary>Returns the places in <see cref="Rows"/> by the client that each sample names.</summary>
     public ILookup<string, int> BySource() =>

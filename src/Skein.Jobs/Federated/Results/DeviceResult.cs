@@ -10,7 +10,7 @@ namespace Skein.Jobs;
 /// <param name="ParameterChecksum">The checksum of the final global model.</param>
 /// <param name="Epsilon">The ε that the device has spent; null unless its policy has a maximum.</param>
 /// <param name="RunDirectory">The absolute path of the run directory.</param>
-/// <param name="ModelDirectory">The absolute path of the model folder.</param>
+/// <param name="ModelDirectory">The absolute path of the model folder; empty if the run only scored a model.</param>
 public sealed record DeviceResult(
     int Client, int Samples, int Rounds, string ParameterChecksum, double? Epsilon, string RunDirectory, string ModelDirectory)
 {

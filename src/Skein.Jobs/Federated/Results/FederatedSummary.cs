@@ -15,12 +15,15 @@ internal static class FederatedSummary
         IReadOnlyList<FederatedRound> rounds, IReadOnlyList<EvaluationReport?> evaluations, TimeSpan time, string directory)
     {
         using Process process = Process.GetCurrentProcess();
+        // A run that only scores has no rounds.
+        FederatedRound? last = rounds is [.., var final] ? final : null;
+        EvaluationReport? tested = evaluations is [.., var report] ? report : null;
         return new TrainSummary
         {
             Workload = workload,
             Model = modelName,
             Strategy = strategy,
-            Workers = rounds[^1].Selected,
+            Workers = last?.Selected ?? 0,
             WorldSize = 1,
             Seed = seed,
             Epochs = local.Epochs,
@@ -28,9 +31,9 @@ internal static class FederatedSummary
             GlobalBatchSize = local.BatchSize,
             ParameterCount = model.parameters().Sum(static parameter => parameter.numel()),
             TrainableParameters = LoraSettings.CountTrainable(model),
-            TrainLoss = rounds[^1].Loss ?? double.NaN,
-            TestLoss = evaluations[^1]?.Loss ?? double.NaN,
-            TestAccuracy = evaluations[^1]?.Accuracy,
+            TrainLoss = last?.Loss ?? double.NaN,
+            TestLoss = tested?.Loss ?? double.NaN,
+            TestAccuracy = tested?.Accuracy,
             LossHistory = [.. rounds.Select(static round => (float)(round.Loss ?? double.NaN))],
             SamplesPerSecond = rounds.Sum(static round => round.Samples) / time.TotalSeconds,
             WallSeconds = time.TotalSeconds,
@@ -42,7 +45,7 @@ internal static class FederatedSummary
             Transport = null,
             Algorithm = null,
             Rounds = rounds.Count,
-            ClientsPerRound = rounds[^1].Selected,
+            ClientsPerRound = last?.Selected,
             AccuracyHistory = [.. evaluations.Select(static evaluation => evaluation?.Accuracy)],
             BytesUp = rounds.Sum(static round => round.BytesUp),
             BytesDown = rounds.Sum(static round => round.BytesDown),

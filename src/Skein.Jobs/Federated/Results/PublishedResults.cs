@@ -105,7 +105,8 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
 
         RunResults.WriteSummary(directory.Writer, result, TrainSummary.Json);
         directory.Round = summary.Rounds ?? directory.Round;
-        directory.Finish();
+        if (summary.Rounds == 0) directory.FinishScore();
+        else directory.Finish();
         return new FederatedResult(
             summary, JsonSerializer.Serialize(result, TrainSummary.Json),
             privacy is null ? SummaryText.WriteForCommand(summary, Job) : Describe(summary, privacy));

@@ -79,6 +79,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         int samples = data.Samples?.Count ?? data.Train.Count;
         var result = new DeviceResult(
             outcome.Client, samples, outcome.Rounds, ParameterChecksum.Of(saved), outcome.Epsilon, directory.FullPath, folder);
+        SiteHistory.AddModel(job.Options.StateDirectory, result.ParameterChecksum);
         result = await task.JudgeAsync(result, job, data with { Description = outcome.Description }, cancellationToken);
         result = result with { Refitted = outcome.Refitted is not null, Notices = NoticeLog.All };
         RunResults.WriteSummary(directory.Writer, result);

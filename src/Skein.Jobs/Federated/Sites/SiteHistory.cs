@@ -1,6 +1,3 @@
-using System.Buffers.Binary;
-using System.Security.Cryptography;
-using System.Text;
 using System.Text.Json;
 using Skein.Collectives.Files;
 using Skein.Federated.Devices;
@@ -22,6 +19,12 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
 
     public int Version { get; } = Stored.Version;
 
+    /// <summary>The hashes of the rows and groups that have chosen a classifier's or a regressor's round and threshold.</summary>
+    public long[] Validated { get => field ?? []; init; }
+
+    /// <summary>The checksums of the models that these trainings have produced.</summary>
+    public string[] Models { get => field ?? []; init; }
+
     /// <exception cref="InvalidDataException">The file is damaged, or a newer version of Skein wrote it.</exception>
     public static SiteHistory Read(string state)
     {
@@ -33,6 +36,18 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
         if (history is { Sides: not null, Fitted: not null, FittedEarlier: not null }) return history;
         throw new InvalidDataException($"{path} is damaged: restore it, or delete it if the site's rows have not changed");
     }
+
+    /// <summary>Records that a model has no other rows of this site than the recorded ones, if the site keeps a history.</summary>
+    public static void AddModel(string state, string checksum)
+    {
+        SiteHistory history = Read(state);
+        if (history.Run < 0 || history.Models.Contains(checksum)) return;
+        SiteHistory next = history with { Models = [.. history.Models, checksum] };
+        next.Write(state);
+    }
+
+    /// <summary>Finds the rows that have had any part in a training.</summary>
+    public RecordedRows FindUsedRows(PartySamples today) => new([.. FittedEarlier, .. Fitted, .. Validated], today);
 
     /// <summary>Returns whether the site has joined this training with other rows on a side of its split.</summary>
     public bool Contradicts(int run, SiteSplit split)
@@ -46,20 +61,17 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
     /// <summary>Returns the split without the held-out rows that an initial model from an earlier training may have fitted.</summary>
     public SiteSplit KeepFittedRowsInTraining(int run, SiteSplit split)
     {
-        HashSet<long> fitted = [.. ListFittedBefore(run)];
-        if (fitted.Count == 0 && split.Test is not null)
+        PartySamples own = split.Train.Samples;
+        var fitted = new RecordedRows(ListFittedBefore(run), own);
+        if (fitted.IsEmpty && split.Test is not null)
         {
             NoticeLog.Raise(NoticeCode.AlreadyTrained,
                 "this site has no record of the rows that the initial model has fitted. If any are among today's, the federation's score "
                 + "is too good: tell the coordinator, and pass newer rows as --test-data in a new run");
         }
 
-        // The earlier training may have had no groups, and a group must move as a whole.
-        PartySamples own = split.Train.Samples;
-        long[] groups = [.. own.All.Where(row => IsFitted(own, row)).Select(row => HashGroup(own, row)).OfType<long>()];
-        fitted.UnionWith(groups);
-
-        SiteSplit kept = split.MoveToTraining(row => IsFitted(own, row));
+        SiteSplit kept = split.MoveToTraining(row => fitted.Contains(own, row));
+        if (fitted.MayHaveChanged && kept.Test?.Samples == own) NoticeLog.Raise(RecordedRows.ChangeWarning);
         int moved = kept.Train.Rows.Length - split.Train.Rows.Length;
         if (moved > 0)
         {
@@ -67,57 +79,42 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
                 $"holding out {Plural.Count(moved, "row")} fewer, because an earlier training has fitted them or their groups");
         }
 
-        if (kept.Test is { } test && test.Rows.Any(row => IsFitted(test.Samples, row)))
+        if (kept.Test is { } test && test.Rows.Any(row => fitted.Contains(test.Samples, row)))
         {
             NoticeLog.Raise(NoticeCode.AlreadyTrained,
                 "an earlier training has fitted rows of the test data, so the score is too good: pass newer --test-data");
         }
 
         return kept;
-
-        bool IsFitted(PartySamples samples, int row) => ListKeys(samples, row).Any(fitted.Contains);
     }
 
     /// <summary>Records the split of a training, before any of its rows is fitted.</summary>
     public void Save(string state, int run, SiteSplit split, Selection fitted)
     {
-        // Creates and locks the folder.
-        using var device = new DeviceState(state);
-        IEnumerable<long> keys = fitted.Rows.SelectMany(row => ListKeys(fitted.Samples, row)).Union(run == Run ? Fitted : []);
-        var next = new SiteHistory(run, HashSides(split), [.. keys], ListFittedBefore(run));
-        byte[] content = JsonSerializer.SerializeToUtf8Bytes(next, JsonSerializerOptions.Web);
-        DeviceFiles.Write(Path.Combine(state, FileName), file => file.Write(content), ownerOnly: true);
+        IEnumerable<long> keys = RowHashes.ListKeys(fitted).Union(run == Run ? Fitted : []);
+        if (fitted.Samples.Rows?.Groups is not null) keys = keys.Union([RowHashes.GroupMark]);
+
+        // A detector holds out no other rows, so like skein train it is scored on those of its threshold.
+        Selection? validation = fitted.Samples.Rows is { Schema.HasTarget: false } ? null : split.Validation;
+        var next = new SiteHistory(run, HashSides(split), [.. keys], ListFittedBefore(run))
+        {
+            Validated = [.. Validated.Union(RowHashes.ListKeys(validation))],
+            Models = Models,
+        };
+        next.Write(state);
     }
 
     private static long[] HashSides(SiteSplit split) => Array.ConvertAll(
         [split.Train, split.Validation, split.Test],
-        static side => side?.Rows.Aggregate(0L, (sum, row) => unchecked(sum + HashRow(side.Samples, row))) ?? 0);
+        static side => side?.Rows.Aggregate(0L, (sum, row) => unchecked(sum + RowHashes.HashRow(side.Samples, row))) ?? 0);
 
-    // Keys omit the label, or exactly those duplicates that contradict a fitted row would be left to score.
-    private static IEnumerable<long> ListKeys(PartySamples samples, int row)
+    private void Write(string state)
     {
-        if (samples.Rows is not { } table)
-        {
-            yield return samples.Hashes![row];
-            yield break;
-        }
-
-        yield return Hash([.. table.Inputs.Select(column => column.Format(row))]);
-        if (table.Withheld is not []) yield return Hash([.. table.OriginalInputs.Select(column => column.Format(row))]);
-        if (HashGroup(samples, row) is { } group) yield return group;
+        // Creates and locks the folder.
+        using var device = new DeviceState(state);
+        byte[] content = JsonSerializer.SerializeToUtf8Bytes(this, JsonSerializerOptions.Web);
+        DeviceFiles.Write(Path.Combine(state, FileName), file => file.Write(content), ownerOnly: true);
     }
-
-    private static long? HashGroup(PartySamples samples, int row) =>
-        samples.Rows?.Groups?[row] is [_, ..] group ? Hash(["group", group]) : null;
-
-    private static long HashRow(PartySamples samples, int row)
-    {
-        if (samples.Rows is not { } table) return samples.Hashes![row];
-        return Hash([.. table.Inputs.Select(column => column.Format(row)), $"{BitConverter.DoubleToInt64Bits(table.Targets[row]):x}"]);
-    }
-
-    private static long Hash(string?[] cells) =>
-        BinaryPrimitives.ReadInt64LittleEndian(SHA256.HashData(Encoding.UTF8.GetBytes(string.Join('\0', cells))));
 
     private long[] ListFittedBefore(int run) => run == Run ? FittedEarlier : [.. FittedEarlier.Union(Fitted)];
 }

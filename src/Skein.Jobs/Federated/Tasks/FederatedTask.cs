@@ -94,6 +94,14 @@ internal abstract class FederatedTask
     /// <exception cref="FederatedException">The coordinator refuses the device.</exception>
     public abstract Task<DeviceData> LoadAsync(DeviceJob job, OwnFiles? files, CancellationToken cancellationToken);
 
+    /// <summary>Does a device's part in the run, and writes its run directory.</summary>
+    public virtual async Task<DeviceResult> JoinAsync(DeviceJob job, OwnFiles? files, RunClaim claim, CancellationToken cancellationToken)
+    {
+        using DeviceData data = await LoadAsync(job, files, cancellationToken);
+        DeviceJob prepared = job with { Options = job.Options with { Run = job.Options.Run ?? data.Run } };
+        return await new DeviceRun(prepared, this, data, claim).RunAsync(cancellationToken);
+    }
+
     /// <summary>Loads the data that every party has; null if only the devices have data.</summary>
     public virtual Task<WorkloadData?> LoadPublicAsync(CancellationToken cancellationToken) => Task.FromResult<WorkloadData?>(null);
 

@@ -21,7 +21,6 @@ internal static class InitialSchema
     /// <exception cref="UsageException">The model has another target, other classes or other columns.</exception>
     public static void Check(InitialModel initial, DataSchema schema)
     {
-        if (!schema.HasTarget) throw new UsageException("a federated anomaly detector cannot start from a model: remove --init-from");
         Compare("classes", initial.Description.Labels, schema.ToTarget().Labels);
         if (initial.Table is not { } table) return;
         Compare("target", [table.Target.Name], [schema.Target.Name]);

@@ -65,6 +65,9 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override FederatedCalibration? Calibration => recipe.Calibration;
 
+    /// <inheritdoc cref="FederatedRecipe.Score"/>
+    public FederatedScore? ScoreWithoutTarget => recipe.Score;
+
     public override bool ChoosesRound => Calibration is null;
 
     public override IFederatedLearner? Learner => sites?.Initial is { } packed ? recipe.Learner?.StartFrom(packed) : recipe.Learner;
@@ -126,29 +129,42 @@ internal sealed class SchemaFederation : FederatedTask
     public override Task<DeviceData> LoadAsync(DeviceJob job, OwnFiles? files, CancellationToken cancellationToken) =>
         DeviceData.LoadAsync(job, this, files!, cancellationToken);
 
+    public override Task<DeviceResult> JoinAsync(DeviceJob job, OwnFiles? files, RunClaim claim, CancellationToken cancellationToken) =>
+        sites?.Scored is null
+            ? base.JoinAsync(job, files, claim, cancellationToken)
+            : new ScoreSite(job, this, claim).RunAsync(files!, cancellationToken);
+
     public override FederatedTask ForDevice(DeviceJob job)
     {
         if (job.Data is null) throw new UsageException("the coordinator trains on its sites' own data: pass --data");
         if (Schema.Image is not null) job.RefuseColumnOptions();
-        if (!IsPretrained && job.Model is not null && job.Model != Model)
+        if (!IsPretrained && sites?.Scored is null && job.Model is not null && job.Model != Model)
         {
             throw new UsageException($"the coordinator trains the model {Model}: omit --model");
         }
 
         if (job.GroupColumn is null) job.CheckSplit("--group-column", Options.GroupColumn);
         if (job.TimeColumn is null) job.CheckSplit("--time-column", Options.TimeColumn);
-        if (job.Schema is null || SchemaLimits.FindExcess(Schema, job.Schema) is not { } excess) return this;
+        if (job.Schema is null || Usage.OfData(() => SchemaLimits.FindExcess(Schema, job.Schema)) is not { } excess) return this;
         throw new UsageException(
             $"the coordinator's job is not within this site's --schema, because {excess}: agree on one schema. No data was sent");
     }
 
     public override void StartFrom(InitialModel initial)
     {
+        if (!Schema.HasTarget)
+        {
+            throw new UsageException("a federated anomaly detector cannot start from a model: remove --init-from, or pass --rounds 0");
+        }
+
         InitialSchema.Check(initial, Schema);
         if (Plan is not null) inherited = InitialSchema.Inherit(initial, Model);
         using TrainedModel trained = Usage.OfData(() => TrainedModel.Load(initial.Folder));
         sites = sites! with { Initial = Usage.Of(() => recipe.Learner?.Pack(trained.Module)) ?? ParameterChecksum.Of(trained.Module) };
     }
+
+    /// <summary>Publishes that the sites only score the packed model with this hash.</summary>
+    public void ScoreOnly(string hash) => sites = sites! with { Scored = hash };
 
     public override PooledScoring CreateScoring(ModelDescription? agreed) => new(this, agreed!);
 

@@ -17,6 +17,10 @@ internal sealed record SiteSettings(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? Initial { get; init; }
 
+    /// <summary>In a run that only scores, the SHA-256 of its <see cref="ModelPackage"/>; otherwise null.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? Scored { get; init; }
+
     public static SiteSettings Of(FederatedJob job) =>
         new(job.Privacy.Scope, job.GroupColumn, job.TimeColumn, job.Threshold, job.Trees, job.TreeOptions, job.GrowsTrees ? job.Seed : 0)
         {

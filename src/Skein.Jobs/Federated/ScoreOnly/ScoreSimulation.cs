@@ -1,0 +1,75 @@
+using System.Diagnostics;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Training.Data;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>Scores a model on all rows of a simulation, and on those of each client. It writes no model.</summary>
+/// <remarks>It does not mask the clients' sums, because masks change no total.</remarks>
+internal sealed class ScoreSimulation(SimulationJob job, ScoreRequest request, ClientSplit split)
+{
+    private const int FewestSecureClients = 3;
+
+    /// <exception cref="UsageException">The model or the data is bad.</exception>
+    public FederatedResult Run(RunClaim claim, CancellationToken cancellationToken)
+    {
+        var clock = Stopwatch.StartNew();
+        var task = SchemaFederation.Of(job);
+        using var model = new ScoringModel(task, request.Model);
+        var files = OwnFiles.Find(job.Data!, job.TestData);
+        var roles = new ColumnRoles(task.Schema.Target.Name) { Group = job.GroupColumn };
+        var scored = new Selection(task.Read(files.Test ?? files.Train, job.TableOptions, split.Column, roles));
+        (IReadOnlyList<IReadOnlyList<int>> clients, string[]? names) = Divide(task, scored);
+        if (job.Privacy.SecureAggregation && clients.Count < FewestSecureClients)
+        {
+            throw new UsageException($"--secure-aggregation needs {FewestSecureClients} or more clients, and there are {clients.Count}");
+        }
+
+        using InMemoryDataset test = scored.Encode(model.Description);
+        using var run = FederatedRun.BeginSimulation(job, claim, new
+        {
+            model.Description.Architecture.Workload,
+            model.Description.Architecture.Model,
+            job.Partition,
+            Clients = clients.Count,
+            job.Rounds,
+            job.InitFrom,
+            job.Seed,
+            Protection = job.Privacy,
+        });
+        foreach (Notice notice in request.Notices.Concat(TrainedSamples.CheckScored(request.Model, test))) NoticeLog.Raise(notice);
+        if (files.Test is not null) NoticeLog.Raise(NoticeCode.HeldOutRows, $"only {files.Test} is scored, and {files.Train} is not read");
+
+        TaskScore score = model.Score(new(test, null, test) { TestBlocks = scored.ListGroupBlocks() });
+        IReadOnlyDictionary<string, double>[] ofClients = [.. clients.Select(ScoreClient)];
+        return run.Results.Finish(privacy: null, model.Summarize(job, clients.Count, clock.Elapsed, run.FullPath).With(score) with
+        {
+            ClientIds = [.. Enumerable.Range(0, clients.Count)],
+            ClientNames = names,
+            SharedMetrics = ofClients,
+        });
+
+        IReadOnlyDictionary<string, double> ScoreClient(IReadOnlyList<int> rows)
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            if (rows.Count == 0) return new Dictionary<string, double>();
+            using InMemoryDataset own = test.Subset([.. rows.Select(static row => (long)row)]);
+            return model.Score(new(own, null, own)).Metrics;
+        }
+    }
+
+    private (IReadOnlyList<IReadOnlyList<int>> Clients, string[]? Names) Divide(SchemaFederation task, Selection scored)
+    {
+        if (split.Column is null)
+        {
+            bool areClasses = task.Schema.ToTarget().IsClassification;
+            long[] classes = Array.ConvertAll(scored.Samples.Targets, target => areClasses ? (long)target : 0);
+            return (split.Divide(classes, areClasses), null);
+        }
+
+        IGrouping<string, int>[] sources = [.. scored.BySource().OrderBy(static source => source.Key, StringComparer.Ordinal)];
+        return (Array.ConvertAll(sources, static source => source.ToArray()), Array.ConvertAll(sources, static source => source.Key));
+    }
+}

@@ -1,0 +1,123 @@
+using Skein.Data.Csv;
+using Skein.Data.Images;
+using Skein.Data.Prediction;
+using Skein.Federated;
+using Skein.Training;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>The model of <c>--rounds 0</c>, with its own preprocessing and threshold, and the sums that pool its score.</summary>
+internal sealed class ScoringModel : IDisposable
+{
+    private readonly SchemaFederation task;
+    private readonly TrainedModel trained;
+    private readonly PooledScoring pooled;
+
+    /// <exception cref="UsageException">The model is damaged, or does not suit the task's schema.</exception>
+    public ScoringModel(SchemaFederation task, InitialModel initial)
+    {
+        this.task = task;
+        Usage.OfData(() => CheckKind(initial));
+        InitialSchema.Check(initial, task.Schema);
+        ImageShape? shape = initial.Table is null ? ImagePreprocessing.FromJson(initial.Description.Preprocessing).Shape : null;
+        if (shape != task.Schema.Image)
+        {
+            throw new UsageException(
+                $"the model reads {Name(shape)}, and the schema has {Name(task.Schema.Image)}: use the model's schema, or skein evaluate");
+        }
+
+        Description = task.Schema.HasTarget ? WithPlainTarget(initial.Description, task.Options.Threshold) : initial.Description;
+        task.Adopt(Description, own: null);
+        pooled = task.CreateScoring(Description);
+        if (Length == 0) throw new UsageException($"sites pool a score of at most {PooledScoring.MostClasses} classes: use skein evaluate");
+        trained = Usage.OfData(() => TrainedModel.Load(initial.Folder));
+        Checksum = ParameterChecksum.Of(trained.Module);
+
+        static string Name(ImageShape? shape) =>
+            shape is { } images ? $"{(images.WhiteLevel > 0 ? "rescaled 16-bit " : "")}images of {images}" : "a table";
+    }
+
+    public ModelDescription Description { get; }
+
+    public string Checksum { get; }
+
+    /// <summary>The number of integers that <see cref="Sum"/> returns.</summary>
+    public int Length => task.ScoreWithoutTarget is { } own ? 1 + (own.Length * RealSum.Length) : pooled.ScoreLength;
+
+    /// <summary>Returns the model if sites can score it.</summary>
+    /// <exception cref="UsageException">It has another task, or its inputs are not a site's single rows or images.</exception>
+    public static InitialModel CheckKind(InitialModel model)
+    {
+        ModelDescription description = model.Description;
+        bool hasTask = description.Task is "classification" or "regression" or "anomaly";
+        bool readsRows = model.Table is not null && TableReading.Of(description.Preprocessing) is null or { Window: null, Clock: null };
+        bool readsImages = description.PreprocessingKind == ImagePreprocessing.Kind && description.Labels.Count > 0;
+        if (hasTask && (readsRows || readsImages)) return model;
+        throw new UsageException(
+            "--rounds 0 scores classifiers, regressors and anomaly detectors of single rows, and image classifiers, which "
+            + $"{model.Folder} is not: copy it to the sites, and use skein evaluate");
+    }
+
+    /// <summary>Returns a site's part of the pooled score; zeros if it has no rows.</summary>
+    public long[] Sum(SiteRows? rows)
+    {
+        if (rows is null) return new long[Length];
+        if (task.ScoreWithoutTarget is not { } own) return pooled.CountScore(trained.Module, rows, settings: []);
+        var sums = new long[Length];
+        sums[0] = rows.Test!.Count;
+        double[] values = own.Sum(task.ContextOf(Description, trained.Module, rows));
+        foreach ((int index, double value) in values.Index()) RealSum.Add(sums.AsSpan(1), index, value);
+        return sums;
+    }
+
+    /// <summary>Scores rows of this process.</summary>
+    public TaskScore Score(SiteRows rows)
+    {
+        if (task.ScoreWithoutTarget is null) return task.Score(Description, trained.Module, rows);
+        // The task's own score would claim that these rows have set the threshold.
+        return FinishWithoutTarget(Sum(rows));
+    }
+
+    /// <summary>Adds the score that follows from the total of <see cref="Sum"/>, unless that has no rows.</summary>
+    public TrainSummary AddTo(TrainSummary summary, long[] total)
+    {
+        if (task.ScoreWithoutTarget is null) return pooled.AddTo(summary, settings: [], total);
+        return total[0] > 0 ? summary.With(FinishWithoutTarget(total)) : summary;
+    }
+
+    /// <summary>Returns the summary of a run without rounds, and without its score.</summary>
+    public TrainSummary Summarize(FederatedJob job, int clients, TimeSpan time, string directory)
+    {
+        ModelArchitecture architecture = Description.Architecture;
+        var untrained = new LocalTraining(Epochs: 0, BatchSize: 0, LearningRate: 0);
+        return FederatedSummary.Of(
+            architecture.Workload, architecture.Model, "federated", job.Seed, untrained, trained.Module, [], [], time, directory) with
+        {
+            Task = Description.Task,
+            Workers = clients,
+            Clients = clients,
+            ParameterCount = TaskRegistry.Of(Description).CountValues(trained.Module),
+            TrainableParameters = null,
+            AccuracyHistory = null,
+            BytesUp = null,
+            BytesDown = null,
+        };
+    }
+
+    public void Dispose() => trained.Dispose();
+
+    // A schema has no weights, and the metric of a training's early stopping does not matter to a score.
+    private static ModelDescription WithPlainTarget(ModelDescription description, float? threshold)
+    {
+        Target target = description.ReadTarget() with { WeightColumn = null, Metric = null };
+        return description.WithTarget(threshold is null ? target : target.DecidingAt(threshold));
+    }
+
+    private TaskScore FinishWithoutTarget(long[] sums)
+    {
+        FederatedScore own = task.ScoreWithoutTarget!;
+        return own.Finish(Description, sums[0], [.. Enumerable.Range(0, own.Length).Select(index => RealSum.Read(sums.AsSpan(1), index))]);
+    }
+}

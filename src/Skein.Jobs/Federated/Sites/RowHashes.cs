@@ -1,0 +1,43 @@
+using System.Buffers.Binary;
+using System.Security.Cryptography;
+using System.Text;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>The hashes by which a <see cref="SiteHistory"/> recognizes rows. Stored histories depend on their values.</summary>
+internal static class RowHashes
+{
+    /// <summary>The key that marks a training whose rows had groups.</summary>
+    public static long GroupMark { get; } = Hash(["group"]);
+
+    /// <summary>Returns the keys of a row and its group.</summary>
+    /// <remarks>Keys omit the label, or exactly those duplicates that contradict a fitted row would be left to score.</remarks>
+    public static IEnumerable<long> ListKeys(PartySamples samples, int row)
+    {
+        if (samples.Rows is not { } table)
+        {
+            yield return samples.Hashes![row];
+            yield break;
+        }
+
+        yield return Hash([.. table.Inputs.Select(column => column.Format(row))]);
+        if (table.Withheld is not []) yield return Hash([.. table.OriginalInputs.Select(column => column.Format(row))]);
+        if (HashGroup(samples, row) is { } group) yield return group;
+    }
+
+    public static IEnumerable<long> ListKeys(Selection? side) => side?.Rows.SelectMany(row => ListKeys(side.Samples, row)) ?? [];
+
+    public static long? HashGroup(PartySamples samples, int row) =>
+        samples.Rows?.Groups?[row] is [_, ..] group ? Hash(["group", group]) : null;
+
+    /// <summary>Returns the hash of a row with its label.</summary>
+    public static long HashRow(PartySamples samples, int row)
+    {
+        if (samples.Rows is not { } table) return samples.Hashes![row];
+        return Hash([.. table.Inputs.Select(column => column.Format(row)), $"{BitConverter.DoubleToInt64Bits(table.Targets[row]):x}"]);
+    }
+
+    private static long Hash(string?[] cells) =>
+        BinaryPrimitives.ReadInt64LittleEndian(SHA256.HashData(Encoding.UTF8.GetBytes(string.Join('\0', cells))));
+}

@@ -1,0 +1,132 @@
+using Grpc.Core;
+using Skein.Edge;
+using Skein.Export;
+using Skein.Federated;
+using Skein.Federated.Devices;
+using Skein.Federated.Devices.Protocol;
+using Skein.TestKit;
+using Skein.Training;
+using Skein.Training.Data;
+using Skein.Workloads;
+using static Skein.Cli.Tests.HospitalFederation;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Devices that are offline while their coordinator begins another training.</summary>
+[Trait("Tier", "Full")]
+public sealed class FederatedMissedRunTests : IDisposable
+{
+    private readonly JobFederation federation = new() { Port = LoopbackPorts.Free() };
+    private readonly TaskCompletionSource offline = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private readonly ManualResetEventSlim online = new();
+
+    private static CoordinatorJob Job =>
+        JobOf("linear", 1) with { Compression = "topk:0.5", CreateTrainingPackage = TrainingGraph.CreatePackage };
+
+    public void Dispose()
+    {
+        online.Set();
+        federation.Dispose();
+        online.Dispose();
+    }
+
+    [Theory]
+    [InlineData(true, false)]
+    [InlineData(false, false)]
+    [InlineData(false, true)]
+    public async Task A_device_that_missed_a_new_run_ends_like_one_that_never_knew_the_old(bool isEdge, bool growsTrees)
+    {
+        using var fresh = new JobFederation();
+        CoordinatorJob training = growsTrees ? JobOf("trees", 1) : Job;
+        Task first = await federation.StartAsync(training);
+        DeviceJob site = federation.Site("site", ListVisits(0, 20));
+        Task<byte[]> device = Task.Run(() => RunAsync(site with { Options = WithOutage(site.Options) }));
+        Task<FederatedResult> second = await BeginNewRunAsync(first, training, () => federation.Site("site", ListVisits(1, 30)));
+        byte[] model = await device.WaitAsync(JobFederation.Timeout);
+
+        Task<FederatedResult> expected = await fresh.StartAsync(training);
+        Assert.Equal(await RunAsync(fresh.Site("site", ListVisits(1, 30))), model);
+        Assert.Equal((await expected).Summary.ParameterChecksum, (await second).Summary.ParameterChecksum);
+
+        async Task<byte[]> RunAsync(DeviceJob job)
+        {
+            if (!isEdge) return await File.ReadAllBytesAsync(Path.Combine((await job.RunAsync()).ModelDirectory, ModelFolder.WeightsFile));
+            using var edge = new EdgeClient(job.Options, new() { Data = job.Data });
+            await edge.RunAsync();
+            return await File.ReadAllBytesAsync(edge.ModelPath);
+        }
+    }
+
+    [Fact]
+    public async Task A_client_with_its_own_samples_follows_a_new_run_of_the_same_workload()
+    {
+        Workload workload = Workload.Find("hospitals")!;
+        var job = new CoordinatorJob { Workload = workload, Rounds = 2, LocalEpochs = 1, MinimumClients = 1 };
+        using WorkloadData data = await workload.LoadDataAsync(default);
+        Task first = await federation.StartAsync(job);
+        FederatedClientOptions options = WithOutage(federation.Device("site", "").Options);
+        using var client = new FederatedClient(workload.CreateModel("mlp", seed: 0), workload.Loss, data.Train, options);
+        Task<int> rounds = Task.Run(() => client.RunAsync());
+
+        Task<FederatedResult> second = await BeginNewRunAsync(first, job with { Rounds = 3, Seed = 1 }, static () => { });
+
+        Assert.Equal(3, await rounds.WaitAsync(JobFederation.Timeout));
+        Assert.Equal((await second).Summary.ParameterChecksum, ParameterChecksum.Of(client.Model));
+    }
+
+    [Fact]
+    public async Task Samples_with_an_earlier_preprocessing_are_stopped_whatever_the_release()
+    {
+        (TrainSummary earlier, _) = await federation.RunAsync(Job, _ => federation.Site("site", ListVisits(0, 20)));
+        Task<FederatedResult> server = await federation.StartAsync(Job with { NewRun = true });
+        DeviceJob site = federation.Site("site", ListVisits(1, 20));
+
+        // A release's running device has a session, but names no run.
+        using var channel = new CoordinatorChannel(site.Options);
+        var calls = new Federation.FederationClient(channel.Grpc);
+        string token = DeviceState.Peek(site.Options.StateDirectory)!.Token;
+        Metadata headers = [new("authorization", $"Bearer {token}"), new("skein-session", "earlier")];
+        Func<Task>[] refused =
+        [
+            async () => await calls.NextTaskAsync(new(), headers), async () => await calls.AnnounceAsync(new(), headers),
+            async () => await calls.JoinAsync(new(), headers),
+        ];
+        foreach (Func<Task> call in refused)
+        {
+            Assert.StartsWith(RunFollower.NewRun, (await Assert.ThrowsAsync<RpcException>(call)).Status.Detail, StringComparison.Ordinal);
+        }
+
+        var task = SchemaFederation.Of(Job);
+        ModelDescription old = ModelFolder.Describe(earlier.RunDirectory);
+        using InMemoryDataset samples = task.Read(site.Data!, new()).Encode(old, [0, 1]);
+        using (var client = new FederatedClient(task.CreateModel(old, seed: 0), task.Loss, samples, site.Options))
+        {
+            Assert.True((await Assert.ThrowsAsync<FederatedException>(() => client.RunAsync())).IsNewRun);
+        }
+
+        await site.RunAsync().WaitAsync(JobFederation.Timeout);
+        Assert.Contains((await server).Summary.Notices, static notice => notice.Text.Contains("was stopped", StringComparison.Ordinal));
+    }
+
+    /// <summary>Returns options whose link fails with the update of round 2, which is stored by then, or amid the trees.</summary>
+    private FederatedClientOptions WithOutage(FederatedClientOptions options) => options with
+    {
+        Sent = new(options)
+        {
+            Observer = message =>
+            {
+                if (message is Update { Round: 2 } or SiteStep { Step: 8 } && offline.TrySetResult()) online.Wait(JobFederation.Timeout);
+            },
+        },
+    };
+
+    private async Task<Task<FederatedResult>> BeginNewRunAsync(Task earlier, CoordinatorJob job, Action changeRows)
+    {
+        await offline.Task.WaitAsync(JobFederation.Timeout);
+        await federation.StopAsync(earlier);
+        changeRows();
+        Task<FederatedResult> next = await federation.StartAsync(job with { NewRun = true });
+        online.Set();
+        return next;
+    }
+}

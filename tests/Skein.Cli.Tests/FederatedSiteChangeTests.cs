@@ -1,0 +1,79 @@
+using Google.Protobuf;
+using Skein.Federated;
+using Skein.Federated.Devices;
+using Skein.Federated.Devices.Protocol;
+using static Skein.Cli.Tests.HospitalFederation;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Sites that join or leave a federation of trees whose sites require secure aggregation.</summary>
+public sealed class FederatedSiteChangeTests : IDisposable
+{
+    private readonly JobFederation federation = new();
+
+    public void Dispose() => federation.Dispose();
+
+    // Each digit is a site. The earlier ones are 0 to 3.
+    [Theory]
+    [InlineData("0123", "", null)]
+    [InlineData("01234", "", "with client 4,")]
+    [InlineData("012345", "4", "with client 5,")]
+    [InlineData("01234", "4", null)]
+    [InlineData("01234", "01234", null)]
+    [InlineData("012", "", "without client 3,")]
+    [InlineData("012", "0123", "without client 3,")]
+    [InlineData("0124", "4", "without client 3,")]
+    [InlineData("0124", "0124", null)]
+    public void Only_the_change_that_the_site_names_is_accepted(string sites, string accepted, string? refusal)
+    {
+        string list = TaskSamples.Lines(federation.PathOf(""), "accepted", accepted.Select(static site => $"{site} 0{site}"));
+        var options = federation.Device("site", "").Options with { StateDirectory = federation.PathOf(""), AcceptedSites = list };
+        Grow("0123");
+
+        Exception? error = Record.Exception(() => Grow(sites));
+
+        if (refusal is null) Assert.Null(error);
+        else Assert.Matches($"{refusal}.*--accept-sites", Assert.IsType<FederatedException>(error).Message);
+
+        void Grow(string digits)
+        {
+            var sum = new SecureSum();
+            foreach (int site in digits.Select(static digit => digit - '0'))
+            {
+                sum.Members.Add(new SumPart { Client = site, Content = ByteString.CopyFrom((byte)site) });
+            }
+
+            var known = new KnownSites(options);
+            known.Admit(sum);
+            known.Keep(sum);
+        }
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_new_site_gets_no_sum_until_the_others_accept_it()
+    {
+        CoordinatorJob job = JobOf("trees", 3) with { Privacy = new() { SecureAggregation = true } };
+        await federation.RunAsync(job, number => Site(number));
+        Task<FederatedResult> server = await federation.StartAsync(job with { NewRun = true, MinimumClients = 4 });
+        Task<DeviceResult> added = Site(3).RunAsync();
+
+        FederatedException[] refusals = await Task.WhenAll(
+            Enumerable.Range(0, 3).Select(number => Assert.ThrowsAsync<FederatedException>(() => Site(number).RunAsync())));
+        Assert.All(refusals, static error => Assert.Contains("client 3, which joined", error.Message, StringComparison.Ordinal));
+
+        string member = federation.PathOf("3-state/member");
+        IEnumerable<Task<DeviceResult>> accepting = Enumerable.Range(0, 3).Select(number => Site(number, member).RunAsync());
+        DeviceResult[] sites = await federation.AwaitDevicesAsync(accepting.Append(added));
+        TrainSummary summary = (await server).Summary;
+        Assert.Equal((4, 4L * 16), (summary.ClientsPerRound, summary.TestRows));
+        Assert.All(sites, site => Assert.Equal(summary.ParameterChecksum, site.ParameterChecksum));
+
+        DeviceJob Site(int number, string? accepted = null)
+        {
+            DeviceJob site = federation.Site($"{number}", ListVisits(number, 10));
+            var options = site.Options with { Policy = new() { RequiresSecureAggregation = true }, AcceptedSites = accepted };
+            return site with { Options = options };
+        }
+    }
+}
