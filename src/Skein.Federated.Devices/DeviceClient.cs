@@ -21,6 +21,7 @@ public sealed class DeviceClient : IDisposable
     private readonly PolicyGuard policy;
     private readonly CoordinatorConnection coordinator;
     private ScoringMember? scoring;
+    private string? unitOfRounds;
 
     /// <summary>Locks the device's state directory and loads its privacy account. It does not connect yet.</summary>
     /// <exception cref="FederatedException">The directory is in use or damaged, or the address or certificate is invalid.</exception>
@@ -48,6 +49,9 @@ public sealed class DeviceClient : IDisposable
 
     /// <summary>The ε that the device has spent; null unless it has a <see cref="DevicePolicy.MaximumEpsilon"/>.</summary>
     public double? Epsilon => policy.Epsilon;
+
+    /// <summary>The data that <see cref="Epsilon"/>, or else the latest round, protects; null without differential privacy.</summary>
+    internal string? Unit => policy.Unit ?? unitOfRounds;
 
     /// <summary>Answers the coordinator's queries about held-out rows; null if the device takes no part in them.</summary>
     internal IHeldOutScorer? Scorer { get; init; }
@@ -183,6 +187,12 @@ public sealed class DeviceClient : IDisposable
             policy.Approve(task.Training);
             if (task.Training.IsRefit) Scorer?.BeginRefit();
             isPrivate = task.Training.Protection is not null;
+            unitOfRounds = task.Training.Protection switch
+            {
+                null or { Sum: not null, Noise: null, Steps: null } => null,
+                { Steps: null } => PrivacyUnit.Site,
+                _ => PrivacyUnit.Of(PrivacyScope.Samples, options.HasGroups),
+            };
             using var training = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
             Task<bool> work = TakePartAsync(task.Training, trainer, training.Token, cancellationToken);
             await coordinator.AttendAsync(work, training).ConfigureAwait(false);

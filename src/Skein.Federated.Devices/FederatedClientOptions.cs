@@ -73,6 +73,9 @@ public sealed record FederatedClientOptions
     /// <summary>Receives a message for each round, and warnings about the connection. Default: none.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 
+    /// <summary>Whether the device's statistics and its DP-SGD treat each declared group as one sample.</summary>
+    internal bool HasGroups { get; init; }
+
     /// <summary>The bytes of a reply that may arrive in one round trip. Null: 64 KB, so a coordinator sees a download's pace.</summary>
     internal int? ReceiveWindow { get; init; }
 

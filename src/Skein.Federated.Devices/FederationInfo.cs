@@ -8,6 +8,9 @@ namespace Skein.Federated;
 /// <param name="Columns">The order of the feature columns, which the first device to name any has set; empty if none has.</param>
 public sealed record FederationInfo(string? Description, IReadOnlyList<string> Columns)
 {
+    /// <summary>Whether the training counts the groups that a site declares. One that a release began counts rows.</summary>
+    internal bool CountsGroups { get; private init; }
+
     /// <summary>The number of earlier trainings with the same enrolment.</summary>
     internal int Run { get; private init; }
 
@@ -34,6 +37,7 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
         DescribeReply reply = await coordinator.DescribeAsync(model, columns ?? [], cancellationToken).ConfigureAwait(false);
         return new FederationInfo(reply.HasDescription ? reply.Description : null, [.. reply.Columns])
         {
+            CountsGroups = reply.CountsGroups,
             Run = reply.Run,
             WasFinished = reply.WasFinished,
         };

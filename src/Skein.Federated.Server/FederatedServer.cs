@@ -264,6 +264,12 @@ public sealed class FederatedServer : IAsyncDisposable
                 if (preparation is not null) preparation = preparation with { Plan = preparation.Plan with { Histograms = [] } };
             }
 
+            if (options.HasSchema)
+            {
+                options = options with { CountsGroups = await StartChecks.CountsGroupsAsync(store).ConfigureAwait(false) };
+                options.AdoptCountsGroups?.Invoke(options.CountsGroups);
+            }
+
             if (preparation is not null)
             {
                 bool isPlain = await StartChecks.ChoosePlainScalesAsync(store, options.NeedsPlainScales).ConfigureAwait(false);

@@ -107,6 +107,15 @@ public sealed record FederatedServerOptions
     /// <summary>Replaces <see cref="Description"/> if an earlier release began the run, so that its devices keep their rows.</summary>
     internal string? EarlierDescription { get; init; }
 
+    /// <summary>Whether the training counts the groups that its sites declare. It is set when the state opens.</summary>
+    internal bool CountsGroups { get; init; }
+
+    /// <summary>Receives <see cref="CountsGroups"/> before the model is built.</summary>
+    internal Action<bool>? AdoptCountsGroups { get; init; }
+
+    /// <summary>Whether the coordinator names a group column for all sites.</summary>
+    internal bool HasGroupColumn { get; init; }
+
     /// <summary>Whether a new run does without logarithmic scales, so that a device of any release can join it late.</summary>
     internal bool NeedsPlainScales { get; init; }
 

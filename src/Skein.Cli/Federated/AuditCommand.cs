@@ -40,15 +40,25 @@ internal static class AuditCommand
         if (last?.UnderstatedEpsilon is { } stated)
         {
             NoticeLog.Raise(NoticeCode.UnderstatedEpsilon,
-                $"the run reported an epsilon of {stated:0.####}, but the correct value is {last.Privacy!.Epsilon:0.####}: the version of "
-                + "Skein that wrote it accounted --privacy updates at half its sensitivity");
+                $"the run reported an epsilon of {stated:0.####}, but the correct value is {last.Privacy!.Epsilon:0.####} per site: the "
+                + "version of Skein that wrote it accounted --privacy updates at half its sensitivity");
         }
 
         string cost = noiseIsSeeded ? "epsilon not confirmed"
             : privacy is null ? "no differential privacy"
-            : $"epsilon {privacy.Epsilon:0.####} at delta {privacy.Delta}, recomputed from their sampling and noise";
+            : $"epsilon {privacy.Epsilon:0.####} per {privacy.Unit} at delta {privacy.Delta}, recomputed from their sampling and noise";
         parsed.PrintWithNotices(
-            new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, model, head, hasResult, noiseIsSeeded },
+            new
+            {
+                Rounds = entries.Count,
+                privacy?.Epsilon,
+                PrivacyUnit = privacy?.Unit,
+                privacy?.Delta,
+                model,
+                head,
+                hasResult,
+                noiseIsSeeded,
+            },
             $"{entries.Count} rounds, none of them changed; {cost}",
             $"head {head}: keep a copy elsewhere to detect a truncated or rewritten ledger");
         if (!noiseIsSeeded) return 0;
@@ -92,6 +102,12 @@ internal static class AuditCommand
             && !(claimed.GetDouble() >= (1 - 1e-9) * (last.UnderstatedEpsilon ?? last.Privacy?.Epsilon)))
         {
             throw new InvalidDataException($"{path} claims an epsilon of {claimed}, which the ledger does not support");
+        }
+
+        if (summary.RootElement.TryGetProperty("privacy_unit", out JsonElement unit) && unit.ValueKind == JsonValueKind.String
+            && unit.GetString() != last.Privacy?.Unit)
+        {
+            throw new InvalidDataException($"{path} claims an epsilon per {unit}, which the ledger does not support");
         }
 
         return model;

@@ -125,6 +125,7 @@ internal static class ClientCommand
         return parsed.Print(result,
             $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
                 + $"{result.ParameterChecksum[..12]}, saved in {result.ModelDirectory}"
+                + (result is { Epsilon: > 0 and var spent, PrivacyUnit: { } unit } ? $"\nepsilon {spent:0.####} per {unit} is spent" : "")
                 + (result.ComparisonText is { } table ? $"\n{table}" : ""));
     }
 

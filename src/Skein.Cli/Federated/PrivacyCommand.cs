@@ -8,7 +8,10 @@ namespace Skein.Cli.Federated;
 internal static class PrivacyCommand
 {
     private static readonly Option<double> SamplingRate = NewOption.Required<double>(
-        "--sampling-rate", "Q", "Probability that a record (or client) is sampled in a step");
+        "--sampling-rate", "Q", "Probability that a row, group or site is sampled in a step");
+
+    private static readonly Option<string> Unit = NewOption.WithDefault(
+        "--unit", "row|group|site", "What is sampled and clipped, and so what epsilon protects", "row");
 
     private static readonly Option<double?> Noise = JobFlags.Get<double?>("--noise-multiplier");
     private static readonly Option<double?> Budget = JobFlags.Get<double?>("--target-epsilon");
@@ -27,12 +30,13 @@ internal static class PrivacyCommand
 
     public static Command Create() => NewCommand.Of(
         "privacy", "Compute epsilon for a noise multiplier, or the noise multiplier for a target epsilon",
-        [SamplingRate, Noise, Budget, Steps, Delta, Accountant, Conversion], static parsed => Usage.Of(() => Run(parsed)));
+        [SamplingRate, Unit, Noise, Budget, Steps, Delta, Accountant, Conversion], static parsed => Usage.Of(() => Run(parsed)));
 
     private static int Run(ParseResult parsed)
     {
         double samplingRate = parsed.GetValue(SamplingRate), delta = parsed.GetValue(Delta);
         long steps = Usage.AtLeast(Steps.Name, parsed.GetValue(Steps), 1);
+        string unit = Usage.OneOf("unit", parsed.GetRequiredValue(Unit), ["row", "group", "site"]);
         Func<PrivacyAccountant> newAccountant = ReadAccountant(parsed);
         (double noise, bool isSought) = (parsed.GetValue(Noise), parsed.GetValue(Budget)) switch
         {
@@ -44,8 +48,8 @@ internal static class PrivacyCommand
         accountant.Spend(new SampledGaussian(samplingRate, noise), steps);
         PrivacyCost cost = accountant.CostAt(delta);
         return parsed.PrintWithNotices(
-            new Answer(cost.Epsilon, cost.Order, isSought ? noise : null),
-            $"epsilon {cost.Epsilon:0.####} at delta {delta}, with a noise multiplier of {noise:0.#####}");
+            new Answer(cost.Epsilon, unit, cost.Order, isSought ? noise : null),
+            $"epsilon {cost.Epsilon:0.####} per {unit} at delta {delta}, with a noise multiplier of {noise:0.#####}");
     }
 
     private static Func<PrivacyAccountant> ReadAccountant(ParseResult parsed)
@@ -61,5 +65,6 @@ internal static class PrivacyCommand
     }
 
     private sealed record Answer(
-        double Epsilon, double? Order, [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)] double? NoiseMultiplier);
+        double Epsilon, string PrivacyUnit, double? Order,
+        [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)] double? NoiseMultiplier);
 }

@@ -44,6 +44,7 @@ internal enum NoticeCode
     [Note] ShortHistory,
     [Note] FewResults,
     [Note] DeviceThreshold,
+    [Note] ProtectedGroups,
     [Note] Export,
     [Note] WorkloadNote,
     [Note] EscapedCells,
@@ -116,4 +117,5 @@ internal enum NoticeCode
     [Warning(IsOperational = true, IsPublishable = true)] UnfinishedRun,
     [Warning(IsOperational = true, IsPublishable = true)] UnderstatedEpsilon,
     [Warning(IsOperational = true, IsPublishable = true)] WithheldScore,
+    [Warning(IsOperational = true, IsPublishable = true)] CountedRows,
 }

@@ -16,18 +16,20 @@ internal static class SchemaInference
     {
         TableDraft draft = TablePreparation.RunAlone(plan, new(table), plan.Stages.Schema);
         TableProfile profile = draft.Profile;
+        string[] groups = plan.Rules.CountsGroupsEverywhere ? table.GetColumns(plan.Roles.Group) : [];
         if (draft.Find<Target>() is not { } target)
         {
             IEnumerable<ColumnProfile> scored =
                 profile.Columns.Select(one => draft.LeftOut.Contains(one.Name) ? one with { Type = ColumnType.Identifier } : one);
-            return Checked(new() { Target = new(plan.Roles.Target, ColumnType.Number), Columns = Describe(table, scored) }, table);
+            SchemaColumn[] inputs = Describe(table, scored, groups);
+            return Checked(new() { Target = new(plan.Roles.Target, ColumnType.Number), Columns = inputs }, table);
         }
 
         string name = table.GetColumn(plan.Roles.Target);
         bool isClassification = target.IsClassification;
         ColumnProfile own = profile.Columns.First(column => column.Name == name);
         own = own with { Type = isClassification ? ColumnType.Identifier : ColumnType.Number };
-        SchemaColumn[] columns = Describe(table, [.. profile.Columns.Where(column => column.Name != name), own]);
+        SchemaColumn[] columns = Describe(table, [.. profile.Columns.Where(column => column.Name != name), own], groups);
         DataSchema schema = isClassification ? WithLabels(target) : new DataSchema { Target = columns[^1] };
         return Checked(schema with { Columns = columns[..^1] }, table);
     }
@@ -38,7 +40,7 @@ internal static class SchemaInference
         PositiveLabel = target.Labels.Count == 2 ? target.Labels[target.PositiveClass] : null,
     };
 
-    private static SchemaColumn[] Describe(Table table, IEnumerable<ColumnProfile> columns)
+    private static SchemaColumn[] Describe(Table table, IEnumerable<ColumnProfile> columns, string[] groups)
     {
         Draft[] drafts = [.. columns.Select(static column => new Draft(column))];
         foreach (TableBatch batch in table.Read([.. drafts.Select(static draft => draft.Profile.ToSpec())]))
@@ -46,7 +48,9 @@ internal static class SchemaInference
             for (int column = 0; column < drafts.Length; column++) drafts[column].Add(batch[column]);
         }
 
-        return Array.ConvertAll(drafts, static draft => draft.ToColumn());
+        if (groups is []) return Array.ConvertAll(drafts, static draft => draft.ToColumn(shared: null));
+        SharedValues[] shared = SharedValues.Find(table, Array.ConvertAll(drafts, static draft => draft.ToColumn(shared: null)), groups);
+        return [.. drafts.Zip(shared, static (draft, values) => draft.ToColumn(values))];
     }
 
     private static DataSchema Checked(DataSchema schema, Table table) => schema.Inputs.Any()
@@ -87,10 +91,11 @@ internal static class SchemaInference
             }
         }
 
-        public SchemaColumn ToColumn()
+        /// <param name="shared">The values that enough groups have; null without groups.</param>
+        public SchemaColumn ToColumn(SharedValues? shared)
         {
-            SchemaColumn plain =
-                column with { Length = 0, Values = [.. counts.MostFrequent(MostValues, MinimumCount).Order(StringComparer.Ordinal)] };
+            IEnumerable<string> values = counts.MostFrequent(MostValues, MinimumCount).Where(value => shared?.Contains(value) != false);
+            SchemaColumn plain = column with { Length = 0, Values = [.. values.Order(StringComparer.Ordinal)] };
             if (profile.Type is ColumnType.Text or ColumnType.Sequence)
             {
                 int usual = sketch.Count == 0 ? 1 : (int)sketch.Quantiles(1 - Tail)[0];
@@ -101,15 +106,16 @@ internal static class SchemaInference
             if (profile.Type == ColumnType.Vector) plain = plain with { Length = profile.MaxLength };
             if (profile.Type == ColumnType.DateTime) plain = plain with { DayFirst = profile.DayFirst };
             if (sketch.Count == 0) return plain;
-            (double minimum, double maximum) = RoundedRange();
+            (double minimum, double maximum) = RoundedRange(shared);
             return plain with { Minimum = minimum, Maximum = maximum, HasTime = hasTime && profile.Type == ColumnType.DateTime };
         }
 
         // Without the extremes, and rounded outwards to the leading digit of its width, so that it names no row's value.
-        private (double Minimum, double Maximum) RoundedRange()
+        private (double Minimum, double Maximum) RoundedRange(SharedValues? shared)
         {
             float[] ends = sketch.Quantiles(Tail, 1 - Tail);
             (double low, double high) = ends[0] < ends[1] ? (ends[0], ends[1]) : (sketch.Minimum, sketch.Maximum);
+            if (shared?.Range is var (floor, ceiling)) (low, high) = (Math.Clamp(low, floor, ceiling), Math.Clamp(high, floor, ceiling));
             double unit = profile.Type == ColumnType.DateTime ? Day : 1;
             double width = (low < high ? high - low : Math.Max(1, Math.Abs(low))) / unit;
             double step = unit * Math.Pow(10, Math.Max(unit == 1 ? -45 : 0, Math.Floor(Math.Log10(width))));

@@ -120,7 +120,8 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
         return draft;
     }
 
-    private static string[] Combine(Column[] groups) =>
+    /// <summary>Returns each row's name of its group.</summary>
+    public static string[] Combine(Column[] groups) =>
         [.. Enumerable.Range(0, groups[0].Length).Select(row => string.Join('\0', groups.Select(one => one.Texts[row])).TrimEnd('\0'))];
 
     private static Column Blank(Column column) => new(column.Name, column.Kind, column.Kind switch

@@ -17,6 +17,9 @@ internal sealed class CoordinatorConnection : IDisposable
     /// <summary>Headers that <c>federation.proto</c> explains.</summary>
     public const string RevisionHeader = "skein-revision", RunHeader = "skein-run";
 
+    /// <summary>The header with <see cref="FederatedClientOptions.HasGroups"/>.</summary>
+    public const string GroupsHeader = "skein-groups";
+
     private const int PartBytes = 64 << 10;
 
     private static readonly TimeSpan WithdrawalTimeout = TimeSpan.FromSeconds(5);
@@ -325,6 +328,7 @@ internal sealed class CoordinatorConnection : IDisposable
     private Metadata Headers => new()
     {
         { "authorization", $"Bearer {Identity?.Token}" },
+        { GroupsHeader, options.HasGroups ? "1" : "0" },
         { "skein-session", session },
         { RevisionHeader, "1" },
         { RunHeader, $"{options.Run}" },

@@ -18,7 +18,8 @@ internal sealed partial class PolicyGuard
 
     private readonly RenyiAccountant accountant = new();
     private readonly string path;
-    private readonly bool knowsMembers;
+    private readonly bool knowsMembers, hasGroups;
+    private readonly int? run;
     private readonly SentRecord? sent;
     private Account account;
 
@@ -28,6 +29,8 @@ internal sealed partial class PolicyGuard
     {
         (path, knowsMembers) = (Path.Combine(options.StateDirectory, "privacy.json"), options.Members is not null);
         sent = options.Sent;
+        hasGroups = options.HasGroups;
+        run = options.Run;
         account = Load();
         Measure();
         DevicePolicy asked = options.Policy, stored = account.Policy;
@@ -41,8 +44,8 @@ internal sealed partial class PolicyGuard
         if (stored.MaximumEpsilon is { } before && before != policy.MaximumEpsilon)
         {
             options.Logger.LogWarning(
-                "this device's maximum epsilon changes from {Before} to {After}; {Spent:0.####} is spent", before, policy.MaximumEpsilon,
-                Epsilon);
+                "this device's maximum epsilon changes from {Before} to {After}; {Spent} is spent", before, policy.MaximumEpsilon,
+                Unit is null ? "nothing" : $"{Epsilon:0.####} per {Unit}");
         }
 
         state.Forget();
@@ -53,6 +56,9 @@ internal sealed partial class PolicyGuard
     /// <summary>The ε that the device has spent since it got a maximum; null without one.</summary>
     /// <remarks>Stored rather than computed, so that another thread can read it while the device runs.</remarks>
     public double? Epsilon { get; private set; }
+
+    /// <summary>The unit of <see cref="Epsilon"/>; null before anything is spent.</summary>
+    public string? Unit => account.Spent.FirstOrDefault()?.Unit;
 
     public bool RequiresSecureAggregation => account.Policy.RequiresSecureAggregation;
 
@@ -65,6 +71,7 @@ internal sealed partial class PolicyGuard
         sent?.Protection = task.Protection ?? new();
         DevicePolicy policy = account.Policy;
         if (policy.RequiresSecureAggregation) CheckSum(task, policy);
+        if (task.Protection?.Steps is not null) KeepUnit(task);
         if (policy is { Scope: null, MinimumNoiseMultiplier: null, MaximumEpsilon: null }) return;
         Release release = ReleaseOf(task);
         // Costs under different definitions of neighbouring data do not add up.
@@ -72,6 +79,13 @@ internal sealed partial class PolicyGuard
         {
             if (required is not { } scope || scope == release.Scope) continue;
             throw Refusal(task, $"it has privacy for {Name(release.Scope)}, and this device's policy or account is for {Name(scope)}");
+        }
+
+        if (Unit is { } unit && unit != release.Unit)
+        {
+            throw Refusal(
+                task, $"it would protect each {release.Unit}, but this device's epsilon of {Epsilon:0.####} was spent per {unit}: "
+                + $"train per {unit} again, or delete {path} to begin another account");
         }
 
         if (release.NoiseMultiplier < policy.MinimumNoiseMultiplier)
@@ -84,14 +98,31 @@ internal sealed partial class PolicyGuard
         if (policy.MaximumEpsilon is { } maximum) Spend(task, release, maximum);
     }
 
+    // Rounds by row and rounds by group add up to a guarantee for neither.
+    private void KeepUnit(TrainingTask task)
+    {
+        if (run is null) return;
+        string unit = PrivacyUnit.Of(PrivacyScope.Samples, hasGroups);
+        if (account.Training is not { } earlier || earlier.Run != run)
+        {
+            Save(account with { Training = new(run.Value, unit) });
+        }
+        else if (earlier.Unit != unit)
+        {
+            throw Refusal(
+                task, $"this training has protected each {earlier.Unit} of this site so far, and would now protect each {unit}: restore "
+                + "--group-column as it was, or ask the coordinator for a --new-run");
+        }
+    }
+
     private void Spend(TrainingTask task, Release release, double maximum)
     {
         double epsilon = accountant.CostWith(release.ToMechanism(), release.Steps, Delta).Epsilon;
         if (!(epsilon <= maximum))
         {
             throw Refusal(
-                task, $"it would raise this device's epsilon from {Epsilon:0.####} to {epsilon:0.####} at delta {Delta}, above its maximum "
-                + $"of {maximum}{HintFor(release)}");
+                task, $"it would raise this device's epsilon from {Epsilon:0.####} to {epsilon:0.####} per {release.Unit} at delta "
+                + $"{Delta}, above its maximum of {maximum}{HintFor(release)}");
         }
 
         Save(account with
@@ -126,7 +157,8 @@ internal sealed partial class PolicyGuard
     {
         (Release release, double clip) = task.Protection switch
         {
-            { Steps: { } steps } => (new Release(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count), steps.Clip),
+            { Steps: { } steps } => (
+                new Release(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count) { IsByGroup = hasGroups }, steps.Clip),
             { Noise: { IsLocal: true } noise } => (
                 new Release(PrivacyScope.Updates, 1, noise.Multiplier, RoundPrivacy.AccountedSteps(PrivacyScope.Updates, 1)), noise.Clip),
             // Members that only the coordinator vouches for may be its own, and add no noise.
@@ -185,11 +217,24 @@ internal sealed partial class PolicyGuard
         new($"this device's policy refuses {(task.Round < 0 ? "the statistics of its rows" : $"round {task.Round}")}: {reason}");
 
     /// <summary>The content of <c>privacy.json</c>.</summary>
-    private sealed record Account(DevicePolicy Policy, Release[] Spent);
+    private sealed record Account(DevicePolicy Policy, Release[] Spent)
+    {
+        /// <summary>The latest training with the privacy of samples; null for none.</summary>
+        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+        public TrainingUnit? Training { get; init; }
+    }
+
+    private sealed record TrainingUnit(int Run, string Unit);
 
     /// <summary>Steps of a sampled Gaussian mechanism of sensitivity 1.</summary>
     private sealed record Release(PrivacyScope Scope, double SamplingRate, double NoiseMultiplier, long Steps)
     {
+        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+        public bool IsByGroup { get; init; }
+
+        [JsonIgnore]
+        public string Unit => PrivacyUnit.Of(Scope, IsByGroup);
+
         public bool IsValid() =>
             SamplingRate is > 0 and <= 1 && NoiseMultiplier is >= SampledGaussian.LeastNoise and < double.PositiveInfinity && Steps > 0;
 

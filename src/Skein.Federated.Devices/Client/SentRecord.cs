@@ -16,7 +16,9 @@ namespace Skein.Federated.Devices;
 /// </remarks>
 internal sealed class SentRecord(FederatedClientOptions options) : Interceptor
 {
-    private readonly string path = Path.Combine(options.StateDirectory, "sent.jsonl");
+    public const string FileName = "sent.jsonl";
+
+    private readonly string path = Path.Combine(options.StateDirectory, FileName);
     private readonly ArrayBufferWriter<byte> pending = new();
     private readonly Lock writing = new();
     private bool isOpen;

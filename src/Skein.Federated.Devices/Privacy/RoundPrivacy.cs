@@ -53,6 +53,14 @@ public sealed record RoundPrivacy(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public double? StatisticsNoiseMultiplier { get; init; }
 
+    /// <summary>True if every client has sampled and clipped whole groups of rows, such as patients, in all rounds so far.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool IsByGroup { get; init; }
+
+    /// <summary>The data that <see cref="Epsilon"/> protects: a <c>row</c>, a <c>group</c> or a <c>site</c>.</summary>
+    [JsonIgnore]
+    public string Unit => PrivacyUnit.Of(Scope, IsByGroup);
+
     /// <summary>
     /// Recomputes each round's cumulative ε from the recorded sampling rates and noise. Pass all rounds of a run, in order.
     /// </summary>

@@ -62,7 +62,7 @@ internal sealed record ExactMoments(string Column) : ColumnSum
 
     public override void AddTo(Span<long> sum, LocalColumns columns, double? unit)
     {
-        if (columns.NumbersOf(Column) is not [var first, ..] values) return;
+        if (columns.UngroupedOf(Column) is not [var first, ..] values) return;
         double mean = first + values.Average(value => value - first), spread = values.Sum(value => (value - mean) * (value - mean));
         var centre = new BigInteger(Math.ScaleB(mean, FractionBits));
         sum[0] += values.Length;

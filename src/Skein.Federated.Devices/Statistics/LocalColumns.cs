@@ -6,7 +6,7 @@ public sealed class LocalColumns
     // Lazily read numbers are kept for later queries up to this count: 8 MiB.
     private const int CachedNumbers = 1 << 20;
 
-    private readonly Dictionary<string, double[]> numbers = [];
+    private readonly Dictionary<string, double[]> numbers = [], ungrouped = [];
     private readonly Dictionary<string, (KeyValuePair<string, int>[] Rows, int MostPerRow)> categories = [];
     private readonly Func<string, IEnumerable<double>> readNumbers = static name => throw Missing(name);
     private readonly Func<string, IEnumerable<string?>> readCategories = static name => throw Missing(name);
@@ -32,7 +32,7 @@ public sealed class LocalColumns
     /// <summary>Adds a number column with one value per row. NaN, and anything beyond the range of float32, counts as missing.</summary>
     /// <exception cref="ArgumentException">The name is taken, or the number of values is not <see cref="Rows"/>.</exception>
     public void AddNumbers(string name, IEnumerable<double> values) =>
-        numbers.Add(name, [.. Checked(name, values).Where(static value => Math.Abs(value) <= float.MaxValue)]);
+        numbers.Add(name, KeepPresent(Checked(name, values)));
 
     /// <summary>Adds a category column with one value per row. Null and the empty string count as missing.</summary>
     /// <inheritdoc cref="AddNumbers" path="/exception"/>
@@ -60,6 +60,12 @@ public sealed class LocalColumns
             select (token, groups[row.Index]);
         categories.Add(name, ([.. pairs.Distinct().CountBy(static pair => pair.Token)], mostPerRow));
     }
+
+    /// <summary>For a column with one value of each group, adds all values. Only its exact mean and deviation use them.</summary>
+    internal void AddUngrouped(string name, IEnumerable<double> values) => ungrouped.Add(name, KeepPresent(values));
+
+    /// <summary>Like <see cref="NumbersOf"/>, with all rows of every group.</summary>
+    internal double[] UngroupedOf(string name) => ungrouped.GetValueOrDefault(name) ?? NumbersOf(name);
 
     /// <summary>Returns the values that are not missing.</summary>
     internal double[] NumbersOf(string name)
@@ -105,6 +111,8 @@ public sealed class LocalColumns
             ? all
             : throw new ArgumentException($"the column '{name}' has {all.Length} values, but there are {Rows} rows", nameof(values));
     }
+
+    private static double[] KeepPresent(IEnumerable<double> values) => [.. values.Where(static value => Math.Abs(value) <= float.MaxValue)];
 
     private static FederatedException Missing(string name) =>
         new($"the coordinator asks for statistics of the column '{name}', which this device has not provided");

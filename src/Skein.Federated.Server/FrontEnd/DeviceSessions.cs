@@ -11,7 +11,7 @@ namespace Skein.Federated.Server.FrontEnd;
 
 /// <summary>Authenticates devices, and admits one process per identity whose model matches the coordinator's. Thread-safe.</summary>
 internal sealed class DeviceSessions(
-    IGrainFactory grains, ModelSlot model, TrainingWatch watch, FinalDelivery delivery, FederatedServerOptions options)
+    IGrainFactory grains, ModelSlot model, TrainingWatch watch, FinalDelivery delivery, SiteGroups groups, FederatedServerOptions options)
 {
     /// <summary>The length limit of a device's name and secret.</summary>
     public const int LongestName = 255;
@@ -124,6 +124,7 @@ internal sealed class DeviceSessions(
                 CheckRun(context);
                 CheckRevision(context);
                 await NameEarlierSiteAsync(client, context).ConfigureAwait(false);
+                await groups.CheckAsync(client, context).ConfigureAwait(false);
                 return client;
             }
 
@@ -166,7 +167,8 @@ internal sealed class DeviceSessions(
         await WarnAsync(
             client,
             "runs an older version of Skein. It can train, but a secure sum may show its own scores, it may send the values of its group "
-            + "column, it keeps no record of what it sends, and it does not notice changed rows: ask the site to upgrade")
+            + "column, it counts rows and not groups, it keeps no record of what it sends, and it does not notice changed rows: ask the "
+            + "site to upgrade")
             .ConfigureAwait(false);
     }
 

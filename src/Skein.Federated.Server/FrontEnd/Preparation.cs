@@ -25,6 +25,7 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
         if (options.GrowsTrees && !request.KnowsTrees) throw DeviceSessions.NeedsTrees();
         bool wasFinished = await model.WasFinished.Task.WaitAsync(BuildTime).ConfigureAwait(false);
         var reply = new DescribeReply { Run = options.Run, WasFinished = wasFinished };
+        reply.CountsGroups = options.CountsGroups;
         if (options.Description is { } description) reply.Description = description;
         if (request.HasModel && model.Plan is null && request.Model != model.Value.Signature.Digest)
         {

@@ -1,4 +1,5 @@
 using Skein.Federated.Privacy;
+using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Grains;
@@ -42,6 +43,7 @@ internal sealed class RoundPlanning(
 
         (string sent, long bytes) = await SendModelAsync(state.Model, number).ConfigureAwait(false);
         int needed = ProtectedSum.MinimumUpdates(clientPrivacy, options.SecureAggregation, clients.Length);
+        bool isByGroup = privacy is SamplePrivacy && await SiteGroups.AreProtectedAsync(store, options).ConfigureAwait(false);
         return new OpenRound
         {
             Number = number,
@@ -55,7 +57,7 @@ internal sealed class RoundPlanning(
             Enough = enough,
             Model = sent,
             ModelBytes = bytes,
-            Privacy = privacy?.Round,
+            Privacy = isByGroup ? privacy!.Round! with { IsByGroup = true } : privacy?.Round,
             Proximity = proximity,
             Corrections = corrections.Any(static hash => hash is not null) ? corrections : [],
         };

@@ -12,12 +12,16 @@ namespace Skein.Federated;
 /// <summary>Local training with DP-SGD.</summary>
 internal sealed partial class ClientModel
 {
+    // Bounds the memory of a large group's backward pass.
+    private const int MostRowsInPass = 64;
+
     /// <summary>Runs a client's local training like <see cref="Train"/>, with Poisson sampling, per-sample clipping and noise.</summary>
     /// <param name="client">The client's number.</param>
     /// <param name="begin">The initial parameters.</param>
     /// <param name="global">The global parameters, for the strategy.</param>
     /// <param name="data">The data set.</param>
     /// <param name="samples">The indices of the client's samples.</param>
+    /// <param name="groups">The group of each sample of the data set, which is then sampled and clipped as a whole; or null.</param>
     /// <param name="plan">The optimizer and its learning rate.</param>
     /// <param name="strategy">Adjusts the gradients.</param>
     /// <param name="round">The number of steps, and the sampling rate and noise of each.</param>
@@ -29,13 +33,14 @@ internal sealed partial class ClientModel
     /// <returns>As <see cref="Train"/> does.</returns>
     public (ClientUpdate Update, double Loss, long Seen) TrainPrivately(
         int client, ReadOnlySpan<float> begin, ReadOnlySpan<float> global, Dataset<(Tensor Features, Tensor Labels)> data,
-        IReadOnlyList<int> samples, LocalTraining plan, FederatedStrategy strategy, RoundPrivacy round, double batchSize,
+        IReadOnlyList<int> samples, int[]? groups, LocalTraining plan, FederatedStrategy strategy, RoundPrivacy round, double batchSize,
         RandomBytes? random, CancellationToken cancellationToken)
     {
         var source = new RandomSource(random);
         var noise = new GaussianNoise(source.Fill);
         float[] sum = new float[Length];
         GradientTerm? term = strategy.TermOf(client);
+        long[][] units = ListUnits(samples, groups);
         double losses = 0;
         int drawn = 0;
         Write(begin);
@@ -45,11 +50,11 @@ internal sealed partial class ClientModel
         {
             cancellationToken.ThrowIfCancellationRequested();
             sum.AsSpan().Clear();
-            foreach (int sample in samples)
+            foreach (long[] unit in units)
             {
                 if (!source.NextIsBelow(round.SamplingRate)) continue;
-                losses += ComputeGradient(data, sample);
-                drawn++;
+                losses += ComputeGradient(data, unit);
+                drawn += unit.Length;
                 Clipping.ToNormOrZero(gradient, round.Clip);
                 TensorPrimitives.Add(sum, gradient, sum);
             }
@@ -66,15 +71,30 @@ internal sealed partial class ClientModel
         return (new ClientUpdate(client, samples.Count, (int)round.Steps, plan.LearningRate, local), losses, drawn);
     }
 
-    /// <summary>Leaves one sample's gradient in <see cref="gradient"/>, and returns its loss.</summary>
-    private double ComputeGradient(Dataset<(Tensor Features, Tensor Labels)> data, long sample)
+    private static long[][] ListUnits(IReadOnlyList<int> samples, int[]? groups)
+    {
+        IEnumerable<long> rows = samples.Select(static sample => (long)sample);
+        if (groups is null) return [.. rows.Select(static row => (long[])[row])];
+        return [.. rows.GroupBy(row => groups[row]).Select(static group => group.ToArray())];
+    }
+
+    /// <summary>Leaves the gradient of some samples' mean loss in <see cref="gradient"/>, and returns the sum of their losses.</summary>
+    private double ComputeGradient(Dataset<(Tensor Features, Tensor Labels)> data, long[] samples)
     {
         using DisposeScope scope = NewDisposeScope();
-        (Tensor features, Tensor labels) = data.Gather([sample], CPU);
         model.zero_grad();
-        Tensor value = loss(model.call(features), labels);
-        value.backward();
+        double losses = 0;
+        foreach (long[] batch in samples.Chunk(MostRowsInPass))
+        {
+            using DisposeScope pass = NewDisposeScope();
+            (Tensor features, Tensor labels) = data.Gather(batch, CPU);
+            Tensor mean = loss(model.call(features), labels);
+            Tensor share = batch.Length == samples.Length ? mean : mean * ((double)batch.Length / samples.Length);
+            share.backward();
+            losses += batch.Length * mean.ReadNumber();
+        }
+
         ReadGradients();
-        return value.ReadNumber();
+        return losses;
     }
 }

@@ -80,6 +80,12 @@ public sealed class FederatedClient : IDisposable
     /// <summary>The indices into <see cref="TestData"/> to use, for experiments. Null: all.</summary>
     public IReadOnlyList<int>? TestSamples { get; init; }
 
+    /// <summary>The group of each training sample, which DP-SGD samples and clips as a whole; null for none.</summary>
+    internal int[]? Groups { get; init; }
+
+    /// <inheritdoc cref="DeviceClient.Unit"/>
+    internal string? PrivacyUnit => device?.Unit;
+
     /// <summary>The rows on which it helps to choose the best round, if it has <see cref="CountHeldOut"/>.</summary>
     internal Dataset<(Tensor Features, Tensor Labels)>? ValidationData { get; init; }
 
@@ -109,6 +115,7 @@ public sealed class FederatedClient : IDisposable
             HasOwnData = hasOwnData,
             TestData = TestData,
             TestSamples = TestSamples,
+            Groups = Groups,
             FinalMetrics = FinalMetrics is null ? null : () => FinalMetrics(Model),
             ValidationData = ValidationData,
             RefitData = RefitData,

@@ -18,6 +18,9 @@ internal sealed class TorchTrainer(
 
     public required IReadOnlyList<int>? TestSamples { get; init; }
 
+    /// <inheritdoc cref="FederatedClient.Groups"/>
+    public int[]? Groups { get; init; }
+
     public Func<IReadOnlyDictionary<string, double>>? FinalMetrics { get; init; }
 
     public Dataset<(Tensor Features, Tensor Labels)>? ValidationData { get; init; }
@@ -36,7 +39,7 @@ internal sealed class TorchTrainer(
             var strategy = new GivenTerm(round.Term);
             (ClientUpdate update, double losses, long seen) = round.PrivateSteps is { } steps
                 ? model.TrainPrivately(
-                    round.Client, round.Parameters, round.Parameters, data, samples, round.Plan, strategy, steps,
+                    round.Client, round.Parameters, round.Parameters, data, samples, Groups, round.Plan, strategy, steps,
                     round.ExpectedBatch, random: null, cancellationToken)
                 : model.Train(
                     round.Client, round.Parameters, round.Parameters, data, samples, round.Plan, strategy,

@@ -111,6 +111,11 @@ public sealed class RoundLedger : IDisposable
             }
 
             if (entry.Privacy is not { } privacy) continue;
+            if (privacy.IsByGroup && entry.Round > 1 && entries[entry.Round - 2].Privacy is not { IsByGroup: true })
+            {
+                throw new InvalidDataException($"round {entry.Round} claims an epsilon per group, but the round before it protected none");
+            }
+
             double epsilon = privacy.SpendOn(accountant).CostAt(privacy.Delta).Epsilon;
             (privacy with { Scope = PrivacyScope.Clients }).SpendOn(atHalfSensitivity);
             if (Agree(epsilon, privacy.Epsilon)) continue;

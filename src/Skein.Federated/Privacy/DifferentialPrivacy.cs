@@ -97,16 +97,21 @@ public abstract class DifferentialPrivacy
     private protected bool Allows(PrivacyScope scope, double samplingRate, long steps) => CostWith(scope, samplingRate, steps) <= Budget;
 
     /// <summary>Accounts for a round, whether or not it completes.</summary>
-    private protected void Spend(PrivacyScope scope, double samplingRate, long steps, double clip)
+    private protected void Spend(PrivacyScope scope, double samplingRate, long steps, double clip, bool isByGroup = false)
     {
         double cost = CostWith(scope, samplingRate, steps);
+        var spent = new RoundPrivacy(scope, samplingRate, NoiseMultiplier, steps, clip, Delta, cost)
+        {
+            NoiseIsSeeded = isRepeatable,
+            IsByGroup = isByGroup,
+        };
         if (cost > Budget)
         {
             throw new InvalidOperationException(
-                $"another round would raise epsilon to {cost:0.####}, and {Budget} is allowed: the privacy budget is spent");
+                $"another round would raise epsilon to {cost:0.####} per {spent.Unit}, and {Budget} is allowed: the privacy budget is "
+                + "spent");
         }
 
-        var spent = new RoundPrivacy(scope, samplingRate, NoiseMultiplier, steps, clip, Delta, cost) { NoiseIsSeeded = isRepeatable };
         spent.SpendOn(accountant);
         // The accountant has had the statistics from the start. The first round records them for an audit.
         Round = Round is null ? spent with { StatisticsNoiseMultiplier = StatisticsNoiseMultiplier } : spent;

@@ -47,11 +47,7 @@ public sealed class SamplePrivacy : DifferentialPrivacy
     /// <param name="local">The local training of a round.</param>
     /// <param name="samples">The average number of samples per client, which is treated as public.</param>
     /// <exception cref="InvalidOperationException">The round would exceed the budget.</exception>
-    public void Begin(LocalTraining local, double samples)
-    {
-        (double rate, int steps) = Plan(local, samples);
-        Spend(PrivacyScope.Samples, rate, steps, Clip);
-    }
+    public void Begin(LocalTraining local, double samples) => Begin(local, samples, isByGroup: false);
 
     /// <summary>Restores the privacy budget spent so far from the records of earlier rounds, when a run resumes.</summary>
     /// <param name="rounds">The <see cref="DifferentialPrivacy.Round"/> of each, in order.</param>
@@ -59,5 +55,12 @@ public sealed class SamplePrivacy : DifferentialPrivacy
     {
         ArgumentNullException.ThrowIfNull(rounds);
         Restore(rounds);
+    }
+
+    /// <summary>Charges a round whose samples are rows, or else groups of rows.</summary>
+    internal void Begin(LocalTraining local, double samples, bool isByGroup)
+    {
+        (double rate, int steps) = Plan(local, samples);
+        Spend(PrivacyScope.Samples, rate, steps, Clip, isByGroup);
     }
 }

@@ -206,6 +206,9 @@ public sealed partial class FederatedSimulation : IDisposable
     /// <summary>The number of rounds so far.</summary>
     public int Rounds { get; private set; }
 
+    /// <summary>The group of each sample, which DP-SGD samples and clips as a whole; null for none. Each must lie at one client.</summary>
+    internal int[]? Groups { get; init; }
+
     private int ClientsAsked => (int)Math.Min(clients.Count, Math.Ceiling(ClientsPerRound * OverSelection));
 
     private WorkerThreads Threads => threads ??= new WorkerThreads(
@@ -225,7 +228,7 @@ public sealed partial class FederatedSimulation : IDisposable
         bool isProtected = clientPrivacy is not null || SecureAggregation;
         int round = Rounds + 1;
         if (timeline is null) Prepare();
-        samplePrivacy?.Begin(Strategy.Configure(Local), SamplesPerClient);
+        samplePrivacy?.Begin(Strategy.Configure(Local), SamplesPerClient, isByGroup: Groups is not null);
         int shared = personal?.Shared ?? parameters.Length;
         (float[] sent, long sentBytes) = SendModel(round, shared);
         Turn turn = Strategy.BufferSize is { } updates
@@ -300,7 +303,7 @@ public sealed partial class FederatedSimulation : IDisposable
                 (ClientUpdate learnt, double losses, long seen) = samplePrivacy is null
                     ? model.Train(client, first, common, data, clients[client], plan, strategy, random, cancellationToken)
                     : model.TrainPrivately(
-                        client, first, common, data, clients[client], plan, strategy, samplePrivacy.Round!,
+                        client, first, common, data, clients[client], Groups, plan, strategy, samplePrivacy.Round!,
                         samplePrivacy.Round!.SamplingRate * SamplesPerClient, samplePrivacy.GeneratorOf(client), cancellationToken);
                 trained[index] = (losses, seen, learnt.Steps, vectorBytes, 0);
                 return learnt;

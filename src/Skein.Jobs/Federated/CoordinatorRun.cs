@@ -25,6 +25,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
     {
         if (initial is not null) task.StartFrom(initial);
         options = options with { Description = task.Description, EarlierDescription = task.EarlierDescription };
+        options = options with { HasGroupColumn = job.GroupColumn is not null, AdoptCountsGroups = AdoptCountsGroups };
         if (job.CreateTrainingPackage is not null && task.SuitsEdgeDevices) options = options with { CreateTrainingPackage = Package };
         if (task.Plan is not null) options = options with { DescribeScales = () => ColumnPooling.DescribeScales(agreed!) };
         if (job.Schema is not null && job.Privacy.Scope is null)
@@ -83,8 +84,8 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
         if (privacy is not null && rounds.Count < job.Rounds)
         {
             NoticeLog.Raise(NoticeCode.BudgetSpent,
-                $"epsilon {privacy.Epsilon:0.####} is spent after {rounds.Count} rounds, and another would exceed the budget: the "
-                + "training ends here");
+                $"epsilon {privacy.Epsilon:0.####} per {privacy.Unit} is spent after {rounds.Count} rounds, and another would exceed the "
+                + "budget: the training ends here");
         }
 
         server.Model.eval();
@@ -137,6 +138,15 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
 
     public void Dispose() => data?.Dispose();
 
+    private void AdoptCountsGroups(bool countsGroups)
+    {
+        task.CountsGroups = countsGroups;
+        if (countsGroups || task.Plan is null) return;
+        NoticeLog.Raise(NoticeCode.CountedRows,
+            "an earlier release began this training, so its model may hold the extreme values of single rows, and min_count and epsilon "
+            + "count rows and not groups: pass --new-run before you pass a model on");
+    }
+
     private ModelDescription Describe(FederatedServer server, HeldOutSums? heldOut, bool isPrivate)
     {
         ModelDescription description = task.Describe(agreed, data, server.DevicesHaveOwnData, isPrivate);
@@ -146,11 +156,12 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
         return heldOut is { Calibration: [_, ..] total }
             && total.Sum(static rows => (double)rows) >= reported.Sum(static one => one.Values.Sum())
             ? Scoring.DescribeFrom(total)
-            : calibration.Apply(description, isPrivate ? [] : reported, false);
+            : calibration.Apply(description, isPrivate ? [] : reported, Scoring.MinimumGroups);
     }
 
     private TrainSummary AddScore(TrainSummary summary, HeldOutSums? heldOut, List<RoundRecord> rounds)
     {
+        if (heldOut is not null) Scoring.ReportRareClasses(heldOut.Calibration);
         if (heldOut is not null) summary = Scoring.AddTo(summary, heldOut.State.Settings, heldOut.Score);
         int[] absent = [.. rounds.SelectMany(static record => record.Round.Members).Except(heldOut?.State.Answered ?? []).Order()];
         if (summary.TestMetrics is null)

@@ -91,6 +91,8 @@ public sealed record DeviceJob
         DeviceJob job = this with { Options = options with { Run = info?.Run }, WasFinished = info is { WasFinished: true } };
         FederatedTask published = FederatedTask.Parse(info?.Description, Model) ?? new WorkloadTask(Workload, Model);
         FederatedTask task = published.ForDevice(job);
+        task.CountsGroups = info is { CountsGroups: true };
+        job = job with { Options = job.Options with { HasGroups = RowGroups.AreCounted(job, task) } };
         if (job.WasFinished)
         {
             NoticeLog.Raise(NoticeCode.FinishedFederation,

@@ -38,7 +38,10 @@ public sealed record PrivacySettings
     /// <summary>The kind of server that secure aggregation withstands. Default: <see cref="ThreatModel.Active"/>.</summary>
     public ThreatModel ThreatModel { get; init; }
 
-    /// <summary>A public estimate of the samples per client, for <see cref="PrivacyScope.Samples"/>. A coordinator requires it.</summary>
+    /// <summary>
+    /// A public estimate of the samples per client, or of its groups if it has any, for <see cref="PrivacyScope.Samples"/>. A coordinator
+    /// requires it.
+    /// </summary>
     public int? DeviceSamples { get; init; }
 
     /// <summary>

@@ -50,7 +50,7 @@ internal static class SchemaFiles
         Usage.Refusing(IsOfInput, () => schema.Save(path));
         string disclosed = schema.Image is null
             ? "the columns' names and types, all labels, a rounded range of each number and date column, and every category and word that "
-                + $"occurs in {schema.MinimumCount} or more rows"
+                + $"occurs in {schema.MinimumCount} or more rows, or groups of --group-column"
             : "the classes, the size of the images and whether they are gray";
         Messages.Inform($"wrote {path}, which discloses {disclosed}. No privacy guarantee covers it: review it before you share it.");
     }

@@ -91,7 +91,7 @@ public sealed record SimulationJob : FederatedJob
         using SimulationData data = await task.LoadAsync(this, split, cancellationToken);
         int clients = data.Clients.Count;
         FederatedStrategy strategy = StrategyFor(clients);
-        double samples = Privacy.DeviceSamples ?? data.Clients.Average(static own => (double)own.Count);
+        double samples = Privacy.DeviceSamples ?? data.UnitsPerClient;
         var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
         DifferentialPrivacy? privacy = Usage.Of(() => Privacy.CreateForSimulation(shape, clients, samples));
         data.Prepare(privacy, Privacy.SecureAggregation);
@@ -112,6 +112,7 @@ public sealed record SimulationJob : FederatedJob
             Dropout = Dropout,
             Privacy = privacy,
             SamplesPerClient = samples,
+            Groups = privacy is null ? null : data.Groups.Train,
             ThreatModel = Privacy.ThreatModel,
             SecureAggregation = Privacy.SecureAggregation,
             Seed = Seed,

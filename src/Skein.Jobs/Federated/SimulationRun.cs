@@ -83,8 +83,8 @@ internal sealed class SimulationRun(
             if (!simulation.IsWithinBudget)
             {
                 NoticeLog.Raise(NoticeCode.BudgetSpent,
-                    $"epsilon {simulation.Privacy!.Epsilon:0.####} is spent after {rounds.Count} rounds, and another would exceed "
-                    + $"{simulation.Privacy.Budget}: stopping");
+                    $"epsilon {simulation.Privacy!.Epsilon:0.####} per {simulation.Privacy.Round!.Unit} is spent after {rounds.Count} "
+                    + $"rounds, and another would exceed {simulation.Privacy.Budget}: stopping");
                 break;
             }
 

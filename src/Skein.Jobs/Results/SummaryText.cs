@@ -101,7 +101,9 @@ internal static class SummaryText
                 : $"; client accuracy {run.ClientAccuracies!.Average():0.0000} on average, {worst:0.0000} for the worst 10%"),
         run.BytesSavedByLora is not { } saved ? null
             : $"LoRA exchanged {run.TrainableParameters:N0} of {run.ParameterCount:N0} parameters, which saved {saved / 1e6:N1} MB",
-        run.Epsilon is { } spent ? $"epsilon {spent:0.####} at delta {run.Delta}, noise multiplier {run.NoiseMultiplier:0.#####}" : null,
+        run.Epsilon is { } spent
+            ? $"epsilon {spent:0.####} per {run.PrivacyUnit} at delta {run.Delta}, noise multiplier {run.NoiseMultiplier:0.#####}"
+            : null,
     ];
 
     /// <summary>Returns a table of the main metric with a line for each client; null if none was compared.</summary>

@@ -292,6 +292,9 @@ public sealed record TrainSummary
     /// <summary>The privacy budget spent.</summary>
     public double? Epsilon { get; init; }
 
+    /// <summary>The data that epsilon protects: a <c>row</c>, a <c>group</c> or a <c>site</c>.</summary>
+    public string? PrivacyUnit { get; init; }
+
     /// <summary>The delta at which epsilon holds.</summary>
     public double? Delta { get; init; }
 

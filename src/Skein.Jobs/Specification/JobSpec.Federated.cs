@@ -115,7 +115,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Privacy, "--privacy", "clients|updates|samples",
         "What differential privacy protects: clients (each client's contribution, from anyone who sees the models), updates (each update, "
-        + "also from the server) or samples (each client's individual samples) [default: clients]",
+        + "also from the server) or samples (each row, or each group of --group-column) [default: clients]",
         Choices = ["clients", "updates", "samples"], Noun = "kind of privacy")]
     public string? Privacy { get; init; }
 
@@ -132,8 +132,8 @@ public sealed partial record JobSpec
 
     /// <summary>A public estimate of the samples per client, 1 or more.</summary>
     [JobOption(
-        HelpGroup.Privacy, "--device-samples", "N", "Public estimate of the number of samples per client, for --privacy samples",
-        AtLeast = 1)]
+        HelpGroup.Privacy, "--device-samples", "N",
+        "Public estimate of the number of samples per client, or of groups with --group-column, for --privacy samples", AtLeast = 1)]
     public int? DeviceSamples { get; init; }
 
     /// <summary>The noise multiplier of a table's column statistics.</summary>

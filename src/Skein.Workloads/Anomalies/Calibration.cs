@@ -25,10 +25,10 @@ internal static class Calibration
         return (outputs.select(1, 0).contiguous().data<float>().ToArray(), outputs.select(1, 1).contiguous().data<float>().ToArray());
     }
 
-    /// <summary>Counts the scores of a model in evaluation mode.</summary>
+    /// <summary>Counts the scores of a model in evaluation mode, and the groups that reach them.</summary>
     public static IReadOnlyDictionary<string, double> Count(
-        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows) =>
-        ScoreShare(model, rows, ReadingGroup.Alone, input: null).Count();
+        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, int[]? groups) =>
+        ScoreHistogram.CountByGroup(ScoreShare(model, rows, ReadingGroup.Alone, input: null).Scores, groups);
 
     /// <summary>Returns the description with the threshold that the validation rows of all ranks give. Collective.</summary>
     public static ModelDescription Fit(ScoreContext context)
@@ -45,20 +45,24 @@ internal static class Calibration
     /// Sets the threshold of a device's copy from its own scores, or that of the coordinator's model from the devices' histograms, which
     /// they send only in a run without differential privacy.
     /// </summary>
-    public static ModelDescription OfFederation(ModelDescription agreed, IEnumerable<IReadOnlyDictionary<string, double>> sums, bool isOwn)
+    public static ModelDescription OfFederation(
+        ModelDescription agreed, IEnumerable<IReadOnlyDictionary<string, double>> sums, int? minimumGroups)
     {
-        var scores = new ScoreHistogram(sums);
+        IReadOnlyDictionary<string, double>[] shares = [.. sums];
+        var scores = ScoreHistogram.OfGroups(shares, minimumGroups ?? 1);
         ModelDescription description = Apply(agreed, scores);
-        if (isOwn)
+        if (minimumGroups is null)
         {
             NoticeLog.Raise(NoticeCode.DeviceThreshold,
                 $"the threshold of this copy, {AnomalySettings.ThresholdOf(description):G4}, comes from {scores.Rows:N0} of this device's "
                 + "rows, and no privacy guarantee covers it");
         }
 
+        string reason = shares.Any(static share => share.Values.Any(static count => count > 0))
+            ? $"the held-out rows have fewer groups than the schema's min_count of {minimumGroups}"
+            : "no device has reported its scores, as is intended with differential privacy";
         var assumed = new Notice(NoticeCode.AssumedThreshold,
-            "no device has reported its scores, as is intended with differential privacy, so this model's threshold "
-            + "assumes Gaussian data: use a device's copy, whose threshold comes from its own rows");
+            $"{reason}, so this model's threshold assumes Gaussian data: use a device's copy, whose threshold comes from its own rows");
         foreach (Notice warning in scores.Rows > 0 ? Check(agreed, scores.Rows) : [assumed]) NoticeLog.Raise(warning);
         return description;
     }

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Anomalies;
 
@@ -29,14 +30,25 @@ internal sealed class ScoreHistogram
     /// <summary>Merges the results of <see cref="ToMetrics"/>, without its invalid entries.</summary>
     public ScoreHistogram(params IEnumerable<IReadOnlyDictionary<string, double>> shares)
     {
-        foreach ((string name, double rows) in shares.SelectMany(static share => share))
-        {
-            if (name.StartsWith(BinPrefix, StringComparison.Ordinal) && rows is >= 1 and <= int.MaxValue
-                && short.TryParse(name.AsSpan(BinPrefix.Length), CultureInfo.InvariantCulture, out short bin))
-            {
-                Add(bin, rows);
-            }
-        }
+        foreach ((int bin, double rows) in ReadBins(shares).Where(static one => one.Count <= int.MaxValue)) Add(bin, rows);
+    }
+
+    /// <summary>Like <see cref="ToMetrics"/>, with <see cref="GroupCounts"/> for a federation.</summary>
+    public static IReadOnlyDictionary<string, double> CountByGroup(List<float> scores, int[]? groups)
+    {
+        long[] counts = GroupCounts.CountPeaks(scores.ConvertAll(static score => (double)score), groups);
+        return scores.Zip(counts).GroupBy(static row => BinOf(row.First))
+            .ToDictionary(static bin => NameOf(bin.Key), static bin => (double)bin.Sum(static row => row.Second));
+    }
+
+    /// <summary>Merges the results of <see cref="CountByGroup"/>, and hides the scores that fewer than so many groups reach.</summary>
+    public static ScoreHistogram OfGroups(IEnumerable<IReadOnlyDictionary<string, double>> shares, int minimumGroups)
+    {
+        (double, long)[] bins =
+            [.. from one in ReadBins(shares) where one.Count < long.MaxValue select ((double)one.Bin, (long)one.Count)];
+        var histogram = new ScoreHistogram();
+        foreach ((double bin, long rows) in GroupCounts.HideTail(bins, minimumGroups)) histogram.Add((int)Math.Round(bin), rows);
+        return histogram;
     }
 
     /// <summary>Every name that <see cref="ToMetrics"/> can return.</summary>
@@ -87,6 +99,18 @@ internal sealed class ScoreHistogram
 
     /// <summary>Returns a bin's edge slightly below the score, so that the score reaches it despite another runtime's rounding.</summary>
     public static float ThresholdBelow(float score) => ScoreAt(BinOf(score) - 1);
+
+    private static IEnumerable<(int Bin, double Count)> ReadBins(IEnumerable<IReadOnlyDictionary<string, double>> shares)
+    {
+        foreach ((string name, double count) in shares.SelectMany(static share => share))
+        {
+            if (name.StartsWith(BinPrefix, StringComparison.Ordinal) && count >= 1
+                && short.TryParse(name.AsSpan(BinPrefix.Length), CultureInfo.InvariantCulture, out short bin))
+            {
+                yield return (bin, count);
+            }
+        }
+    }
 
     private static float ScoreAt(double edge) => (float)Math.Clamp(Math.Exp(edge / BinsPerUnit), LeastScore, GreatestScore);
 

@@ -55,12 +55,14 @@ internal sealed record FederatedRecipe(
 
 /// <summary><see cref="LearningTask.Calibrate"/> in two halves, between which a federation carries the parties' statistics.</summary>
 /// <param name="Names">The names of all possible counts, in their order in a summed vector.</param>
-/// <param name="Count">Returns sums by name over one party's held-out rows.</param>
-/// <param name="Apply">Merges such sums, and returns the description to save. The flag says that they are one device's own.</param>
+/// <param name="Count">Returns sums by name over one party's held-out rows, given their groups or null.</param>
+/// <param name="Apply">
+/// Merges such sums, and returns the description to save. It takes the fewest groups behind a shared value, or null for a device's own.
+/// </param>
 internal sealed record FederatedCalibration(
     IReadOnlyList<string> Names,
-    Func<nn.Module<Tensor, Tensor>, InMemoryDataset, IReadOnlyDictionary<string, double>> Count,
-    Func<ModelDescription, IEnumerable<IReadOnlyDictionary<string, double>>, bool, ModelDescription> Apply);
+    Func<nn.Module<Tensor, Tensor>, InMemoryDataset, int[]?, IReadOnlyDictionary<string, double>> Count,
+    Func<ModelDescription, IEnumerable<IReadOnlyDictionary<string, double>>, int?, ModelDescription> Apply);
 
 /// <summary>One party's labeled data.</summary>
 /// <param name="Path">A file, a folder or a pattern.</param>

@@ -47,6 +47,12 @@ internal sealed record LearnerSite(InMemoryDataset Train, InMemoryDataset? Valid
     /// <summary>The site's part of <see cref="Validation"/>; null for all.</summary>
     public long[]? ValidationRows { get; init; }
 
+    /// <summary>The group of each row of <see cref="Train"/>; null for none.</summary>
+    public int[]? Groups { get; init; }
+
+    /// <summary>The fewest groups behind a value of the model, the same at all sites; null computes what releases do.</summary>
+    public int? MinimumGroups { get; init; }
+
     /// <summary>The number of threads, unless an option sets it; 0 for LibTorch's.</summary>
     public int Threads { get; init; }
 }

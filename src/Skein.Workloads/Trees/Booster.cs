@@ -1,3 +1,4 @@
+using System.Globalization;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Workloads.Tasks;
@@ -52,7 +53,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     private OutputSample? sample;
     private float[] gradients = [], hessians = [];
     private nint handle;
-    private int rounds;
+    private int rounds, roundsOfHandle;
 
     public TreeNetwork Network => network;
 
@@ -71,13 +72,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         SetWeights(training, null);
         if (plan.Stopping is { } held) SetWeights(stopping, held.TakesClassWeights ? plan.Settings.PositiveWeight(Imbalance) : null);
         ChooseLoss();
-        SetScores(training);
-        SetScores(stopping);
-        string objective = loss is null ? "is_provide_training_metric=true" : "objective=custom metric=none";
-        string layout = PrefersRowWise ? "force_col_wise=false force_row_wise=true" : "";
-        string parameters = plan.Parameters($"{objective} {layout} tree_learner=data pre_partition=true num_machines={network.Size}");
-        network.Check(LightGbm.CreateBooster(training.Dataset, parameters, out handle));
-        if (stopping.Dataset != 0) network.Check(LightGbm.AddValidation(handle, stopping.Dataset));
+        Start();
         if (loss is not null) (gradients, hessians) = (new float[training.Scores.Length], new float[training.Scores.Length]);
         return loss?.Measure(training.Labels, training.Scores, gradients, hessians, training.Weights);
     });
@@ -88,11 +83,13 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         int foundNoSplit;
         if (loss is null) network.Check(LightGbm.Update(handle, out foundNoSplit));
         else network.Check(LightGbm.Update(handle, gradients, hessians, out foundNoSplit));
-        Span<double> sums = [Measure(training, 0), Measure(stopping, 1)];
-        network.Sum(sums);
         // Even without a split, the first round carries the first scores.
         bool isFirst = isNew && rounds == 0;
-        TreeText? text = foundNoSplit == 0 || isFirst ? TreeText.Parse(LightGbm.TextOf(handle, rounds++)) : null;
+        TreeText? text = foundNoSplit == 0 || isFirst ? TreeText.Parse(LightGbm.TextOf(handle, roundsOfHandle++)) : null;
+        rounds++;
+        if (text is not null && plan.Training.Groups is not null) text = text with { Trees = Prune(text.Trees) };
+        Span<double> sums = [Measure(training, 0), Measure(stopping, 1)];
+        network.Sum(sums);
         if (text is not null && plan.Sites is not null)
         {
             // LightGBM writes the number of this rank's rows into a tree without splits.
@@ -115,6 +112,47 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     {
         _ = (LightGbm.FreeBooster(handle), LightGbm.FreeDataset(training.Dataset), LightGbm.FreeDataset(stopping.Dataset));
         handle = training.Dataset = stopping.Dataset = 0;
+    }
+
+    // Creates LightGBM's booster, which begins at the shares' scores.
+    private void Start(string first = "")
+    {
+        SetScores(training);
+        SetScores(stopping);
+        string objective = loss is null ? "is_provide_training_metric=true" : "objective=custom metric=none";
+        string layout = PrefersRowWise ? "force_col_wise=false force_row_wise=true" : "";
+        string parameters =
+            plan.Parameters($"{first} {objective} {layout} tree_learner=data pre_partition=true num_machines={network.Size}");
+        network.Check(LightGbm.CreateBooster(training.Dataset, parameters, out handle));
+        if (stopping.Dataset != 0) network.Check(LightGbm.AddValidation(handle, stopping.Dataset));
+    }
+
+    // LightGBM has already added the unpruned trees to its scores, and cannot replace them. So another booster continues.
+    private Tree[] Prune(IReadOnlyList<Tree> grown)
+    {
+        Tree[] kept = LeafGroups.Enforce(grown, plan, network);
+        bool isPruned = !kept.SequenceEqual(grown);
+        // Measure keeps the shares' scores up to date only for Skein's own losses.
+        if (isPruned || loss is null) AddScores(training, plan.Training, kept);
+        if ((isPruned || loss is null) && plan.Stopping is { } held) AddScores(stopping, held, kept);
+        if (!isPruned) return kept;
+
+        _ = LightGbm.FreeBooster(handle);
+        (handle, roundsOfHandle) = (0, 0);
+        // With the same seed, every such booster would draw the same rows and features.
+        string seed = plan.Settings.Parameters(plan.Model, plan.Training.PooledCount)["seed"];
+        Start($"seed={(long.Parse(seed, CultureInfo.InvariantCulture) + rounds) & int.MaxValue}");
+        return kept;
+    }
+
+    private void AddScores(Share share, TreeRows rows, Tree[] trees)
+    {
+        int done = 0, mostSplits = trees.Max(static tree => tree.Splits.Count);
+        foreach ((ReadOnlyMemory<float> features, _) in rows.Read(rows.ShareOf(network.Rank, network.Size), plan.Model))
+        {
+            plan.Model.AddScores(trees, mostSplits, features.Span, share.Scores.AsSpan(done), share.Labels.Length);
+            done += features.Length / plan.Model.Features.Count;
+        }
     }
 
     private void Read(Share share, TreeRows rows, nint bins)
@@ -220,7 +258,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     {
         if (share.Dataset == 0 || (isNew && firstScores is null)) return;
         int count = share.Labels.Length;
-        for (int k = 0; isNew && k < plan.Model.Scores; k++) share.Scores.AsSpan(k * count, count).Fill(firstScores![k]);
+        for (int k = 0; isNew && rounds == 0 && k < plan.Model.Scores; k++) share.Scores.AsSpan(k * count, count).Fill(firstScores![k]);
         fixed (double* scores = share.Scores)
         {
             LightGbm.Check(LightGbm.SetField(share.Dataset, "init_score", scores, share.Scores.Length, LightGbm.Float64));

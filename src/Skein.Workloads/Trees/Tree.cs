@@ -17,6 +17,14 @@ internal readonly record struct TreeSplit(int Feature, float Threshold, bool IsM
     /// <summary>Returns whether a category goes left.</summary>
     public bool Has(float category) =>
         category >= 0 && category < 32 * Categories!.Length && ((Categories[(int)category / 32] >> (int)category) & 1) == 1;
+
+    /// <summary>Returns the child that a row of features goes to.</summary>
+    public int Choose(ReadOnlySpan<float> row)
+    {
+        float value = row[Feature];
+        bool isLeft = Categories is not null ? Has(value) : float.IsNaN(value) ? IsMissingLeft : value <= Threshold;
+        return isLeft ? Left : Right;
+    }
 }
 
 /// <summary>One tree in LightGBM's text format. It keeps the fields that prediction does not need. Immutable.</summary>
@@ -135,7 +143,8 @@ internal sealed class Tree
         return new(string.Join('\n', Text.Split('\n').Select(line => TreeText.IsField(line, name) ? $"{name}={values}" : line)));
     }
 
-    private T[] Field<T>(string name, int? count = null) where T : IParsable<T>
+    /// <summary>Returns the numbers of a line of <see cref="Text"/>.</summary>
+    public T[] Field<T>(string name, int? count = null) where T : IParsable<T>
     {
         string[] words = TreeText.Field(Text, name)?.Split(' ', StringSplitOptions.RemoveEmptyEntries) ?? [];
         if (words.Length != (count ?? words.Length)) throw new FormatException($"a tree's {name} has {words.Length} values, not {count}");

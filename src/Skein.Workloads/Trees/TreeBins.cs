@@ -20,9 +20,13 @@ internal static unsafe class TreeBins
         IEnumerable<long> sample = plan.Training.Spread(plan.Sites is null ? rows : plan.Training.Count);
         long[] own = plan.Training.Data.Division is null ? plan.Peers.ShareOf([.. sample]) : [.. sample.Where(plan.Training.Owns)];
         var filled = new int[count];
-        float[] read = plan.Peers.Together(() => ReadColumns(plan, own, filled));
+        int[]? groups = plan.Training.Groups is null ? null : new int[checked(own.Length * count)];
+        float[] read = plan.Peers.Together(() => ReadColumns(plan, own, filled, groups));
         Memory<float>[] columns = [.. filled.Select((length, feature) => read.AsMemory(feature * own.Length, length))];
-        PooledValues? pooled = plan.Sites is null ? null : new(columns, plan.Model.Features, plan.Training.PooledCount, plan.Sites);
+        Memory<int>[]? owners = groups is null ? null : [.. filled.Select((length, at) => groups.AsMemory(at * own.Length, length))];
+        PooledValues? pooled = plan.Sites is null
+            ? null
+            : new(columns, plan.Model.Features, plan.Training.PooledCount, plan.Sites, owners, plan.Training.MinimumGroups ?? 0);
 
         // [count, rows]. The pages that a sparse feature leaves untouched take no memory.
         double[] values = GC.AllocateUninitializedArray<double>(checked(rows * count));
@@ -66,18 +70,22 @@ internal static unsafe class TreeBins
     private static int CountWantedRows(int features, TreeSettings settings) =>
         settings.SampleRows ?? Math.Clamp(MostSampleValues / Math.Max(1, features), FewestSampleRows, MostSampleRows);
 
-    // Returns the values of each feature but its zeros, [count, rows], and sets their numbers.
+    // Returns the values of each feature but its zeros, [count, rows], and sets their numbers and, likewise, any groups.
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private static float[] ReadColumns(BoosterPlan plan, long[] rows, int[] filled)
+    private static float[] ReadColumns(BoosterPlan plan, long[] rows, int[] filled, int[]? groups)
     {
         float[] values = GC.AllocateUninitializedArray<float>(checked(rows.Length * filled.Length));
+        int row = 0;
         foreach ((ReadOnlyMemory<float> batch, _) in plan.Training.Read(rows, plan.Model))
         {
-            for (ReadOnlySpan<float> rest = batch.Span; !rest.IsEmpty; rest = rest[filled.Length..])
+            for (ReadOnlySpan<float> rest = batch.Span; !rest.IsEmpty; rest = rest[filled.Length..], row++)
             {
                 for (int feature = 0; feature < filled.Length; feature++)
                 {
-                    if (!(Math.Abs(rest[feature]) <= LargestZero)) values[(feature * rows.Length) + filled[feature]++] = rest[feature];
+                    if (Math.Abs(rest[feature]) <= LargestZero) continue;
+                    int place = (feature * rows.Length) + filled[feature]++;
+                    values[place] = rest[feature];
+                    groups?[place] = plan.Training.GroupOf(rows[row]);
                 }
             }
         }

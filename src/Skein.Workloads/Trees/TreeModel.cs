@@ -119,18 +119,22 @@ internal sealed class TreeModel : nn.Module<Tensor, Tensor>
     /// <param name="features">The features of n rows, [n, count].</param>
     /// <param name="scores">Score k of row i is at <c>k * stride + i</c>.</param>
     /// <param name="stride">At least n.</param>
-    public void AddScores(ReadOnlySpan<float> features, Span<double> scores, int stride)
+    public void AddScores(ReadOnlySpan<float> features, Span<double> scores, int stride) =>
+        AddScores(trees, mostSplits, features, scores, stride);
+
+    /// <summary>Like the other overload, for whole rounds of other trees, none of which has more splits than stated.</summary>
+    public void AddScores(Tree[] added, int largestSplits, ReadOnlySpan<float> features, Span<double> scores, int stride)
     {
         int count = Features.Count, total = features.Length / count, block = Math.Clamp(BlockValues / count, 64, BlockRows);
         Span<int> order = stackalloc int[BlockRows];
-        (int, int)[] ranges = ArrayPool<(int, int)>.Shared.Rent(mostSplits);
+        (int, int)[] ranges = ArrayPool<(int, int)>.Shared.Rent(largestSplits);
         for (int first = 0; first < total; first += block)
         {
             int rows = Math.Min(block, total - first);
             for (int row = 0; row < rows; row++) order[row] = row;
-            for (int tree = 0; tree < trees.Length; tree++)
+            for (int tree = 0; tree < added.Length; tree++)
             {
-                trees[tree].AddTo(features[(first * count)..], count, scores[((tree % Scores * stride) + first)..], order[..rows], ranges);
+                added[tree].AddTo(features[(first * count)..], count, scores[((tree % Scores * stride) + first)..], order[..rows], ranges);
             }
         }
 

@@ -24,6 +24,12 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
     /// <summary>In a federation, the number of such rows at all sites; otherwise <see cref="Count"/>.</summary>
     public int PooledCount { get => field > 0 ? field : Count; init; }
 
+    /// <summary>At a federation's site, the group of each row of <see cref="Data"/>; null if no site has groups.</summary>
+    public int[]? Groups { get; init; }
+
+    /// <inheritdoc cref="LearnerSite.MinimumGroups"/>
+    public int? MinimumGroups { get; init; }
+
     /// <summary>The positions that this rank can read.</summary>
     public (int First, int Count) Owned => Data.Division is null ? (0, Count) : Data.Owned;
 
@@ -42,6 +48,8 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
         long start = (long)index * Count / count, end = (index + 1L) * Count / count;
         return start + (long)(ValidationSplit.Mix((ulong)index) % (ulong)(end - start));
     });
+
+    public int GroupOf(long position) => Groups![Indices?[position] ?? position];
 
     public bool Owns(long position) => Owned is var (first, count) && position >= first && position < first + count;
 

@@ -110,6 +110,7 @@ internal sealed record DataRuleSet(int Version)
     public bool SplitsSitesLikeTraining => Since(3);
     public bool PoolsHistograms => Since(3);
     public bool CountsGroupsOfCategories => Since(4);
+    public bool CountsGroupsEverywhere => Since(5);
 
     private bool Since(int version) => Version >= version;
 }

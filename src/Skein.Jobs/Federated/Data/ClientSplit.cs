@@ -80,6 +80,9 @@ public sealed class ClientSplit
             : throw new UsageException("--partition natural takes the number of clients from the data: omit --clients");
     }
 
+    /// <summary>Whether clients draw their samples independently, and so share some.</summary>
+    internal bool Overlaps => SamplesDrawn(Partition) is not null;
+
     /// <summary>Returns each client's number of samples per label; null if the labels are not classes.</summary>
     public static int[][]? CountLabels(WorkloadData data, IReadOnlyList<IReadOnlyList<int>> clients)
     {

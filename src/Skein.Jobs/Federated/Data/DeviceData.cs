@@ -36,7 +36,10 @@ internal sealed record DeviceData(
     /// <summary>The samples of <c>--refit</c>; null without it.</summary>
     public InMemoryDataset? All { get; init; }
 
-    public SiteRows Rows => new(Train, Validation, Test) { TestBlocks = TestBlocks };
+    /// <summary>The groups that the training counts.</summary>
+    public RowGroups Groups { get; init; } = RowGroups.None;
+
+    public SiteRows Rows => new(Train, Validation, Test) { TestBlocks = TestBlocks, Groups = Groups };
 
     /// <summary>Reads the device's own files for a workload's model, or else its partition of the workload's data.</summary>
     public static async Task<DeviceData> LoadAsync(
@@ -106,8 +109,12 @@ internal sealed record DeviceData(
 
         LocalColumns? columns =
             task.Plan is null ? null : ColumnPooling.ColumnsOf(task.Schema, split.Train.Samples.Rows!, split.Train.Rows);
-        ModelDescription description = columns is null ? task.Agree(null) : ModelDescription.Parse(
-            Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, columns, cancellationToken)),
+        bool mayAddNoise = task.Privacy is not null || job.Options.Policy is { MaximumEpsilon: not null } or { Scope: not null };
+        LocalColumns? shared = columns is not null && job.Options.HasGroups
+            ? GroupColumns.Of(task.Schema, split.Train.Samples.Rows!, split.Train.Rows, mayAddNoise)
+            : columns;
+        ModelDescription description = shared is null ? task.Agree(null) : ModelDescription.Parse(
+            Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, shared, cancellationToken)),
             "the coordinator's model description");
         task.Adopt(description, split.OwnTarget);
         InMemoryDataset train = split.Train.Encode(description);
@@ -125,6 +132,7 @@ internal sealed record DeviceData(
             Validation = validation,
             Calibration = task.Calibration is null ? null : validation,
             TestBlocks = split.TestBlocks,
+            Groups = job.Options.HasGroups ? RowGroups.Of(split) : RowGroups.None,
             All = task.Refits ? split.All.Encode(description) : null,
         };
     }

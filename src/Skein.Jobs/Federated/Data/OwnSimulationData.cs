@@ -26,11 +26,13 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         // A detector without test data is scored on the rows of its threshold.
         if (sides.Test is null) sides = sides with { Validation = null, Test = sides.Validation };
         PartySamples all = sides.Train.Samples;
+        RowGroups groups = task.CountsGroups ? RowGroups.Of(sides) : RowGroups.None;
         if (split.Column is null)
         {
             bool areClasses = task.Schema.ToTarget().IsClassification;
             long[] classes = Array.ConvertAll(sides.Train.Rows, row => areClasses ? (long)all.Targets[row] : 0);
-            return new(task, sides, null) { Clients = split.Divide(classes, areClasses), TestClients = null };
+            IReadOnlyList<IReadOnlyList<int>> clients = ClientGroups.Divide(split, classes, areClasses, groups.Train);
+            return new(task, sides, null) { Clients = clients, TestClients = null, Groups = groups };
         }
 
         string[] names = [.. sides.Train.BySource().Select(static source => source.Key).Order(StringComparer.Ordinal)];
@@ -46,6 +48,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
             Clients = ByClient(sides.Train)!,
             ValidationClients = ByClient(sides.Validation),
             TestClients = ByClient(sides.Test),
+            Groups = groups,
         };
 
         int[][]? ByClient(Selection? side) => side?.Samples.Rows!.Sources is not null && side.BySource() is var places
@@ -55,6 +58,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
 
     public override void Prepare(DifferentialPrivacy? privacy, bool secureAggregation)
     {
+        if (Groups.Train is { } groups) ClientGroups.CheckOverlap(Clients, groups, task.Privacy);
         PooledStatistics? statistics = task.Plan is not { } plan ? null : Usage.Of(() => SimulatedStatistics.Compute(
             plan, [.. Clients.Select(ColumnsOf)], privacy, secureAggregation));
         (Agreed, isPrivate) = (Usage.Of(() => task.Agree(statistics)), privacy is not null);
@@ -63,8 +67,13 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         (Validation, TestBlocks) = (sides.Validation?.Encode(Agreed), sides.TestBlocks);
         if (task.Refits) PrepareRefit(sides.All);
 
-        LocalColumns ColumnsOf(IReadOnlyList<int> own) =>
-            ColumnPooling.ColumnsOf(task.Schema, train.Samples.Rows!, [.. own.Select(place => train.Rows[place])]);
+        LocalColumns ColumnsOf(IReadOnlyList<int> own)
+        {
+            int[] rows = [.. own.Select(place => train.Rows[place])];
+            return Groups.Train is null
+                ? ColumnPooling.ColumnsOf(task.Schema, train.Samples.Rows!, rows)
+                : GroupColumns.Of(task.Schema, train.Samples.Rows!, rows, hasNoise: privacy is not null);
+        }
     }
 
     public override Task<TrainSummary> CompareAsync(TrainSummary summary, nn.Module<Tensor, Tensor> model, CancellationToken stopping) =>
@@ -74,15 +83,23 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
     {
         if (names is not null) summary = summary with { ClientNames = summary.ClientIds?.Select(id => names[id]).ToArray() ?? names };
         // Without validation rows, as under differential privacy, a detector's threshold comes from the test rows.
-        SiteRows rows = task.Calibration is null ? Rows : Rows with { Validation = Validation ?? Samples.Test };
+        SiteRows rows = task.Calibration is null || Validation is not null
+            ? Rows
+            : Rows with { Validation = Samples.Test, Groups = Groups with { Validation = Groups.Test } };
         var scoring = new PooledScoring(task, Agreed!);
-        if (!isPrivate || task.Calibration is not null) Agreed = scoring.DescribeFrom(scoring.SumCalibration(model, rows));
+        if (!isPrivate || task.Calibration is not null)
+        {
+            long[] calibration = scoring.SumCalibration(model, rows);
+            scoring.ReportRareClasses(calibration);
+            Agreed = scoring.DescribeFrom(calibration);
+        }
+
         TaskScore score = task.Score(Agreed!, model, rows);
         summary = summary.With(score);
         return isPrivate ? summary with { BaselineMetrics = null } : summary;
     }
 
-    // A client keeps its training rows. A held-out row goes to the client that it names, or else to each in turn.
+    // A client keeps its training rows. A held-out row goes to the client that it names, or else to each in turn, with its group.
     private void PrepareRefit(Selection all)
     {
         ILookup<int, int> trained = Clients.SelectMany((own, client) => own.Select(place => (Row: train.Rows[place], Client: client)))
@@ -91,7 +108,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         List<int>[] clients = [.. Clients.Select(static _ => new List<int>())];
         foreach ((int place, int row) in all.Rows.Index())
         {
-            int inTurn = place % clients.Length;
+            int inTurn = (Groups.All?[place] ?? place) % clients.Length;
             int receiver = named?.GetValueOrDefault(all.Samples.Rows!.Sources!.Texts[row]!, inTurn) ?? inTurn;
             foreach (int client in trained[row].DefaultIfEmpty(receiver)) clients[client].Add(place);
         }

@@ -33,11 +33,18 @@ internal class SimulationData(FederatedTask task) : IDisposable
     /// <summary>Like <see cref="Clients"/>, for <see cref="All"/>.</summary>
     public IReadOnlyList<IReadOnlyList<int>> RefitClients { get; protected set; } = [];
 
+    /// <summary>The groups that the training counts.</summary>
+    public RowGroups Groups { get; init; } = RowGroups.None;
+
+    /// <summary>The mean number of a client's samples, or of its groups if there are any.</summary>
+    public double UnitsPerClient =>
+        Clients.Average(own => Groups.Train is { } groups ? own.DistinctBy(sample => groups[sample]).Count() : own.Count);
+
     /// <summary>Whether the user has named separate test data.</summary>
     protected virtual bool HasTestData => false;
 
     /// <summary>All clients' rows together.</summary>
-    public SiteRows Rows => new(Samples.Train, Validation, Samples.Test) { TestBlocks = TestBlocks };
+    public SiteRows Rows => new(Samples.Train, Validation, Samples.Test) { TestBlocks = TestBlocks, Groups = Groups };
 
     /// <summary>The result of <see cref="FederatedTask.Agree"/>.</summary>
     protected ModelDescription? Agreed { get; set; }

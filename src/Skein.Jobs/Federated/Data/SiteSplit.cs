@@ -45,10 +45,10 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         if (job.ValidationSplit is not null) files = files with { Test = null };
         SiteSplit whole = Read(task, files, job.TableOptions, sourceColumn, roles);
         // The checks count private rows, which would be outside the guarantee.
-        if (task.Privacy is not null) return whole.Undivided(asked, "under differential privacy");
+        if (task.Privacy is not null) return whole.Undivided(task, asked, "under differential privacy");
         SiteSplit split = task.Rules.SplitsSitesLikeTraining
             ? whole.Divide(task, asked, FewestInSimulation)
-            : whole.Undivided(asked, "with --data-rules 1 or 2").Divide(task, asked, int.MaxValue);
+            : whole.Undivided(task, asked, "with --data-rules 1 or 2").Divide(task, asked, int.MaxValue);
         return (split.Test ?? split.Validation) is not null
             ? split
             : throw new UsageException("the data has too few samples to hold any out: add more, or pass --test-data");
@@ -82,7 +82,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         SiteSplit Unchanged(string reason)
         {
             if (job.Compare && whole.Test is null) throw new UsageException($"--compare needs --test-data {reason}");
-            SiteSplit undivided = whole.Undivided(asked, reason);
+            SiteSplit undivided = whole.Undivided(task, asked, reason);
             if (task.Schema.HasTarget) return undivided;
             PartySamples all = whole.Train.Samples;
             return HoldOut.Hashed(all.Rows!.Inputs, ThresholdRowsOneIn) is ([_, ..] kept, [_, ..] heldOut)
@@ -145,9 +145,12 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         return joined;
     }
 
-    private SiteSplit Undivided(TablePlan asked, string reason)
+    private SiteSplit Undivided(SchemaFederation task, TablePlan asked, string reason)
     {
-        if (NamesColumns(asked)) NoticeLog.Raise(NoticeCode.UnusedOption, $"--group-column and --time-column split no rows {reason}");
+        // Groups that are counted still have a purpose.
+        bool hasUnusedGroups = asked.Roles.Group is not null && !task.CountsGroups;
+        if (hasUnusedGroups) NoticeLog.Raise(NoticeCode.UnusedOption, $"--group-column and --time-column split no rows {reason}");
+        else if (asked.Roles.Time is not null) NoticeLog.Raise(NoticeCode.UnusedOption, $"--time-column splits no rows {reason}");
         return this;
     }
 

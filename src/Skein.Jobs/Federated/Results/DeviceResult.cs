@@ -14,6 +14,11 @@ namespace Skein.Jobs;
 public sealed record DeviceResult(
     int Client, int Samples, int Rounds, string ParameterChecksum, double? Epsilon, string RunDirectory, string ModelDirectory)
 {
+    /// <summary>
+    /// The data that differential privacy protects at this device: a <c>row</c>, a <c>group</c> or the <c>site</c>. Null without any.
+    /// </summary>
+    public string? PrivacyUnit { get; init; }
+
     /// <summary>The device's notes and warnings.</summary>
     public IReadOnlyList<Notice> Notices { get; init; } = [];
 
@@ -31,6 +36,10 @@ public sealed record DeviceResult(
 
     /// <summary>The table of both for a terminal, or null.</summary>
     internal string? ComparisonText { get; private init; }
+
+    /// <summary>The totals of the site's record of messages; null if it has none.</summary>
+    [JsonInclude]
+    internal SentSummary? Sent { get; init; }
 
     // The further fields of a TrainSummary that the report shows.
     [JsonInclude]

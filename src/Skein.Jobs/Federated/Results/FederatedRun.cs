@@ -53,6 +53,7 @@ internal sealed class FederatedRun : IDisposable
             BestRound = outcome.Summary.Refitted ? null : outcome.Summary.BestRound,
             Validation = DescribeHeldOutRows(outcome),
             Epsilon = outcome.Privacy?.Epsilon,
+            PrivacyUnit = outcome.Privacy?.Unit,
             Delta = outcome.Privacy?.Delta,
             NoiseMultiplier = outcome.Privacy?.NoiseMultiplier,
             ModelDirectory = Results.WriteModel(outcome.Description, outcome.Model),

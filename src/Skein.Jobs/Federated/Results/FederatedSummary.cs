@@ -81,6 +81,7 @@ internal static class FederatedSummary
             LargestUpdateClient = round.LargestUpdate?.Client,
             LargestUpdateTimesMedian = round.LargestUpdate?.TimesMedian,
             round.Privacy?.Epsilon,
+            PrivacyUnit = round.Privacy?.Unit,
             round.Privacy?.Delta,
             round.Privacy?.NoiseMultiplier,
             round.Privacy?.Clip,

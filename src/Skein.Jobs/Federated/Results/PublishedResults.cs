@@ -28,6 +28,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         "test_loss", "test_accuracy", "test_rmse", "accuracy_history", "elapsed_seconds", "wall_seconds", "compute_seconds",
         "communication_seconds", "bytes_sent_per_worker", "peak_rss_bytes", "test_data", "model_directory", "task", "test_metrics",
         "test_rows", "test_charts", "trainable_parameters", "test_intervals", "test_residuals", "column_importance", "decision_threshold",
+        "privacy_unit",
     ];
 
     // Public unless the noise is to hide who participated.
@@ -133,7 +134,8 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         $"{summary.Workload} {summary.Model}, {summary.Strategy}: {summary.Rounds} rounds in {summary.WallSeconds:0.00} s"
         + (double.IsFinite(summary.TestLoss) ? $", test loss {summary.TestLoss:0.0000}" : "")
         + (summary.TestAccuracy is { } accuracy ? $", test accuracy {accuracy:0.0000}" : "")
-        + $"\nepsilon {privacy.Epsilon:0.####} at delta {privacy.Delta}, noise multiplier {privacy.NoiseMultiplier:0.#####}"
+        + $"\nepsilon {privacy.Epsilon:0.####} per {privacy.Unit} at delta {privacy.Delta}, "
+        + $"noise multiplier {privacy.NoiseMultiplier:0.#####}"
         + (privacy.NoiseIsSeeded ? " (not a guarantee: the noise follows from --seed)" : "")
         + $"\nresults in {summary.RunDirectory}; figures that epsilon does not cover are in {RunFiles.OutsideGuarantee}";
 }

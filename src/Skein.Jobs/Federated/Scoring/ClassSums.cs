@@ -1,12 +1,13 @@
 using Skein.Data.Prediction;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
 /// <summary>
 /// A block is the confusion matrix, followed by each scored class's histogram of log-odds, for its own rows and for the others. The
-/// calibration is the training rows by class and, for two classes, a block of validation rows and one that includes training rows.
-/// The settings are the threshold, or NaN, and the class shares.
+/// calibration is the <see cref="GroupCounts"/> of the training rows by class and, for two classes, a block of validation rows and one that
+/// includes training rows. The settings are the threshold, or NaN, and the class shares.
 /// </summary>
 internal sealed record ClassSums(Target Target) : TargetSums(Target)
 {
@@ -28,7 +29,12 @@ internal sealed record ClassSums(Target Target) : TargetSums(Target)
 
     public override void AddCalibration(long[] sums, SiteRows rows, Action<InMemoryDataset, RowAction> predict)
     {
-        foreach (long label in rows.Train.Labels.data<long>().ToArray()) sums[label]++;
+        HashSet<(long Label, int Group)> seen = [];
+        foreach ((int row, long label) in rows.Train.Labels.data<long>().ToArray().Index())
+        {
+            sums[label] += GroupCounts.Of(isRepeat: rows.Groups.Train is { } groups && !seen.Add((label, groups[row])));
+        }
+
         if (!MayTune || rows.Validation is not { } heldOut) return;
         predict(heldOut, (_, prediction, truth) => AddTest(sums.AsSpan(Classes), 0, prediction, truth));
     }
@@ -98,10 +104,19 @@ internal sealed record ClassSums(Target Target) : TargetSums(Target)
         static bool IsCount(long rows) => rows is > 0 and <= uint.MaxValue;
     }
 
+    /// <summary>Returns the classes that some training rows have, but too few groups.</summary>
+    public string[] FindRareClasses(long[] total) =>
+    [
+        .. from label in Target.Labels.Zip(total)
+           where GroupCounts.RowsOf(label.Second) > 0 && GroupCounts.GroupsOf(label.Second) < MinimumGroups
+           select label.First,
+    ];
+
     private Target WithShares(long[] total)
     {
-        double rows = Math.Max(1, total.Take(Classes).Sum(static count => (double)count));
-        return Target with { Shares = [.. total.Take(Classes).Select(count => count / rows)] };
+        long[] counts = [.. total.Take(Classes).Select(GroupCounts.RowsOf)];
+        double rows = Math.Max(1, counts.Sum());
+        return Target with { Shares = [.. counts.Select(count => count / rows)] };
     }
 
     private bool CanTune(ReadOnlySpan<long> block) =>

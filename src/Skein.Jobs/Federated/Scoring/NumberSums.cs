@@ -8,7 +8,7 @@ namespace Skein.Jobs;
 /// <summary>
 /// A block holds the sums of a regression's errors and of its baseline's. After the blocks comes a histogram of predictions against
 /// residuals. The calibration is one block and a histogram of absolute errors. The settings are the scales of the first histogram, then
-/// the rows and the quantiles of an <see cref="IntervalCalibration"/>.
+/// the rows and the quantiles of an <see cref="IntervalCalibration"/>. Both histograms have <see cref="GroupCounts"/>.
 /// </summary>
 internal sealed record NumberSums(Target Target) : TargetSums(Target)
 {
@@ -25,7 +25,7 @@ internal sealed record NumberSums(Target Target) : TargetSums(Target)
 
     public override int ScoreLength => base.ScoreLength + (PredictionBins * ResidualBins);
 
-    /// <summary>Intervals of equal width for all predictions; null without validation rows.</summary>
+    /// <summary>Intervals of equal width for all predictions; null if too few groups have validation rows.</summary>
     public IntervalCalibration? Intervals { get; private init; }
 
     private (SignedBins Prediction, SignedBins Residual)? Axes { get; init; }
@@ -33,25 +33,33 @@ internal sealed record NumberSums(Target Target) : TargetSums(Target)
     public override void AddCalibration(long[] sums, SiteRows rows, Action<InMemoryDataset, RowAction> predict)
     {
         if (rows.Validation is not { } heldOut) return;
-        predict(heldOut, (_, prediction, truth) =>
+        var errors = new double[heldOut.Count];
+        predict(heldOut, (row, prediction, truth) =>
         {
             AddErrors(sums, prediction, truth);
-            double bin = Math.Ceiling((Math.Log2(Math.Abs(truth - prediction[0])) - LeastOctave) * BinsPerOctave);
-            sums[BlockLength + (int)Math.Clamp(bin, 0, ErrorBins - 1)]++;
+            errors[row] = Math.Abs(truth - prediction[0]);
         });
+        foreach ((double error, long count) in errors.Zip(GroupCounts.CountPeaks(errors, rows.Groups.Validation)))
+        {
+            double bin = Math.Ceiling((Math.Log2(error) - LeastOctave) * BinsPerOctave);
+            sums[BlockLength + (int)Math.Clamp(bin, 0, ErrorBins - 1)] += count;
+        }
     }
 
     public override double[] Calibrate(long[] total)
     {
         if (RealSum.Read(total, Rows) is not (> 0 and var rows)) return [];
-        float[] quantiles = IntervalCalibration.QuantilesOf((int)rows, ErrorAt);
+        (double, long)[] bins =
+            [.. total.Skip(BlockLength).Select(static (count, bin) => (Math.Pow(2, LeastOctave + ((double)bin / BinsPerOctave)), count))];
+        List<(double Value, long Rows)> errors = GroupCounts.HideTail(bins, MinimumGroups);
+        float[] quantiles = errors is [] ? [] : IntervalCalibration.QuantilesOf((int)rows, ErrorAt);
         return [RealSum.Read(total, BaselineAbsolutes) / rows, RealSum.Read(total, Absolutes) / rows, rows, .. quantiles];
 
         double ErrorAt(long place)
         {
             int bin = 0;
-            while (bin < ErrorBins - 1 && (place -= total[BlockLength + bin]) >= 0) bin++;
-            return Math.Pow(2, LeastOctave + ((double)bin / BinsPerOctave));
+            while (bin < errors.Count - 1 && (place -= errors[bin].Rows) >= 0) bin++;
+            return errors[bin].Value;
         }
     }
 
@@ -59,15 +67,24 @@ internal sealed record NumberSums(Target Target) : TargetSums(Target)
         ? this with
         {
             Axes = (new(PredictionBins, spread, Reach), new(ResidualBins, error, Reach)),
-            Intervals = new((int)rows, [0], [1], Array.ConvertAll(quantiles, static value => (float)value), Target.IsSkewed),
+            Intervals = quantiles is []
+                ? null
+                : new((int)rows, [0], [1], Array.ConvertAll(quantiles, static value => (float)value), Target.IsSkewed),
         }
         : this;
 
-    public override void AddTest(Span<long> sums, int block, ReadOnlySpan<float> prediction, double truth)
-    {
+    public override void AddTest(Span<long> sums, int block, ReadOnlySpan<float> prediction, double truth) =>
         AddErrors(sums[(block * BlockLength)..], prediction, truth);
+
+    public override void AddCharts(Span<long> sums, (float Prediction, double Truth)[] rows, int[]? groups)
+    {
         if (Axes is not var (across, up)) return;
-        sums[base.ScoreLength + (across.IndexOf(prediction[0] - Target.Baseline) * ResidualBins) + up.IndexOf(truth - prediction[0])]++;
+        long[] counts = GroupCounts.CountPeaks(Array.ConvertAll(rows, static row => Math.Abs(row.Truth - row.Prediction)), groups);
+        foreach (((float prediction, double truth), long count) in rows.Zip(counts))
+        {
+            int cell = (across.IndexOf(prediction - Target.Baseline) * ResidualBins) + up.IndexOf(truth - prediction);
+            sums[base.ScoreLength + cell] += count;
+        }
     }
 
     public override Evaluation Evaluate(ReadOnlySpan<long> block)
@@ -78,18 +95,25 @@ internal sealed record NumberSums(Target Target) : TargetSums(Target)
             (RealSum.Read(block, Squares), RealSum.Read(block, Absolutes)), (squares, RealSum.Read(block, BaselineAbsolutes)));
     }
 
-    /// <summary>Returns the charts of a systematic sample of the histogram; null without a calibration.</summary>
+    /// <summary>
+    /// Returns the charts of a systematic sample of the histogram; null without a calibration or enough groups. No residual exceeds the
+    /// size that <see cref="TargetSums.MinimumGroups"/> reach.
+    /// </summary>
     public ResidualCharts? Residuals(ReadOnlySpan<long> total)
     {
         if (Axes is not var (across, up)) return null;
-        double[] cells = Array.ConvertAll(total[base.ScoreLength..].ToArray(), static rows => Math.Max(0.0, rows));
+        long[] counts = total[base.ScoreLength..].ToArray();
+        IEnumerable<(double, long)> sizes = counts.Select((count, cell) => (Math.Abs(up.CenterOf(cell % ResidualBins)), count));
+        if (GroupCounts.FindCeiling(sizes, MinimumGroups) is not { } ceiling) return null;
+        double[] cells = Array.ConvertAll(counts, static count => (double)GroupCounts.RowsOf(count));
         List<(float, double)> sample = [];
         double share = Math.Min(1, ChartRows / cells.Sum()), due = 0;
         foreach ((int cell, double rows) in cells.Index())
         {
             for (due += rows * share; due >= 1; due--)
             {
-                sample.Add(((float)(Target.Baseline + across.CenterOf(cell / ResidualBins)), up.CenterOf(cell % ResidualBins)));
+                double residual = Math.Clamp(up.CenterOf(cell % ResidualBins), -ceiling, ceiling);
+                sample.Add(((float)(Target.Baseline + across.CenterOf(cell / ResidualBins)), residual));
             }
         }
 

@@ -1,5 +1,6 @@
 using System.Numerics.Tensors;
 using Skein.Data;
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training;
@@ -19,6 +20,9 @@ internal sealed record SiteRows(InMemoryDataset Train, InMemoryDataset? Validati
 {
     /// <summary>The group or period of each test row, as in <see cref="MetricIntervals"/>; null for independent rows.</summary>
     public byte[]? TestBlocks { get; init; }
+
+    /// <summary>The groups that the training counts.</summary>
+    public RowGroups Groups { get; init; } = RowGroups.None;
 }
 
 /// <summary>
@@ -44,11 +48,15 @@ internal sealed class PooledScoring
 
     public PooledScoring(SchemaFederation task, ModelDescription agreed)
     {
-        (this.task, this.agreed, sums) = (task, agreed, TargetSums.Of(agreed.ReadTarget()));
+        (this.task, this.agreed) = (task, agreed);
+        sums = TargetSums.Of(agreed.ReadTarget()) with { MinimumGroups = task.MinimumGroups };
         columns = agreed.PreprocessingKind == TablePreprocessor.Kind
             ? [.. TablePreprocessor.FromJson(agreed.Preprocessing!).Columns.Select(static column => column.Name)]
             : [];
     }
+
+    /// <inheritdoc cref="SchemaFederation.MinimumGroups"/>
+    public int MinimumGroups => sums.MinimumGroups;
 
     public int CalibrationLength => task.Calibration?.Names.Count ?? sums.CalibrationLength;
 
@@ -73,7 +81,8 @@ internal sealed class PooledScoring
     {
         if (task.Calibration is { } own)
         {
-            IReadOnlyDictionary<string, double>? named = rows.Validation is null ? null : own.Count(model, rows.Validation);
+            IReadOnlyDictionary<string, double>? named =
+                rows.Validation is null ? null : own.Count(model, rows.Validation, rows.Groups.Validation);
             return [.. own.Names.Select(name => (long)(named?.GetValueOrDefault(name) ?? 0))];
         }
 
@@ -107,6 +116,15 @@ internal sealed class PooledScoring
     /// <summary>Returns the settings that follow from the first sum. Elsewhere, empty settings mean that this sum has failed.</summary>
     public double[] Calibrate(long[] total) => task.Calibration is null ? sums.Calibrate(total) : [];
 
+    /// <summary>Warns of the classes that the model and its score reveal, although too few groups have them.</summary>
+    public void ReportRareClasses(long[] calibration)
+    {
+        if (sums is not ClassSums classes || classes.FindRareClasses(calibration) is not [_, ..] rare) return;
+        NoticeLog.Raise(NoticeCode.RareClass,
+            $"fewer rows or groups than the schema's min_count of {MinimumGroups} have the class {NameLookup.List(rare)}, and the model "
+            + "and its report show that it occurs: merge it with another class before you pass them on");
+    }
+
     /// <summary>Returns the description that every party saves.</summary>
     public ModelDescription Describe(double[] settings) => sums.With(settings) switch
     {
@@ -117,7 +135,7 @@ internal sealed class PooledScoring
 
     /// <summary>Returns the description that follows from the first sum, also for a task with a calibration of its own.</summary>
     public ModelDescription DescribeFrom(long[] total) => task.Calibration is { } own
-        ? own.Apply(agreed, [own.Names.Zip(total, static (name, rows) => (name, (double)rows)).ToDictionary()], false)
+        ? own.Apply(agreed, [own.Names.Zip(total, static (name, rows) => (name, (double)rows)).ToDictionary()], MinimumGroups)
         : Describe(Calibrate(total));
 
     /// <summary>Returns a site's part of the second sum.</summary>
@@ -127,8 +145,13 @@ internal sealed class PooledScoring
         if (rows.Test is not { Count: > 0 } test || counts.Length == 0) return counts;
         TargetSums calibrated = sums.With(settings);
         int[] blocks = AssignBlocks(test, rows.TestBlocks, sums.Blocks);
-        double loss = Predict(
-            model, test, (row, prediction, truth) => calibrated.AddTest(counts.AsSpan(HeaderLength), blocks[row], prediction, truth));
+        var scored = new (float, double)[test.Count];
+        double loss = Predict(model, test, (row, prediction, truth) =>
+        {
+            calibrated.AddTest(counts.AsSpan(HeaderLength), blocks[row], prediction, truth);
+            scored[row] = (prediction[0], truth);
+        });
+        calibrated.AddCharts(counts.AsSpan(HeaderLength), scored, rows.Groups.Test);
         RealSum.Add(counts, Loss, loss * test.Count);
         if (HeldOutImportance.Of(task.ContextOf(agreed, model, rows)) is not { } importance) return counts;
         RealSum.Add(counts, ImportanceRows, importance.Rows);

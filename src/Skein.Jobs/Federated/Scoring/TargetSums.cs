@@ -17,6 +17,9 @@ internal abstract record TargetSums(Target Target)
 {
     protected const int MostBlocks = 32;
 
+    /// <inheritdoc cref="SchemaFederation.MinimumGroups"/>
+    public int MinimumGroups { get; init; } = 1;
+
     public abstract int CalibrationLength { get; }
 
     public abstract int BlockLength { get; }
@@ -45,6 +48,11 @@ internal abstract record TargetSums(Target Target)
     public abstract TargetSums With(double[] settings);
 
     public abstract void AddTest(Span<long> sums, int block, ReadOnlySpan<float> prediction, double truth);
+
+    /// <summary>Adds whatever else the charts need, given each test row's first output, its target and any group.</summary>
+    public virtual void AddCharts(Span<long> sums, (float Prediction, double Truth)[] rows, int[]? groups)
+    {
+    }
 
     /// <summary>Returns the evaluation of one block, or of the sum of several.</summary>
     public abstract Evaluation Evaluate(ReadOnlySpan<long> block);

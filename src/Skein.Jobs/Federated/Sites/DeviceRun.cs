@@ -26,7 +26,10 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         {
             TestData = data.Test,
             TestSamples = data.TestSamples,
-            FinalMetrics = data.Calibration is { } heldOut ? model => task.Calibration!.Count(model, heldOut) : null,
+            Groups = data.Groups.Train,
+            FinalMetrics = data.Calibration is { } heldOut
+                ? model => task.Calibration!.Count(model, heldOut, data.Groups.Validation)
+                : null,
             ValidationData = data.Validation,
             RefitData = data.All,
             CountHeldOut = scoring is null ? null : Count,
@@ -35,8 +38,8 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         client.Model.eval();
         ModelDescription description = data.Calibration is null
             ? scoring?.Describe(client.Settings) ?? data.Description
-            : task.Calibration!.Apply(data.Description, [task.Calibration.Count(client.Model, data.Calibration)], true);
-        var outcome = new SiteOutcome(client.Client!.Value, rounds, description) { Epsilon = client.Epsilon };
+            : task.Calibration!.Apply(data.Description, [task.Calibration.Count(client.Model, data.Calibration, null)], null);
+        var outcome = new SiteOutcome(client.Client!.Value, rounds, description) { Epsilon = client.Epsilon, Unit = client.PrivacyUnit };
         if (data.All is null) return await ConcludeAsync(outcome, cancellationToken);
 
         using var refitted = task.CreateModel(data.Description, job.Seed);
@@ -79,6 +82,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         int samples = data.Samples?.Count ?? data.Train.Count;
         var result = new DeviceResult(
             outcome.Client, samples, outcome.Rounds, ParameterChecksum.Of(saved), outcome.Epsilon, directory.FullPath, folder);
+        result = result with { PrivacyUnit = outcome.Unit, Sent = SentSummary.Read(job.Options.StateDirectory) };
         result = await task.JudgeAsync(result, job, data with { Description = outcome.Description }, cancellationToken);
         result = result with { Refitted = outcome.Refitted is not null, Notices = NoticeLog.All };
         RunResults.WriteSummary(directory.Writer, result);
@@ -94,6 +98,9 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
 internal sealed record SiteOutcome(int Client, int Rounds, ModelDescription Description)
 {
     public double? Epsilon { get; init; }
+
+    /// <inheritdoc cref="DeviceResult.PrivacyUnit"/>
+    public string? Unit { get; init; }
 
     /// <summary>The model of all rows, which the receiver disposes; null without one.</summary>
     public TorchSharp.torch.nn.Module? Refitted { get; init; }

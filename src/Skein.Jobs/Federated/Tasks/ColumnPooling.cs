@@ -14,7 +14,7 @@ namespace Skein.Jobs;
 /// </remarks>
 internal static class ColumnPooling
 {
-    private const int MostNewValues = 5000, LongestCountedVector = 256, SketchValues = 1000;
+    private const int MostNewValues = 5000, LongestCountedVector = 256;
 
     // A standard deviation of so many robust spreads comes from a few values.
     private const double InflatedDeviation = 2;
@@ -40,26 +40,46 @@ internal static class ColumnPooling
     {
         var columns = new LocalColumns(rows.Length);
         string[]? groups = table.Groups is { } all ? Array.ConvertAll(rows, row => all[row]) : null;
-        foreach (string name in NumbersOf(schema.Target)) columns.AddNumbers(name, rows.Select(row => table.Targets[row]));
-        foreach ((SchemaColumn column, Column cells) in schema.Inputs.Zip(table.Inputs))
+        foreach ((string name, Func<int, double> read) in ListNumbers(schema, table)) columns.AddNumbers(name, rows.Select(read));
+        foreach ((SchemaColumn column, Func<int, IEnumerable<string>> read) in ListTokens(schema, table))
         {
-            foreach ((int element, string name) in NumbersOf(column).Index())
-            {
-                columns.AddNumbers(name, rows.Select(row => column.Type != ColumnType.Vector ? cells.Numbers[row]
-                    : cells.Vectors[row] is { Length: > 0 } vector ? vector[element] : double.NaN));
-            }
-
-            if (column.Type is not (ColumnType.Category or ColumnType.Text or ColumnType.Sequence)) continue;
-            IEnumerable<IEnumerable<string>> tokens = rows.Select(row => TokensOf(column, cells.Texts[row]));
-            int mostPerRow = column.Type == ColumnType.Category ? 1 : column.Length;
-            if (groups is null) columns.AddTokens(column.Name, tokens, mostPerRow);
-            else columns.AddGroupedTokens(column.Name, tokens, mostPerRow, groups);
+            if (groups is null) columns.AddTokens(column.Name, rows.Select(read), CountMostTokens(column));
+            else columns.AddGroupedTokens(column.Name, rows.Select(read), CountMostTokens(column), groups);
         }
 
         return columns;
     }
 
-    public static TablePreprocessor Fit(DataSchema schema, PooledStatistics statistics, bool isLinear = false, bool growsTrees = false)
+    /// <summary>Returns each name under which numbers are summed, with the reader of a row's value.</summary>
+    public static IEnumerable<(string Name, Func<int, double> Read)> ListNumbers(DataSchema schema, SchemaRows table)
+    {
+        foreach (string name in NumbersOf(schema.Target)) yield return (name, row => table.Targets[row]);
+        foreach ((SchemaColumn column, Column cells) in schema.Inputs.Zip(table.Inputs))
+        {
+            foreach ((int element, string name) in NumbersOf(column).Index())
+            {
+                yield return (name, row => column.Type != ColumnType.Vector ? cells.Numbers[row]
+                    : cells.Vectors[row] is { Length: > 0 } vector ? vector[element] : double.NaN);
+            }
+        }
+    }
+
+    /// <summary>Returns each column that has a vocabulary, with the reader of a row's categories or tokens.</summary>
+    public static IEnumerable<(SchemaColumn Column, Func<int, IEnumerable<string>> Read)> ListTokens(DataSchema schema, SchemaRows table)
+    {
+        foreach ((SchemaColumn column, Column cells) in schema.Inputs.Zip(table.Inputs))
+        {
+            if (column.Type is not (ColumnType.Category or ColumnType.Text or ColumnType.Sequence)) continue;
+            yield return (column, row => TokensOf(column, cells.Texts[row]));
+        }
+    }
+
+    /// <summary>Returns the most categories or tokens of one row.</summary>
+    public static int CountMostTokens(SchemaColumn column) => column.Type == ColumnType.Category ? 1 : column.Length;
+
+    /// <summary>Returns the preprocessing. No value in it lies beyond the <paramref name="minimumGroups"/> outermost ones.</summary>
+    public static TablePreprocessor Fit(
+        DataSchema schema, PooledStatistics statistics, bool isLinear = false, bool growsTrees = false, int minimumGroups = 1)
     {
         if (statistics.HasEarlierDevices)
         {
@@ -70,25 +90,27 @@ internal static class ColumnPooling
 
         // A device of an earlier release would ignore NumberEncoder.IsLinear, so a linear regression only does without logarithms.
         bool mayBeSkewed = !isLinear || schema.Target.Type != ColumnType.Number;
-        TablePreprocessor preferred = FitScales(schema, statistics, mayBeSkewed, growsTrees);
+        TablePreprocessor preferred = FitScales(schema, statistics, mayBeSkewed, growsTrees, minimumGroups);
         if (!statistics.NeedsPlainScales || FindSkewed(preferred) is not { } skewed) return preferred;
         NoticeLog.Raise(NoticeCode.OptionEffect,
             $"'{skewed}' is a skewed amount, but keeps a linear scale so that clients of every release can join: if all sites are up to "
             + "date, a new federation with --log-scales may fit it better");
-        return FitScales(schema, statistics, mayBeSkewed: false, growsTrees);
+        return FitScales(schema, statistics, mayBeSkewed: false, growsTrees, minimumGroups);
     }
 
-    private static TablePreprocessor FitScales(DataSchema schema, PooledStatistics statistics, bool mayBeSkewed, bool growsTrees)
+    private static TablePreprocessor FitScales(
+        DataSchema schema, PooledStatistics statistics, bool mayBeSkewed, bool growsTrees, int minimumGroups)
     {
+        var pooled = new Pooled(schema, statistics, minimumGroups);
         Dictionary<string, double?[]> quantiles = [];
         foreach (SchemaColumn column in schema.Inputs.Where(column => schema.HasTarget && column.Type == ColumnType.Number))
         {
-            if (SketchOf(statistics.Numbers[column.Name], schema) is not { Count: > 0 } sketch) continue;
+            if (pooled.FindHistogram(column.Name)?.SketchShared() is not { Count: > 0 } sketch) continue;
             quantiles[column.Name] = ReferenceRows.QuantilesOf(share => sketch.Quantiles(share)[0]);
         }
 
-        ColumnEncoder[] encoders = [.. schema.Inputs.Select(column => Summarize(column, statistics, schema, mayBeSkewed).ToEncoder())];
-        return new(encoders, FitTarget(schema, statistics, mayBeSkewed))
+        ColumnEncoder[] encoders = [.. schema.Inputs.Select(column => Summarize(column, pooled, mayBeSkewed).ToEncoder())];
+        return new(encoders, FitTarget(pooled, mayBeSkewed))
         {
             // A network's federation without histograms may be a release's, whose state pins the text of this preprocessing.
             Quantiles = quantiles.Count > 0 || growsTrees ? quantiles : null,
@@ -130,22 +152,27 @@ internal static class ColumnPooling
         ? table.Target.Name
         : table.Columns.FirstOrDefault(static column => column is NumberEncoder { LogScale: not null })?.Name;
 
-    private static Target FitTarget(DataSchema schema, PooledStatistics statistics, bool mayBeSkewed)
+    private static Target FitTarget(Pooled pooled, bool mayBeSkewed)
     {
+        (DataSchema schema, PooledStatistics statistics, _) = pooled;
         Target target = schema.ToTarget();
         if (!NumbersOf(schema.Target).Any()) return target;
         NumberStatistics values = statistics.Numbers[target.Name];
+        PooledHistogram? histogram = pooled.FindHistogram(target.Name);
         // The sites warn of their own extreme values.
-        if (SketchOf(values, schema) is { } all) target = TargetStatistics.Check(target, all, warnings: []);
-        NumberSketch? clamped = SketchOf(values, schema, target.Low, target.High);
-        (double mean, double deviation) = target.Low is null ? (values.Mean, values.Deviation) : clamped!.Moments();
+        if (histogram is not null) target = TargetStatistics.Check(target, histogram.SketchAll(), warnings: []);
+        if (target is { Low: { } low, High: { } high }) target = target with { Low = histogram!.Limit(low), High = histogram.Limit(high) };
+        NumberSketch? clamped = histogram?.Sketch(target.Low ?? float.MinValue, target.High ?? float.MaxValue);
+        (double mean, double deviation) = target.Low is null ? ChooseMoments(values, histogram) : clamped!.Moments();
         return TargetStatistics.Scale(target, mayBeSkewed ? clamped : null, (float)mean, (float)deviation);
     }
 
-    private static ColumnSummary Summarize(SchemaColumn column, PooledStatistics statistics, DataSchema schema, bool mayBeSkewed)
+    private static ColumnSummary Summarize(SchemaColumn column, Pooled pooled, bool mayBeSkewed)
     {
+        (DataSchema schema, PooledStatistics statistics, int minimumGroups) = pooled;
         NumberStatistics[] numbers = [.. NumbersOf(column).Select(name => statistics.Numbers[name])];
-        NumberSketch?[] sketches = Array.ConvertAll(numbers, one => SketchOf(one, schema));
+        PooledHistogram?[] histograms = [.. NumbersOf(column).Select(pooled.FindHistogram)];
+        NumberSketch?[] sketches = Array.ConvertAll(histograms, static histogram => histogram?.SketchShared());
         (float, float)[] scales = [.. numbers.Zip(sketches, ScaleOf)];
         ColumnSummary summary = column.Type == ColumnType.Number && sketches is [{ } sketch]
             ? NumberFit.Describe(column.Name, sketch, scales[0], offset: 0, mayBeSkewed)
@@ -155,48 +182,47 @@ internal static class ColumnPooling
             // The least and the greatest value are single rows', and are known only roughly.
             Range = null,
             HasMissing = numbers.Any(one => one.Count < statistics.Rows),
-            Dates = column.Type == ColumnType.DateTime ? SpanOf(numbers[0], sketches[0]) : default,
+            Dates = column.Type == ColumnType.DateTime ? SpanOf(numbers[0], histograms[0]) : default,
             HasTime = column.HasTime,
             DayFirst = column.DayFirst,
             Values = statistics.Categories.GetValueOrDefault(column.Name, []),
             Length = column.Length,
         };
 
-        // The moments are exact and the quantiles are not, so the moments stay wherever they describe most rows.
-        (float, float) ScaleOf(NumberStatistics one, NumberSketch? values) =>
-            values is not null && EncoderFit.ScaleOf(values) is var robust && one.Deviation > InflatedDeviation * robust.Spread ? robust
-            : (float)one.Deviation > 0 ? ((float)one.Mean, (float)one.Deviation)
-            : ((float)one.Mean, schema.HasTarget ? 1 : ColumnSummary.SpreadOfConstant(one.Mean));
-    }
-
-    private static (double, double) SpanOf(NumberStatistics dates, NumberSketch? sketch)
-    {
-        if (sketch?.FindBulk(DateFit.FarGap) is var (first, last, _)) return (first, last);
-        // The first and last date would be single rows' values, so the span is that of evenly spread dates with the same moments.
-        double radius = Math.Max(1, Math.Sqrt(3) * dates.Deviation);
-        return (dates.Mean - radius, dates.Mean + radius);
-    }
-
-    /// <summary>Returns values that have a column's histogram, clamped to any limits; null if it has none.</summary>
-    private static NumberSketch? SketchOf(NumberStatistics column, DataSchema schema, float? low = null, float? high = null)
-    {
-        if (column.Histogram is not [_, ..] buckets) return null;
-        var sketch = new NumberSketch();
-        long total = buckets.Sum(static bucket => bucket.Count);
-        foreach ((float first, float last, long count) in buckets)
+        (float, float) ScaleOf(NumberStatistics one, NumberSketch? values)
         {
-            // A rare bucket can be wider than all others together. Its edge towards the median makes no ordinary value look extreme.
-            bool isRare = count < schema.MinimumCount;
-            long points = isRare ? 1 : Math.Clamp(count * SketchValues / total, 1, count);
-            for (int point = 0; point < points; point++)
+            // If only a few groups differ from all others, the moments would give their value away.
+            if (minimumGroups > 1 && values is { Distinct: 1 } && (float)one.Deviation > 0)
             {
-                float value = !isRare ? first + ((last - first) / points * (point + 0.5f)) : 2 * sketch.Count < total ? last : first;
-                sketch.Add(Math.Clamp(value, low ?? float.MinValue, high ?? float.MaxValue), (count + point) / points);
+                return (values.Minimum, (float)Math.ScaleB(1, Math.ILogB(one.Deviation)));
             }
-        }
 
-        return sketch;
+            // The moments are exact and the quantiles are not, so the moments stay wherever they describe most rows.
+            if (values is not null && EncoderFit.ScaleOf(values) is var robust && one.Deviation > InflatedDeviation * robust.Spread)
+            {
+                return robust;
+            }
+
+            if ((float)one.Deviation > 0) return ((float)one.Mean, (float)one.Deviation);
+            return ((float)one.Mean, schema.HasTarget ? 1 : ColumnSummary.SpreadOfConstant(one.Mean));
+        }
     }
+
+    private static (double, double) SpanOf(NumberStatistics dates, PooledHistogram? histogram)
+    {
+        if (histogram?.SketchAll().FindBulk(DateFit.FarGap) is var (first, last, _)) return (histogram.Limit(first), histogram.Limit(last));
+        // The first and last date would be single rows' values, so the span is that of evenly spread dates with the same moments.
+        (double mean, double deviation) = ChooseMoments(dates, histogram);
+        double radius = Math.Max(1, Math.Sqrt(3) * deviation);
+        return (mean - radius, mean + radius);
+    }
+
+    // A histogram has one value of each group, so it can miss a placeholder that decides the exact moments of all rows.
+    private static (double Mean, double Deviation) ChooseMoments(NumberStatistics column, PooledHistogram? histogram) =>
+        histogram is { HidesExtremes: true } && histogram.SketchAll().Moments() is { Deviation: > 0 } usual
+        && column.Deviation > DateFit.FarGap * usual.Deviation
+            ? usual
+            : (column.Mean, column.Deviation);
 
     // A column's numbers are summed under its own name, or under one name for each element of a vector.
     private static IEnumerable<string> NumbersOf(SchemaColumn column) => column.Type switch
@@ -206,4 +232,10 @@ internal static class ColumnPooling
         ColumnType.Vector => Enumerable.Range(0, column.Length).Select(element => $"{column.Name}[{element}]"),
         _ => [],
     };
+
+    private sealed record Pooled(DataSchema Schema, PooledStatistics Statistics, int MinimumGroups)
+    {
+        public PooledHistogram? FindHistogram(string name) =>
+            PooledHistogram.Of(Statistics.Numbers[name], Schema.MinimumCount, MinimumGroups);
+    }
 }

@@ -35,6 +35,11 @@ internal abstract class FederatedTask
     /// <summary>The adapters that clients train and exchange; null if they train the whole model.</summary>
     public LoraOptions? Lora { get; private set; }
 
+    /// <summary>
+    /// Whether thresholds and DP-SGD count declared groups, and the model omits extremes. A training that a release began does neither.
+    /// </summary>
+    public bool CountsGroups { get; set; }
+
     /// <summary>The column statistics that the model depends on; null for none.</summary>
     public virtual StatisticsPlan? Plan => null;
 
@@ -112,6 +117,9 @@ internal abstract class FederatedTask
 
     /// <summary>Adds the metrics on the public data. The model is in evaluation mode.</summary>
     public virtual TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model, WorkloadData data) => summary;
+
+    /// <summary>Returns the columns that group a device's rows; null for none.</summary>
+    public virtual string? FindGroupColumn(DeviceJob job) => null;
 
     /// <summary>Returns the task as a device's options adapt it.</summary>
     /// <exception cref="UsageException">An option does not suit the task.</exception>

@@ -31,6 +31,7 @@ internal sealed class SchemaFederation : FederatedTask
         (task, recipe) = PretrainedChoice.Opening(() => TaskRegistry.All
             .Select(one => (one, Recipe: one.Federate(Schema, Options)!)).First(static offer => offer.Recipe is not null));
         Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) : null;
+        CountsGroups = Rules.CountsGroupsEverywhere;
         if (Plan is not null && !Rules.PoolsHistograms) Plan = Plan with { Histograms = [] };
     }
 
@@ -41,6 +42,9 @@ internal sealed class SchemaFederation : FederatedTask
 
     /// <summary>The rules that the federation began with.</summary>
     public DataRuleSet Rules => sites is null ? DataRuleSet.OfUnmarkedFederation : Options.Rules;
+
+    /// <summary>The fewest groups behind a value that the federation shares; 1 if it does not count groups.</summary>
+    public int MinimumGroups => CountsGroups ? Schema.MinimumCount : 1;
 
     public override PrivacyScope? Privacy => sites?.Privacy;
 
@@ -126,6 +130,8 @@ internal sealed class SchemaFederation : FederatedTask
     public override Task<DeviceData> LoadAsync(DeviceJob job, OwnFiles? files, CancellationToken cancellationToken) =>
         DeviceData.LoadAsync(job, this, files!, cancellationToken);
 
+    public override string? FindGroupColumn(DeviceJob job) => Schema.Image is null ? job.GroupColumn ?? Options.GroupColumn : null;
+
     public override FederatedTask ForDevice(DeviceJob job)
     {
         if (job.Data is null) throw new UsageException("the coordinator trains on its sites' own data: pass --data");
@@ -203,7 +209,7 @@ internal sealed class SchemaFederation : FederatedTask
     public override ModelDescription Agree(PooledStatistics? statistics)
     {
         ModelDescription agreed = inherited ?? recipe.Describe(
-            statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear, growsTrees: Learner is not null));
+            statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear, Learner is not null, MinimumGroups));
         Adopt(agreed, own: null);
         return Options.Threshold is null ? agreed : agreed.WithTarget(agreed.ReadTarget().DecidingAt(Options.Threshold));
     }

@@ -47,9 +47,11 @@ internal sealed class TreeDevice(FederatedClientOptions options, FederatedTask t
     {
         if (task.Privacy is not null) throw new FederatedException("the coordinator announces differential privacy, which trees lack");
         var history = TreeHistory.Read(site.Records);
+        if (task.CountsGroups && !site.AllCountGroups) AcceptEarlierSites();
+        int? minimumGroups = task.CountsGroups && site.AllCountGroups ? scoring.MinimumGroups : null;
         if (history.Scored is null)
         {
-            Grow(learner, new(data.Train, data.Validation, Sum), history.Rounds);
+            Grow(learner, new(data.Train, data.Validation, Sum) { Groups = data.Groups.Train }, history.Rounds);
             long[] calibration = scoring.SumCalibration(data.Model, data.Rows, Sum, mayRepeat: !site.HasEarlierSites);
             long[] score = scoring.CountScore(data.Model, data.Rows, scoring.Calibrate(calibration));
             Sum(score);
@@ -57,12 +59,13 @@ internal sealed class TreeDevice(FederatedClientOptions options, FederatedTask t
         }
 
         if (data.All is null) return;
-        Grow(TreeFederation.PlanRefit(learner, history.Rounds[^1]), new(data.All, null, Sum), history.RefitRounds);
+        IFederatedLearner refit = TreeFederation.PlanRefit(learner, history.Rounds[^1]);
+        Grow(refit, new(data.All, null, Sum) { Groups = data.Groups.All }, history.RefitRounds);
         Store(new(Round: null), isLast: true);
 
         void Grow(IFederatedLearner phase, LearnerSite own, List<LearnerRound> earlier)
         {
-            foreach (LearnerRound round in phase.Fit(data.Model, own, [.. earlier]))
+            foreach (LearnerRound round in phase.Fit(data.Model, own with { MinimumGroups = minimumGroups }, [.. earlier]))
             {
                 Store(new(round), isLast: false);
                 rounds++;
@@ -78,5 +81,18 @@ internal sealed class TreeDevice(FederatedClientOptions options, FederatedTask t
             site.StoreAsync(TreeFederation.Serialize(record), isLast).Block();
             history.Add(record);
         }
+    }
+
+    private void AcceptEarlierSites()
+    {
+        const string Finding = "another site runs an older version of Skein, which the coordinator's log names";
+        if (options.HasGroups)
+        {
+            throw new FederatedException(
+                $"{Finding}. Its trees would hold the values of single groups of --group-column: have it upgraded");
+        }
+
+        NoticeLog.Raise(NoticeCode.CountedRows,
+            $"{Finding}, so its trees.txt and the coordinator's state hold each feature's extremes: have it upgraded");
     }
 }

@@ -31,8 +31,11 @@ internal sealed class TreeSimulation(SimulationJob job, FederatedTask task, Simu
             Protection = job.Privacy,
         });
         using var rounds = new TreeResults(job, task, () => data.CreateModel(job.Seed), run);
-        await GrowAsync(new(learner, data.Samples.Train, data.Clients, data.Validation), rounds, cancellationToken);
-        if (data.All is { } all) await GrowAsync(new(rounds.BeginRefit(), all, data.RefitClients, null), rounds, cancellationToken);
+        await GrowAsync(new(learner, data.Samples.Train, data.Clients, data.Validation, data.Groups.Train), rounds, cancellationToken);
+        if (data.All is { } all)
+        {
+            await GrowAsync(new(rounds.BeginRefit(), all, data.RefitClients, null, data.Groups.All), rounds, cancellationToken);
+        }
 
         TrainSummary summary = rounds.Summarize(job.Refit) with { ClientIds = rounds.Rounds[^1].Members };
         return await run.ConcludeAsync(data.Score(summary, rounds.Model, privacy: null) with
@@ -57,6 +60,8 @@ internal sealed class TreeSimulation(SimulationJob job, FederatedTask task, Simu
             {
                 TrainRows = [.. ShareOf(largestFirst).SelectMany(static rows => rows)],
                 ValidationRows = [.. ShareOf(Enumerable.Range(0, phase.Validation?.Count ?? 0))],
+                Groups = phase.Groups,
+                MinimumGroups = task.CountsGroups ? job.Schema!.MinimumCount : null,
                 Threads = Math.Clamp(job.Workers / count, 1, get_num_threads()),
             };
             foreach (LearnerRound round in phase.Learner.Fit(model, own, earlier: []))
@@ -72,5 +77,6 @@ internal sealed class TreeSimulation(SimulationJob job, FederatedTask task, Simu
     }
 
     private sealed record Phase(
-        IFederatedLearner Learner, InMemoryDataset Train, IReadOnlyList<IReadOnlyList<int>> Clients, InMemoryDataset? Validation);
+        IFederatedLearner Learner, InMemoryDataset Train, IReadOnlyList<IReadOnlyList<int>> Clients, InMemoryDataset? Validation,
+        int[]? Groups);
 }

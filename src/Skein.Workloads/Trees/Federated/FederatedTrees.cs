@@ -41,7 +41,8 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
         var own = TreeSettings.Parse(options.Trees, [$"num_threads={site.Threads}", .. options.TreeOption], options.Seed);
         TreeRows stopping = site.Validation is { } heldOut ? new(heldOut, site.ValidationRows) : new(site.Train, []);
         SharedRound[] before = [.. inherited, .. earlier.Select(Read)];
-        return SharedRound.Grow(trees, new(site.Train, site.TrainRows), stopping, own, new(site.Sum), before).Select(Write);
+        var training = new TreeRows(site.Train, site.TrainRows) { Groups = site.Groups, MinimumGroups = site.MinimumGroups };
+        return SharedRound.Grow(trees, training, stopping, own, new(site.Sum), before).Select(Write);
     }
 
     public Action<LearnerRound> Follow(nn.Module model)

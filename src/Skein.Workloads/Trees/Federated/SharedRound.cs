@@ -21,8 +21,12 @@ internal sealed record SharedRound(
     public static IEnumerable<SharedRound> Grow(
         TreeModel model, TreeRows training, TreeRows stopping, TreeSettings settings, SiteSums sites, IReadOnlyList<SharedRound> earlier)
     {
-        long[] counts = [training.Count, stopping.Count];
-        sites.Sum(counts);
+        bool countsGroups = training.MinimumGroups is not null;
+        long[] counts = [training.Count, stopping.Count, training.Groups is null ? 0 : 1];
+        sites.Sum(counts.AsMemory(0, countsGroups ? 3 : 2));
+        // If another site has groups, each row here is one.
+        int[]? groups = countsGroups && counts[2] > 0 ? training.Groups ?? [.. Enumerable.Range(0, training.Data.Count)] : null;
+        training = training with { Groups = groups };
         (int rows, int stoppingRows) = checked(((int)counts[0], (int)counts[1]));
         model.Content = model.Content with { Trees = [] };
         byte[]? saved = null;
@@ -43,7 +47,9 @@ internal sealed record SharedRound(
             double loss = learner.Step();
             (TreeLearner.Progress progress, TreeText text) = learner.Current;
             string[] trees = [.. text.Trees.Skip(before).Select(static tree => tree.Text)];
-            yield return new(trees, text with { Trees = [] }, progress, rows, loss, stoppingRows, learner.ValidationLoss);
+            // The infos are the features' extremes. Sites of a release store them, and all sites must store the same.
+            TreeText header = text with { Trees = [], FeatureInfos = countsGroups ? null : text.FeatureInfos };
+            yield return new(trees, header, progress, rows, loss, stoppingRows, learner.ValidationLoss);
         }
     }
 
@@ -52,7 +58,7 @@ internal sealed record SharedRound(
     public void AddTo(List<Tree> earlier, TreeModel model)
     {
         earlier.AddRange(ReadTrees());
-        model.Content = Header with { Trees = [.. earlier.Take(Progress.Best * model.Scores)] };
+        model.Content = Header with { Trees = [.. earlier.Take(Progress.Best * model.Scores)], FeatureInfos = null };
     }
 
     private IEnumerable<Tree> ReadTrees() => Trees.Select(static text => new Tree(text));

@@ -194,7 +194,10 @@ async function open() {
   const [, , create] = views.find(([name]) => name === view);
   for (const tab of tabs.children) tab.setAttribute('aria-current', String(tab.dataset.view === view));
   // A site records no steps; its coordinator has the curves.
-  for (const tab of tabs.children) tab.hidden = isSite && !['result', 'settings'].includes(tab.dataset.view);
+  // No federation has the membership changes, checkpoints and logs of ranks.
+  const isFederation = details.every(detail => detail.configuration?.protection !== undefined);
+  const hidden = isSite ? ['curves', 'ranks', 'events', 'logs'] : isFederation ? ['events', 'logs'] : [];
+  for (const tab of tabs.children) tab.hidden = hidden.includes(tab.dataset.view);
   document.body.classList.toggle('outcome', isSite || (hasResults && view === 'result'));
   app.view?.close();
   app.view = create(app);

@@ -8,6 +8,7 @@ const names = {
   rss_bytes: 'Memory', cpu_seconds: 'CPU time per step', core_wait_seconds: 'Waiting for a core', gc_pause_seconds: 'Garbage collection',
   overlapped_seconds: 'Overlapped communication', tensors: 'Tensors',
   bytes_down: 'Sent to clients', bytes_up: 'Sent by clients', virtual_seconds: 'Virtual time', wall_seconds: 'Elapsed',
+  privacy_unit: 'ε protects each',
   peak_rss_bytes: 'Peak memory', bytes_sent_per_worker: 'Sent by each rank', train_loss: 'Training loss', bucket_bytes: 'Bucket size',
 };
 
@@ -22,6 +23,12 @@ export function inOrder(all) {
 }
 
 export const phases = ['data', 'forward', 'backward', 'communication', 'optimizer', 'checkpoint'];
+
+/**
+ * Returns the data that a run's ε protects. The summaries of earlier versions name only the kind of privacy.
+ * @param {{ privacy_unit?: string, privacy?: string }} result
+ */
+export const unitOfEpsilon = result => result.privacy_unit ?? (result.privacy === 'samples' ? 'row' : 'site');
 
 /** A name of metrics.jsonl for people. */
 export function titleOf(name) {

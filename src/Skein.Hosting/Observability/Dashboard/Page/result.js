@@ -1,6 +1,8 @@
 import { detectionCards } from './detection.js';
+import { unitOfEpsilon } from './format.js';
 import { cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
 import { classifierCards, forecastCard, residualCards } from './quality.js';
+import { sentCards } from './sent.js';
 
 /**
  * What a run achieved, for the person who owns the problem. Any field of the summary may be absent.
@@ -12,7 +14,7 @@ import { classifierCards, forecastCard, residualCards } from './quality.js';
  *   test_metrics?: Metrics, baseline_metrics?: Metrics, initial_metrics?: Metrics, test_intervals?: Record<string, number[]>,
  *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
  *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
- *   own_metrics?: Metrics | Metrics[], refitted?: boolean,
+ *   own_metrics?: Metrics | Metrics[], refitted?: boolean, privacy_unit?: string, sent?: import('./sent.js').Sent,
  *   test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
  *   forecast?: import('./quality.js').ForecastChart },
  *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }} Summary
@@ -22,7 +24,8 @@ import { classifierCards, forecastCard, residualCards } from './quality.js';
 /** @type {Record<string, string>} */
 const metricTitles = {
   accuracy: 'Accuracy', auc: 'AUC', average_precision: 'Average precision', f1: 'F1', rmse: 'RMSE', mae: 'MAE', r2: 'R²', loss: 'Loss',
-  perplexity: 'Perplexity', recall_at_10: 'Recall at 10', epsilon: 'Privacy spent (ε)', ndcg_at_10: 'NDCG at 10', mase: 'MASE',
+  perplexity: 'Perplexity', recall_at_10: 'Recall at 10', ndcg_at_10: 'NDCG at 10', mase: 'MASE',
+  epsilon_row: 'Privacy spent (ε per row)', epsilon_group: 'Privacy spent (ε per group)', epsilon_site: 'Privacy spent (ε per site)',
   coverage: 'Coverage', map_50: 'mAP at IoU 0.5', map_50_95: 'mAP at IoU 0.5 to 0.95', false_alarm_rate: 'False-alarm rate',
 };
 
@@ -59,6 +62,7 @@ export function resultView(app) {
       // Other runs cause refreshes too, which must not take the reader's focus or selection.
       const runs = app.selected, content = JSON.stringify(runs.map(run => run.detail.result));
       if (content !== shown) element.replaceChildren(...(runs.length > 1 ? [resultComparison(runs)] : resultCards(runs[0])));
+      if (content !== shown && runs.length === 1) element.append(...sentCards(runs[0].detail.result ?? {}));
       shown = content;
     },
     close() {},
@@ -92,7 +96,8 @@ function resultCards({ detail }) {
  */
 function metricsOf(result) {
   const { test_accuracy: accuracy, perplexity, test_rmse: rmse, recall_at_10, test_loss: loss, epsilon } = result;
-  const all = result.test_metrics ?? { accuracy, perplexity, rmse, recall_at_10, ...result.workload_metrics, loss, epsilon };
+  const privacy = { [`epsilon_${unitOfEpsilon(result)}`]: epsilon };
+  const all = result.test_metrics ?? { accuracy, perplexity, rmse, recall_at_10, ...result.workload_metrics, loss, ...privacy };
   return Object.fromEntries(Object.entries(all).flatMap(([name, value]) => (value == null ? [] : [[name, value]])));
 }
 

@@ -4,7 +4,11 @@ import { marksOf } from './events.js';
 import { format, titleOf, unitOf } from './format.js';
 
 const results = ['test_loss', 'test_accuracy', 'train_loss', 'perplexity', 'steps', 'samples_per_second', 'wall_seconds', 'peak_rss_bytes',
-  'bytes_sent_per_worker', 'mean_staleness', 'max_staleness', 'consensus_distance', 'epsilon', 'delta', 'restarts', 'goodput', 'parameter_checksum'];
+  'bytes_sent_per_worker', 'mean_staleness', 'max_staleness', 'consensus_distance', 'bytes_up', 'bytes_down', 'epsilon', 'privacy_unit',
+  'delta', 'restarts', 'goodput', 'parameter_checksum'];
+
+// A federation has clients, and no ranks that could send or restart.
+const resultsOfRanks = ['bytes_sent_per_worker', 'restarts'];
 
 /** What runs were started with and led to, side by side. */
 export function settingsView(app) {
@@ -29,7 +33,8 @@ export function settingsView(app) {
   };
 }
 
-const resultsOf = result => new Map(results.map(name => [name, textOf(name, result?.[name])]));
+const resultsOf = result => new Map(results.filter(name => result?.clients == null || !resultsOfRanks.includes(name))
+  .map(name => [name, textOf(name, result?.[name])]));
 
 /** Those within others have the names of both. */
 function settingsOf(configuration, within = '') {

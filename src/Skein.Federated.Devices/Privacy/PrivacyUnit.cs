@@ -1,0 +1,9 @@
+namespace Skein.Federated.Privacy;
+
+/// <summary>The names of the data that an ε protects, as in the field <c>privacy_unit</c>.</summary>
+internal static class PrivacyUnit
+{
+    public const string Row = "row", Group = "group", Site = "site";
+
+    public static string Of(PrivacyScope scope, bool isByGroup) => scope != PrivacyScope.Samples ? Site : isByGroup ? Group : Row;
+}

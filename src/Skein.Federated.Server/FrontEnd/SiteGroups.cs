@@ -1,0 +1,66 @@
+using System.Collections.Concurrent;
+using Grpc.Core;
+using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices;
+using Skein.Federated.Privacy;
+using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Storage;
+
+namespace Skein.Federated.Server.FrontEnd;
+
+/// <summary>Notices the sites that count rows in a training that counts groups. Thread-safe.</summary>
+/// <remarks>
+/// A site may declare groups that the coordinator does not know of. So ε protects groups until a site without them takes part, which is
+/// stored before that site can send anything.
+/// </remarks>
+internal sealed class SiteGroups(IGrainFactory grains, CoordinatorStore store, FederatedServerOptions options)
+{
+    private const string RowsName = "privacy-of-rows";
+
+    private readonly bool protectsSamples = options.CreatePrivacy?.Invoke() is SamplePrivacy;
+    private readonly ConcurrentDictionary<int, bool> named = new();
+    private volatile bool hasStoredRows;
+
+    /// <summary>Returns whether all sites of a training with the privacy of samples have protected groups so far.</summary>
+    public static async Task<bool> AreProtectedAsync(CoordinatorStore store, FederatedServerOptions options) =>
+        options.CountsGroups && await store.ReadAsync(RowsName).ConfigureAwait(false) is null;
+
+    /// <summary>Checks an authenticated call.</summary>
+    /// <exception cref="RpcException">The coordinator promises the privacy of groups, and the site cannot give it.</exception>
+    public async Task CheckAsync(int client, ServerCallContext context)
+    {
+        string? hasGroups = context.RequestHeaders.GetValue(CoordinatorConnection.GroupsHeader);
+        // A site learns of the training's rules from the description.
+        bool precedesRules = context.Method.EndsWith("/Describe", StringComparison.Ordinal);
+        if (!options.CountsGroups || hasGroups == "1" || precedesRules) return;
+        string site = hasGroups is null ? "runs an older version of Skein" : "is an edge device or a custom program";
+        if (protectsSamples && options.HasGroupColumn)
+        {
+            string problem = $"{site}, whose epsilon would protect one row and not a group of --group-column";
+            await WarnAsync(client, $"was refused: it {problem}").ConfigureAwait(false);
+            throw new RpcException(new Status(
+                StatusCode.FailedPrecondition, $"this site {problem}: join with skein federated client of the coordinator's version"));
+        }
+
+        if (protectsSamples && !hasStoredRows)
+        {
+            await store.AddAsync(RowsName, "1"u8.ToArray()).ConfigureAwait(false);
+            hasStoredRows = true;
+        }
+
+        // Sites without a revision get a longer warning.
+        bool hasRevision = context.RequestHeaders.Get(CoordinatorConnection.RevisionHeader) is not null;
+        if (!hasRevision || (hasGroups is not null && !options.HasGroupColumn)) return;
+        string extremes = options.GrowsTrees ? ", and its trees.txt and this state then hold each feature's extremes" : "";
+        await WarnAsync(
+            client,
+            $"{site}, which counts its rows and not its groups towards min_count{extremes}: have it join with skein federated client "
+            + "of this version").ConfigureAwait(false);
+    }
+
+    private async Task WarnAsync(int client, string text)
+    {
+        if (!named.TryAdd(client, true)) return;
+        options.Logger.LogWarning("{Client} {Event}", await grains.LabelAsync(client).ConfigureAwait(false), text);
+    }
+}
