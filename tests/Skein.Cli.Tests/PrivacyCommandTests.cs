@@ -15,14 +15,17 @@ public sealed class PrivacyCommandTests
 
         Assert.Equal(7.32911117, answer.GetProperty("epsilon").GetDouble(), 1e-8);
         Assert.Equal(3.9, answer.GetProperty("order").GetDouble());
-        Assert.Equal(["epsilon", "notices", "order"], answer.EnumerateObject().Select(static field => field.Name).Order());
+        Assert.Equal(
+            ["epsilon", "notices", "order", "privacy_unit"], answer.EnumerateObject().Select(static field => field.Name).Order());
+        Assert.Equal("row", answer.GetProperty("privacy_unit").GetString());
     }
 
     [Fact]
     public async Task A_budget_gives_the_noise()
     {
-        JsonElement answer = await AskAsync([.. Published, "--target-epsilon", "8", "--accountant", "pld"]);
+        JsonElement answer = await AskAsync([.. Published, "--target-epsilon", "8", "--accountant", "pld", "--unit", "group"]);
 
+        Assert.Equal("group", answer.GetProperty("privacy_unit").GetString());
         Assert.Equal(1.34766, answer.GetProperty("noise_multiplier").GetDouble(), 0.002);
         Assert.Equal(8, answer.GetProperty("epsilon").GetDouble(), 0.001);
         Assert.Equal(JsonValueKind.Null, answer.GetProperty("order").ValueKind);

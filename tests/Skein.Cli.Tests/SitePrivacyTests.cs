@@ -70,7 +70,8 @@ public sealed class SitePrivacyTests : IDisposable
             : MemoryMarshal.Cast<byte, long>(File.ReadAllBytes(federation.PathOf("state/statistics/held-out-1"))).ToArray();
         long untested = (patients.Sum() * Visits) - summary.TestRows!.Value;
         int trained = sites.Sum(static site => site.Samples);
-        Assert.Equal(trained, total[0] + total[1]);
+        Assert.Equal(trained, total[..2].Sum(GroupCounts.RowsOf));
+        Assert.Equal(trained / Visits, GroupCounts.GroupsOf(total[0]));
         Assert.Equal(untested - trained, total[2..6].Sum());
         Assert.Equal(largest == 40 ? untested : 0, total.Skip(1 + (total.Length / 2)).Take(4).Sum());
         Assert.NotNull(summary.DecisionThreshold);
@@ -79,6 +80,8 @@ public sealed class SitePrivacyTests : IDisposable
         Assert.Equal(
             sent[2].Select(static message => (message.CalculateSize(), ReadVector(message).Length > 0)),
             lines.Select(static line => (line.GetProperty("bytes").GetInt32(), line.GetProperty("masked").GetBoolean())));
+        Assert.Equal(sent[2].Sum(static message => message.CalculateSize()), sites[2].Sent!.Kinds.Sum(static kind => kind.Bytes));
+        Assert.Equal(sent[2].Count(static message => ReadVector(message).Length > 0), sites[2].Sent!.Kinds.Sum(static kind => kind.Masked));
 
         DeviceJob Record(int number)
         {

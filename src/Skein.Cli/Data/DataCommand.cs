@@ -16,7 +16,9 @@ internal static class DataCommand
     private static readonly Argument<string> Output = new("OUTPUT") { Description = "A .parquet, .csv, .tsv or .jsonl file" };
     private static readonly Option<string[]> Ignore = JobFlags.Get<string[]>("--ignore");
     private static readonly Option<string[]> Types = JobFlags.Get<string[]>("--column");
-    private static readonly Option[] Drafting = [JobFlags.Get("--target"), JobFlags.Federated("--task"), JobFlags.Get("--image-size")];
+    private static readonly Option[] Drafting =
+        [JobFlags.Get("--target"), JobFlags.Federated("--task"), JobFlags.Get("--image-size"), JobFlags.Get("--group-column")];
+
     private static readonly Option<string?> WriteSchema = NewOption.Text(
         "--write-schema", "FILE", "Write a first schema for skein federated server --schema; a table needs --target");
 

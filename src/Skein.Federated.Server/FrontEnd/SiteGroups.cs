@@ -26,7 +26,7 @@ internal sealed class SiteGroups(IGrainFactory grains, CoordinatorStore store, F
         options.CountsGroups && await store.ReadAsync(RowsName).ConfigureAwait(false) is null;
 
     /// <summary>Checks an authenticated call.</summary>
-    /// <exception cref="RpcException">The coordinator promises the privacy of groups, and the site cannot give it.</exception>
+    /// <exception cref="RpcException">The coordinator names groups for trees or for DP-SGD, and the site cannot count them.</exception>
     public async Task CheckAsync(int client, ServerCallContext context)
     {
         string? hasGroups = context.RequestHeaders.GetValue(CoordinatorConnection.GroupsHeader);
@@ -34,9 +34,11 @@ internal sealed class SiteGroups(IGrainFactory grains, CoordinatorStore store, F
         bool precedesRules = context.Method.EndsWith("/Describe", StringComparison.Ordinal);
         if (!options.CountsGroups || hasGroups == "1" || precedesRules) return;
         string site = hasGroups is null ? "runs an older version of Skein" : "is an edge device or a custom program";
-        if (protectsSamples && options.HasGroupColumn)
+        if (options.HasGroupColumn && (protectsSamples || (options.GrowsTrees && hasGroups is null)))
         {
-            string problem = $"{site}, whose epsilon would protect one row and not a group of --group-column";
+            string problem = protectsSamples
+                ? $"{site}, whose epsilon would protect one row and not a group of --group-column"
+                : $"{site}, whose trees would hold the values of single groups of --group-column";
             await WarnAsync(client, $"was refused: it {problem}").ConfigureAwait(false);
             throw new RpcException(new Status(
                 StatusCode.FailedPrecondition, $"this site {problem}: join with skein federated client of the coordinator's version"));

@@ -161,7 +161,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
 
     private TrainSummary AddScore(TrainSummary summary, HeldOutSums? heldOut, List<RoundRecord> rounds)
     {
-        if (heldOut is not null) Scoring.ReportRareClasses(heldOut.Calibration);
+        if (heldOut is not null) Scoring.ReportFewGroups(heldOut.Calibration);
         if (heldOut is not null) summary = Scoring.AddTo(summary, heldOut.State.Settings, heldOut.Score);
         int[] absent = [.. rounds.SelectMany(static record => record.Round.Members).Except(heldOut?.State.Answered ?? []).Order()];
         if (summary.TestMetrics is null)

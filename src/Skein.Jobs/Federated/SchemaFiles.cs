@@ -19,7 +19,7 @@ internal static class SchemaFiles
     public static DataSchema Draft(JobSpec spec, string data) => Usage.Refusing(IsOfInput, () =>
     {
         bool hasImages = ImageSet.Holds(data);
-        string[] unused = hasImages ? ["--target", "--ignore", "--column"] : ["--image-size"];
+        string[] unused = hasImages ? ["--target", "--ignore", "--column", "--group-column"] : ["--image-size"];
         foreach (string option in unused.Where(spec.Has))
         {
             NoticeLog.Raise(NoticeCode.UnusedOption, $"{option} has no effect, because {data} holds {(hasImages ? "images" : "a table")}");

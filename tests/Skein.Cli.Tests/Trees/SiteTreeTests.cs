@@ -87,9 +87,63 @@ public sealed class SiteTreeTests : IDisposable
             TestContext.Current.CancellationToken);
     }
 
+    [Fact]
+    public async Task The_visits_of_one_group_do_not_make_a_value_exact()
+    {
+        using TaskData data = await TreeTable.LoadAsync(TreeTable.Job(table.Write(0, 60, "level")));
+        using var model = (TreeModel)data.CreateModel("trees");
+        float[] values = [.. Enumerable.Repeat(0.1f, 5), .. Enumerable.Repeat(123_456f, 6)];
+        int[] groups = [0, 1, 2, 3, 4, 5, 5, 5, 5, 5, 5];
+
+        var pooled = new PooledValues([values], model.Features, 11, new(static _ => { }), [groups], minimumGroups: 5);
+
+        // The first four bits leave any number from 2 to 2^33.
+        Assert.Equal([.. Enumerable.Repeat(0.1f, 5), .. Enumerable.Repeat(2f, 6)], pooled.Sample(0, 11));
+    }
+
+    // Neighbouring rows have similar targets, so the unpruned trees give a group of them a leaf.
+    [Theory]
+    [InlineData(0, "objective=regression")]
+    [InlineData(0, "objective=huber")]
+    [InlineData(3, "min_data_per_group=10")]
+    public async Task Every_leaf_has_the_minimum_of_groups_and_later_rounds_continue_the_pruned_trees(int classes, string option)
+    {
+        using TaskData data = await TreeTable.LoadAsync(TreeTable.Job(table.Write(classes)));
+        var settings = TreeSettings.Parse(4, [option, "num_leaves=15", "early_stopping_round=0"], 0);
+        int[] groups = [.. Enumerable.Range(0, data.Splits!.Train.Count).Select(static row => row / 10)];
+        Range[] sites = [0..100, 100..];
+
+        (string free, _) = await GrowAsync(data, settings, sites, groups, minimumGroups: 1);
+        (string text, SharedRound[] rounds) = await GrowAsync(data, settings, sites, groups, minimumGroups: 16);
+        (_, SharedRound[] resumed) = await GrowAsync(data, settings, [Range.All], groups, minimumGroups: 16, rounds[..3]);
+
+        Assert.InRange(CountFewestGroups(free), 1, 15);
+        Assert.InRange(CountFewestGroups(text), 16, 40);
+        // A resumed booster starts from the stored trees.
+        Assert.Equal(Assert.Single(resumed).Loss, rounds[3].Loss, 1e-6 * rounds[3].Loss);
+
+        // Rows share a leaf if one tree alone gives them the same score.
+        int CountFewestGroups(string trees)
+        {
+            using var model = (TreeModel)data.CreateModel("trees");
+            TreeRows all = new(data.Splits.Train);
+            float[] features = [.. all.Read(all.ShareOf(0, 1), model).SelectMany(static batch => batch.Features.ToArray())];
+            return TreeText.Parse(trees).Trees.Min(tree =>
+            {
+                var scores = new double[groups.Length];
+                tree.AddTo(features, model.Features.Count, scores, [.. Enumerable.Range(0, groups.Length)], new (int, int)[15]);
+                return scores.Zip(groups).Distinct().CountBy(static row => row.First).Min(static leaf => leaf.Value);
+            });
+        }
+    }
+
+    private static Task<(string Text, SharedRound[] Rounds)> GrowAsync(
+        TaskData data, TreeSettings settings, Range[] sites, params SharedRound[] earlier) =>
+        GrowAsync(data, settings, sites, groups: null, minimumGroups: null, earlier);
+
     // Only the last site has rows to stop by.
     private static async Task<(string Text, SharedRound[] Rounds)> GrowAsync(
-        TaskData data, TreeSettings settings, Range[] sites, params SharedRound[] earlier)
+        TaskData data, TreeSettings settings, Range[] sites, int[]? groups, int? minimumGroups, params SharedRound[] earlier)
     {
         long[] rows = [.. Enumerable.Range(0, data.Splits!.Train.Count)];
         var results = new (string Text, SharedRound[] Rounds)[sites.Length];
@@ -100,7 +154,7 @@ public sealed class SiteTreeTests : IDisposable
         void Grow(int site, Action<Memory<long>> sums)
         {
             using var model = (TreeModel)data.CreateModel("trees");
-            TreeRows training = new(data.Splits.Train, rows[sites[site]]);
+            TreeRows training = new(data.Splits.Train, rows[sites[site]]) { Groups = groups, MinimumGroups = minimumGroups };
             TreeRows stopping = new(data.Splits.Test, site == sites.Length - 1 ? null : []);
             SharedRound[] rounds = [.. SharedRound.Grow(model, training, stopping, settings, new(sums), earlier)];
             results[site] = (string.Concat(model.Format()), rounds);

@@ -78,6 +78,90 @@ public sealed class GuaranteeTests
         }
     }
 
+    [Fact]
+    public async Task One_more_group_moves_the_model_by_its_clipped_mean_gradient_and_epsilon_covers_that()
+    {
+        const int Visits = 100, Others = 20;
+        const double Noise = 2, Clip = 0.5, Rate = 0.1;
+        float[] inputs = [.. Enumerable.Range(0, 4 * (Visits + Others)).Select(static at => 3 + MathF.Sin(at))];
+        long[] labels = [.. Enumerable.Range(0, Visits + Others).Select(static row => row % 5 == 0 ? 1L : 0)];
+        using var data = new InMemoryDataset(tensor(inputs).reshape(-1, 4), tensor(labels));
+        int[] groups = [.. Enumerable.Range(0, Visits + Others).Select(static row => Math.Min(row, Others))];
+
+        (float[] with, RoundPrivacy spent) = await TrainAsync(Others + Visits);
+        (float[] without, _) = await TrainAsync(Others);
+
+        // At zero weights both classes have a probability of 1/2. The weights come before the biases.
+        double[] mean = [.. Enumerable.Range(0, 10).Select(at => Enumerable.Range(Others, Visits).Average(row => Derive(row, at)))];
+        double norm = Math.Sqrt(mean.Sum(static one => one * one));
+        double[] moved = [.. with.Zip(without, static (one, other) => (other - one) * Others / Rate)];
+        Assert.Equal(mean.Select(one => one * Clip / norm), moved, static (one, other) => Math.Abs(one - other) < 1e-4);
+        double exact = ExactGaussian.Epsilon(Math.Sqrt(moved.Sum(static one => one * one)) / (Noise * Clip));
+        Assert.InRange(spent.Epsilon, exact, 1.15 * exact);
+        Assert.Equal("group", spent.Unit);
+
+        double Derive(int row, int parameter)
+        {
+            int label = parameter < 8 ? parameter / 4 : parameter - 8;
+            return (0.5 - (labels[row] == label ? 1 : 0)) * (parameter < 8 ? inputs[(4 * row) + (parameter % 4)] : 1);
+        }
+
+        async Task<(float[], RoundPrivacy)> TrainAsync(int rows)
+        {
+            using var simulation = new FederatedSimulation(Linear, Loss, data, [[.. Enumerable.Range(0, rows)]])
+            {
+                Local = new LocalTraining(1, Others, Rate),
+                Privacy = new SamplePrivacy(Noise, 1e-5, new Random(1).NextBytes) { Clip = Clip },
+                SamplesPerClient = Others,
+                Groups = groups,
+            };
+            FederatedRound round = await simulation.RunRoundAsync();
+            return (ParametersOf(simulation.Model), round.Privacy!);
+        }
+    }
+
+    [Fact]
+    public async Task Groups_are_sampled_whole_and_at_the_accounted_rate()
+    {
+        using var simulation = new FederatedSimulation(Linear, Loss, Data, [[.. Enumerable.Range(0, 64)]])
+        {
+            Local = new LocalTraining(1, 1, 0.001),
+            Privacy = new SamplePrivacy(1, 1e-5, new Random(1).NextBytes),
+            SamplesPerClient = 4,
+            Groups = [.. Enumerable.Range(0, 64).Select(static row => row % 4)],
+        };
+        List<double> drawn = [];
+        for (int round = 0; round < 100; round++) drawn.Add((await simulation.RunRoundAsync()).Samples / 16.0);
+
+        // Four steps that draw each of four groups with a probability of 1/4 have a mean of 4 and a variance of 3.
+        Assert.All(drawn, static groups => Assert.Equal(Math.Round(groups), groups));
+        Assert.InRange(drawn.Average(), 3.4, 4.6);
+        Assert.InRange(drawn.Average(static groups => Math.Pow(groups - 4, 2)), 1.8, 4.5);
+    }
+
+    [Fact]
+    public void A_ledger_that_was_spent_in_rows_does_not_pass_as_spent_in_groups()
+    {
+        var byRow = new RoundPrivacy(PrivacyScope.Samples, 0.1, 2, 10, 1, 1e-5, 0);
+        string path = Path.GetTempFileName();
+        try
+        {
+            using (var ledger = new RoundLedger(path))
+            {
+                foreach (RoundPrivacy spent in RoundPrivacy.Recompute([byRow, byRow with { IsByGroup = true }]))
+                {
+                    ledger.Add(new LedgerEntry(ledger.Rounds + 1, ["0"], 1, [], true, false, spent, ""));
+                }
+            }
+
+            Assert.Contains("round 2 claims", Assert.Throws<InvalidDataException>(() => RoundLedger.Verify(path, out _)).Message);
+        }
+        finally
+        {
+            File.Delete(path);
+        }
+    }
+
     [Theory]
     [InlineData(PrivacyScope.Updates, false)]
     [InlineData(PrivacyScope.Updates, true)]

@@ -90,7 +90,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         if (!isPrivate || task.Calibration is not null)
         {
             long[] calibration = scoring.SumCalibration(model, rows);
-            scoring.ReportRareClasses(calibration);
+            scoring.ReportFewGroups(calibration);
             Agreed = scoring.DescribeFrom(calibration);
         }
 

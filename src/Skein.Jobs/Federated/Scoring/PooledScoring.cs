@@ -116,9 +116,17 @@ internal sealed class PooledScoring
     /// <summary>Returns the settings that follow from the first sum. Elsewhere, empty settings mean that this sum has failed.</summary>
     public double[] Calibrate(long[] total) => task.Calibration is null ? sums.Calibrate(total) : [];
 
-    /// <summary>Warns of the classes that the model and its score reveal, although too few groups have them.</summary>
-    public void ReportRareClasses(long[] calibration)
+    /// <summary>Warns if too few groups stand behind the intervals, which are then withheld, or behind a class.</summary>
+    public void ReportFewGroups(long[] calibration)
     {
+        if (calibration is []) return;
+        if (task.Calibration is null && sums is NumberSums && Calibrate(calibration) is [_, _, _])
+        {
+            NoticeLog.Raise(NoticeCode.FewHeldOut,
+                $"the validation rows have fewer groups than the schema's min_count of {MinimumGroups}, so the model has no intervals: "
+                + "add rows of other groups");
+        }
+
         if (sums is not ClassSums classes || classes.FindRareClasses(calibration) is not [_, ..] rare) return;
         NoticeLog.Raise(NoticeCode.RareClass,
             $"fewer rows or groups than the schema's min_count of {MinimumGroups} have the class {NameLookup.List(rare)}, and the model "

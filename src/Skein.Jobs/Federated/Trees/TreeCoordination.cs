@@ -40,7 +40,7 @@ internal sealed class TreeCoordination(CoordinatorJob job, FederatedTask task, M
         if (history.Scored is { Calibration: { } calibration, Score: { } score })
         {
             PooledScoring scoring = task.CreateScoring(agreed)!;
-            scoring.ReportRareClasses(calibration);
+            scoring.ReportFewGroups(calibration);
             description = scoring.DescribeFrom(calibration);
             summary = scoring.AddTo(summary, scoring.Calibrate(calibration), score) with { TestData = "devices" };
             if (summary.TestMetrics is null)

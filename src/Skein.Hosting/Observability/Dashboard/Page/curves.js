@@ -2,7 +2,7 @@ import { ask, isReport } from './api.js';
 import { Chart } from './chart.js';
 import { make, oneAtATime } from './dom.js';
 import { marksOf } from './events.js';
-import { dull, format, inOrder, titleOf, unitOf } from './format.js';
+import { dull, format, inOrder, titleOf, unitOf, unitOfEpsilon } from './format.js';
 
 // The wide chart could show more, and all others would have to load as many.
 const mostPoints = 400;
@@ -71,6 +71,7 @@ export function curvesView(app) {
         const points = answers[at].points, curve = points?.curves[name];
         return curve ? [{ label: run.name, color: run.color, x: isTime ? points.seconds : points.steps, ...curve }] : [];
       });
+      if (name === 'epsilon') charts.get(name)?.element.querySelector('h2').replaceChildren(epsilonTitle(app.selected));
       charts.get(name)?.draw(lines, { smoothing: keep, isLogarithmic: log, isTime, marks });
     }
     const read = Math.min(1, ...answers.map(answer => answer.read));
@@ -137,4 +138,13 @@ function timeOf(points, step) {
   if (after <= 0) return after === 0 ? points.seconds[0] : points.seconds.at(-1);
   const part = (step - points.steps[after - 1]) / (points.steps[after] - points.steps[after - 1]);
   return points.seconds[after - 1] + part * (points.seconds[after] - points.seconds[after - 1]);
+}
+
+/**
+ * Names the data that each run's ε protects, which a run states when it has finished.
+ * @param {{ detail: { result?: { epsilon?: number } } }[]} runs
+ */
+function epsilonTitle(runs) {
+  const units = new Set(runs.flatMap(({ detail: { result } }) => (result?.epsilon == null ? [] : [unitOfEpsilon(result)])));
+  return units.size === 0 ? titleOf('epsilon') : `Privacy spent (ε per ${[...units].join(' or ')})`;
 }

@@ -1,0 +1,192 @@
+using System.Globalization;
+using System.Text;
+using System.Text.Json.Nodes;
+using System.Text.RegularExpressions;
+using Skein.Data;
+using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
+using Skein.Hosting.Observability;
+using Skein.Training;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+using Skein.Workloads.Trees;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Plants one patient with unusual values and many visits, and searches all that a federation shares for them.</summary>
+public sealed partial class SharedModelTests : IDisposable
+{
+    private const float Marker = 987.654f, Cost = 54_321.5f;
+    private const int PlantedVisits = 60;
+
+    private static readonly DateTimeOffset Born = new(1922, 3, 17, 0, 0, 0, TimeSpan.Zero);
+
+    private readonly JobFederation federation = new();
+
+    public void Dispose() => federation.Dispose();
+
+    [Theory]
+    [InlineData("trees", "sick")]
+    [InlineData("trees", "cost")]
+    [InlineData("mlp", "cost")]
+    [InlineData("linear", "sick")]
+    [InlineData(null, null)]
+    [Trait("Tier", "Full")]
+    public async Task No_shared_file_holds_a_value_of_one_patient(string? model, string? target)
+    {
+        var job = new CoordinatorJob { Schema = SchemaOf(target), Model = model, LogScales = true };
+        job = model == "trees" ? job with { Trees = 3, Refit = true } : job with { Rounds = 1, LocalEpochs = 1 };
+
+        (TrainSummary summary, DeviceResult[] sites) = await federation.RunAsync(
+            job, number => federation.Device($"{number}", Write(number)) with { GroupColumn = "patient" });
+        await NewTaskTests.JsonAsync("export", summary.RunDirectory, "--output", federation.PathOf("run/model.onnx"));
+        RunReport.Write(summary.RunDirectory, federation.PathOf("run/report.html"));
+
+        string[] folders = [federation.PathOf("run"), federation.PathOf("state"), .. sites.Select(static site => site.ModelDirectory)];
+        Assert.Empty(Search(folders, summary.RunDirectory));
+        AssertWithinOthers(summary.RunDirectory, target);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_simulation_with_a_drafted_schema_holds_no_value_of_one_patient()
+    {
+        string run = federation.PathOf("run"), released = federation.PathOf("released"), schema = federation.PathOf("run/schema.json");
+        string[] data = [Write(0), "--target", "cost", "--group-column", "patient", "--ignore", "sick"];
+        string[] job = ["federated", "simulate", .. data, "--model", "trees", "--trees", "3", "--refit", "--clients", "6"];
+
+        await NewTaskTests.JsonAsync([.. job, "--run-dir", run]);
+        await NewTaskTests.JsonAsync([.. job, "--run-dir", released, "--data-rules", "4"]);
+        await NewTaskTests.JsonAsync(["data", "inspect", .. data, "--write-schema", schema]);
+
+        // The rules of the last release show that the search finds the patient.
+        Assert.Contains(Search([released], released), static finding => finding.StartsWith("a word", StringComparison.Ordinal));
+        Assert.Empty(Search([run], run));
+        AssertWithinOthers(run, "cost");
+        SchemaColumn[] drafted = [.. DataSchema.Load(schema).Inputs];
+        Assert.Equal(["ward0", "ward1", "ward2"], drafted.Single(static column => column.Name == "ward").Values);
+        Assert.InRange(drafted.Single(static column => column.Name == "marker").Maximum!.Value, 10, 30);
+    }
+
+    [Fact]
+    public void The_hidden_tail_ignores_the_largest_groups_and_keeps_high_quantiles()
+    {
+        // Exponential errors of mean 1, each in a group of its own, and one group with five large ones.
+        double[] usual = [.. Enumerable.Range(0, 1000).Select(static row => -Math.Log((row + 0.5) / 1000))];
+        int[] groups = [.. Enumerable.Range(0, 1000), .. Enumerable.Repeat(1000, 5)];
+
+        List<(double Value, long Rows)> hidden = Hide(50);
+
+        Assert.Equal(hidden, Hide(5000));
+        Assert.Equal(1005, hidden.Sum(static bin => bin.Rows));
+        Assert.DoesNotContain(hidden, bin => usual[..3].Contains(bin.Value));
+        Assert.InRange(hidden[^1].Value, Math.Log(1000), 2 * Math.Log(1000));
+        Assert.Empty(GroupCounts.HideTail([.. usual.Zip(GroupCounts.CountPeaks(usual, [.. groups.Select(static one => one % 4)]))], 5));
+
+        List<(double Value, long Rows)> Hide(double planted)
+        {
+            double[] errors = [.. usual, .. Enumerable.Repeat(planted, 5)];
+            return GroupCounts.HideTail([.. errors.Zip(GroupCounts.CountPeaks(errors, groups))], minimumGroups: 5);
+        }
+    }
+
+    [Fact]
+    public void A_class_of_few_patients_is_named_however_many_visits_they_have()
+    {
+        var sums = new ClassSums(new("sick") { Labels = ["no", "yes", "absent"] }) { MinimumGroups = 5 };
+        long repeats = 50 * GroupCounts.Of(isRepeat: true);
+
+        Assert.Equal(["yes"], sums.FindRareClasses([5 + repeats, 4 + repeats, 0]));
+    }
+
+    private static DataSchema SchemaOf(string? target) => new()
+    {
+        Target = target == "sick" ? HospitalFederation.Schema.Target : new(target ?? Table.NoTarget, ColumnType.Number),
+        Columns =
+        [
+            new("marker", ColumnType.Number), new("ward", ColumnType.Category),
+            .. target is null ? [] : (SchemaColumn[])[new("born", ColumnType.DateTime), new("note", ColumnType.Text) { Length = 4 }],
+        ],
+    };
+
+    // The other patients have markers from 10 to 20 and costs from 100 to 250.
+    private static void AssertWithinOthers(string run, string? target)
+    {
+        ModelDescription description = ModelFolder.Describe(run);
+        var table = TablePreprocessor.FromJson(description.Preprocessing!);
+        Assert.Equal(["ward0", "ward1", "ward2"], table.Columns.OfType<CategoryEncoder>().Single().Values.Except([""]));
+        NumberEncoder marker = table.Columns.OfType<NumberEncoder>().Single();
+        Assert.InRange(marker.Center, 10, 20);
+        Assert.All(marker.Knots, knot => Assert.InRange(knot, -2, 2));
+        if (target is not null) Assert.All(table.Quantiles!["marker"], static value => Assert.InRange(value!.Value, 10, 20));
+        Assert.InRange(table.Target.High ?? 100, 100, 250);
+        Assert.All(description.IntervalCalibration?.Quantiles ?? [], static error => Assert.InRange(error, 0, Cost / 10));
+        string file = Path.Combine(run, ModelFolder.Name, TreeModel.FileName);
+        if (!File.Exists(file)) return;
+
+        var trees = TreeText.Parse(File.ReadAllText(file));
+        Assert.Equal(["none"], trees.FeatureInfos!.Split(' ').Distinct());
+        int feature = new TreeFeatures(table).All.Index().Single(static one => one.Item.Name == "marker").Index;
+        Assert.All(
+            trees.Trees.SelectMany(static tree => tree.Splits).Where(split => split.Feature == feature),
+            static split => Assert.InRange(split.Threshold, 10, 20));
+        Assert.Contains(trees.Trees, static tree => tree.Splits.Count > 0);
+    }
+
+    private static IEnumerable<string> Search(string[] folders, string run)
+    {
+        var table = TablePreprocessor.FromJson(ModelFolder.Describe(run).Preprocessing!);
+        double start = table.Columns.OfType<DateTimeEncoder>().SingleOrDefault()?.Start ?? 0;
+        double seconds = Born.ToUnixTimeSeconds();
+        (string Name, double Value)[] planted =
+            [("marker", Marker), ("cost", Cost), ("birth", seconds), ("birth in days", (seconds - start) / 86_400)];
+        foreach (string file in folders.SelectMany(static folder => Directory.GetFiles(folder, "*", SearchOption.AllDirectories)))
+        {
+            byte[] content = ReadContent(file);
+            string text = Encoding.Latin1.GetString(content);
+            if (text.Contains("planted", StringComparison.Ordinal)) yield return $"a word in {file}";
+            double[] numbers = [.. Number().Matches(text).Select(static one => double.Parse(one.Value, CultureInfo.InvariantCulture))];
+            foreach ((string name, double value) in planted)
+            {
+                bool isWritten = numbers.Any(number => Math.Abs(number - value) < 2e-6 * Math.Abs(value));
+                bool isStored = content.AsSpan().IndexOf(BitConverter.GetBytes((float)value)) >= 0
+                    || content.AsSpan().IndexOf(BitConverter.GetBytes(value)) >= 0;
+                if (isWritten || isStored) yield return $"{name} in {file}";
+            }
+        }
+    }
+
+    private static byte[] ReadContent(string file)
+    {
+        byte[] content = File.ReadAllBytes(file);
+        if (!Path.GetFileName(file).StartsWith("record-", StringComparison.Ordinal)) return content;
+        return Convert.FromBase64String(JsonNode.Parse(content)!["value"]!["content"]!.GetValue<string>());
+    }
+
+    [GeneratedRegex(@"-?\d+(\.\d+)?")]
+    private static partial Regex Number();
+
+    private string Write(int site)
+    {
+        var random = new SplitMix64(site, 0);
+        List<string> rows = ["patient,born,marker,ward,note,sick,cost"];
+        for (int visit = 0; site == 0 && visit < PlantedVisits; visit++)
+        {
+            rows.Add(FormattableString.Invariant($"p,{Born:yyyy-MM-dd},{Marker},planted-ward,planted cough {visit},yes,{Cost}"));
+        }
+
+        for (int patient = 0; patient < 80; patient++)
+        {
+            DateTimeOffset born = Born.AddYears(20).AddDays((int)(20_000 * random.NextDouble()));
+            for (int visit = 0; visit < 4; visit++)
+            {
+                double marker = 10 + (10 * random.NextDouble()), cost = 10 * (marker + (5 * random.NextDouble()));
+                string sick = cost > 175 ? "yes" : "no";
+                rows.Add(FormattableString.Invariant(
+                    $"p{patient},{born:yyyy-MM-dd},{marker:0.000},ward{patient % 3},a cough {visit},{sick},{cost:0.00}"));
+            }
+        }
+
+        return TaskSamples.Lines(federation.PathOf(""), $"site{site}.csv", rows);
+    }
+}
