@@ -60,8 +60,8 @@ public sealed partial class SharedModelTests : IDisposable
         await NewTaskTests.JsonAsync(["data", "inspect", .. data, "--write-schema", schema]);
 
         // The rules of the last release show that the search finds the patient.
-        Assert.Contains(Search([released], released), static finding => finding.StartsWith("a word", StringComparison.Ordinal));
-        Assert.Empty(Search([run], run));
+        Assert.Contains(Search([Path.Combine(released, ModelFolder.Name)], released), static finding => finding.StartsWith("a word", StringComparison.Ordinal));
+        Assert.Empty(Search([Path.Combine(run, ModelFolder.Name)], run));
         AssertWithinOthers(run, "cost");
         SchemaColumn[] drafted = [.. DataSchema.Load(schema).Inputs];
         Assert.Equal(["ward0", "ward1", "ward2"], drafted.Single(static column => column.Name == "ward").Values);
