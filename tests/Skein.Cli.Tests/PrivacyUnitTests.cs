@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Privacy;

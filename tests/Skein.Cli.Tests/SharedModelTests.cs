@@ -60,7 +60,8 @@ public sealed partial class SharedModelTests : IDisposable
         await NewTaskTests.JsonAsync(["data", "inspect", .. data, "--write-schema", schema]);
 
         // The rules of the last release show that the search finds the patient.
-        Assert.Contains(Search([Path.Combine(released, ModelFolder.Name)], released), static finding => finding.StartsWith("a word", StringComparison.Ordinal));
+        IEnumerable<string> leaked = Search([Path.Combine(released, ModelFolder.Name)], released);
+        Assert.Contains(leaked, static finding => finding.StartsWith("a word", StringComparison.Ordinal));
         Assert.Empty(Search([Path.Combine(run, ModelFolder.Name)], run));
         AssertWithinOthers(run, "cost");
         SchemaColumn[] drafted = [.. DataSchema.Load(schema).Inputs];

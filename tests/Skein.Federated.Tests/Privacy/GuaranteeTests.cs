@@ -91,8 +91,8 @@ public sealed class GuaranteeTests
         (float[] with, RoundPrivacy spent) = await TrainAsync(Others + Visits);
         (float[] without, _) = await TrainAsync(Others);
 
-        // At zero weights both classes have a probability of 1/2. The weights come before the biases.
-        double[] mean = [.. Enumerable.Range(0, 10).Select(at => Enumerable.Range(Others, Visits).Average(row => Derive(row, at)))];
+        // At zero weights both classes have a probability of 1/2.
+        double[] mean = [.. Enumerable.Range(0, 8).Select(at => Enumerable.Range(Others, Visits).Average(row => Derive(row, at)))];
         double norm = Math.Sqrt(mean.Sum(static one => one * one));
         double[] moved = [.. with.Zip(without, static (one, other) => (other - one) * Others / Rate)];
         Assert.Equal(mean.Select(one => one * Clip / norm), moved, static (one, other) => Math.Abs(one - other) < 1e-4);
@@ -100,11 +100,7 @@ public sealed class GuaranteeTests
         Assert.InRange(spent.Epsilon, exact, 1.15 * exact);
         Assert.Equal("group", spent.Unit);
 
-        double Derive(int row, int parameter)
-        {
-            int label = parameter < 8 ? parameter / 4 : parameter - 8;
-            return (0.5 - (labels[row] == label ? 1 : 0)) * (parameter < 8 ? inputs[(4 * row) + (parameter % 4)] : 1);
-        }
+        double Derive(int row, int weight) => (0.5 - (labels[row] == weight / 4 ? 1 : 0)) * inputs[(4 * row) + (weight % 4)];
 
         async Task<(float[], RoundPrivacy)> TrainAsync(int rows)
         {

@@ -238,7 +238,7 @@ document.addEventListener('keydown', event => {
   const action = {
     '/': () => { showRuns(true); search.focus(); }, f: () => app.view?.find?.focus(), j: () => next && choose(next.name),
     k: () => next && choose(next.name), x: () => next && compare(next.name), r: () => app.zoom(), t: switchTheme, '?': () => help.showModal(),
-  }[event.key] ?? (views[event.key - 1] && (() => app.set({ view: views[event.key - 1][0] })));
+  }[event.key] ?? (tabs.children[event.key - 1]?.hidden === false && (() => app.set({ view: views[event.key - 1][0] })));
   if (!action) return;
   event.preventDefault();
   action();
