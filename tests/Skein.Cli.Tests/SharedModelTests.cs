@@ -52,7 +52,7 @@ public sealed partial class SharedModelTests : IDisposable
     public async Task A_simulation_with_a_drafted_schema_holds_no_value_of_one_patient()
     {
         string run = federation.PathOf("run"), released = federation.PathOf("released"), schema = federation.PathOf("run/schema.json");
-        string[] data = [Write(0), "--target", "cost", "--group-column", "patient", "--ignore", "sick"];
+        string[] data = [Write(0), "--target", "cost", "--group-column", "patient", "--ignore", "sick", "--column", "note:text"];
         string[] job = ["federated", "simulate", .. data, "--model", "trees", "--trees", "3", "--refit", "--clients", "6"];
 
         await NewTaskTests.JsonAsync([.. job, "--run-dir", run]);
