@@ -8,6 +8,9 @@ namespace Skein.Federated;
 /// <param name="Columns">The order of the feature columns, which the first device to name any has set; empty if none has.</param>
 public sealed record FederationInfo(string? Description, IReadOnlyList<string> Columns)
 {
+    /// <summary>Whether the training counts the groups that a site declares. One that a release began counts rows.</summary>
+    internal bool CountsGroups { get; private init; }
+
     /// <summary>The number of earlier trainings with the same enrolment.</summary>
     internal int Run { get; private init; }
 
@@ -41,6 +44,7 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
 
     internal static FederationInfo Of(DescribeReply reply) => new(reply.HasDescription ? reply.Description : null, [.. reply.Columns])
     {
+        CountsGroups = reply.CountsGroups,
         Run = reply.Run,
         WasFinished = reply.WasFinished,
         OnlyScores = reply.OnlyScores,

@@ -45,6 +45,7 @@ internal enum NoticeCode
     [Note] FewResults,
     [Note] UnfinishedAnswers,
     [Note] DeviceThreshold,
+    [Note] ProtectedGroups,
     [Note] Export,
     [Note] WorkloadNote,
     [Note] EscapedCells,
@@ -118,4 +119,5 @@ internal enum NoticeCode
     [Warning(IsOperational = true, IsPublishable = true)] UnfinishedRun,
     [Warning(IsOperational = true, IsPublishable = true)] UnderstatedEpsilon,
     [Warning(IsOperational = true, IsPublishable = true)] WithheldScore,
+    [Warning(IsOperational = true, IsPublishable = true)] CountedRows,
 }

@@ -125,7 +125,8 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
         ? new SplitStage { DefaultShare = split.DefaultShare, EffectOfFewGroups = "the metrics on them are uncertain: add further groups" }
         : stage;
 
-    private static string[] Combine(Column[] groups) =>
+    /// <summary>Returns each row's name of its group.</summary>
+    public static string[] Combine(Column[] groups) =>
         [.. Enumerable.Range(0, groups[0].Length).Select(row => string.Join('\0', groups.Select(one => one.Texts[row])).TrimEnd('\0'))];
 
     private static Column Blank(Column column) => new(column.Name, column.Kind, column.Kind switch

@@ -20,6 +20,9 @@ internal sealed class CoordinatorConnection : IDisposable
     /// <summary>The value of <see cref="RevisionHeader"/>.</summary>
     public const int Revision = 2;
 
+    /// <summary>The header with <see cref="FederatedClientOptions.HasGroups"/>.</summary>
+    public const string GroupsHeader = "skein-groups";
+
     private const int PartBytes = 64 << 10;
 
     private static readonly TimeSpan WithdrawalTimeout = TimeSpan.FromSeconds(5);
@@ -341,6 +344,7 @@ internal sealed class CoordinatorConnection : IDisposable
     private Metadata Headers => new()
     {
         { "authorization", $"Bearer {Identity?.Token}" },
+        { GroupsHeader, options.HasGroups ? "1" : "0" },
         { "skein-session", session },
         { RevisionHeader, $"{Revision}" },
         { RunHeader, $"{Run}" },

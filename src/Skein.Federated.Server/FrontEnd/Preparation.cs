@@ -24,7 +24,13 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
     {
         if (options.GrowsTrees && !request.KnowsTrees) throw DeviceSessions.NeedsTrees();
         bool wasFinished = await model.WasFinished.Task.WaitAsync(BuildTime).ConfigureAwait(false);
-        var reply = new DescribeReply { Run = options.Run, WasFinished = wasFinished, OnlyScores = options.OnlyScores };
+        var reply = new DescribeReply
+        {
+            Run = options.Run,
+            WasFinished = wasFinished,
+            OnlyScores = options.OnlyScores,
+            CountsGroups = options.CountsGroups,
+        };
         if (options.Description is { } description) reply.Description = description;
         if (request.HasModel && model.Plan is null && request.Model != model.Value.Signature.Digest)
         {

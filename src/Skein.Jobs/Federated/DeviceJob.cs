@@ -120,6 +120,8 @@ public sealed record DeviceJob
         DeviceJob job = this with { Options = Options with { Run = info?.Run }, WasFinished = info is { WasFinished: true } };
         FederatedTask published = FederatedTask.Parse(info?.Description, Model) ?? new WorkloadTask(Workload, Model);
         FederatedTask task = published.ForDevice(job);
+        task.CountsGroups = info is { CountsGroups: true };
+        job = job with { Options = job.Options with { HasGroups = RowGroups.AreCounted(job, task) } };
         if (info is { WasFinished: true, OnlyScores: false })
         {
             NoticeLog.Raise(NoticeCode.FinishedFederation,

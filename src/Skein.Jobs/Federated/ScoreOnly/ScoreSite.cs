@@ -112,7 +112,7 @@ internal sealed class ScoreSite(DeviceJob job, SchemaFederation task, RunClaim c
         }));
         var result = new DeviceResult(client, Samples: 0, Rounds: 0, checksum, Epsilon: null, directory.FullPath, ModelDirectory: "");
         if (score is not null) result = result.With(score);
-        result = result with { Notices = NoticeLog.All };
+        result = result with { Sent = SentSummary.Read(job.Options.StateDirectory), Notices = NoticeLog.All };
         RunResults.WriteSummary(directory.Writer, result);
         directory.FinishScore();
         return result;

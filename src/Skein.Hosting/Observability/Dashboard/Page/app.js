@@ -195,7 +195,10 @@ async function open() {
   const [, , create] = views.find(([name]) => name === view);
   for (const tab of tabs.children) tab.setAttribute('aria-current', String(tab.dataset.view === view));
   // A site records no steps; its coordinator has the curves.
-  for (const tab of tabs.children) tab.hidden = isSite && !['result', 'settings'].includes(tab.dataset.view);
+  // No federation has the membership changes, checkpoints and logs of ranks.
+  const isFederation = details.every(detail => detail.configuration?.protection !== undefined);
+  const hidden = isSite ? ['curves', 'ranks', 'events', 'logs'] : isFederation ? ['events', 'logs'] : [];
+  for (const tab of tabs.children) tab.hidden = hidden.includes(tab.dataset.view);
   document.body.classList.toggle('outcome', isSite || (hasResults && view === 'result'));
   app.view?.close();
   app.view = create(app);
@@ -236,7 +239,7 @@ document.addEventListener('keydown', event => {
   const action = {
     '/': () => { showRuns(true); search.focus(); }, f: () => app.view?.find?.focus(), j: () => next && choose(next.name),
     k: () => next && choose(next.name), x: () => next && compare(next.name), r: () => app.zoom(), t: switchTheme, '?': () => help.showModal(),
-  }[event.key] ?? (views[event.key - 1] && (() => app.set({ view: views[event.key - 1][0] })));
+  }[event.key] ?? (tabs.children[event.key - 1]?.hidden === false && (() => app.set({ view: views[event.key - 1][0] })));
   if (!action) return;
   event.preventDefault();
   action();
