@@ -144,7 +144,7 @@ public sealed class DeviceClient : IDisposable
         while (true)
         {
             TaskReply task = await coordinator.NextTaskAsync(missedRound, cancellationToken, leftQuery).ConfigureAwait(false);
-            if (await coordinator.PauseForAsync(BytesOf(task.Training, trainer.Length), cancellationToken).ConfigureAwait(false))
+            if (await coordinator.PauseForAsync(BytesOf(task.Training, trainer), cancellationToken).ConfigureAwait(false))
             {
                 await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers)
                     .ConfigureAwait(false);
@@ -180,6 +180,7 @@ public sealed class DeviceClient : IDisposable
                 return accepted;
             }
 
+            RefuseUncoveredStatistics(task.Training, trainer.Signature);
             policy.Approve(task.Training);
             if (task.Training.IsRefit) Scorer?.BeginRefit();
             isPrivate = task.Training.Protection is not null;
@@ -216,7 +217,7 @@ public sealed class DeviceClient : IDisposable
             float[] change = update.Change.ToArray();
             noise?.Apply(change, random: null);
             return await SendAsync(task.HasCompression
-                ? UpdateCompression.Encode(task, update with { Change = change }, state)
+                ? UpdateCompression.Encode(task, update with { Change = change }, trainer.Signature.StatisticsLength, state)
                 : MemoryMarshal.AsBytes(change.AsSpan()).ToArray()).ConfigureAwait(false);
         }
 
@@ -272,7 +273,7 @@ public sealed class DeviceClient : IDisposable
     private async Task<(ClientUpdate Update, Update Message)?> TrainAsync(
         TrainingTask task, ILocalTrainer trainer, CancellationToken cancellationToken)
     {
-        if (await DownloadRoundAsync(task, trainer.Length, cancellationToken).ConfigureAwait(false) is not { } round) return null;
+        if (await DownloadRoundAsync(task, trainer, cancellationToken).ConfigureAwait(false) is not { } round) return null;
         bool isPrivate = task.Protection is not null;
         Evaluation? evaluation =
             isPrivate || task.IsRefit ? null : await EvaluateAsync(trainer, round.Parameters, cancellationToken).ConfigureAwait(false);
@@ -295,8 +296,10 @@ public sealed class DeviceClient : IDisposable
         return (update with { Samples = message.Samples }, message);
     }
 
-    private async Task<LocalRound?> DownloadRoundAsync(TrainingTask task, int length, CancellationToken cancellationToken)
+    private async Task<LocalRound?> DownloadRoundAsync(TrainingTask task, ILocalTrainer trainer, CancellationToken cancellationToken)
     {
+        int length = trainer.Length;
+        int statistics = trainer.Signature.StatisticsLength;
         if (task.Length != length)
         {
             throw new FederatedException(
@@ -313,9 +316,9 @@ public sealed class DeviceClient : IDisposable
 
         CompressionSpec? compression = task.HasModelCompression ? CompressionSpec.Parse(task.ModelCompression) : null;
         float[]? parameters = scoring?.Find(task.Model)
-            ?? await coordinator.DownloadAsync(task.Model, length, compression, cancellationToken).ConfigureAwait(false);
+            ?? await coordinator.DownloadAsync(task.Model, length, compression, cancellationToken, statistics).ConfigureAwait(false);
         float[]? correction = task.HasCorrection
-            ? await coordinator.DownloadAsync(task.Correction, length, null, cancellationToken).ConfigureAwait(false)
+            ? await coordinator.DownloadAsync(task.Correction, length - statistics, null, cancellationToken).ConfigureAwait(false)
             : [];
         if (parameters is null || correction is null) return null;
         NoisySteps? steps = task.Protection?.Steps;
@@ -332,18 +335,26 @@ public sealed class DeviceClient : IDisposable
             steps?.ExpectedBatch > 0 ? steps.ExpectedBatch : task.BatchSize);
     }
 
+    // A coordinator refuses this too, but a device does not take its word.
+    private static void RefuseUncoveredStatistics(TrainingTask task, ModelSignature model)
+    {
+        bool hasNoise = task.Protection is { Noise: not null } or { Steps: not null };
+        if (hasNoise && model.PrivacyConflict is { } conflict) throw new FederatedException(conflict);
+    }
+
     /// <summary>Returns the most bytes that a round transfers; for null, those of the final model.</summary>
-    private static long BytesOf(TrainingTask? task, int length)
+    private static long BytesOf(TrainingTask? task, ILocalTrainer trainer)
     {
         // A member's keys, shares and signatures, sent and received.
         const long MemberBytes = 1024;
-        long plain = (long)sizeof(float) * length;
+        long plain = (long)sizeof(float) * trainer.Length;
         if (task is null) return plain;
         long down = (task.HasModelCompression ? Compressed(task.ModelCompression) : plain) + (task.HasCorrection ? plain : 0);
         return down + (task.Protection?.Sum is { } sum ? (2 * plain) + (MemberBytes * sum.Members.Count)
             : task.HasCompression ? Compressed(task.Compression) : plain);
 
-        long Compressed(string method) => CompressedVector.LargestLength(CompressionSpec.Parse(method), length);
+        long Compressed(string method) =>
+            CompressedVector.LargestLength(CompressionSpec.Parse(method), trainer.Length, trainer.Signature.StatisticsLength);
     }
 
     private static async Task<Evaluation?> EvaluateAsync(ILocalTrainer trainer, float[] parameters, CancellationToken cancellationToken)

@@ -13,7 +13,7 @@ public interface ILocalTrainer
     /// <summary>The model's tensors, which must equal the coordinator's.</summary>
     ModelSignature Signature { get; }
 
-    /// <summary>The number of trainable values.</summary>
+    /// <summary>The number of trainable values and running statistics.</summary>
     int Length { get; }
 
     /// <summary>False if the data is a partition of a shared data set, as in an experiment.</summary>

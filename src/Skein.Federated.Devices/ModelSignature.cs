@@ -37,6 +37,17 @@ public sealed class ModelSignature
     /// <summary>True if the model has a parameter that is not trained.</summary>
     public bool HasFrozenParameters => Tensors.Tensors.Any(static one => one.Kind == Kind.Frozen);
 
+    /// <summary>The number of running means and variances, which end the model's vector.</summary>
+    internal int StatisticsLength => (int)Statistics.Sum(static one => one.Shape.Aggregate(1L, static (size, side) => size * side));
+
+    /// <summary>The reason that differential privacy cannot cover this model, with the remedy; null if it can.</summary>
+    internal string? PrivacyConflict => Statistics.FirstOrDefault() is { } first
+        ? $"differential privacy does not cover the running statistics of batch normalization, such as '{first.Name}': train a model "
+            + "without them, such as --model cnn; in a program, call eval() on the layer to freeze it, or use GroupNorm"
+        : null;
+
+    private IEnumerable<ModelTensor> Statistics => Tensors.Tensors.Where(static one => one.Kind == Kind.Statistic);
+
     private ModelTensors Tensors { get; } = new();
 
     /// <summary>Reads the result of <see cref="ToBytes"/>.</summary>
@@ -86,4 +97,7 @@ public enum TensorRole
 
     /// <summary>A persistent buffer.</summary>
     Buffer,
+
+    /// <summary>A running mean or variance, which rounds transmit after the parameters.</summary>
+    Statistic,
 }

@@ -8,14 +8,20 @@ namespace Skein.Federated.Server;
 /// <summary>The model that a coordinator trains, and what is derived from its initial state. Owns the module.</summary>
 internal sealed class CoordinatorModel : IDisposable
 {
-    /// <exception cref="FederatedException">The model is too large or cannot use the test data.</exception>
+    /// <exception cref="FederatedException">The model is too large, cannot use the test data, or does not suit the privacy.</exception>
     public CoordinatorModel(
         nn.Module<Tensor, Tensor> module, Func<Tensor, Tensor, Tensor> loss, string? preprocessing, FederatedServerOptions options)
     {
         Global = new GlobalModel(module, loss);
         CoordinatorLimits.CheckModel(module.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel()), options);
-        if (options.TestData is { } test) DataCheck.Run(module, loss, test, Enumerable.Range(0, test.Count), "the test data");
+        // Before the check of the data, whose evaluation mode would make every normalization layer look frozen.
         (Signature, Initial, Preprocessing) = (ModuleSignature.Of(module), Global.Read(), preprocessing);
+        if (options.CreatePrivacy?.Invoke() is not null && Signature.PrivacyConflict is { } conflict)
+        {
+            throw new FederatedException(conflict);
+        }
+
+        if (options.TestData is { } test) DataCheck.Run(module, loss, test, Enumerable.Range(0, test.Count), "the test data");
         Origin = TrainingOrigin.Of(Initial, preprocessing, options, Lora.IsApplied(module) ? Signature.Digest : null);
     }
 

@@ -8,7 +8,7 @@ namespace Skein.Federated;
 /// A model is the flat vector of its parameters. In each round, clients train as <see cref="Configure"/> specifies and add
 /// <see cref="TermOf"/> to their gradients. Their updates go to <see cref="Receive"/>, and <see cref="Complete(Span{float})"/> computes the
 /// new model. The result must not depend on the order in which updates arrive: sum them with <see cref="FixedPointSum"/>, or process them
-/// in client order.
+/// in client order. The running statistics of batch normalization are averaged outside the strategy.
 /// </remarks>
 public abstract class FederatedStrategy
 {

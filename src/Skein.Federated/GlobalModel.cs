@@ -12,22 +12,22 @@ public sealed class GlobalModel : IDisposable
     /// <summary>Takes ownership of the model.</summary>
     /// <param name="model">On the CPU and in float32.</param>
     /// <param name="loss">Maps outputs and labels to the mean loss over the batch's samples.</param>
-    /// <exception cref="NotSupportedException">
-    /// The model has a layer that clients cannot train, such as batch normalization that updates its statistics.
-    /// </exception>
+    /// <exception cref="NotSupportedException">The model has no trainable parameters, or one is not float32 on the CPU.</exception>
     public GlobalModel(nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss)
     {
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(loss);
         Module = model;
         this.model = new ClientModel(model, loss);
-        this.model.CheckLayers();
     }
 
     /// <summary>The model.</summary>
     public nn.Module<Tensor, Tensor> Module { get; }
 
-    /// <summary>Returns the model's trainable parameters as one flat vector.</summary>
+    /// <summary>
+    /// Returns the model's trainable parameters as one flat vector. The running statistics of batch norm layers that are not frozen follow
+    /// them, in the order of their names and divided by 1,024.
+    /// </summary>
     public float[] Read()
     {
         var vector = new float[model.Length];

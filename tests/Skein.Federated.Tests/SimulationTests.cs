@@ -125,15 +125,6 @@ public sealed class SimulationTests : IDisposable
         Assert.Matches("^the update of client [0-7] changes a parameter by .* its training has diverged", message);
     }
 
-    [Fact]
-    public async Task A_model_whose_buffers_change_is_refused()
-    {
-        using var simulation = new FederatedSimulation(
-            static () => nn.Sequential(nn.Linear(64, 10), nn.BatchNorm1d(10)), Digits.Loss, data.Train, [[0, 1]]);
-        string message = (await Assert.ThrowsAsync<NotSupportedException>(() => simulation.RunRoundAsync())).Message;
-        Assert.StartsWith("training changes the model's buffer '1.running_mean'", message, StringComparison.Ordinal);
-    }
-
     [Theory]
     [InlineData(1000, 10)]
     [InlineData(10, 10)]

@@ -232,12 +232,14 @@ internal sealed class CoordinatorConnection : IDisposable
     /// <param name="length">The number of values.</param>
     /// <param name="compression">How it is compressed; null for not at all.</param>
     /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="statistics">The number of running statistics at its end, which are never compressed.</param>
     /// <returns>The vector; null when its round is over.</returns>
     /// <exception cref="FederatedException">What has come is another one.</exception>
     public async Task<float[]?> DownloadAsync(
-        string hash, int length, CompressionSpec? compression, CancellationToken cancellationToken)
+        string hash, int length, CompressionSpec? compression, CancellationToken cancellationToken, int statistics = 0)
     {
-        var content = new byte[compression is null ? sizeof(float) * length : CompressedVector.LargestLength(compression, length)];
+        int largest = compression is null ? sizeof(float) * length : CompressedVector.LargestLength(compression, length, statistics);
+        var content = new byte[largest];
         int received = 0;
         bool isThere = await channel.AskAsync(
             async limit =>
@@ -271,7 +273,7 @@ internal sealed class CoordinatorConnection : IDisposable
 
         return compression is null
             ? MemoryMarshal.Cast<byte, float>(whole).ToArray()
-            : CompressedVector.Decode(compression, whole, length);
+            : CompressedVector.Decode(compression, whole, length, statistics);
     }
 
     /// <summary>Delivers an update: it is on the coordinator's disk then, or its round is over.</summary>

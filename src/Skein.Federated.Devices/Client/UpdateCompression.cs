@@ -9,7 +9,7 @@ internal static class UpdateCompression
 {
     /// <summary>Returns what is sent of an update, and keeps the rest.</summary>
     /// <exception cref="FederatedException">The training has diverged.</exception>
-    public static byte[] Encode(TrainingTask task, ClientUpdate update, DeviceState state)
+    public static byte[] Encode(TrainingTask task, ClientUpdate update, int statistics, DeviceState state)
     {
         try
         {
@@ -23,7 +23,7 @@ internal static class UpdateCompression
         var method = CompressionSpec.Parse(task.Compression);
         float[] values = update.Change.ToArray();
         if (state.RestBefore(task.Round) is { Length: > 0 } rest) TensorPrimitives.Add(values, rest, values);
-        byte[] payload = CompressedVector.Encode(method, task.Seed, update.Client, task.Round, values, out float[] arrived);
+        byte[] payload = CompressedVector.Encode(method, task.Seed, update.Client, task.Round, values, statistics, out float[] arrived);
         if (!method.HasErrorFeedback) return payload;
         TensorPrimitives.Subtract(values, arrived, values);
         state.KeepRest(task.Round, values);

@@ -10,6 +10,7 @@ namespace Skein.Federated;
 /// <param name="LearningRate">The learning rate of these steps.</param>
 /// <param name="Change">
 /// The client's parameters minus the global parameters that it started from. The memory is reused after the call, so copy it to keep it.
+/// A strategy gets only these; as a client sends it, the vector ends with the new running statistics of any batch norm layers.
 /// </param>
 /// <param name="Staleness">The number of global model versions created since the client started, 0 or more.</param>
 public sealed record ClientUpdate(

@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.ComponentModel;
+using System.Runtime.InteropServices;
 using Skein.Training.Compression;
 
 namespace Skein.Federated;
@@ -17,7 +18,7 @@ public static class CompressedVector
     /// <param name="sender">The sender's number.</param>
     /// <param name="round">The round; a sender sends once in each.</param>
     /// <param name="values">The vector, all finite.</param>
-    /// <param name="arrived">The vector that <see cref="Decode"/> will return.</param>
+    /// <param name="arrived">The vector that decoding will return.</param>
     public static byte[] Encode(
         CompressionSpec method, long seed, int sender, int round, ReadOnlySpan<float> values, out float[] arrived)
     {
@@ -53,4 +54,31 @@ public static class CompressedVector
         ArgumentNullException.ThrowIfNull(method);
         return method.CreateCodec(seed: 0).MaxEncodedLength(length);
     }
+
+    /// <summary>Compresses a vector, except for the running statistics at its end, which follow the payload as they are.</summary>
+    internal static byte[] Encode(
+        CompressionSpec method, long seed, int sender, int round, ReadOnlySpan<float> values, int statistics, out float[] arrived)
+    {
+        byte[] payload = Encode(method, seed, sender, round, values[..^statistics], out arrived);
+        if (statistics == 0) return payload;
+        arrived = [.. arrived, .. values[^statistics..]];
+        return [.. payload, .. MemoryMarshal.AsBytes(values[^statistics..])];
+    }
+
+    /// <summary>Decompresses a vector of the given length, which includes its running statistics.</summary>
+    /// <exception cref="InvalidDataException">The payload is invalid for this method and length.</exception>
+    internal static float[] Decode(CompressionSpec method, ReadOnlySpan<byte> payload, int length, int statistics)
+    {
+        int exactBytes = sizeof(float) * statistics;
+        if (payload.Length < exactBytes)
+        {
+            throw new InvalidDataException($"the vector has {payload.Length} bytes, but its running statistics alone take {exactBytes}");
+        }
+
+        float[] parameters = Decode(method, payload[..^exactBytes], length - statistics);
+        return statistics == 0 ? parameters : [.. parameters, .. MemoryMarshal.Cast<byte, float>(payload[^exactBytes..])];
+    }
+
+    internal static int LargestLength(CompressionSpec method, int length, int statistics) =>
+        LargestLength(method, length - statistics) + (sizeof(float) * statistics);
 }

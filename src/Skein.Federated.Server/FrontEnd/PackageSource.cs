@@ -39,6 +39,11 @@ internal sealed class PackageSource(ModelSlot model, FederatedServerOptions opti
             return;
         }
 
+        if (model.Network is { Signature.StatisticsLength: > 0 })
+        {
+            throw Refusal("edge devices cannot update the running statistics of batch normalization: use a LibTorch client");
+        }
+
         (byte[] content, string hash, string? refusal) = await package.Value.WaitAsync(cancellationToken).ConfigureAwait(false);
         if (refusal is not null) throw Refusal(refusal);
         await parts.WriteAsync(new PackagePart { Hash = hash, Bytes = content.Length }, cancellationToken).ConfigureAwait(false);

@@ -31,7 +31,7 @@ internal sealed class UpdateReceiver(
         // Hidden numbers have 64 bits, and a weight behind them.
         int length = aggregation.FirstModel.Length;
         long bytes = options.SecureAggregation ? sizeof(long) * (length + 1L)
-            : options.Compression is { } method ? CompressedVector.LargestLength(method, length)
+            : options.Compression is { } method ? CompressedVector.LargestLength(method, length, aggregation.Statistics)
             : sizeof(float) * (long)length;
         if (update.Bytes != bytes && !(options.Compression is not null && update.Bytes > 0 && update.Bytes < bytes))
         {
@@ -143,7 +143,7 @@ internal sealed class UpdateReceiver(
         {
             if (options.Compression is { } method)
             {
-                float[] change = CompressedVector.Decode(method, content.Span, aggregation.FirstModel.Length);
+                float[] change = CompressedVector.Decode(method, content.Span, aggregation.FirstModel.Length, aggregation.Statistics);
                 content = MemoryMarshal.AsBytes(change.AsSpan()).ToArray();
             }
 

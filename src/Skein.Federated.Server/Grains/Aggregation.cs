@@ -15,6 +15,9 @@ internal sealed class Aggregation(
     /// <summary>The model that the first round begins with.</summary>
     public ReadOnlyMemory<float> FirstModel => slot.Value.Initial;
 
+    /// <summary>The number of running statistics that end a model and an update.</summary>
+    public int Statistics => slot.Value.Signature.StatisticsLength;
+
     /// <summary>True if the sum of a round's updates is all that matters, so that it can be made while they come.</summary>
     public bool NeedsSumAlone { get; } =
         !options.SecureAggregation && options.CreatePrivacy?.Invoke() is not ClientPrivacy
@@ -59,6 +62,7 @@ internal sealed class Aggregation(
         (int[] Clients, long[] Total)[] branches)
     {
         FederatedStrategy strategy = await memory.RestoreAsync(state).ConfigureAwait(false);
+        FederatedStrategy combining = StatisticsAveraging.Around(strategy, Statistics);
         float[] parameters = await store.ReadVectorAsync(state.Model).ConfigureAwait(false);
         var privacy = memory.PrivacyAfter([.. state.Rounds.Select(static one => one.Round.Privacy!), round.Privacy!], round.Present)
             as ClientPrivacy;
@@ -102,8 +106,8 @@ internal sealed class Aggregation(
         };
         if (isApplied)
         {
-            if (hidden is null) strategy.Complete(parameters);
-            else hidden.Complete(strategy, parameters);
+            if (hidden is null) combining.Complete(parameters);
+            else hidden.Complete(combining, parameters);
         }
 
         if (isApplied && accepted.Count > 0)
@@ -146,7 +150,7 @@ internal sealed class Aggregation(
 
         void Receive(ClientUpdate update)
         {
-            if (hidden is null) strategy.Receive(update);
+            if (hidden is null) combining.Receive(update);
             else if (privacy is { IsLocal: true }) hidden.ReceiveHidden(update);
             else hidden.Receive(update);
         }

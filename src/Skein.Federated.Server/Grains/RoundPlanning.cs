@@ -67,7 +67,7 @@ internal sealed class RoundPlanning(
     {
         if (options.ModelCompression is not { } method) return (model, sizeof(float) * (long)aggregation.FirstModel.Length);
         float[] parameters = await store.ReadVectorAsync(model).ConfigureAwait(false);
-        byte[] payload = CompressedVector.Encode(method, ~options.Seed, sender: 0, round, parameters, out _);
+        byte[] payload = CompressedVector.Encode(method, ~options.Seed, sender: 0, round, parameters, aggregation.Statistics, out _);
         string hash = CoordinatorStore.HashOf(payload);
         await store.WriteAsync(CoordinatorStore.VectorName(hash), payload).ConfigureAwait(false);
         return (hash, payload.Length);

@@ -1,5 +1,6 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
+using Skein.Federated.Devices;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
@@ -10,7 +11,10 @@ using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Federated;
 
-/// <summary>A model that trains for one client at a time. Its trainable parameters are read and written as one vector.</summary>
+/// <summary>
+/// A model that trains for one client at a time. Its trainable parameters and then its <see cref="RunningStatistics"/> are read and written
+/// as one vector.
+/// </summary>
 internal sealed partial class ClientModel : IDisposable
 {
     private readonly nn.Module<Tensor, Tensor> model;
@@ -30,18 +34,22 @@ internal sealed partial class ClientModel : IDisposable
         (string Name, Parameter Parameter)[] trained = TrainedParameters(model);
         names = [.. trained.Select(static entry => entry.Name)];
         parameters = [.. trained.Select(static entry => entry.Parameter)];
-        buffers = new FrozenBuffers(model);
+        Statistics = new RunningStatistics(model);
+        Statistics.CheckTypes();
+        buffers = new FrozenBuffers(model, Statistics.Buffers);
         int length = checked((int)parameters.Sum(static parameter => parameter.numel()));
-        (local, gradient) = (new float[length], new float[length]);
+        (local, gradient) = (new float[length + Statistics.Length], new float[length]);
     }
 
-    /// <summary>The number of trainable parameters.</summary>
+    /// <summary>The number of trainable parameters and running statistics.</summary>
     public int Length => local.Length;
+
+    public RunningStatistics Statistics { get; }
 
     /// <summary>Replaces the optimizer that a round names; null to use that one.</summary>
     public LocalOptimizer? CreateOptimizer { get; set; }
 
-    /// <summary>Copies the parameters into <paramref name="vector"/>.</summary>
+    /// <summary>Copies the parameters and statistics into <paramref name="vector"/>.</summary>
     public void Read(Span<float> vector)
     {
         foreach (Parameter parameter in parameters)
@@ -50,9 +58,11 @@ internal sealed partial class ClientModel : IDisposable
             values.CopyTo(vector);
             vector = vector[values.Length..];
         }
+
+        Statistics.Read(vector);
     }
 
-    /// <summary>Copies <paramref name="vector"/> into the parameters.</summary>
+    /// <summary>Copies <paramref name="vector"/> into the parameters and statistics.</summary>
     public void Write(ReadOnlySpan<float> vector)
     {
         foreach (Parameter parameter in parameters)
@@ -61,6 +71,8 @@ internal sealed partial class ClientModel : IDisposable
             vector[..values.Length].CopyTo(values);
             vector = vector[values.Length..];
         }
+
+        Statistics.Write(vector);
     }
 
     /// <summary>Runs a client's local training for one round.</summary>
@@ -98,16 +110,20 @@ internal sealed partial class ClientModel : IDisposable
         double losses = 0;
         long seen = 0;
         int steps = 0;
+        // A copy, so that the order of the samples is the same with and without augmentation.
+        SplitMix64 ofAugmentation = random;
+        long augmentationSeed = ofAugmentation.Next(int.MaxValue);
         for (int epoch = 0; epoch < plan.Epochs && steps < plan.MaxSteps; epoch++)
         {
             random.Shuffle<long>(order);
             LengthBatches.Group(data, order, plan.BatchSize, ref random);
+            Dataset<(Tensor Features, Tensor Labels)> epochData = data is InMemoryDataset ? data.ForEpoch(augmentationSeed, epoch) : data;
             for (int start = 0; start < order.Length && steps < plan.MaxSteps; steps++)
             {
                 cancellationToken.ThrowIfCancellationRequested();
                 ReadOnlySpan<long> batch = order.AsSpan(start, Math.Min(plan.BatchSize, order.Length - start));
                 using DisposeScope scope = NewDisposeScope();
-                losses += batch.Length * (double)step.Run(data.Gather(batch, CPU));
+                losses += batch.Length * (double)step.Run(epochData.Gather(batch, CPU));
                 start += batch.Length;
                 seen += batch.Length;
             }
@@ -164,8 +180,8 @@ internal sealed partial class ClientModel : IDisposable
                 nameof(layers));
     }
 
-    /// <inheritdoc cref="FrozenBuffers.CheckLayers"/>
-    public void CheckLayers() => buffers.CheckLayers();
+    /// <summary>Describes the tensors, whatever mode the model is in now.</summary>
+    public ModelSignature Describe() => ModuleSignature.Of(model, Statistics);
 
     public void Dispose() => model.Dispose();
 
@@ -175,8 +191,10 @@ internal sealed partial class ClientModel : IDisposable
     private float[] ChangeSince(ReadOnlySpan<float> begin)
     {
         buffers.CheckUnchanged();
+        Statistics.CheckRange();
         Read(local);
-        TensorPrimitives.Subtract(local, begin, local);
+        Span<float> trained = local.AsSpan(0, gradient.Length);
+        TensorPrimitives.Subtract(trained, begin[..trained.Length], trained);
         return local;
     }
 
@@ -198,7 +216,7 @@ internal sealed partial class ClientModel : IDisposable
     {
         Read(local);
         term?.AddTo(gradient, local, global);
-        strategy.AdjustGradient(client, gradient, local, global);
+        strategy.AdjustGradient(client, gradient, local.AsSpan(0, gradient.Length), global[..gradient.Length]);
         ReadOnlySpan<float> rest = gradient;
         foreach (Parameter parameter in parameters)
         {

@@ -7,7 +7,7 @@ namespace Skein.Federated;
 /// <summary>Batches samples of similar <see cref="InMemoryDataset.Lengths"/> together, so that little time is spent on padding.</summary>
 internal static class LengthBatches
 {
-    private const int BatchesPerPool = 32, EvaluationBatch = 1000, EvaluationBatchOfSequences = 32;
+    private const int BatchesPerPool = 32, EvaluationBatchOfSequences = 32;
 
     /// <summary>Regroups a shuffled epoch in place. The order stays as it is if the data has no lengths.</summary>
     public static void Group(Dataset<(Tensor Features, Tensor Labels)> data, long[] order, int batchSize, ref SplitMix64 random)
@@ -29,6 +29,6 @@ internal static class LengthBatches
         IEnumerable<int> places = Enumerable.Range(0, samples.Length);
         return data is InMemoryDataset { Lengths: { } lengths }
             ? places.OrderBy(place => lengths[(int)samples[place]]).Chunk(EvaluationBatchOfSequences)
-            : places.Chunk(EvaluationBatch);
+            : places.Chunk(EvaluationBatch.SizeFor(data));
     }
 }

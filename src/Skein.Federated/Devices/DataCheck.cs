@@ -8,7 +8,7 @@ namespace Skein.Federated.Devices;
 /// <summary>Finds data that a model cannot use before the first round, where it would otherwise fail in the middle of one.</summary>
 internal static class DataCheck
 {
-    private const int ProbeSamples = 2, BatchSamples = 1000;
+    private const int ProbeSamples = 2;
 
     /// <summary>Checks that the model accepts the features and the loss accepts every class label.</summary>
     /// <param name="model">The model, which is left in evaluation mode.</param>
@@ -32,7 +32,7 @@ internal static class DataCheck
             Tensor output = model.call(data.Gather(indices.AsSpan(0, Math.Min(ProbeSamples, indices.Length)), CPU).Features);
             if (output.shape is not [_, > 1 and var classes]) return;
             HashSet<long> accepted = [];
-            foreach (long[] batch in indices.Chunk(BatchSamples))
+            foreach (long[] batch in indices.Chunk(EvaluationBatch.SizeFor(data)))
             {
                 using DisposeScope batchScope = NewDisposeScope();
                 Tensor labels = data.Gather(batch, CPU).Labels;

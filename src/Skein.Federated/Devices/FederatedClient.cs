@@ -25,16 +25,14 @@ public sealed class FederatedClient : IDisposable
 
     /// <summary>Creates a client, which takes ownership of the model but not of the data.</summary>
     /// <param name="model">
-    /// The coordinator's architecture, on the CPU and in float32. Trainable parameters are overwritten; frozen parameters and buffers must
-    /// equal the coordinator's.
+    /// The coordinator's architecture, on the CPU and in float32. Trainable parameters and running statistics are overwritten; frozen
+    /// parameters and other buffers must equal the coordinator's. A batch norm layer in evaluation mode stays frozen.
     /// </param>
     /// <param name="loss">Maps outputs and labels to the mean loss over the batch's samples.</param>
     /// <param name="data">The device's own samples.</param>
     /// <param name="options">The connection settings.</param>
     /// <param name="samples">The indices of its partition of a shared data set, for experiments. Null: it uses all samples.</param>
-    /// <exception cref="NotSupportedException">
-    /// The model has a layer that clients cannot train, such as batch normalization that updates its statistics.
-    /// </exception>
+    /// <exception cref="NotSupportedException">The model has no trainable parameters, or one is not float32 on the CPU.</exception>
     public FederatedClient(
         nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss, Dataset<(Tensor Features, Tensor Labels)> data,
         FederatedClientOptions options, IReadOnlyList<int>? samples = null)
@@ -46,7 +44,6 @@ public sealed class FederatedClient : IDisposable
         (Model, this.loss, this.data, this.options, hasOwnData) = (model, loss, data, options, samples is null);
         this.samples = samples ?? [.. Enumerable.Range(0, data.Count)];
         global = new ClientModel(model, loss);
-        global.CheckLayers();
         thread = new WorkerThreads([global]);
     }
 
@@ -105,7 +102,7 @@ public sealed class FederatedClient : IDisposable
         await thread.RunAsync(1, (_, _) => CheckData(), cancellationToken).ConfigureAwait(false);
         var trainer = new TorchTrainer(global, thread, data, samples)
         {
-            Signature = ModuleSignature.Of(Model),
+            Signature = global.Describe(),
             HasOwnData = hasOwnData,
             TestData = TestData,
             TestSamples = TestSamples,

@@ -10,17 +10,25 @@ namespace Skein.Federated.Devices;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class ModuleSignature
 {
-    /// <summary>Describes a module's parameters and persistent buffers.</summary>
+    /// <summary>Describes a module's parameters and persistent buffers. Normalization layers in evaluation mode are frozen.</summary>
     public static ModelSignature Of(nn.Module model)
     {
         ArgumentNullException.ThrowIfNull(model);
+        return Of(model, new RunningStatistics(model));
+    }
+
+    internal static ModelSignature Of(nn.Module model, RunningStatistics statistics)
+    {
         // Non-persistent buffers are computed, and may differ in the last bit between processors.
         HashSet<string> persistent = [.. model.state_dict().Keys];
+        persistent.ExceptWith(statistics.Buffers.Where(RunningStatistics.IsCounter));
         return new ModelSignature(model.named_parameters()
             .Select(static one => Describe(one.name, one.parameter, one.parameter.requires_grad ? TensorRole.Trainable : TensorRole.Frozen))
             .Concat(model.named_buffers().Where(one => persistent.Contains(one.name))
-                .Select(static one => Describe(one.name, one.buffer, TensorRole.Buffer)))
+                .Select(one => Describe(one.name, one.buffer, RoleOfBuffer(one.name))))
             .Concat(Lora.Adapters(model).Select(static one => DescribeAlpha(one.Layer, one.Adapter))));
+
+        TensorRole RoleOfBuffer(string name) => statistics.Buffers.Contains(name) ? TensorRole.Statistic : TensorRole.Buffer;
     }
 
     // With another alpha, the same adapters compute another function.
@@ -28,7 +36,7 @@ public static class ModuleSignature
         ($"{layer}.lora.alpha", TensorRole.Buffer, [], nameof(ScalarType.Float64), SHA256.HashData(BitConverter.GetBytes(adapter.Alpha)));
 
     private static (string, TensorRole, long[], string, byte[]) Describe(string name, Tensor tensor, TensorRole role) =>
-        (name, role, tensor.shape, tensor.dtype.ToString(), role == TensorRole.Trainable ? [] : HashOf(tensor));
+        (name, role, tensor.shape, tensor.dtype.ToString(), role is TensorRole.Trainable or TensorRole.Statistic ? [] : HashOf(tensor));
 
     private static byte[] HashOf(Tensor tensor)
     {

@@ -139,7 +139,13 @@ public sealed partial class FederatedSimulation
 
     private long[] ClassesOf(int client)
     {
-        using DisposeScope scope = NewDisposeScope();
-        return data.Gather([.. clients[client].Select(static sample => (long)sample)], CPU).Labels.data<long>().ToArray();
+        List<long> classes = [];
+        foreach (long[] batch in clients[client].Select(static sample => (long)sample).Chunk(EvaluationBatch.SizeFor(data)))
+        {
+            using DisposeScope scope = NewDisposeScope();
+            classes.AddRange(data.Gather(batch, CPU).Labels.data<long>().ToArray());
+        }
+
+        return [.. classes];
     }
 }

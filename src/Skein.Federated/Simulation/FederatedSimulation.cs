@@ -208,6 +208,9 @@ public sealed partial class FederatedSimulation : IDisposable
 
     private int ClientsAsked => (int)Math.Min(clients.Count, Math.Ceiling(ClientsPerRound * OverSelection));
 
+    // Personal layers end the vector, so the statistics stay on the clients with them.
+    private int SharedStatistics => Strategy is FedPer ? 0 : global.Statistics.Length;
+
     private WorkerThreads Threads => threads ??= new WorkerThreads(
         [.. Enumerable.Range(0, Workers).Select(_ => new ClientModel(createModel(), loss) { CreateOptimizer = CreateOptimizer })]);
 
@@ -217,7 +220,8 @@ public sealed partial class FederatedSimulation : IDisposable
     /// <summary>Runs a round: selects clients, trains them, and aggregates their updates.</summary>
     /// <exception cref="ArgumentException">Training diverged, so that an update is NaN or too large; names the client.</exception>
     /// <exception cref="InvalidOperationException">The round would exceed the budget of <see cref="Privacy"/>.</exception>
-    /// <exception cref="NotSupportedException">Options conflict, or the model has batch normalization that is not frozen.</exception>
+    /// <exception cref="NotSupportedException">Options conflict, or <see cref="Privacy"/> meets batch norm that is not frozen.</exception>
+    /// <exception cref="FederatedException">A running statistic is NaN or too large; names it.</exception>
     public async Task<FederatedRound> RunRoundAsync(CancellationToken cancellationToken = default)
     {
         var clientPrivacy = Privacy as ClientPrivacy;
@@ -258,9 +262,10 @@ public sealed partial class FederatedSimulation : IDisposable
         ProtectedSum? hidden = !isProtected ? null
             : SecureAggregation ? new ProtectedSum(clientPrivacy, turn.Asked, shared, ThreatModel) : new ProtectedSum(clientPrivacy);
         var trained = new (double Loss, long Samples, int Steps, long Bytes, double Size)[arrivals.Count];
+        FederatedStrategy aggregation = StatisticsAveraging.Around(Strategy, SharedStatistics);
         await Threads.RunAsync(arrivals.Count, Train, cancellationToken).ConfigureAwait(false);
-        if (hidden is null) Strategy.Complete(parameters.AsSpan(0, shared));
-        else hidden.Complete(Strategy, parameters.AsSpan(0, shared));
+        if (hidden is null) aggregation.Complete(parameters.AsSpan(0, shared));
+        else hidden.Complete(aggregation, parameters.AsSpan(0, shared));
         global.Write(parameters);
         long samples = trained.Sum(static client => client.Samples);
         return result with
@@ -290,7 +295,7 @@ public sealed partial class FederatedSimulation : IDisposable
             }
 
             trained[index].Size = TensorPrimitives.Norm(update.Change.Span) / Math.Max(1, update.Steps);
-            if (hidden is null) Strategy.Receive(update);
+            if (hidden is null) aggregation.Receive(update);
             else hidden.Receive(update);
 
             ClientUpdate Learn(float[] first, float[] common, FederatedStrategy strategy)
@@ -309,7 +314,7 @@ public sealed partial class FederatedSimulation : IDisposable
     }
 
     /// <summary>Checks the model and the options as the first round does, without training.</summary>
-    /// <exception cref="NotSupportedException">Options conflict, or the model has batch normalization that is not frozen.</exception>
+    /// <exception cref="NotSupportedException">Options conflict, or <see cref="Privacy"/> meets batch norm that is not frozen.</exception>
     /// <exception cref="ArgumentException">The model has too few layers for the strategy's personal layers.</exception>
     public void Validate()
     {
@@ -326,7 +331,11 @@ public sealed partial class FederatedSimulation : IDisposable
     [MemberNotNull(nameof(timeline))]
     private void Prepare()
     {
-        global.CheckLayers();
+        if (Privacy is not null && global.Statistics.Length > 0 && global.Describe().PrivacyConflict is { } conflict)
+        {
+            throw new NotSupportedException(conflict);
+        }
+
         if ((CreateOptimizer is not null || Local.Optimizer != LocalTraining.Sgd) && Strategy.NeedsSgd is { } assumption)
         {
             throw new NotSupportedException($"{Strategy.GetType().Name} works only with plain SGD on the clients, because {assumption}");
@@ -356,8 +365,8 @@ public sealed partial class FederatedSimulation : IDisposable
 
         personal = PersonalModels.Of(Strategy, global);
         timeline = new Timeline(Seed, clients.Count, ClientsPerRound, Dropout, Profiles, SecondsOf);
-        if (Compression is not null) uplink = new VectorCompression(Compression, Seed, Compression.HasErrorFeedback);
-        if (ModelCompression is not null) downlink = new VectorCompression(ModelCompression, ~Seed, keepsRest: false);
+        if (Compression is not null) uplink = new VectorCompression(Compression, Seed, Compression.HasErrorFeedback, SharedStatistics);
+        if (ModelCompression is not null) downlink = new VectorCompression(ModelCompression, ~Seed, keepsRest: false, SharedStatistics);
     }
 
     /// <summary>Returns the model as clients get it, and the bytes for each.</summary>

@@ -8,7 +8,8 @@ namespace Skein.Federated;
 /// <param name="method">The method.</param>
 /// <param name="seed">Where its random choices come from.</param>
 /// <param name="keepsRest">Whether a sender adds what was lost to what it sends next. It then has a vector of its own.</param>
-internal sealed class VectorCompression(CompressionSpec method, long seed, bool keepsRest)
+/// <param name="statistics">The number of running statistics that end a vector, and are sent as they are.</param>
+internal sealed class VectorCompression(CompressionSpec method, long seed, bool keepsRest, int statistics = 0)
 {
     private readonly ConcurrentDictionary<int, float[]> rests = [];
 
@@ -20,7 +21,7 @@ internal sealed class VectorCompression(CompressionSpec method, long seed, bool 
     {
         float[] values = [.. vector];
         if (rests.TryGetValue(sender, out float[]? rest)) TensorPrimitives.Add(values, rest, values);
-        int bytes = CompressedVector.Encode(method, seed, sender, round, values, out float[] arrived).Length;
+        int bytes = CompressedVector.Encode(method, seed, sender, round, values, statistics, out float[] arrived).Length;
         if (keepsRest)
         {
             TensorPrimitives.Subtract(values, arrived, values);

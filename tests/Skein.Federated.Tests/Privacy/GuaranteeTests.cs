@@ -113,10 +113,11 @@ public sealed class GuaranteeTests
     [InlineData(PrivacyScope.Clients, false)]
     [InlineData(PrivacyScope.Updates, false)]
     [InlineData(PrivacyScope.Samples, false)]
-    public async Task Batch_norm_is_refused_when_it_updates_statistics_and_trains_when_frozen(PrivacyScope? scope, bool isSecure)
+    public async Task Batch_norm_trains_under_noise_only_when_frozen(PrivacyScope? scope, bool isSecure)
     {
         using FederatedSimulation live = Simulate(static () => Normalized(isFrozen: false), Data, Create(scope, 1), isSecure);
-        await Assert.ThrowsAsync<NotSupportedException>(() => live.RunRoundAsync());
+        Exception? refusal = await Record.ExceptionAsync(() => live.RunRoundAsync());
+        Assert.Equal(scope is null ? null : typeof(NotSupportedException), refusal?.GetType());
         Assert.Equal(0, live.Privacy?.Epsilon ?? 0);
 
         var models = new List<nn.Module>();
@@ -138,11 +139,11 @@ public sealed class GuaranteeTests
     }
 
     [Fact]
-    public void A_device_and_a_coordinator_refuse_live_batch_norm_before_they_connect()
+    public void Only_live_running_statistics_follow_the_parameters()
     {
-        var options = new FederatedClientOptions { Server = new Uri("https://127.0.0.1:1"), TokenFile = "", StateDirectory = "" };
-        Assert.Throws<NotSupportedException>(() => new FederatedClient(Normalized(isFrozen: false), Loss, Data, options));
-        Assert.Throws<NotSupportedException>(() => new GlobalModel(Normalized(isFrozen: false), Loss));
+        using var live = new GlobalModel(Normalized(isFrozen: false), Loss);
+        using var frozen = new GlobalModel(Normalized(isFrozen: true), Loss);
+        Assert.Equal((16 + 8, 16), (live.Read().Length, frozen.Read().Length));
         using var withoutStatistics = new GlobalModel(nn.Sequential(nn.BatchNorm1d(4, track_running_stats: false)), Loss);
         Assert.Equal(8, withoutStatistics.Read().Length);
     }

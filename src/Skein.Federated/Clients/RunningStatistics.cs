@@ -1,0 +1,109 @@
+using System.Numerics.Tensors;
+using System.Runtime.InteropServices;
+using Skein.Training;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+using Tensor = TorchSharp.torch.Tensor;
+
+namespace Skein.Federated;
+
+/// <summary>
+/// The running means and variances of a model's normalization layers, which follow the parameters in its vector. A layer that is in
+/// evaluation mode when the model is handed over is frozen, and has no part in this.
+/// </summary>
+/// <remarks>
+/// An update holds the statistics themselves, not their change. So the next model has a mean of variances that clients have measured,
+/// however stale or compressed the model was that they began with. The count of batches is not sent, and is 0 in every global model.
+/// </remarks>
+internal sealed class RunningStatistics
+{
+    public const string Mean = "running_mean";
+
+    private const string Variance = "running_var", Counter = "num_batches_tracked";
+
+    // The vector counts in this unit, because a variance can be far above the limit of a fixed-point sum. A power of two loses no bit.
+    private const float Unit = 1024;
+
+    private readonly (string Name, Tensor Values, bool IsVariance)[] statistics;
+    private readonly Tensor[] counters;
+
+    public RunningStatistics(nn.Module model)
+    {
+        (string Name, Tensor Buffer)[] buffers = [.. ListBuffers(model)];
+        statistics =
+        [
+            .. buffers.Where(static one => !IsCounter(one.Name)).OrderBy(static one => one.Name, StringComparer.Ordinal)
+                .Select(static one => (one.Name, one.Buffer, one.Name.EndsWith(Variance, StringComparison.Ordinal))),
+        ];
+        counters = [.. buffers.Where(static one => IsCounter(one.Name)).Select(static one => one.Buffer)];
+        Buffers = buffers.Select(static one => one.Name).ToHashSet();
+        Length = checked((int)statistics.Sum(static one => one.Values.numel()));
+    }
+
+    /// <summary>The number of means and variances.</summary>
+    public int Length { get; }
+
+    /// <summary>The names of the layers' buffers, including their counts of batches.</summary>
+    public IReadOnlySet<string> Buffers { get; }
+
+    public static bool IsCounter(string buffer) => buffer.EndsWith(Counter, StringComparison.Ordinal);
+
+    public void Read(Span<float> vector)
+    {
+        foreach ((_, Tensor tensor, _) in statistics)
+        {
+            Span<float> values = ValuesOf(tensor);
+            TensorPrimitives.Divide(values, Unit, vector);
+            vector = vector[values.Length..];
+        }
+    }
+
+    public void Write(ReadOnlySpan<float> vector)
+    {
+        foreach ((_, Tensor tensor, bool isVariance) in statistics)
+        {
+            Span<float> values = ValuesOf(tensor);
+            TensorPrimitives.Multiply(vector[..values.Length], Unit, values);
+            // Only a faulty client sends a negative variance, and it would make every output NaN.
+            if (isVariance) TensorPrimitives.Max(values, 0, values);
+            vector = vector[values.Length..];
+        }
+
+        foreach (Tensor counter in counters) counter.bytes.Clear();
+    }
+
+    /// <exception cref="NotSupportedException">A statistic is not float32 on the CPU.</exception>
+    public void CheckTypes()
+    {
+        foreach ((string name, Tensor tensor, _) in statistics)
+        {
+            if (tensor.dtype == ScalarType.Float32 && tensor.device_type == DeviceType.CPU && tensor.is_contiguous()) continue;
+            throw new NotSupportedException(
+                $"the buffer '{name}' is {tensor.dtype} on {tensor.device}: federated clients train dense Float32 on the CPU");
+        }
+    }
+
+    /// <exception cref="FederatedException">A statistic is too large for an update.</exception>
+    public void CheckRange()
+    {
+        const float Limit = Unit * FixedPointSum.Limit;
+        foreach ((string name, Tensor tensor, _) in statistics)
+        {
+            float largest = TensorPrimitives.MaxMagnitude(ValuesOf(tensor));
+            if (Math.Abs(largest) < Limit) continue;
+            throw new FederatedException(
+                $"the running statistic '{name}' has reached {largest}, and the limit is {Limit}: scale the features, or lower the "
+                + "learning rate");
+        }
+    }
+
+    private static IEnumerable<(string Name, Tensor Buffer)> ListBuffers(nn.Module model) =>
+        from layer in ModuleTree.Named(model).Prepend((Name: "", Module: model))
+        where layer.Module is BatchNorm or InstanceNorm && layer.Module.training
+        from entry in layer.Module.named_buffers(recurse: false)
+        where entry.name is Mean or Variance or Counter
+        select (layer.Name is "" ? entry.name : $"{layer.Name}.{entry.name}", entry.buffer);
+
+    private static Span<float> ValuesOf(Tensor tensor) => MemoryMarshal.Cast<byte, float>(tensor.bytes);
+}
