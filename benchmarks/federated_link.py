@@ -52,6 +52,7 @@ async def measure(asked: argparse.Namespace, folder: Path) -> None:
     server = asyncio.create_task(run(
         asked.skein, "federated", "server", "--schema", schema, "--model", "trees", "--trees", asked.trees, "--json",
         "--tree-option", "early_stopping_round=0", "--secure-aggregation", "--min-clients", asked.sites,
+        "--tree-option", "num_leaves=31", "--tree-option", "max_bin=255",
         "--state", state, "--listen", "127.0.0.1:0", "--run-dir", folder / "run"))
     while not (state / "enrolment.token").exists():
         await asyncio.wait([server], timeout=0.2)

@@ -258,6 +258,12 @@ public sealed class FederatedServer : IAsyncDisposable
             if (isReplaced) run = await run.BeginNextAsync().ConfigureAwait(false);
             store = run;
             options = options with { Run = run.Run };
+            if (options.HasLaterDefaults && await StartChecks.HasEarlierDefaultsAsync(store).ConfigureAwait(false))
+            {
+                given?.Dispose();
+                throw new EarlierDefaultsException();
+            }
+
             if (options.EarlierDescription is { } earlier && await StartChecks.HasEarlierRulesAsync(store).ConfigureAwait(false))
             {
                 options = options with { Description = earlier };

@@ -107,6 +107,12 @@ public sealed record FederatedServerOptions
     /// <summary>Replaces <see cref="Description"/> if an earlier release began the run, so that its devices keep their rows.</summary>
     internal string? EarlierDescription { get; init; }
 
+    /// <summary>Whether some settings are defaults that release d7e8ddf9 did not have, so that its trainings cannot take them.</summary>
+    internal bool HasLaterDefaults { get; init; }
+
+    /// <summary>The random changes that sites make to their training images; null if the job names none.</summary>
+    internal string? Augment { get; init; }
+
     /// <summary>Whether a new run does without logarithmic scales, so that a device of any release can join it late.</summary>
     internal bool NeedsPlainScales { get; init; }
 

@@ -10,7 +10,7 @@ namespace Skein.Federated.Server;
 internal static class StartChecks
 {
     private const string SignatureName = "model-signature", StatisticsName = "statistics/origin", RulesName = "data-rules";
-    private const string PlainScalesName = "plain-scales";
+    private const string PlainScalesName = "plain-scales", DefaultsName = "defaults";
 
     /// <summary>Checks that devices' address can be bound.</summary>
     /// <exception cref="FederatedException">It is in use, or not an address of this host.</exception>
@@ -53,12 +53,12 @@ internal static class StartChecks
     }
 
     /// <summary>Returns whether the run began before devices held rows out, and marks a new state as one that did not.</summary>
-    public static async Task<bool> HasEarlierRulesAsync(CoordinatorStore store)
-    {
-        // The mark is written first and read last, because several processes may start on a new state at once.
-        if (!await HasBegunAsync(store).ConfigureAwait(false)) await store.AddAsync(RulesName, "3"u8.ToArray()).ConfigureAwait(false);
-        return await store.ReadAsync(RulesName).ConfigureAwait(false) is null;
-    }
+    public static async Task<bool> HasEarlierRulesAsync(CoordinatorStore store) =>
+        !await MarkIfNewAsync(store, RulesName, "3"u8.ToArray()).ConfigureAwait(false);
+
+    /// <summary>Returns whether the run began before the defaults of data rules 5, and marks a new state as one that did not.</summary>
+    public static async Task<bool> HasEarlierDefaultsAsync(CoordinatorStore store) =>
+        !await MarkIfNewAsync(store, DefaultsName, "5"u8.ToArray()).ConfigureAwait(false);
 
     /// <summary>Returns whether the run does without logarithmic scales. Only a new state takes the requested choice.</summary>
     public static async Task<bool> ChoosePlainScalesAsync(CoordinatorStore store, bool isRequested)
@@ -82,6 +82,13 @@ internal static class StartChecks
     /// <summary>Records the model for <see cref="CheckModelAsync"/>.</summary>
     public static Task RecordModelAsync(CoordinatorStore store, CoordinatorModel model) =>
         store.AddAsync(SignatureName, Encoding.ASCII.GetBytes(model.Signature.Digest));
+
+    // Returns whether the state has the mark. It is written first and read last, because several processes may start on a new state.
+    private static async Task<bool> MarkIfNewAsync(CoordinatorStore store, string name, byte[] mark)
+    {
+        if (!await HasBegunAsync(store).ConfigureAwait(false)) await store.AddAsync(name, mark).ConfigureAwait(false);
+        return await store.ReadAsync(name).ConfigureAwait(false) is not null;
+    }
 
     private static async Task<bool> HasBegunAsync(CoordinatorStore store) =>
         await store.ReadAsync(StatisticsName).ConfigureAwait(false) is not null

@@ -61,13 +61,8 @@ public sealed record DataSchema
     public static DataSchema Infer(string images, ImageTask? task = null)
     {
         var prepared = new PreparedImages(images, (task ?? new()) with { CacheBytes = 0 });
-        if (prepared.Preprocessing.Shape.WhiteLevel is > 0 and var white)
-        {
-            throw new InvalidDataException(
-                $"{images} has 16-bit images with values up to {white}, which a federation would read too dark: scale them to 65535");
-        }
-
-        return SchemaInference.WithLabels(prepared.Target) with { Image = prepared.Preprocessing.Shape };
+        // Each site finds the white level of its own 16-bit images.
+        return SchemaInference.WithLabels(prepared.Target) with { Image = prepared.Preprocessing.Shape with { WhiteLevel = 0 } };
     }
 
     /// <summary>Reads a schema file: JSON in UTF-8, UTF-16 or Windows-1252, which may have comments and trailing commas.</summary>

@@ -50,9 +50,11 @@ internal sealed record TrainingOrigin(string Text)
         // Later settings extend a line only when they are used, so that the texts of older runs still match.
         string optimizer = options.Local.Optimizer == LocalTraining.Sgd ? "" : $" for {options.Local.Optimizer}";
         string statistics = privacy?.StatisticsNoiseMultiplier is { } multiplier ? Invariant($", and statistics noise {multiplier}") : "";
+        string augment = options.Augment is { } kind and not "none" ? $", and --augment {kind}" : "";
         double? population = privacy is SamplePrivacy ? options.SamplesPerClient
             : clients is null ? null
             : clients.Population ?? options.Clients;
+        double? decay = options.Local.WeightDecay;
         double? maxNorm = options.Local.MaxGradientNorm;
         double? budget = privacy?.Budget is < double.PositiveInfinity ? privacy.Budget : null;
         return new TrainingOrigin(TextWith(privacy?.NoiseMultiplier))
@@ -81,7 +83,7 @@ internal sealed record TrainingOrigin(string Text)
                 $"noise multiplier {noise}, clip {privacy?.Clip} and delta {privacy?.Delta}{statistics}",
                 $"noise for a population of {population}",
                 // Last, because only the lines that a stored text has are compared.
-                $"weight decay {(object?)options.Local.WeightDecay ?? "unset"} and gradient norm {(object?)maxNorm ?? "unlimited"}",
+                $"weight decay {(object?)decay ?? "unset"} and gradient norm {(object?)maxNorm ?? "unlimited"}{augment}",
             ];
             return string.Join('\n', settings.Select(Invariant));
         }

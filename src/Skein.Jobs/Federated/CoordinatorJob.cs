@@ -1,5 +1,6 @@
 using System.Net;
 using Skein.Collectives.Rendezvous;
+using Skein.Data;
 using Skein.Federated;
 using Skein.Federated.Server;
 using Skein.Training.Checkpointing;
@@ -85,7 +86,17 @@ public sealed record CoordinatorJob : FederatedJob
     {
         NoticeLog.Begin();
         InitialModel? initial = OpenInitialModel();
-        return await Inherit(initial).CoordinateAsync(initial, cancellationToken);
+        CoordinatorJob job = Inherit(initial);
+        try
+        {
+            return await job.CoordinateAsync(initial, cancellationToken);
+        }
+        catch (EarlierDefaultsException)
+        {
+            Messages.Inform("the training in --state keeps the defaults of the release that began it; --new-run takes today's");
+            job = job with { Spec = job.Spec with { DataRules = DataRuleSet.OfUnmarkedDefaults.Version } };
+            return await job.CoordinateAsync(initial, cancellationToken);
+        }
     }
 
     private InitialModel? OpenInitialModel()
@@ -97,6 +108,7 @@ public sealed record CoordinatorJob : FederatedJob
 
     private CoordinatorJob Inherit(InitialModel? initial)
     {
+        if (initial is not null && Schema?.Image is not null) return this with { Model = Model ?? initial.Description.Architecture.Model };
         if (initial?.Table is not { } table) return this;
         if (Schema is null) throw new UsageException($"--init-from {InitFrom} is the model of a table: pass its --schema too");
         return this with { Model = Model ?? initial.Description.Architecture.Model, Schema = InitialSchema.Reorder(Schema, table) };
@@ -215,6 +227,8 @@ public sealed record CoordinatorJob : FederatedJob
             Seed = Seed,
             RoundTime = RoundTime,
             HasSchema = Schema is not null,
+            HasLaterDefaults = Spec.DataRules is null && (GrowsTrees || Schema?.Image is not null),
+            Augment = task.Augment,
             StartsNewRun = NewRun,
             Refits = Refit,
             OptionOfCurrentSites = Refit ? "--refit" : GrowsTrees && InitFrom is not null ? "--init-from" : null,

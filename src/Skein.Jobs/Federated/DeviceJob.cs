@@ -51,8 +51,8 @@ public sealed record DeviceJob
     public Workload? Workload { get; init; }
 
     /// <summary>
-    /// The workload's model, or this device's copy of the pretrained folder that the coordinator fine-tunes. Default null: the model that
-    /// the coordinator names, or the first of <see cref="Workload"/>.
+    /// The workload's model, or this device's copy of the pretrained model that the coordinator fine-tunes. Only <see cref="Compare"/>
+    /// needs a copy of a ResNet. Default null: the model that the coordinator names, or the first of <see cref="Workload"/>.
     /// </summary>
     public string? Model { get; init; }
 

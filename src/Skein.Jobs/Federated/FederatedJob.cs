@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using Skein.Data.Schemas;
 using Skein.Federated;
+using Skein.Federated.Privacy;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Workloads;
@@ -30,8 +31,8 @@ public abstract record FederatedJob
     public DataSchema? Schema { get; init; }
 
     /// <summary>
-    /// The name of the model or, with a schema, the Hugging Face folder of a BERT model to fine-tune. Default null: the first of the
-    /// workload, or the default for the data.
+    /// The name of the model or, with a schema, what to fine-tune: the Hugging Face folder of a BERT model, or the weights of a ResNet.
+    /// Default null: the first of the workload, or the default for the data.
     /// </summary>
     public string? Model { get => Spec.Model; init => Spec = Spec with { Model = value }; }
 
@@ -50,15 +51,18 @@ public abstract record FederatedJob
     /// <summary>The fraction of the clients that each round samples, in (0, 1]. Default 1.</summary>
     public double Fraction { get => Spec.Fraction ?? 1; init => Spec = Spec with { Fraction = value }; }
 
-    /// <summary>The epochs that a client trains in a round, 1 or more. Default null: 5 for a workload, 2 with a schema.</summary>
+    /// <summary>
+    /// The epochs that a client trains in a round, 1 or more. Default null: 5 for a workload, 2 for a table, 4 for images, and 1 for a
+    /// pretrained model.
+    /// </summary>
     public int? LocalEpochs { get => Spec.LocalEpochs; init => Spec = Spec with { LocalEpochs = value }; }
 
     /// <summary>The batch size of local training, 1 or more. Default null: 16 for a workload, 32 with a schema.</summary>
     public int? BatchSize { get => Spec.BatchSize; init => Spec = Spec with { BatchSize = value }; }
 
     /// <summary>
-    /// The clients' optimizer, one of <see cref="LocalTraining.Optimizers"/>. Default null: <c>adam</c> for a table if the strategy
-    /// allows it, otherwise <c>sgd</c>.
+    /// The clients' optimizer, one of <see cref="LocalTraining.Optimizers"/>. Default null: <c>adam</c> for a table and <c>adamw</c> for
+    /// images if the strategy allows it, otherwise <c>sgd</c>.
     /// </summary>
     public string? Optimizer { get => Spec.Optimizer; init => Spec = Spec with { Optimizer = value }; }
 
@@ -73,6 +77,12 @@ public abstract record FederatedJob
 
     /// <summary>With a schema whose task is <c>anomaly</c>, the share of normal rows that may be flagged. Default null: 0.01.</summary>
     public double? FalseAlarmRate { get => Spec.FalseAlarmRate; init => Spec = Spec with { FalseAlarmRate = value }; }
+
+    /// <summary>
+    /// The random changes to the sites' training images: <c>shift</c>, <c>flip</c> or <c>none</c>. Default null: <c>shift</c>, but
+    /// <c>none</c> under differential privacy.
+    /// </summary>
+    public string? Augment { get => Spec.Augment; init => Spec = Spec with { Augment = value }; }
 
     /// <inheritdoc cref="JobSpec.Trees"/>
     public int? Trees { get => Spec.Trees; init => Spec = Spec with { Trees = value }; }
@@ -163,6 +173,8 @@ public abstract record FederatedJob
         Require(Schema is { Image: null, HasTarget: true }, "your own tables with a target", "--refit");
         Require(Privacy.Scope is null, "a run without differential privacy, which pools no score", "--refit");
         Require(Schema is { Image: null }, "your own tables", "--group-column", "--time-column");
+        Require(Schema is { Image: not null }, "your own images", "--augment");
+        Require(Augment is "none" || Privacy.Scope != PrivacyScope.Samples, "a run without --privacy samples", "--augment");
         Require(Schema is { HasTarget: true }, "your own data with two classes", "--positive", "--threshold");
         FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)
             : Workload is null ? SchemaFederation.Of(this)

@@ -32,7 +32,13 @@ internal static class SchemaFiles
         }
 
         TaskOptions options = (spec with { Workload = data, TestData = null }).ToTaskOptions();
-        if (hasImages) return DataSchema.Infer(data, new ImageTask { Size = spec.ImageSize, SkipBadImages = spec.SkipBadRows });
+        if (hasImages)
+        {
+            bool isPretrained = PretrainedChoice.PathOf(spec.Model) is not null;
+            var images = new ImageTask { Size = spec.ImageSize, SkipBadImages = spec.SkipBadRows, MatchesImageNet = isPretrained };
+            return DataSchema.Infer(data, images);
+        }
+
         TablePlan plan = TaskRegistry.PlanTable(options);
         return SchemaInference.OfTable(plan, options.OpenTables(plan).Training);
     });

@@ -135,7 +135,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Data, "--augment", "KIND",
         "Random changes to training images: shift, flip (shift and mirror) or none [default: shift]",
-        Choices = ["shift", "flip", "none"], Noun = "augmentation")]
+        Choices = ["shift", "flip", "none"], Noun = "augmentation", For = Strategies.All)]
     public string? Augment { get; init; }
 
     /// <summary>Field separator of CSV files: one character, or <c>tab</c>.</summary>

@@ -20,7 +20,8 @@ public sealed partial record JobSpec
     /// <summary>The epochs that a client trains in a round, 1 or more.</summary>
     [JobOption(
         HelpGroup.Federated, "--local-epochs", "E",
-        "Number of epochs that each client trains per round [default: 5; 2 for your own data; 1 for BERT]", AtLeast = 1)]
+        "Number of epochs that each client trains per round [default: 5; 2 for your tables; 4 for your images; 1 if pretrained]",
+        AtLeast = 1)]
     public int? LocalEpochs { get; init; }
 
     /// <summary>The probability that a sampled client sends no update, from 0 to 1.</summary>

@@ -76,11 +76,22 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     public override InMemoryDataset Subset(ReadOnlySpan<long> samples)
     {
         using Tensor indices = tensor(CheckedIndices(samples));
-        return new InMemoryDataset(Rows(Features, indices), Rows(Labels, indices), transform) { HasPureTransform = HasPureTransform };
+        return new InMemoryDataset(Rows(Features, indices), Rows(Labels, indices), transform)
+        {
+            HasPureTransform = HasPureTransform,
+            Augment = Augment,
+        };
     }
 
     /// <inheritdoc/>
     protected internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
+
+    /// <inheritdoc/>
+    protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>
+        Augment?.Invoke(this).ForEpoch(seed, epoch) ?? this;
+
+    /// <summary>Returns a view of this dataset or a subset whose epochs are augmented; null for no augmentation.</summary>
+    internal Func<InMemoryDataset, Dataset<(Tensor Features, Tensor Labels)>>? Augment { get; init; }
 
     internal override bool IsInMemory => true;
 

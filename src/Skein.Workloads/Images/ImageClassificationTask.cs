@@ -1,11 +1,8 @@
-using System.Security.Cryptography;
 using Skein.Collectives.Files;
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
-using Skein.Training.Data;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -14,9 +11,6 @@ namespace Skein.Workloads.Images;
 /// <summary>Classifies images, from scratch or from a pretrained ResNet.</summary>
 internal sealed class ImageClassificationTask : LearningTask
 {
-    // Pixels have a known range, so a federation scales them by constants and pools no statistics.
-    private const double FederatedMean = 0.5, FederatedDeviation = 0.25;
-
     // Smaller sets cost little on every rank, and each of many ranks would have too few images.
     private const int LargeImages = 2000, LargeBytes = 64 << 20;
 
@@ -91,23 +85,8 @@ internal sealed class ImageClassificationTask : LearningTask
         };
     }
 
-    public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options)
-    {
-        if (schema.Image is not { } shape || options.Pretrained is not null) return null;
-        // ResNet-18 has batch normalization, whose running statistics clients cannot share.
-        string model = options.Model ?? ImageModels.Cnn;
-        if (model != ImageModels.Cnn) throw new ArgumentException($"unknown federated image model '{model}'; choose cnn");
-        var preprocessing = new ImagePreprocessing(
-            shape, [.. Enumerable.Repeat(FederatedMean, shape.Channels)], [.. Enumerable.Repeat(FederatedDeviation, shape.Channels)]);
-        return new(
-            ImageModels.Cnn, static (output, labels) => nn.functional.cross_entropy(output, labels),
-            file => Read(schema, preprocessing, file), _ => ImageWorkload.Describe(preprocessing, schema.ToTarget(), ImageModels.Cnn))
-        {
-            Defaults = new(Epochs: 2, BatchSize: 32, "sgd", 1e-3),
-            DefaultsAlone = static (_, images, _) => ImageWorkload.DefaultsFor(images),
-            SgdRate = 0.03,
-        };
-    }
+    public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options) =>
+        schema.Image is { } shape ? ImageFederation.CreateRecipe(schema, shape, options) : null;
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => ImageWorkload.CreateModel(description);
 
@@ -133,64 +112,5 @@ internal sealed class ImageClassificationTask : LearningTask
         {
             Ignored = [.. options.Ignore.SelectMany(static names => names.Split(',').Append(names))],
         };
-    }
-
-    private static PartySamples Read(DataSchema schema, ImagePreprocessing preprocessing, PartyFile file)
-    {
-        if (file.SourceColumn is not null)
-        {
-            throw new InvalidDataException("images have no columns to split by: use --partition iid or dirichlet:ALPHA");
-        }
-
-        ImageShape shape = preprocessing.Shape;
-        var labels = new TargetReader(schema.ToTarget());
-        IReadOnlyList<ImageEntry> images = ImageSet.Of(ImageSet.Open(file.Path), RowRole.Training, file.Notice);
-        if (images.FirstOrDefault(image => image.Label is null || labels.ClassOf(image.Label) < 0) is { } stray)
-        {
-            throw new InvalidDataException(stray.Label is null
-                ? $"{stray.Path} has no label: put each image into a folder that is named after its class"
-                : $"{stray.Path} has the class {schema.UnknownLabel(stray.Label)}");
-        }
-
-        (long Class, byte[]? Pixels)[] decoded = [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image)))];
-        var usable = Array.FindAll(decoded, static image => image.Pixels is not null);
-        if (usable.Length < images.Count)
-        {
-            file.Notice.Invoke(NoticeCode.BadRows, $"skipped {Plural.Count(images.Count - usable.Length, "bad image")} of {file.Path}");
-        }
-
-        return usable.Length > 0
-            ? new([.. usable.Select(static image => (double)image.Class)], (_, samples) => Encode(samples))
-            {
-                Hashes = Array.ConvertAll(usable, static image => BitConverter.ToInt64(SHA256.HashData(image.Pixels!))),
-            }
-            : throw new InvalidDataException($"{file.Path} has no image that can be decoded");
-
-        byte[]? Decode(ImageEntry image)
-        {
-            try
-            {
-                var pixels = new byte[shape.Length];
-                image.Decode(shape, pixels);
-                return pixels;
-            }
-            catch (InvalidDataException) when (file.Options.SkipBadRows)
-            {
-                return null;
-            }
-        }
-
-        InMemoryDataset Encode(int[] samples)
-        {
-            Tensor bytes = empty([samples.Length, shape.Height, shape.Width, shape.Channels], uint8);
-            for (int i = 0; i < samples.Length; i++)
-            {
-                using Tensor image = bytes[i];
-                usable[samples[i]].Pixels.CopyTo(image.bytes);
-            }
-
-            Tensor classes = tensor(Array.ConvertAll(samples, sample => usable[sample].Class));
-            return new InMemoryDataset(bytes, classes, batch => ImageDataset.Standardize(batch, preprocessing)) { HasPureTransform = true };
-        }
     }
 }

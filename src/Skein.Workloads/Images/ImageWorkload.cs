@@ -11,8 +11,9 @@ public static class ImageWorkload
     /// <summary>The name of the workload, and of the architecture in <c>model.json</c>.</summary>
     public const string Name = "images";
 
+    internal const double FineTuningRate = 3e-4;
+
     private const int Batch = 48, UsualSteps = 1000, FewestEpochs = 8, MostEpochs = 60, FineTuningSpeedup = 3;
-    private const double FineTuningRate = 3e-4;
 
     private static readonly Hyperparameters Unfitted = new(FewestEpochs, Batch, "adamw", 2e-3, WarmupSteps: 20, WeightDecay: 0.05);
 
@@ -76,15 +77,19 @@ public static class ImageWorkload
     internal static Workload Deferred(Func<ImageData> open, ResNetWeights? start, InitialModel? initial) =>
         Outline(DeferredWorkload.Unfitted, start, initial).FittedBy(() => Fit(open(), start, initial));
 
-    internal static Hyperparameters DefaultsFor(int images) =>
-        Unfitted with { Epochs = Math.Clamp(UsualSteps / ((images + Batch - 1) / Batch), FewestEpochs, MostEpochs) };
+    internal static Hyperparameters DefaultsFor(int images, bool isPretrained)
+    {
+        int epochs = Math.Clamp(UsualSteps / ((images + Batch - 1) / Batch), FewestEpochs, MostEpochs);
+        return isPretrained
+            ? Unfitted with { Epochs = (epochs + FineTuningSpeedup - 1) / FineTuningSpeedup, LearningRate = FineTuningRate }
+            : Unfitted with { Epochs = epochs };
+    }
 
     internal static Workload Fit(ImageData images, ResNetWeights? start = null, InitialModel? initial = null)
     {
         (ImagePreprocessing preprocessing, Target target) = (images.Preprocessing, images.Target);
         ImageShape shape = preprocessing.Shape;
-        int epochs = DefaultsFor(images.Training.Count).Epochs;
-        if (start is not null) epochs = (epochs + FineTuningSpeedup - 1) / FineTuningSpeedup;
+        int epochs = DefaultsFor(images.Training.Count, isPretrained: start is not null).Epochs;
         if (start is not null && !preprocessing.MatchesImageNet)
         {
             throw new ArgumentException($"pretrained weights need images that were prepared with {nameof(ImageTask.MatchesImageNet)}");

@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
@@ -29,6 +30,12 @@ internal sealed record FederatedRecipe(
     /// <summary>The defaults of local training. The learning rate is that of Adam and AdamW.</summary>
     public required Hyperparameters Defaults { get; init; }
 
+    /// <summary>Replaces <see cref="Defaults"/> under differential privacy, where every step costs; null if they are the same.</summary>
+    public Hyperparameters? PrivateDefaults { get; init; }
+
+    /// <summary>What a new federation adds to the user's <c>--tree-option</c>.</summary>
+    public IReadOnlyList<string> DefaultTreeOptions { get; init; } = [];
+
     /// <summary>Returns the defaults of <c>skein train</c> for so many rows, with or without LoRA, for a site's own network.</summary>
     public Func<ModelDescription, int, bool, Hyperparameters>? DefaultsAlone { get; init; }
 
@@ -42,6 +49,9 @@ internal sealed record FederatedRecipe(
 
     /// <summary>Replaces <see cref="LearningTask.CreateModel"/>.</summary>
     public Func<nn.Module<Tensor, Tensor>>? CreateModel { get; init; }
+
+    /// <summary>Whether the model is a pretrained architecture whose weights this party has not loaded.</summary>
+    public bool LacksWeights { get; init; }
 
     /// <summary>The checksum of a pretrained model's tokenizer, which all parties must share.</summary>
     public string? Tokenizer { get; init; }
@@ -72,6 +82,12 @@ internal sealed record PartyFile(string Path, TableOptions Options, string? Sour
     /// <summary>Names the group and ignored columns, which are withheld from the inputs; null for none.</summary>
     public ColumnRoles? Roles { get; init; }
 
+    /// <summary>Whether 16-bit training images are scaled by the range that they use.</summary>
+    public bool FitsWhiteLevel { get; init; }
+
+    /// <summary>The party's training samples, if this is its test data; otherwise null.</summary>
+    public PartySamples? Training { get; init; }
+
     public SchemaRows ReadTable(DataSchema schema) => SchemaRows.Read(schema, Table.Open(Path, Options), SourceColumn, Notice, Roles);
 }
 
@@ -84,5 +100,17 @@ internal sealed record PartySamples(double[] Targets, Func<ModelDescription, int
     /// <summary>A hash of each sample's content, by which duplicates are found without <see cref="Rows"/>.</summary>
     public long[]? Hashes { get; init; }
 
+    /// <inheritdoc cref="ImageShape.WhiteLevel"/>
+    public int WhiteLevel { get; init; }
+
     public int[] All => [.. Enumerable.Range(0, Targets.Length)];
+
+    /// <summary>Returns the agreed description with this party's white level, so that its saved model reads its images alike.</summary>
+    public ModelDescription Adapt(ModelDescription agreed)
+    {
+        if (WhiteLevel == 0) return agreed;
+        var shared = ImagePreprocessing.FromJson(agreed.Preprocessing);
+        ImagePreprocessing own = shared with { Shape = shared.Shape with { WhiteLevel = WhiteLevel } };
+        return agreed with { Preprocessing = own.ToJson() };
+    }
 }

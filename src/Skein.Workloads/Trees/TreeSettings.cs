@@ -152,6 +152,17 @@ internal sealed class TreeSettings
     /// <summary>Returns the most rounds to add.</summary>
     public int MostRounds(bool stopsEarly) => rounds ?? (stopsEarly ? DefaultRounds : RoundsWithoutStopping);
 
+    /// <summary>Returns the defaults of a federation that differ from LightGBM's, except for those that the job overrides.</summary>
+    /// <remarks>
+    /// Each leaf costs a round trip, and each bin traffic. On 14 tables of 200 to 7,000 rows, these also scored better than 31 leaves and
+    /// 255 bins.
+    /// </remarks>
+    public IEnumerable<string> ListFederatedDefaults()
+    {
+        if ((Text("num_leaves") ?? Text("max_depth")) is null) yield return "num_leaves=8";
+        if (Text("max_bin") is null) yield return "max_bin=63";
+    }
+
     public TreeSettings WithRounds(int most) => new(most, given, seed, origins);
 
     /// <summary>Adds the options that further trees must share with those of an initial model, unless the job sets them.</summary>

@@ -77,6 +77,7 @@ internal sealed class TreeTask : TableLearnerTask
                 Describe = pooled => Describe(pooled!.With(NumberFeatures.Raw)),
                 LossFor = null,
                 Learner = new FederatedTrees(options, settings),
+                DefaultTreeOptions = options.Rules.GrowsSmallFederatedTrees ? [.. settings.ListFederatedDefaults()] : [],
             };
 
         ModelDescription Describe(TablePreprocessor raw)

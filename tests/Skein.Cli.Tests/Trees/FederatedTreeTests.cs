@@ -47,6 +47,24 @@ public sealed class FederatedTreeTests : IDisposable
         Assert.InRange(predictions[300..].Average() - predictions[..300].Average(), 0.1, 1);
     }
 
+    [Theory]
+    [InlineData("", "[max_bin: 63] [num_leaves: 8]")]
+    [InlineData("--tree-option max_leaves=5 --tree-option max_bins=20", "[max_bin: 20] [num_leaves: 5]")]
+    [InlineData("--tree-option max_depth=4", "[max_bin: 63] [max_depth: 4]")]
+    [InlineData("--data-rules 4", "")]
+    public async Task Trees_are_small_and_have_few_bins_unless_the_job_says_otherwise(string options, string parameters)
+    {
+        await NewTaskTests.JsonAsync(
+        [
+            "federated", "simulate", table.Write(0, columns: TreeTable.Plain), "--target", "y", "--model", "trees", "--trees", "1",
+            "--clients", "1", "--run-dir", table.Run, .. options.Split(' ', StringSplitOptions.RemoveEmptyEntries),
+        ]);
+
+        string[] model = await File.ReadAllLinesAsync(Path.Combine(table.Run, "model", "trees.txt"), end.Token);
+        IEnumerable<string> sizes = model.Where(static line => line.Split(':')[0] is "[max_bin" or "[max_depth" or "[num_leaves");
+        Assert.Equal(parameters, string.Join(' ', sizes.Order(StringComparer.Ordinal)));
+    }
+
     [Fact]
     public async Task Tiny_sites_can_be_bagged_and_a_skewed_amount_keeps_its_range()
     {

@@ -1,5 +1,3 @@
-using System.Buffers.Binary;
-using System.IO.Compression;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 
@@ -203,35 +201,7 @@ public sealed class PreparedImagesTests : IDisposable
     }
 
     // A PNG of one pixel, which has the same value in each sample.
-    private static byte[] Deep(byte colorType, int samples, int value)
-    {
-        using var data = new MemoryStream();
-        using (var deflating = new ZLibStream(data, CompressionLevel.Fastest))
-        {
-            deflating.Write([0, .. Enumerable.Repeat(value, samples).SelectMany(static one => BigEndian(one)[2..])]);
-        }
-
-        return
-        [
-            0x89, .. "PNG\r\n\u001a\n"u8, .. Chunk([.. "IHDR"u8, .. BigEndian(1), .. BigEndian(1), 16, colorType, 0, 0, 0]),
-            .. Chunk([.. "IDAT"u8, .. data.ToArray()]), .. Chunk([.. "IEND"u8]),
-        ];
-    }
-
-    private static byte[] Chunk(byte[] typed)
-    {
-        // A gzip file ends with the same checksum, and then the length.
-        using var zipped = new MemoryStream();
-        using (var zipping = new GZipStream(zipped, CompressionLevel.Fastest)) zipping.Write(typed);
-        return [.. BigEndian(typed.Length - 4), .. typed, .. Enumerable.Reverse(zipped.ToArray()[^8..^4])];
-    }
-
-    private static byte[] BigEndian(int value)
-    {
-        var bytes = new byte[4];
-        BinaryPrimitives.WriteInt32BigEndian(bytes, value);
-        return bytes;
-    }
+    private static byte[] Deep(byte colorType, int samples, int value) => TestImages.EncodeDeep(1, 1, colorType, samples, _ => value);
 
     private static int[] Shades(LabeledImages images) =>
     [

@@ -1,3 +1,5 @@
+using System.Buffers.Binary;
+using System.IO.Compression;
 using SkiaSharp;
 
 namespace Skein.Data.Tests.Images;
@@ -12,11 +14,46 @@ internal static class TestImages
         return data.ToArray();
     }
 
+    /// <summary>Returns a 16-bit PNG, whose pixels are numbered row by row and have the same value in each sample.</summary>
+    public static byte[] EncodeDeep(int height, int width, byte colorType, int samples, Func<int, int> valueAt)
+    {
+        using var data = new MemoryStream();
+        using (var deflating = new ZLibStream(data, CompressionLevel.Fastest))
+        {
+            for (int pixel = 0; pixel < height * width; pixel++)
+            {
+                if (pixel % width == 0) deflating.WriteByte(0);
+                for (int sample = 0; sample < samples; sample++) deflating.Write(BigEndian(valueAt(pixel)).AsSpan(2));
+            }
+        }
+
+        return
+        [
+            0x89, .. "PNG\r\n\u001a\n"u8, .. Chunk([.. "IHDR"u8, .. BigEndian(width), .. BigEndian(height), 16, colorType, 0, 0, 0]),
+            .. Chunk([.. "IDAT"u8, .. data.ToArray()]), .. Chunk([.. "IEND"u8]),
+        ];
+    }
+
     public static SKColor Gray(int value) => new((byte)value, (byte)value, (byte)value);
 
     public static void Save(string path, byte[] content)
     {
         Directory.CreateDirectory(Path.GetDirectoryName(path)!);
         File.WriteAllBytes(path, content);
+    }
+
+    private static byte[] Chunk(byte[] typed)
+    {
+        // A gzip file ends with the same checksum, and then the length.
+        using var zipped = new MemoryStream();
+        using (var zipping = new GZipStream(zipped, CompressionLevel.Fastest)) zipping.Write(typed);
+        return [.. BigEndian(typed.Length - 4), .. typed, .. Enumerable.Reverse(zipped.ToArray()[^8..^4])];
+    }
+
+    private static byte[] BigEndian(int value)
+    {
+        var bytes = new byte[4];
+        BinaryPrimitives.WriteInt32BigEndian(bytes, value);
+        return bytes;
     }
 }

@@ -21,6 +21,9 @@ internal sealed record DataRuleSet(int Version)
     /// <summary>The rules of a federation whose coordinator sends none.</summary>
     public static DataRuleSet OfUnmarkedFederation { get; } = new(2);
 
+    /// <summary>The rules from which a coordinator takes its defaults, if its stored training records none.</summary>
+    public static DataRuleSet OfUnmarkedDefaults { get; } = new(4);
+
     /// <summary>The rules of a table that a program prepares itself. Its checkpoints record no rules, so these never change.</summary>
     public static DataRuleSet OfPrograms { get; } = new(2);
 
@@ -109,6 +112,8 @@ internal sealed record DataRuleSet(int Version)
     // Federations
     public bool SplitsSitesLikeTraining => Since(3);
     public bool PoolsHistograms => Since(3);
+    public bool TrainsFederatedImagesLikePooled => Since(5);
+    public bool GrowsSmallFederatedTrees => Since(5);
     public bool CountsGroupsOfCategories => Since(4);
 
     private bool Since(int version) => Version >= version;

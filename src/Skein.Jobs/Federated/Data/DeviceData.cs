@@ -109,6 +109,7 @@ internal sealed record DeviceData(
         ModelDescription description = columns is null ? task.Agree(null) : ModelDescription.Parse(
             Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, columns, cancellationToken)),
             "the coordinator's model description");
+        description = split.Train.Samples.Adapt(description);
         task.Adopt(description, split.OwnTarget);
         InMemoryDataset train = split.Train.Encode(description);
         if (columns is not null)

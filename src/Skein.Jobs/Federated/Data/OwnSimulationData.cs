@@ -58,6 +58,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         PooledStatistics? statistics = task.Plan is not { } plan ? null : Usage.Of(() => SimulatedStatistics.Compute(
             plan, [.. Clients.Select(ColumnsOf)], privacy, secureAggregation));
         (Agreed, isPrivate) = (Usage.Of(() => task.Agree(statistics)), privacy is not null);
+        Agreed = train.Samples.Adapt(Agreed);
         task.Adopt(Agreed, sides.OwnTarget);
         Samples = new(train.Encode(Agreed), sides.Test!.Encode(Agreed));
         (Validation, TestBlocks) = (sides.Validation?.Encode(Agreed), sides.TestBlocks);

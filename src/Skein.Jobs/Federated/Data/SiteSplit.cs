@@ -114,7 +114,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
         // Test data need have only the schema's columns.
         ColumnRoles withheld = new ColumnRoles(task.Schema.Target.Name).Ignore(training.Rows?.Withheld ?? []);
-        return new(new(training), null, new(task.Read(files.Test, options, roles: withheld)));
+        return new(new(training), null, new(task.Read(files.Test, options, roles: withheld, training: training)));
     }
 
     private static TablePlan PlanSplit(SchemaFederation task, string? group, string? time, long seed)

@@ -59,6 +59,9 @@ internal abstract class FederatedTask
     /// <summary>Whether validation rows choose the round. A detector's set its threshold, so they must not also choose its model.</summary>
     public virtual bool ChoosesRound => false;
 
+    /// <inheritdoc cref="SiteSettings.Augment"/>
+    public string? Augment => Published.Sites?.Augment;
+
     /// <summary>The unit that differential privacy protects, as the coordinator announces it with a schema; null for none.</summary>
     public virtual PrivacyScope? Privacy => null;
 
@@ -72,7 +75,8 @@ internal abstract class FederatedTask
     {
         { Schema: { } schema, Tokenizer: { } sum } published =>
             SchemaFederation.OfPretrained(schema, sum, model, published.Sites).With(published.Lora),
-        { Schema: { } schema } published => SchemaFederation.Of(schema, published.Model, published.Sites).With(published.Lora),
+        { Schema: { } schema } published =>
+            SchemaFederation.Of(schema, published.Model, published.Sites, model).With(published.Lora),
         { Workload: { } name } published => new WorkloadTask(WorkloadChoice.Find(name), published.Model).With(published.Lora),
         _ => null,
     };

@@ -55,7 +55,7 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override StatisticsPlan? Plan { get; }
 
-    public override string DefaultOptimizer => recipe.Defaults.Optimizer;
+    public override string DefaultOptimizer => Defaults.Optimizer;
 
     /// <summary>The loss, which is final after <see cref="Adopt"/>.</summary>
     public override Func<Tensor, Tensor, Tensor> Loss => loss ?? recipe.Loss;
@@ -74,27 +74,47 @@ internal sealed class SchemaFederation : FederatedTask
     protected override PublishedTask Published =>
         new(null, IsPretrained ? Agree(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer, Sites = sites };
 
+    private Hyperparameters Defaults => (Privacy is null ? null : recipe.PrivateDefaults) ?? recipe.Defaults;
+
     /// <summary>Returns the task of a job that has a schema.</summary>
     /// <exception cref="UsageException">The schema is invalid, an option does not suit it, or the model is unknown.</exception>
     public static SchemaFederation Of(FederatedJob job)
     {
         DataSchema schema = Usage.Of(() => job.Schema!.With(job.Positive, job.GroupColumn, job.TimeColumn));
         Usage.Of(() => schema.ToTarget().DecidingAt(job.Threshold));
-        return new(
-            schema.ToJson(), "the schema",
-            new()
-            {
-                Model = job.Model,
-                Pretrained = PretrainedChoice.PathOf(job.Model),
-                FalseAlarmRate = job.FalseAlarmRate,
-                DataRules = job.Spec.DataRules,
-            },
-            SiteSettings.Of(job));
+        var options = new TaskOptions
+        {
+            Model = job.Model,
+            Pretrained = PretrainedChoice.PathOf(job.Model),
+            FalseAlarmRate = job.FalseAlarmRate,
+            DataRules = job.Spec.DataRules,
+        };
+        var sites = SiteSettings.Of(job);
+        if (schema.Image is not null && options.Rules.TrainsFederatedImagesLikePooled) sites = sites.WithImageDefaults();
+        var task = new SchemaFederation(schema.ToJson(), "the schema", options, sites);
+        task.CheckWeights(job);
+        if (task.recipe.DefaultTreeOptions is []) return task;
+
+        // The defaults are published as options, so that sites of every release grow the same trees.
+        sites = sites with { TreeOptions = [.. task.recipe.DefaultTreeOptions, .. job.TreeOptions ?? []] };
+        return new(schema.ToJson(), "the schema", options, sites);
     }
 
     /// <summary>Returns the task of a coordinator, whose model is never a path on this device.</summary>
-    public static SchemaFederation Of(string json, string? model, SiteSettings? sites) =>
-        new(json, SchemaSource, new() { Model = model }, sites);
+    /// <param name="json">The coordinator's schema.</param>
+    /// <param name="model">The coordinator's model.</param>
+    /// <param name="sites">The coordinator's options.</param>
+    /// <param name="own">The device's <c>--model</c>, which may be its copy of the pretrained weights.</param>
+    /// <exception cref="UsageException">Those weights have another architecture.</exception>
+    public static SchemaFederation Of(string json, string? model, SiteSettings? sites, string? own)
+    {
+        var task = new SchemaFederation(json, SchemaSource, new() { Model = model }, sites);
+        if (!task.recipe.LacksWeights || PretrainedChoice.PathOf(own) is not { } weights) return task;
+        task = new(json, SchemaSource, new() { Model = own, Pretrained = weights }, sites);
+        return task.Model == model
+            ? task
+            : throw new UsageException($"{weights} is a {task.Model}, but the coordinator trains a {model}: use a copy of its weights");
+    }
 
     /// <summary>Returns the task of a coordinator that fine-tunes a pretrained model.</summary>
     /// <param name="json">The coordinator's schema.</param>
@@ -117,8 +137,17 @@ internal sealed class SchemaFederation : FederatedTask
 
     /// <summary>Reads and checks labeled data; <see cref="PartyFile"/> describes the arguments.</summary>
     /// <exception cref="UsageException">A column is missing, a label is unknown, or a row is bad; names the file.</exception>
-    public PartySamples Read(string path, TableOptions options, string? sourceColumn = null, ColumnRoles? roles = null) =>
-        Usage.OfData(() => recipe.Read(new(path, options, sourceColumn, NoticeLog.Raise) { Roles = roles }));
+    public PartySamples Read(
+        string path, TableOptions options, string? sourceColumn = null, ColumnRoles? roles = null, PartySamples? training = null)
+    {
+        var file = new PartyFile(path, options, sourceColumn, NoticeLog.Raise)
+        {
+            Roles = roles,
+            Training = training,
+            FitsWhiteLevel = sites is { FitsWhiteLevel: true },
+        };
+        return Usage.OfData(() => recipe.Read(file));
+    }
 
     public override Task<SimulationData> LoadAsync(SimulationJob job, ClientSplit split, CancellationToken cancellationToken) =>
         Task.FromResult<SimulationData>(OwnSimulationData.Read(job, this, split));
@@ -130,10 +159,19 @@ internal sealed class SchemaFederation : FederatedTask
     {
         if (job.Data is null) throw new UsageException("the coordinator trains on its sites' own data: pass --data");
         if (Schema.Image is not null) job.RefuseColumnOptions();
-        if (!IsPretrained && job.Model is not null && job.Model != Model)
+        if (Options.Pretrained is null && job.Model is not null && job.Model != Model)
         {
             throw new UsageException($"the coordinator trains the model {Model}: omit --model");
         }
+
+        if (job.Compare && recipe.LacksWeights)
+        {
+            throw new UsageException($"--compare fine-tunes a {Model} here too: pass your copy of its pretrained weights as --model FILE");
+        }
+
+        // A device that demands noise does not take the coordinator's word that there is none.
+        bool demandsNoise = job.Options.Policy is not { Scope: null, MinimumNoiseMultiplier: null, MaximumEpsilon: null };
+        if (demandsNoise && sites is not null) sites = sites with { FitsWhiteLevel = false };
 
         if (job.GroupColumn is null) job.CheckSplit("--group-column", Options.GroupColumn);
         if (job.TimeColumn is null) job.CheckSplit("--time-column", Options.TimeColumn);
@@ -228,10 +266,24 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override LoraOptions Configure(LoraOptions lora) => recipe.ConfigureLora(lora);
 
-    public override LocalTraining LocalDefaults(string optimizer) => new(recipe.Defaults.Epochs, recipe.Defaults.BatchSize, optimizer switch
+    public override LocalTraining LocalDefaults(string optimizer) => new(Defaults.Epochs, Defaults.BatchSize, optimizer switch
     {
         LocalTraining.Sgd => recipe.SgdRate,
         "momentum" => recipe.SgdRate / 5,
-        _ => (Lora is null ? null : recipe.LoraRate) ?? recipe.Defaults.LearningRate,
+        _ => (Lora is null ? null : recipe.LoraRate) ?? Defaults.LearningRate,
     });
+
+    /// <exception cref="UsageException">The job has a pretrained image model whose weights some party would lack.</exception>
+    private void CheckWeights(FederatedJob job)
+    {
+        if (recipe.LacksWeights && job.Spec.InitFrom is null)
+        {
+            throw new UsageException($"--model {Model} names only an architecture: pass the file of its pretrained weights as --model");
+        }
+
+        if (Schema.Image is not null && Options.Pretrained is not null && job.Lora is not null)
+        {
+            throw new UsageException("--lora sends sites no base model, so it cannot be used with a pretrained ResNet");
+        }
+    }
 }

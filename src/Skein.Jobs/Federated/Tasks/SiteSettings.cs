@@ -17,17 +17,31 @@ internal sealed record SiteSettings(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? Initial { get; init; }
 
+    /// <summary>The random changes to training images; null for none.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? Augment { get; init; }
+
+    /// <inheritdoc cref="PartyFile.FitsWhiteLevel"/>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool FitsWhiteLevel { get; init; }
+
     public static SiteSettings Of(FederatedJob job) =>
         new(job.Privacy.Scope, job.GroupColumn, job.TimeColumn, job.Threshold, job.Trees, job.TreeOptions, job.GrowsTrees ? job.Seed : 0)
         {
             Refit = job.Refit,
+            Augment = job.Augment,
         };
+
+    /// <summary>Adds the defaults of images. Under differential privacy, no image may decide how the others are scaled.</summary>
+    public SiteSettings WithImageDefaults() =>
+        this with { Augment = Augment ?? (Privacy is null ? "shift" : "none"), FitsWhiteLevel = Privacy is null };
 
     public TaskOptions ApplyTo(TaskOptions options) => options with
     {
         GroupColumn = GroupColumn,
         TimeColumn = TimeColumn,
         Threshold = Threshold,
+        Augment = Augment,
         Trees = Trees,
         TreeOption = TreeOptions ?? [],
         Seed = TreeSeed,

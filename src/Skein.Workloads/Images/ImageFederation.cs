@@ -1,0 +1,51 @@
+using Skein.Data.Images;
+using Skein.Data.Schemas;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Images;
+
+/// <summary>Creates the recipe by which a federation classifies images.</summary>
+/// <remarks>
+/// Only the coordinator needs pretrained weights. Sites build the architecture by its name, and get all its values in the first round.
+/// The defaults were chosen on faint and noisy MNIST digits: plain SGD was still improving after the last round, and augmentation needed
+/// AdamW and more steps. A decaying learning rate did not help.
+/// </remarks>
+internal static class ImageFederation
+{
+    // Pixels have a known range, so a federation scales them by constants and pools no statistics.
+    private const double Mean = 0.5, Deviation = 0.25;
+
+    private static readonly Hyperparameters PlainSgd = new(Epochs: 2, BatchSize: 32, "sgd", 1e-3);
+    private static readonly Hyperparameters FromScratch = new(Epochs: 4, BatchSize: 32, "adamw", 2e-3);
+    private static readonly Hyperparameters FineTuning = new(Epochs: 1, BatchSize: 32, "adamw", ImageWorkload.FineTuningRate);
+
+    public static FederatedRecipe CreateRecipe(DataSchema schema, ImageShape shape, TaskOptions options)
+    {
+        ResNetWeights? start = options.Pretrained is { } weights ? ResNetWeights.Open(weights) : null;
+        string model = start?.Architecture ?? options.Model ?? ImageModels.Cnn;
+        bool isPretrained = Array.Exists(ResNetWeights.Layouts, layout => ResNetWeights.Prefix + layout.Name == model);
+        if (!isPretrained && model is not (ImageModels.Cnn or ImageModels.ResNet))
+        {
+            throw new ArgumentException(
+                $"unknown federated image model '{model}'; choose {ImageModels.Cnn}, {ImageModels.ResNet} or a file of ResNet weights");
+        }
+
+        ImagePreprocessing preprocessing = isPretrained
+            ? ImagePreprocessing.ForImageNet(shape with { Channels = 3 })
+            : new(shape, [.. Enumerable.Repeat(Mean, shape.Channels)], [.. Enumerable.Repeat(Deviation, shape.Channels)]);
+        var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? "none", ignoreCase: true);
+        var images = new PartyImages(schema, preprocessing.Shape, augmentation);
+        return new(
+            model, static (output, labels) => nn.functional.cross_entropy(output, labels), images.Read,
+            _ => ImageWorkload.Describe(preprocessing, schema.ToTarget(), model))
+        {
+            Defaults = isPretrained ? FineTuning : options.Rules.TrainsFederatedImagesLikePooled ? FromScratch : PlainSgd,
+            PrivateDefaults = PlainSgd,
+            DefaultsAlone = (_, count, _) => ImageWorkload.DefaultsFor(count, isPretrained),
+            SgdRate = isPretrained ? 0.01 : 0.03,
+            CreateModel = start is null ? null : () => start.CreateModel(schema.ToTarget().Width),
+            LacksWeights = isPretrained && start is null,
+        };
+    }
+}

@@ -1,0 +1,110 @@
+using System.Security.Cryptography;
+using Skein.Data;
+using Skein.Data.Images;
+using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
+using Skein.Training.Data;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Images;
+
+/// <summary>Reads and checks the images of one party of a federation.</summary>
+/// <param name="schema">The classes.</param>
+/// <param name="agreedShape">The input of the model.</param>
+/// <param name="augmentation">The random changes to training images.</param>
+internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, ImageAugmentation augmentation)
+{
+    // Within so few of the 256 shades, an image is nearly uniform.
+    private const int FewShades = 16;
+
+    public PartySamples Read(PartyFile file)
+    {
+        if (file.SourceColumn is not null)
+        {
+            throw new InvalidDataException("images have no columns to split by: use --partition iid or dirichlet:ALPHA");
+        }
+
+        var labels = new TargetReader(schema.ToTarget());
+        IReadOnlyList<ImageEntry> images = ImageSet.Of(ImageSet.Open(file.Path), RowRole.Training, file.Notice);
+        if (images.FirstOrDefault(image => image.Label is null || labels.ClassOf(image.Label) < 0) is { } stray)
+        {
+            throw new InvalidDataException(stray.Label is null
+                ? $"{stray.Path} has no label: put each image into a folder that is named after its class"
+                : $"{stray.Path} has the class {schema.UnknownLabel(stray.Label)}");
+        }
+
+        ImageShape shape = ChooseShape(images, file);
+        (long Class, byte[]? Pixels)[] decoded = [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image)))];
+        var usable = Array.FindAll(decoded, static image => image.Pixels is not null);
+        if (usable.Length < images.Count)
+        {
+            file.Notice.Invoke(NoticeCode.BadRows, $"skipped {Plural.Count(images.Count - usable.Length, "bad image")} of {file.Path}");
+        }
+
+        if (usable.Length == 0) throw new InvalidDataException($"{file.Path} has no image that can be decoded");
+        Notice? misfit = DeepRange.Compare(images, shape, file.Path, ReadingGroup.Alone)
+            ?? CheckContrast(Array.ConvertAll(usable, static image => image.Pixels!), file.Path);
+        if (misfit is not null) file.Notice(misfit);
+        return new([.. usable.Select(static image => (double)image.Class)], Encode)
+        {
+            Hashes = Array.ConvertAll(usable, static image => BitConverter.ToInt64(SHA256.HashData(image.Pixels!))),
+            WhiteLevel = shape.WhiteLevel,
+        };
+
+        byte[]? Decode(ImageEntry image)
+        {
+            try
+            {
+                var pixels = new byte[shape.Length];
+                image.Decode(shape, pixels);
+                return pixels;
+            }
+            catch (InvalidDataException) when (file.Options.SkipBadRows)
+            {
+                return null;
+            }
+        }
+
+        InMemoryDataset Encode(ModelDescription agreed, int[] samples)
+        {
+            var scaling = ImagePreprocessing.FromJson(agreed.Preprocessing);
+            Tensor bytes = empty([samples.Length, shape.Height, shape.Width, shape.Channels], uint8);
+            for (int i = 0; i < samples.Length; i++)
+            {
+                using Tensor image = bytes[i];
+                usable[samples[i]].Pixels.CopyTo(image.bytes);
+            }
+
+            Tensor classes = tensor(Array.ConvertAll(samples, sample => usable[sample].Class));
+            return new InMemoryDataset(bytes, classes, batch => ImageDataset.Standardize(batch, scaling))
+            {
+                HasPureTransform = true,
+                Augment = augmentation == ImageAugmentation.None ? null : Augment,
+            };
+
+            StoredImages Augment(InMemoryDataset rows) => new(rows, scaling) { Augmentation = augmentation };
+        }
+    }
+
+    // The median image counts, so that neither a blank image nor a few annotated ones decide.
+    private static Notice? CheckContrast(byte[][] images, string name)
+    {
+        (byte darkest, byte brightest) = images.Select(static pixels => (Darkest: pixels.Min(), Brightest: pixels.Max()))
+            .OrderBy(static range => range.Brightest - range.Darkest).ElementAt(images.Length / 2);
+        return brightest - darkest >= FewShades ? null : new(NoticeCode.ImageRange,
+            $"a typical image of {name} has values only from {darkest} to {brightest}, where 0 is black and 255 is white: export the "
+            + "images with their full range, like those of the other sites");
+    }
+
+    // Test images are scaled like the training images, because the party's model.json has one white level.
+    private ImageShape ChooseShape(IReadOnlyList<ImageEntry> images, PartyFile file)
+    {
+        if (file.Training is { } training) return agreedShape with { WhiteLevel = training.WhiteLevel };
+        if (!file.FitsWhiteLevel) return agreedShape;
+        List<Notice> notices = [];
+        ImageShape shape = DeepRange.Fit(images, agreedShape, notices, ReadingGroup.Alone);
+        notices.ForEach(file.Notice);
+        return shape;
+    }
+}

@@ -1,0 +1,204 @@
+using System.Text.Json;
+using Skein.Data;
+using Skein.Data.Images;
+using Skein.Data.Schemas;
+using Skein.Data.Tests.Images;
+using Skein.Federated;
+using Skein.Federated.Privacy;
+using Skein.TestKit;
+using Skein.Training.Checkpointing;
+using Skein.Training.Data;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Federations of images: their range, their defaults, and pretrained ResNets.</summary>
+[Trait("Tier", "Full")]
+public sealed class FederatedImageTests : IDisposable
+{
+    private const int Side = 12, Images = 24;
+
+    private static readonly DataSchema Schema = new()
+    {
+        Target = new("label", ColumnType.Category) { Values = ["clear", "opaque"] },
+        Image = new(Side, Side, 1),
+    };
+
+    private static readonly CoordinatorJob Job = new() { Schema = Schema, MinimumClients = 1, Rounds = 1 };
+
+    private readonly JobFederation federation = new();
+
+    public void Dispose() => federation.Dispose();
+
+    [Fact]
+    public async Task A_site_with_12_bit_images_trains_as_with_8_bit_copies_and_saves_its_white_level()
+    {
+        using var control = new JobFederation();
+        string deep = WriteDeep("deep", white: 4095);
+        (TrainSummary expected, _) = await control.RunAsync(Job, _ => control.Device("site", WriteBytes("bytes")));
+
+        (TrainSummary actual, DeviceResult[] sites) = await federation.RunAsync(Job, _ => federation.Device("site", deep));
+
+        Assert.Equal(expected.ParameterChecksum, actual.ParameterChecksum);
+        Assert.Contains(sites[0].Notices, static notice => notice.Text.Contains("so 4095 counts as white", StringComparison.Ordinal));
+        Assert.Equal((4095, 0), (WhiteLevelOf(sites[0].RunDirectory), WhiteLevelOf(actual.RunDirectory)));
+        Assert.Equal(Schema.Image, DataSchema.Infer(deep).Image);
+    }
+
+    [Fact]
+    public async Task Test_images_are_scaled_like_the_training_images()
+    {
+        JsonElement result = await SimulateAsync(WriteDeep("train", white: 4095), "--test-data", WriteDeep("test", white: 65535));
+        Assert.Contains("the model takes 4095 for white, so they are clipped", result.GetRawText(), StringComparison.Ordinal);
+    }
+
+    [Fact]
+    public async Task A_nearly_black_export_gets_a_warning()
+    {
+        JsonElement result = await SimulateAsync(WriteBytes("dark", white: 15));
+        Assert.Matches("a typical image of .* has values only from [0-9] to 1?[0-9],", result.GetRawText());
+    }
+
+    [Fact]
+    public void No_image_decides_the_scale_of_the_others_under_differential_privacy()
+    {
+        string deep = WriteDeep("deep", white: 4095);
+        var announced = SchemaFederation.Of(Job with { Privacy = new() { Scope = PrivacyScope.Clients, NoiseMultiplier = 1 } });
+        var demanded = SchemaFederation.Of(Job);
+        DeviceJob site = federation.Device("site", deep);
+        demanded.ForDevice(site with { Options = site.Options with { Policy = new() { MaximumEpsilon = 1 } } });
+
+        Assert.Equal((0, 0), (announced.Read(deep, new()).WhiteLevel, demanded.Read(deep, new()).WhiteLevel));
+    }
+
+    [Fact]
+    public async Task Training_images_are_shifted_unless_the_job_says_otherwise()
+    {
+        string data = WriteBytes("bytes");
+        string usual = await ChecksumAsync(), none = await ChecksumAsync("--augment", "none");
+        string plain = await ChecksumAsync("--augment", "none", "--optimizer", "sgd", "--local-epochs", "2");
+
+        Assert.NotEqual(usual, none);
+        Assert.Equal(usual, await ChecksumAsync("--augment", "shift", "--workers", "1"));
+        Assert.Equal(plain, await ChecksumAsync("--data-rules", "4"));
+
+        async Task<string> ChecksumAsync(params string[] options) =>
+            (await SimulateAsync(data, options)).GetProperty("parameter_checksum").GetString()!;
+    }
+
+    [Fact]
+    public void Only_training_epochs_see_shifted_images()
+    {
+        using var scope = NewDisposeScope();
+        var task = SchemaFederation.Of(Job);
+        using InMemoryDataset images = task.Read(WriteBytes("bytes"), new()).Encode(task.Agree(null), [0, 1]);
+        (Tensor stored, Tensor labels) = images.Gather([1], CPU);
+        Tensor padded = nn.functional.pad(stored, [1, 1, 1, 1], TorchSharp.PaddingModes.Replicate);
+        HashSet<int> seen = [];
+
+        for (int epoch = 0; epoch < 50; epoch++)
+        {
+            (Tensor shifted, Tensor same) = images.ForEpoch(seed: 0, epoch).Gather([1], CPU);
+            seen.Add(Enumerable.Range(0, 9).Single(at => padded.narrow(2, at / 3, Side).narrow(3, at % 3, Side).allclose(shifted)));
+            Assert.Equal(labels.item<long>(), same.item<long>());
+        }
+
+        Assert.Equal(9, seen.Count);
+    }
+
+    [Fact]
+    public async Task A_stored_training_keeps_its_defaults_and_a_new_one_takes_todays()
+    {
+        string data = WriteBytes("bytes");
+        TrainSummary begun = await RunAsync(Job with { Spec = Job.Spec with { DataRules = 4 } });
+
+        TrainSummary resumed = await RunAsync(Job), next = await RunAsync(Job with { NewRun = true }), again = await RunAsync(Job);
+
+        Assert.Equal((2, begun.ParameterChecksum), (resumed.Epochs, resumed.ParameterChecksum));
+        Assert.Equal((4, next.ParameterChecksum), (again.Epochs, again.ParameterChecksum));
+        var error = await Assert.ThrowsAsync<FederatedException>(() => federation.StartAsync(Job with { Augment = "flip" }));
+        Assert.Contains("--augment shift", error.Message, StringComparison.Ordinal);
+
+        async Task<TrainSummary> RunAsync(CoordinatorJob job) =>
+            (await federation.RunAsync(job, _ => federation.Device("site", data))).Summary;
+    }
+
+    [Fact]
+    public async Task A_site_fine_tunes_a_ResNet_whose_weights_only_the_coordinator_has()
+    {
+        using var scope = NewDisposeScope();
+        Dictionary<string, Tensor> weights = WriteResNet(federation.PathOf("resnet.safetensors"));
+        CoordinatorJob job = Job with { Model = federation.PathOf("resnet.safetensors"), Optimizer = "sgd", LearningRate = 1e-12 };
+        Task<FederatedResult> server = await federation.StartAsync(job);
+        DeviceJob site = federation.Device("site", WriteBytes("bytes"));
+        var error = await Assert.ThrowsAsync<UsageException>(() => (site with { Compare = true }).RunAsync());
+
+        using TrainedModel saved = TrainedModel.Load((await site.RunAsync()).RunDirectory);
+        using TrainedModel shared = TrainedModel.Load((await server).Summary.RunDirectory);
+
+        Assert.Contains("pass your copy of its pretrained weights", error.Message, StringComparison.Ordinal);
+        Dictionary<string, Tensor> state = saved.Module.state_dict();
+        Assert.True(ImagePreprocessing.FromJson(saved.Description.Preprocessing).MatchesImageNet);
+        Assert.True(state["layers.0.weight"].allclose(weights["conv1.weight"], atol: 1e-6));
+        // The first convolution is nearly 0, so one batch leaves nine tenths of the pretrained variance.
+        Assert.True(state["layers.1.running_var"].allclose(weights["bn1.running_var"] * 0.9, rtol: 1e-3));
+        Assert.All(shared.Module.state_dict(), entry => Assert.True(entry.Value.eq(state[entry.Key]).all().item<bool>(), entry.Key));
+    }
+
+    [Theory]
+    [InlineData("--model resnet34", "unknown federated image model 'resnet34'; choose cnn, resnet18 or a file of ResNet weights")]
+    [InlineData("--model torchvision-resnet18", "--model torchvision-resnet18 names only an architecture…")]
+    [InlineData("--model resnet18 --noise-multiplier 1", "differential privacy does not cover the running statistics…--model cnn…")]
+    [InlineData("--augment flip --privacy samples --noise-multiplier 1", "--augment needs a run without --privacy samples")]
+    public Task Options_that_cannot_work_are_refused(string options, string message)
+    {
+        string data = WriteBytes("bytes"), schema = federation.PathOf("schema.json");
+        Schema.Save(schema);
+        string[] command = ["federated", "simulate", data, "--schema", schema, "--test-data", data, "--run-dir", federation.PathOf("run")];
+        return InProcess.RefusesAsync(message, [.. command, .. options.Split(' ')]);
+    }
+
+    private static int WhiteLevelOf(string run)
+    {
+        using TrainedModel model = TrainedModel.Load(run);
+        return model.Description.Preprocessing!["white_level"]?.GetValue<int>() ?? 0;
+    }
+
+    // From 0 to 15, which every white level here is a multiple of.
+    private static int ShadeOf(int image, int pixel) => new Training.SplitMix64(image, pixel).Next(10) + (image % 2 * 6);
+
+    private static Dictionary<string, Tensor> WriteResNet(string path)
+    {
+        var shapes = JsonElement.Parse(File.ReadAllText(Repository.PathOf("tests/Skein.Workloads.Tests/FineTuning/expected.json")))
+            .GetProperty("resnet18").GetProperty("weights").Deserialize<Dictionary<string, long[]>>()!;
+        Dictionary<string, Tensor> weights = [];
+        foreach ((string layer, long[] shape) in shapes)
+        {
+            string[] fields = shape.Length == 1 ? ["weight", "bias", "running_mean", "running_var"] : ["weight"];
+            foreach (string field in fields) weights[$"{layer}.{field}"] = shape.Length == 1 ? rand(shape) + 2 : randn(shape) / 1000;
+        }
+
+        SafeTensors.Write(path, weights.Select(static entry => (entry.Key, entry.Value)));
+        return weights;
+    }
+
+    private Task<JsonElement> SimulateAsync(string data, params string[] options) => NewTaskTests.JsonAsync(
+        ["federated", "simulate", data, "--clients", "2", "--rounds", "1", "--run-dir", federation.PathOf("simulated"), .. options]);
+
+    private string WriteBytes(string name, int white = 255) =>
+        Write(name, image => TestImages.Encode(Side, Side, (y, x) => TestImages.Gray(ShadeOf(image, (y * Side) + x) * white / 15)));
+
+    private string WriteDeep(string name, int white) =>
+        Write(name, image => TestImages.EncodeDeep(Side, Side, colorType: 0, samples: 1, pixel => ShadeOf(image, pixel) * white / 15));
+
+    private string Write(string name, Func<int, byte[]> encode)
+    {
+        for (int image = 0; image < Images; image++)
+        {
+            TestImages.Save(federation.PathOf($"{name}/{Schema.Target.Values![image % 2]}/{image}.png"), encode(image));
+        }
+
+        return federation.PathOf(name);
+    }
+}
