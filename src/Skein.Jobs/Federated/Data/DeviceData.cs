@@ -119,6 +119,7 @@ internal sealed record DeviceData(
         ModelDescription description = shared is null ? task.Agree(null) : ModelDescription.Parse(
             Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, shared, cancellationToken)),
             "the coordinator's model description");
+        description = split.Train.Samples.Adapt(description);
         task.Adopt(description, split.OwnTarget);
         InMemoryDataset train = split.Train.Encode(description);
         if (columns is not null)
