@@ -31,7 +31,7 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
     /// </summary>
     public Target? Target { get; init; }
 
-    /// <summary>The classes, groups and times of a table's rows, by which they can be split again; null for other data.</summary>
+    /// <summary>The classes, groups and times of a table's rows or of grouped images; null for other data.</summary>
     internal SplitKeys? Split { get; init; }
 
     /// <summary>Whether the validation split came from files of its own, instead of being drawn at random.</summary>

@@ -1,7 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data.Images;
-using SkiaSharp;
 
 namespace Skein.Data.Detection;
 
@@ -34,15 +33,12 @@ internal static class DetectionCharts
         var shape = new ImageShape(Math.Max(1, (int)(image.Size.Height * scale)), Math.Max(1, (int)(image.Size.Width * scale)), 3);
         var pixels = new byte[shape.Length];
         image.Entry.Decode(shape with { WhiteLevel = whiteLevel }, pixels);
-        using var bitmap = new SKBitmap(shape.Width, shape.Height);
-        bitmap.Pixels = [.. pixels.Chunk(3).Select(static rgb => new SKColor(rgb[0], rgb[1], rgb[2]))];
-        using SKData jpeg = bitmap.Encode(SKEncodedImageFormat.Jpeg, JpegQuality);
         return new
         {
             Name = Path.GetFileName(image.Entry.Path),
             shape.Width,
             shape.Height,
-            Jpeg = jpeg.ToArray(),
+            Jpeg = Thumbnail.Encode(pixels, shape, Math.Max(shape.Height, shape.Width), JpegQuality),
             Truth = Describe(image.Boxes),
             Found = Describe(found.Where(static box => box.Score >= ShownScore)),
         };

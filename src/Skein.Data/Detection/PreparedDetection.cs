@@ -24,6 +24,12 @@ internal sealed class PreparedDetection
         AnnotatedImage[][] listed = List(task);
         task.Group.CheckSame(path, string.Join(" and ", listed.Where(static part => part.Length > 0).Select(Describe)));
         if (!HasObjects(listed[0])) throw new InvalidDataException($"{path} has no training image with a box: add annotations");
+        if (task.GroupColumn is not null && Array.TrueForAll(listed[0], static image => image.Entry.Group == CellKeys.Missing))
+        {
+            throw new InvalidDataException(
+                $"--group-column {ImageGroups.Subfolder} gives no image of {path} a group: give the images of each group their own folder");
+        }
+
         ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task.CheckSize(), task.Group));
         bool keep = listed.Sum(static images => (long)images.Length) * input.Shape.Length <= task.CacheBytes;
         var scan = new ImageScan(input.Shape, keep, task.SkipBadImages, task.Group) { Earlier = task.Kept };
@@ -31,13 +37,16 @@ internal sealed class PreparedDetection
 
         (HasValidationFiles, Test) = (HasObjects(parts[1]), parts[2]);
         AnnotatedImage[] training = WithoutCopies(parts[0], HasValidationFiles ? [.. parts[1], .. Test] : Test);
-        (Training, Validation) = HasValidationFiles ? (training, parts[1]) : Draw(training, task);
+        (Training, Validation) = HasValidationFiles ? (training, parts[1])
+            : task.GroupColumn is null ? Draw(training, task)
+            : DrawGroups(training, task);
         if (!HasObjects(Training) || !HasObjects(Validation))
         {
             throw new InvalidDataException(
                 $"{path} has too few different images with boxes to train on some and hold out others: add images");
         }
 
+        Keys = CheckSplit(task);
         Box[] boxes = [.. Training.SelectMany(static image => image.Boxes).Where(static box => !box.IsCrowd)];
         string[] labels = [.. (initial?.Labels ?? []).Union(LocalFiles.InNaturalOrder(boxes.Select(static box => box.Label).Distinct()))];
         if (initial is not null && labels.Length > initial.Labels.Count)
@@ -70,6 +79,9 @@ internal sealed class PreparedDetection
     /// <summary>Whether the data came with its own validation split.</summary>
     public bool HasValidationFiles { get; }
 
+    /// <summary>The groups of the images; null without <see cref="ImageTask.GroupColumn"/>.</summary>
+    public SplitKeys? Keys { get; }
+
     public IReadOnlyList<Notice> Notices => notices;
 
     private static double Median(IEnumerable<double> values)
@@ -81,6 +93,17 @@ internal sealed class PreparedDetection
     // Roboflow names the augmented versions of a photo PHOTO.rf.HASH.jpg.
     private static string? SourceOf(AnnotatedImage image) =>
         Path.GetFileName(image.Entry.Path).Split(".rf.") is [var photo, _] ? photo : null;
+
+    /// <summary>Returns a function that ranks an image by its rarest class, and the number of its values.</summary>
+    private static (Func<AnnotatedImage, int> StratumOf, int Strata) Stratify(AnnotatedImage[] images)
+    {
+        var rarity = images.SelectMany(static image => image.Boxes).CountBy(static box => box.Label).OrderBy(static one => one.Value)
+            .Index().ToDictionary(static one => one.Item.Key, static one => one.Index);
+        return (image => image.Boxes.Select(box => rarity[box.Label]).Append(rarity.Count).Min(), rarity.Count + 1);
+    }
+
+    private static GroupedSamples CollectGroups(string name, AnnotatedImage[] images) =>
+        new(name, new short[images.Length], Array.ConvertAll(images, static image => image.Entry.Group));
 
     /// <summary>Returns the training, the validation and the test images.</summary>
     private AnnotatedImage[][] List(ImageTask task)
@@ -139,18 +162,39 @@ internal sealed class PreparedDetection
     /// <summary>Holds out random images. Copies stay together, and the split is stratified by each image's rarest class.</summary>
     private (AnnotatedImage[] Training, AnnotatedImage[] Validation) Draw(AnnotatedImage[] images, ImageTask task)
     {
-        var rarity = images.SelectMany(static image => image.Boxes).CountBy(static box => box.Label).OrderBy(static one => one.Value)
-            .Index().ToDictionary(static one => one.Item.Key, static one => one.Index);
+        (Func<AnnotatedImage, int> stratumOf, int strata) = Stratify(images);
         AnnotatedImage[][] groups =
         [
             .. images.GroupBy(static image => image.Scanned!.Hash).GroupBy(static copies => SourceOf(copies.First()) ?? (object)copies.Key)
                 .Select(static group => group.SelectMany(static copies => copies).ToArray()),
         ];
         (AnnotatedImage[][] training, AnnotatedImage[][] validation) =
-            HoldOut.Of(task.ValidationSplit, task.Seed, Test.Length > 0).Stratified(groups, StratumOf, rarity.Count + 1);
+            HoldOut.Of(task.ValidationSplit, task.Seed, Test.Length > 0).Stratified(groups, group => stratumOf(group[0]), strata);
         return ([.. training.SelectMany(static group => group)], [.. validation.SelectMany(static group => group)]);
+    }
 
-        double StratumOf(AnnotatedImage[] group) => group[0].Boxes.Select(box => rarity[box.Label]).Append(rarity.Count).Min();
+    /// <summary>Holds out whole groups, and leaves the copies of their images out of training.</summary>
+    private (AnnotatedImage[] Training, AnnotatedImage[] Validation) DrawGroups(AnnotatedImage[] images, ImageTask task)
+    {
+        Func<AnnotatedImage, int> stratumOf = Stratify(images).StratumOf;
+        short[] strata = Array.ConvertAll(images, image => GroupedSamples.ToLabel(stratumOf(image)));
+        var holdOut = HoldOut.Of(task.ValidationSplit, task.Seed, Test.Length > 0);
+        DeclaredGroups groups = ImageGroups.Declare(task.GroupColumn, ReadingGroup.Alone, notices)!;
+        RowRole[] roles = groups.Split(CollectGroups(Name, images) with { Labels = strata }, holdOut, isScored: Test.Length == 0);
+        (AnnotatedImage[] training, AnnotatedImage[] validation) = HoldOut.Divide(images, roles);
+        return (WithoutCopies(training, validation), validation);
+    }
+
+    /// <summary>Warns of groups and near-copies that cross the split, and returns the keys of declared groups. Collective.</summary>
+    private SplitKeys? CheckSplit(ImageTask task)
+    {
+        GroupedSamples? test = Test.Length == 0 ? null : CollectGroups(task.TestData ?? "the test split", Test);
+        GroupedSamples validation = CollectGroups("the validation split", Validation);
+        var splits = new GroupedSplits(CollectGroups(Name, Training), validation, test, IsDrawn: !HasValidationFiles);
+        SplitKeys? keys = ImageGroups.Check(splits, task.GroupColumn, ReadingGroup.Alone, notices);
+        ScannedImage[] scored = Array.ConvertAll(Test.Length > 0 ? Test : Validation, static image => image.Scanned!);
+        NearCopies.Warn(Array.ConvertAll(Training, static image => image.Scanned!), scored, task.GroupColumn, task.Group, notices);
+        return keys;
     }
 
     private ImageShape ChooseShape(AnnotatedImage[] images, int? requested, ReadingGroup group)

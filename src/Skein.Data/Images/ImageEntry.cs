@@ -34,6 +34,9 @@ public sealed class ImageEntry
     /// <summary>The folder of its split, or null.</summary>
     internal string? SplitFolder { get; set; }
 
+    /// <summary>The hash of its <see cref="ImageGroups">group</see>, or <see cref="CellKeys.Missing"/>.</summary>
+    internal ulong Group { get; set; }
+
     /// <summary>The name of the image's class folder, or its label in a shard; null if it has none.</summary>
     public string? Label { get; }
 

@@ -29,8 +29,17 @@ internal sealed class ImageLayout
         string[] folders = path[..^1];
         if (splits.Count == 0) return (null, folders.FirstOrDefault());
         RowRole split = splits.GetValueOrDefault(path.ElementAtOrDefault(level) ?? "", RowRole.LeftOut);
-        // Unpacking train.zip often gives train/train.
-        return (split, level == 1 ? folders.FirstOrDefault() : folders.ElementAtOrDefault(folders is [var a, var b, ..] && a == b ? 2 : 1));
+        return (split, folders.ElementAtOrDefault(FindClassLevel(folders)));
+    }
+
+    /// <summary>Returns the first folder of a file below those of its class and its split, or null.</summary>
+    public string? FindSubfolder(string name)
+    {
+        string[] folders = name.Split('/')[..^1];
+        int classLevel = FindClassLevel(folders);
+        int first = splits.Count > 0 && level == 1 ? 2 : classLevel + 1;
+        // Unpacking cat.zip often gives cat/cat.
+        return folders.Skip(first).FirstOrDefault(folder => folder != folders[classLevel]);
     }
 
     private static bool IsShard(string[] path) => TarShard.IsShard(path[^1]);
@@ -62,5 +71,12 @@ internal sealed class ImageLayout
             inClass.Any(path => path.Length > 2 && found.GetValueOrDefault(path[1], RowRole.LeftOut) == RowRole.Training))
             ? found
             : [];
+    }
+
+    private int FindClassLevel(string[] folders)
+    {
+        if (splits.Count == 0 || level == 1) return 0;
+        // Unpacking train.zip often gives train/train.
+        return folders is [var outer, var inner, ..] && outer == inner ? 2 : 1;
     }
 }

@@ -5,7 +5,8 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Images;
 
 /// <summary>
-/// Applies a classifier to the images that <see cref="ImageSet.Open"/> or a table of paths lists. The output's first column is <c>path</c>.
+/// Applies a classifier to the images that <see cref="ImageSet.Open(string)"/> or a table of paths lists. The output's first column
+/// is <c>path</c>.
 /// </summary>
 /// <param name="shape">The model's input.</param>
 /// <param name="target">The model's classes.</param>

@@ -42,14 +42,17 @@ public static partial class ImageSet
     /// <param name="path">An image, a shard, a folder, a pattern with <c>*</c>, or shards such as <c>train-{000..009}.tar</c>.</param>
     /// <exception cref="FileNotFoundException">The path matches no image.</exception>
     /// <exception cref="InvalidDataException">A shard is truncated or damaged.</exception>
-    public static IReadOnlyList<ImageEntry> Open(string path)
+    public static IReadOnlyList<ImageEntry> Open(string path) => Open(path, groupColumn: null);
+
+    /// <summary>Lists images with their <see cref="ImageEntry.Group"/>.</summary>
+    internal static IReadOnlyList<ImageEntry> Open(string path, string? groupColumn)
     {
         ArgumentNullException.ThrowIfNull(path);
         var images = new List<ImageEntry>();
         var unpacked = new StrongBox<long>();
-        foreach (ImageEntry file in ListFiles(path))
+        foreach (ImageEntry file in ListFiles(path, groupColumn))
         {
-            if (TarShard.IsShard(file.File)) images.AddRange(TarShard.Read(file, unpacked));
+            if (TarShard.IsShard(file.File)) images.AddRange(TarShard.Read(file, unpacked, groupColumn));
             else images.Add(file);
         }
 
@@ -58,7 +61,7 @@ public static partial class ImageSet
             : throw new FileNotFoundException($"{path} has no PNG or JPEG images, and no shards of them", path);
     }
 
-    /// <summary>Lists images, as <see cref="Open"/> does, in a table with the columns <c>path</c> and <c>label</c>.</summary>
+    /// <summary>Lists images, as <see cref="Open(string)"/> does, in a table with the columns <c>path</c> and <c>label</c>.</summary>
     /// <exception cref="FileNotFoundException">The path matches no image.</exception>
     /// <exception cref="InvalidDataException">A shard is truncated or damaged.</exception>
     public static Table ToTable(string path)
@@ -102,14 +105,19 @@ public static partial class ImageSet
     }
 
     /// <summary>Lists the files of a path in order, with their splits. A shard is one entry, and is not opened.</summary>
-    internal static IEnumerable<ImageEntry> ListFiles(string path) =>
-        Expand(path).Select(List).SelectMany(static part => ListFiles(part.Remote, part.Root, part.Names));
+    internal static IEnumerable<ImageEntry> ListFiles(string path, string? groupColumn = null) =>
+        Expand(path).Select(List).SelectMany(part => ListFiles(part.Remote, part.Root, part.Names, groupColumn));
 
     /// <summary>Returns the same for the result of <see cref="List"/>.</summary>
-    internal static IEnumerable<ImageEntry> ListFiles(RemoteFiles? remote, string root, string[] names)
+    internal static IEnumerable<ImageEntry> ListFiles(RemoteFiles? remote, string root, string[] names, string? groupColumn = null)
     {
         var layout = new ImageLayout(names);
-        return names.Select(name => DescribeFile(remote, root, name, layout));
+        foreach (string name in names)
+        {
+            ImageEntry file = DescribeFile(remote, root, name, layout);
+            file.Group = ImageGroups.HashSubfolder(layout.FindSubfolder(name), groupColumn);
+            yield return file;
+        }
     }
 
     internal static ImageEntry DescribeFile(RemoteFiles? remote, string root, string name, ImageLayout layout)

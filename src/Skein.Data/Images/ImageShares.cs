@@ -17,8 +17,7 @@ internal static class ImageShares
     {
         (int rank, int count) = Compare(listed, name, group);
         if (count == group.Size) return Deal(listed, 0, count);
-        Host?[] hosts = group.AllGather(rank > 0 ? null : new Host(
-            count, Array.ConvertAll(listed, static image => image.Path), Array.ConvertAll(listed, static image => image.Label)));
+        Host?[] hosts = group.AllGather(rank > 0 ? null : Host.Describe(count, listed));
         return [.. hosts.SelectMany((host, first) =>
             host is null ? [] : Deal(first == group.Rank - rank ? listed : host.ToEntries(), first, host.Ranks))];
     }
@@ -130,12 +129,17 @@ internal static class ImageShares
             .Select(static inFile => inFile.First().DescribeFile() with { Folder = $"{inFile.Aggregate(0u, AddLabel)}" }).ToArray()));
 
         static uint AddLabel(uint sum, ImageEntry image) =>
-            $"{image.Label}/".Aggregate(sum, static (next, letter) => BitOperations.Crc32C(next, letter));
+            $"{image.Label}/{image.Group}/".Aggregate(sum, static (next, letter) => BitOperations.Crc32C(next, letter));
     }
 
-    private sealed record Host(int Ranks, string[] Paths, string?[] Labels)
+    private sealed record Host(int Ranks, string[] Paths, string?[] Labels, ulong[] Groups)
     {
-        public ImageEntry[] ToEntries() => [.. Paths.Zip(Labels, static (path, label) =>
-            new ImageEntry(path, label, static () => throw new InvalidOperationException("the image is on another host")))];
+        public static Host Describe(int ranks, ImageEntry[] images) => new(
+            ranks, Array.ConvertAll(images, static image => image.Path), Array.ConvertAll(images, static image => image.Label),
+            Array.ConvertAll(images, static image => image.Group));
+
+        public ImageEntry[] ToEntries() => [.. Paths.Select((path, at) => new ImageEntry(path, Labels[at], Refuse) { Group = Groups[at] })];
+
+        private static byte[] Refuse() => throw new InvalidOperationException("the image is on another host");
     }
 }

@@ -11,7 +11,7 @@ internal sealed partial class ImageSplits
     public ImageSplits(string path, ImageTask task, List<Notice> notices)
     {
         TableReading? reading = task.Initial?.Preprocessing.Reading;
-        ILookup<RowRole?, ImageEntry> parts = Open(path).ToLookup(static image => image.Split);
+        ILookup<RowRole?, ImageEntry> parts = Open(path, isTest: false).ToLookup(static image => image.Split);
         Training = parts.Count == 1 ? [.. parts.Single()] : [.. parts[RowRole.Training], .. parts[null]];
         if (Training.Length == 0)
         {
@@ -19,10 +19,15 @@ internal sealed partial class ImageSplits
         }
 
         (Name, Reading) = (Training[0].SplitFolder ?? path, reading);
+        if (task is { GroupColumn: { } column, Table: null } && Array.TrueForAll(Training, static image => image.Group == CellKeys.Missing))
+        {
+            throw ImageGroups.RefuseAbsent(column, Name, mayBeInherited: task.Initial is not null);
+        }
+
         NoteUnused([.. parts[RowRole.LeftOut]], "they lie beside the splits");
         Validation = HeldOut(RowRole.Validation, task.ValidationSplit is null ? null : "--validation-split was given");
         Test = HeldOut(RowRole.Test, task.TestData is null ? null : "--test-data was given");
-        if (task.TestData is not null) Test = [.. ImageSet.Of(Open(task.TestData), RowRole.Test, notices.Add)];
+        if (task.TestData is not null) Test = [.. ImageSet.Of(Open(task.TestData, isTest: true), RowRole.Test, notices.Add)];
         if (!task.Rules.ChecksImageSplits) return;
 
         HashSet<string> tested = [.. Test.Select(static image => FullPath(image.Path))];
@@ -35,10 +40,10 @@ internal sealed partial class ImageSplits
             Training, image => MaskSuffix().Match(image.Path) is { Success: true } mask && stems.Contains(image.Path[..mask.Index]),
             "they are the masks of other images");
 
-        IReadOnlyList<ImageEntry> Open(string data)
+        IReadOnlyList<ImageEntry> Open(string data, bool isTest)
         {
-            if (task.Table is not { } table || !ImageTable.IsOne(data)) return ImageSet.Open(data);
-            (List<ImageEntry> images, reading) = table.Read(data, reading, notices.Add);
+            if (task.Table is not { } table || !ImageTable.IsOne(data)) return ImageSet.Open(data, task.GroupColumn);
+            (List<ImageEntry> images, reading) = (table with { MayLackGroups = isTest }).Read(data, reading, notices.Add);
             return images;
         }
 
@@ -102,6 +107,9 @@ internal sealed partial class ImageSplits
 
     /// <summary>Returns whether an image is a mask if another one has its name without the suffix.</summary>
     public static bool IsNamedLikeMask(string name) => MaskSuffix().IsMatch(name);
+
+    /// <summary>Returns whether a folder's name, such as <c>images</c> or <c>train</c>, only says what kind of files it holds.</summary>
+    public static bool IsGenericFolder(string name) => Pictures().IsMatch(name) || SplitNames.Parse(name) is (not null, "");
 
     /// <summary>Refuses labels that are the folders of splits, or of images and their masks.</summary>
     /// <exception cref="InvalidDataException">They are.</exception>

@@ -17,6 +17,12 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
     /// <summary>The columns that the user knows to be unused.</summary>
     public IReadOnlyList<string> Ignored { get; init; } = [];
 
+    /// <summary>The columns that name an image's group, between commas; or null.</summary>
+    public string? Group { get; init; }
+
+    /// <summary>Whether the table may lack those columns, as test data may.</summary>
+    public bool MayLackGroups { get; init; }
+
     /// <summary>Returns whether a path is a file that is neither an image nor a shard.</summary>
     public static bool IsOne(string path) => File.Exists(path) && !ImageSet.IsListed(path);
 
@@ -56,15 +62,18 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
 
         int skipped = 0;
         List<Notice> notices = [];
-        ColumnSpec paths = new(column, ColumnKind.Text);
-        var rows = new List<(string File, string? Label)>();
-        foreach (TableBatch batch in Target is null ? table.Read(paths) : table.Read(paths, new(Target, ColumnKind.Text)))
+        string[] groupColumns = FindGroupColumns(table);
+        string[] read = [column, .. Target is null ? [] : (string[])[Target], .. groupColumns];
+        var rows = new List<(string File, string? Label, ulong Group)>();
+        foreach (TableBatch batch in table.Read([.. read.Select(static name => new ColumnSpec(name, ColumnKind.Text))]))
         {
             skipped += batch.SkippedRows;
+            Column[] groups = [.. batch.Columns.TakeLast(groupColumns.Length)];
             for (int row = 0; row < batch.RowCount; row++)
             {
+                string? label = Target is null ? null : batch[1].Texts[row];
                 // Tables that were made on Windows have backslashes.
-                if (batch[0].Texts[row] is { } file) rows.Add((file.Replace('\\', '/'), Target is null ? null : batch[1].Texts[row]));
+                if (batch[0].Texts[row] is { } file) rows.Add((file.Replace('\\', '/'), label, CellKeys.HashGroup(groups, row)));
                 else if (Reading.SkipBadRows) skipped++;
                 else throw BatchConverter.BadRow($"{batch.Locate(row)}: the path '{column}' is missing; correct it");
             }
@@ -88,7 +97,7 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
         string folder = FindFolder(path, [.. rows.Take(Probed).Select(static row => row.File)]);
         ColumnReading[] columns = [new(column), .. Target is null ? [] : (ColumnReading[])[new(table.GetColumn(Target))]];
         return (
-            rows.ConvertAll(row => new ImageEntry(Locate(folder, row.File), row.Label)),
+            rows.ConvertAll(row => new ImageEntry(Locate(folder, row.File), row.Label) { Group = row.Group }),
             table.RecordReading(columns) with { Columns = columns, Target = columns.ElementAtOrDefault(1)?.Name });
     }
 
@@ -139,6 +148,14 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
         ids => ids.Distinct().Count() == ids.Length && Beside(path).Prepend(HomeOf(path))
             .Any(folder => ids.All(id => Locate(folder, id) is var file && ImageSet.IsImage(file) && File.Exists(file))));
 
-    private IEnumerable<string> Inputs(Table table) =>
-        table.ColumnNames.Except([.. Ignored.Append(Target ?? "").Select(table.FindColumn).OfType<string>()]);
+    private string[] FindGroupColumns(Table table)
+    {
+        if (Group is null || (MayLackGroups && table.ColumnsIn(Group).Any(name => table.FindColumn(name) is null))) return [];
+        string[] groups = table.GetColumns(Group);
+        if (!groups.Contains(table.FindColumn(Target ?? ""))) return groups;
+        throw new InvalidDataException($"'{Target}' can be only one of --target and --group-column");
+    }
+
+    private IEnumerable<string> Inputs(Table table) => table.ColumnNames.Except(
+        [.. Ignored.Concat(table.ColumnsIn(Group)).Append(Target ?? "").Select(table.FindColumn).OfType<string>()]);
 }

@@ -15,6 +15,12 @@ public sealed record ImageTask
     public double? ValidationSplit { get; init; }
 
     /// <summary>
+    /// Names the groups that stay on one side of the split, such as patients or clips: <c>subfolder</c> for the folders inside the class
+    /// folders, or a field of a shard's <c>.json</c> members. Default null: images are independent.
+    /// </summary>
+    public string? GroupColumn { get; init; }
+
+    /// <summary>
     /// The longer side of the model's input in pixels, from 1 to <see cref="ImagePreprocessing.MaxSide"/>. Null keeps the images' median
     /// size, up to 96.
     /// </summary>

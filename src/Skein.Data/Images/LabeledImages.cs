@@ -33,7 +33,9 @@ public sealed class LabeledImages
 /// <param name="Squares">The sums of their squares.</param>
 /// <param name="Channels">1 if the channels are equal in every pixel, and otherwise 3.</param>
 /// <param name="Hash">Equal for images that the model cannot tell apart.</param>
-internal readonly record struct ImageStatistics((long, long, long) Sums, (long, long, long) Squares, int Channels, long Hash);
+/// <param name="Sketch">Similar for images that look alike.</param>
+internal readonly record struct ImageStatistics(
+    (long, long, long) Sums, (long, long, long) Squares, int Channels, long Hash, ImageSketch Sketch);
 
 /// <summary>A decoded image.</summary>
 /// <param name="Entry">The image.</param>
@@ -42,6 +44,8 @@ internal readonly record struct ImageStatistics((long, long, long) Sums, (long, 
 internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, ImageStatistics Statistics)
 {
     public long Hash => Statistics.Hash;
+
+    public ImageSketch Sketch => Statistics.Sketch;
 
     /// <exception cref="InvalidDataException">The image has no label, or cannot be decoded.</exception>
     // A rank may finish its images before tiered compilation would reach these loops.
@@ -61,11 +65,19 @@ internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, ImageStati
             isGray &= red == green && green == blue;
         }
 
-        var statistics = new ImageStatistics(sums, squares, isGray ? 1 : 3, BitConverter.ToInt64(SHA256.HashData(pixels)));
+        ImageStatistics statistics = Identify(image, pixels, color).Statistics;
+        statistics = statistics with { Sums = sums, Squares = squares, Channels = isGray ? 1 : 3 };
         if (!keep || !isGray) return new(image, keep ? pixels : null, statistics);
         var gray = new byte[pixels.Length / 3];
         for (int i = 0; i < gray.Length; i++) gray[i] = pixels[3 * i];
         return new(image, gray, statistics);
+    }
+
+    /// <summary>Returns a decoded image with only the hash and the sketch by which its copies are found.</summary>
+    public static ScannedImage Identify(ImageEntry image, byte[] pixels, ImageShape shape)
+    {
+        long hash = BitConverter.ToInt64(SHA256.HashData(pixels));
+        return new(image, Pixels: null, new(Sums: default, Squares: default, shape.Channels, hash, ImageSketch.Compute(pixels, shape)));
     }
 
     /// <summary>Writes the pixels of a batch, one image after another. Those that are not in memory are decoded on all cores.</summary>

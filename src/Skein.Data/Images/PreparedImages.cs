@@ -14,7 +14,7 @@ public sealed class PreparedImages
     private readonly List<Notice> notices = [];
 
     /// <summary>Reads the images, chooses the model's input shape, and fits the preprocessing on the training split.</summary>
-    /// <param name="path">As for <see cref="ImageSet.Open"/>. Folders named train, val and test are used as those splits.</param>
+    /// <param name="path">As for <see cref="ImageSet.Open(string)"/>. Folders named train, val and test are used as those splits.</param>
     /// <param name="task">Null for the defaults.</param>
     /// <exception cref="FileNotFoundException">The path matches no image.</exception>
     /// <exception cref="InvalidDataException">An image is bad or has no label, or there are too few images or classes.</exception>
@@ -46,25 +46,35 @@ public sealed class PreparedImages
         (Target target, _) = TargetFit.Of(task.Table?.Target ?? "label", classes, task.Initial?.Target, task.PositiveLabel, notices);
         Func<string, int> classOf = new TargetReader(target).ClassOf;
         all = [.. all.OrderBy(image => classOf(image.Entry.Label!))];
-        (ScannedImage[] training, ScannedImage[] validation) = splits.Validation.Length == 0
-            ? HoldOut.Of(task.ValidationSplit, task.Seed, splits.Test.Length > 0)
-                .Stratified(all, image => classOf(image.Entry.Label!), target.Width)
-            : (all, HeldOut(splits.Validation));
+        HasValidationFiles = splits.Validation.Length > 0;
+        (ScannedImage[] training, ScannedImage[] validation) = HasValidationFiles ? (all, HeldOut(splits.Validation)) : Draw();
         if (validation.Length == 0) throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
         ScannedImage[] test = splits.Test.Length == 0 ? [] : HeldOut(splits.Test);
         if (task.Rules.SeparatesImageCopies)
         {
-            (training, validation) = Separate(training, validation, test, splits.Validation.Length == 0 ? all : null);
+            // A copy that followed the first one would leave its group.
+            bool movesCopies = !HasValidationFiles && task.GroupColumn is null;
+            (training, validation) = Separate(training, validation, test, movesCopies ? all : null);
         }
 
         ImageStatistics[] statistics = Array.ConvertAll(training, static image => image.Statistics);
         Preprocessing = ImageInput.Fit(statistics, shape, task) with { Reading = splits.Reading };
         Training = Labeled(training);
-        HasValidationFiles = splits.Validation.Length > 0;
         Validation = Labeled(validation);
         Test = test.Length == 0 ? null : Labeled(test);
         long[] counts = ValidationSplit.CountClasses(Training.Classes.Select(static label => (double)label), target.Width);
         Target = target with { Shares = [.. counts.Select(count => (double)count / training.Length)] };
+        Keys = CheckGroups(task, classOf);
+        NearCopies.Warn(training, test.Length > 0 ? test : validation, task.GroupColumn, group, notices);
+
+        (ScannedImage[] Training, ScannedImage[] HeldOut) Draw()
+        {
+            var holdOut = HoldOut.Of(task.ValidationSplit, task.Seed, splits.Test.Length > 0);
+            DeclaredGroups? groups = ImageGroups.Declare(task.GroupColumn, ReadingGroup.Alone, notices);
+            if (groups is null) return holdOut.Stratified(all, image => classOf(image.Entry.Label!), target.Width);
+            GroupedSamples samples = ImageGroups.Collect(Name, all.Select(static image => image.Entry), classOf);
+            return HoldOut.Divide(all, groups.Split(samples, holdOut, isScored: splits.Test.Length == 0));
+        }
 
         LabeledImages Labeled(ScannedImage[] images) => new(
             IsLarge ? [.. images.OrderBy(static image => (image.Entry.Owner, image.Entry.Place))] : images, Preprocessing.Shape, classOf);
@@ -109,7 +119,25 @@ public sealed class PreparedImages
     /// <summary>The ranks, if each is to use only the images that it owns; otherwise null.</summary>
     internal ReadingGroup? Owners { get; }
 
+    /// <summary>The groups of the images that this rank uses; null without <see cref="ImageTask.GroupColumn"/>.</summary>
+    internal SplitKeys? Keys { get; }
+
     internal IReadOnlyList<Notice> Findings => notices;
+
+    private SplitKeys? CheckGroups(ImageTask task, Func<string, int> classOf)
+    {
+        GroupedSamples training = Collect(Training, Name);
+        GroupedSamples validation = Collect(Validation, "the validation split");
+        GroupedSamples? test = Test is null ? null : Collect(Test, task.TestData ?? "the test split");
+        var splits = new GroupedSplits(training, validation, test, IsDrawn: !HasValidationFiles);
+        return ImageGroups.Check(splits, task.GroupColumn, Owners ?? ReadingGroup.Alone, notices);
+
+        GroupedSamples Collect(LabeledImages images, string name)
+        {
+            IEnumerable<ImageEntry> entries = images.Scanned.Select(static image => image.Entry);
+            return ImageGroups.Collect(name, entries.Where(image => Owners is null || image.Owner == Owners.Rank), classOf);
+        }
+    }
 
     private ImageScan ScanOf(ImageEntry[] images, ImageShape shape, ImageTask task)
     {

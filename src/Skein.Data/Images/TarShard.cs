@@ -3,6 +3,7 @@ using System.IO.Compression;
 using System.Runtime.CompilerServices;
 using System.Text;
 using System.Text.Json;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
@@ -28,34 +29,37 @@ internal static class TarShard
     public static bool IsCompressed(string path) =>
         path.EndsWith(".tar.gz", StringComparison.OrdinalIgnoreCase) || path.EndsWith(".tgz", StringComparison.OrdinalIgnoreCase);
 
-    /// <summary>Lists the images of a shard from <see cref="ImageSet.ListFiles(string)"/>.</summary>
+    /// <summary>Lists the images of a shard from <see cref="ImageSet.ListFiles(string, string)"/>.</summary>
     /// <exception cref="InvalidDataException">The shard is truncated or damaged.</exception>
-    public static List<ImageEntry> Read(ImageEntry shard, StrongBox<long> unpacked)
+    public static List<ImageEntry> Read(ImageEntry shard, StrongBox<long> unpacked, string? groupColumn)
     {
         string path = shard.File;
         Func<Stream> open = shard.Stored?.Open ?? (() => File.OpenRead(path));
         using Stream file = open();
-        var found = Walk(path, file, unpacked, (name, entry) => (Name: name, Read: Reader(open, entry, !IsCompressed(path))));
+        var found = Walk(path, file, unpacked, groupColumn, (name, entry) => (Name: name, Read: Reader(open, entry, !IsCompressed(path))));
         return found.ConvertAll(member => new ImageEntry($"{path}/{member.Image.Name}", member.Label, member.Image.Read)
         {
             File = path,
             Stored = shard.Stored,
             Split = shard.Split,
             SplitFolder = shard.SplitFolder,
+            Group = member.Group,
         });
     }
 
-    /// <summary>Visits the images of a shard in order, and returns the results with their labels.</summary>
+    /// <summary>Visits the images of a shard in order, and returns the results with their labels and groups.</summary>
     /// <param name="path">The shard's name.</param>
     /// <param name="file">Its content.</param>
     /// <param name="unpacked">The bytes that compressed shards have unpacked to, to which several threads may add.</param>
+    /// <param name="groupColumn">The fields of the <c>.json</c> members that name a group, between commas; or null.</param>
     /// <param name="visit">Receives the name and the member of an image, whose content it may read.</param>
     /// <exception cref="InvalidDataException">The shard is truncated or damaged.</exception>
-    public static List<(T Image, string? Label)> Walk<T>(
-        string path, Stream file, StrongBox<long> unpacked, Func<string, TarEntry, T> visit)
+    public static List<(T Image, string? Label, ulong Group)> Walk<T>(
+        string path, Stream file, StrongBox<long> unpacked, string? groupColumn, Func<string, TarEntry, T> visit)
     {
         List<T> images = [];
         var labels = new ShardLabels();
+        ShardLabels? groups = groupColumn is null ? null : new();
         using Stream stream = IsCompressed(path) ? new GZipStream(file, CompressionMode.Decompress) : file;
         string name = "";
         try
@@ -76,16 +80,19 @@ internal static class TarShard
                 {
                     images.Add(visit(name, entry));
                     labels.AddImage(name, parts.ElementAtOrDefault(^2));
+                    groups?.AddImage(name, folder: null);
+                    continue;
                 }
-                else if (LabelOf(name, entry) is { } label)
-                {
-                    labels.AddLabel(name, label);
-                }
+
+                (string? label, string? group) = ReadMetadata(name, entry, groupColumn);
+                if (label is not null) labels.AddLabel(name, label);
+                if (group is not null) groups!.AddLabel(name, group);
             }
 
             CheckEnd(stream);
             name = "";
-            return [.. images.Zip(labels.Pair())];
+            IEnumerable<ulong> hashes = groups?.Pair().Select(CellKeys.Hash) ?? Enumerable.Repeat(CellKeys.Missing, images.Count);
+            return [.. images.Zip(labels.Pair(), hashes)];
         }
         catch (Exception error) when (error is InvalidDataException or EndOfStreamException or JsonException or FormatException
             or OverflowException or NotSupportedException)
@@ -102,19 +109,24 @@ internal static class TarShard
         return () => content;
     }
 
-    private static string? LabelOf(string name, TarEntry entry)
+    private static (string? Label, string? Group) ReadMetadata(string name, TarEntry entry, string? groupColumn)
     {
         string extension = Path.GetExtension(name).ToLowerInvariant();
-        if (extension is not (".cls" or ".class" or ".label" or ".json")) return null;
+        if (extension is not (".cls" or ".class" or ".label" or ".json")) return default;
         if (entry.Length > MaxLabelBytes) throw new InvalidDataException($"a label may have at most {MaxLabelBytes} bytes");
         string text = Encoding.UTF8.GetString(ContentOf(entry)).TrimStart('\uFEFF').Trim();
-        if (extension != ".json") return text.Length > 0 ? text : null;
+        if (extension != ".json") return (text.Length > 0 ? text : null, null);
         using var json = JsonDocument.Parse(text);
-        return json.RootElement.ValueKind == JsonValueKind.Object && json.RootElement.TryGetProperty("label", out JsonElement label)
-            && label.ValueKind is not (JsonValueKind.Null or JsonValueKind.Array or JsonValueKind.Object)
-            ? label.ToString()
-            : null;
+        string?[] cells = Array.ConvertAll(groupColumn?.Split(',') ?? [], field => ReadField(json.RootElement, field));
+        string? group = Array.TrueForAll(cells, string.IsNullOrEmpty) ? null : string.Join('\n', cells);
+        return (ReadField(json.RootElement, "label"), group);
     }
+
+    private static string? ReadField(JsonElement fields, string name) =>
+        fields.ValueKind == JsonValueKind.Object && fields.TryGetProperty(name, out JsonElement value)
+            && value.ValueKind is not (JsonValueKind.Null or JsonValueKind.Array or JsonValueKind.Object)
+            ? value.ToString()
+            : null;
 
     private static byte[] ContentOf(TarEntry entry)
     {

@@ -50,7 +50,7 @@ public sealed class TaskScore
     internal Evaluation? Evaluation { get; }
 
     /// <summary>The result of an <see cref="UnseenScore"/>, or null.</summary>
-    internal IReadOnlyDictionary<string, double>? UnseenMetrics { get; init; }
+    internal IReadOnlyDictionary<string, double>? UnseenMetrics { get; set; }
 
     /// <summary>The importance of a table model's columns, or null.</summary>
     internal ImportanceReport? Importance { get; set; }
@@ -62,5 +62,5 @@ public sealed class TaskScore
     internal string? Note { get; set; }
 
     /// <summary>The data of the task's own charts in the report, or null.</summary>
-    internal JsonObject? Charts { get; init; }
+    internal JsonObject? Charts { get; set; }
 }

@@ -2,7 +2,7 @@ using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Prediction;
 
-/// <summary>Measures the test rows whose inputs do not occur in the training data, in the pass that scores all of them.</summary>
+/// <summary>Measures the test rows whose inputs and groups are not in the training data, in the pass that scores all of them.</summary>
 /// <param name="target">The model's target.</param>
 /// <param name="seen">The <see cref="RowKeys.Seen"/> of this rank's rows.</param>
 /// <param name="firstRow">The index of the first of those rows.</param>

@@ -59,6 +59,7 @@ internal sealed class TextTable(TableDraft draft)
         new TestKeyStage(),
         new SplitStage(),
         new SplitCheck(),
+        new NearCopyCheck(),
         new TargetScaleStage { MayBeSkewed = false },
         new EmptyTextStage(),
         new TestDataStage(),

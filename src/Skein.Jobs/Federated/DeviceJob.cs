@@ -24,7 +24,7 @@ public sealed record DeviceJob
     /// <summary>Held-out data of the same kind, for the metrics. Default null: with a schema, a fifth of the data.</summary>
     public string? TestData { get; init; }
 
-    /// <summary>The <see cref="JobSpec.GroupColumn"/> of this device's table. Default null: the coordinator's.</summary>
+    /// <summary>The <see cref="JobSpec.GroupColumn"/> of this device's table or images. Default null: the coordinator's.</summary>
     public string? GroupColumn { get; init; }
 
     /// <summary>The <see cref="JobSpec.TimeColumn"/> of this device's table. Default null: the coordinator's.</summary>
@@ -121,6 +121,7 @@ public sealed record DeviceJob
     internal void RefuseColumnOptions()
     {
         if (GroupColumn is null && TimeColumn is null && Ignore is []) return;
-        throw new UsageException("--ignore, --group-column and --time-column need a coordinator with the schema of a table");
+        throw new UsageException(
+            "--ignore and --time-column need a coordinator with the schema of a table, and --group-column one of a table or of images");
     }
 }

@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using Skein.Data.Schemas;
 using Skein.Federated;
+using Skein.Federated.Privacy;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Workloads;
@@ -162,7 +163,9 @@ public abstract record FederatedJob
         Require(GrowsTrees, "--model trees", "--trees", "--tree-option");
         Require(Schema is { Image: null, HasTarget: true }, "your own tables with a target", "--refit");
         Require(Privacy.Scope is null, "a run without differential privacy, which pools no score", "--refit");
-        Require(Schema is { Image: null }, "your own tables", "--group-column", "--time-column");
+        Require(Schema is not null, "your own tables or images", "--group-column");
+        Require(Schema?.Image is null || Privacy.Scope != PrivacyScope.Samples, "a table under --privacy samples", "--group-column");
+        Require(Schema is { Image: null }, "your own tables", "--time-column");
         Require(Schema is { HasTarget: true }, "your own data with two classes", "--positive", "--threshold");
         FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)
             : Workload is null ? SchemaFederation.Of(this)

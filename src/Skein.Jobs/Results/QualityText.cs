@@ -35,7 +35,8 @@ internal static class QualityText
     {
         if (run.UnseenTestMetrics is not { } metrics) return null;
         IEnumerable<string> values = OmitLoss(metrics).Select(static metric => $"{metric.Key} {metric.Value:0.0000}");
-        return $"without the rows that repeat training inputs: {string.Join(", ", values)}";
+        string repeated = run.Validation?.GroupColumn is null ? "inputs" : "inputs or groups";
+        return $"without the {run.TestUnit ?? "rows"} that repeat training {repeated}: {string.Join(", ", values)}";
     }
 
     private static string? DescribeDecisions(TrainSummary run)

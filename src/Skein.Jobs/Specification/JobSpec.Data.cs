@@ -30,10 +30,12 @@ public sealed partial record JobSpec
 
     /// <summary>
     /// Column whose rows with one value, such as a customer, stay on one side of the split, or form a series. The model does not see it.
-    /// With several, as in <c>store,item</c>, each combination of values is a group.
+    /// With several, as in <c>store,item</c>, each combination of values is a group. For images it may also be a field of a shard's
+    /// <c>.json</c> members, or <c>subfolder</c> for the folders inside the class folders.
     /// </summary>
     [JobOption(
-        HelpGroup.Data, "--group-column", "COLUMN", "Keep the rows of each group, such as a customer, on one side of the split; repeatable",
+        HelpGroup.Data, "--group-column", "COLUMN",
+        "Keep each group, such as a customer, on one side of the split; repeatable. For folders of images: subfolder",
         JoinsValues = true, For = Strategies.All)]
     public string? GroupColumn { get; init; }
 

@@ -3,6 +3,7 @@ using Skein.Data;
 using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Workloads.Images;
 using Skein.Workloads.Tasks;
@@ -23,7 +24,7 @@ internal sealed class DetectionTask : LearningTask
     public override TaskTraits Traits { get; } = new(ModelTasks.Detection, "a detector learns from the boxes in its annotation files")
     {
         Goals = [ModelTasks.Detection],
-        Options = ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment"],
+        Options = ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment", "--group-column"],
         Metrics = [new(AveragePrecision.Map50, Maximizes: true), new(AveragePrecision.Map50To95, Maximizes: true)],
         Partition = "images",
         DividesData = true,
@@ -38,6 +39,7 @@ internal sealed class DetectionTask : LearningTask
     {
         TestData = options.TestData,
         ValidationSplit = options.ValidationSplit,
+        GroupColumn = options.GroupColumn,
         Group = options.Group,
         Kept = (KeptImages?)options.Kept,
         Size = options.ImageSize,
@@ -67,6 +69,13 @@ internal sealed class DetectionTask : LearningTask
 
     public override Workload Check(TaskOptions options)
     {
+        if (options.GroupColumn is not (null or ImageGroups.Subfolder))
+        {
+            throw new ArgumentException(
+                $"--group-column {options.GroupColumn} does not apply to a detector, which groups images only by their folders: pass "
+                + $"--group-column {ImageGroups.Subfolder}");
+        }
+
         (string model, ResNetWeights? pretrained) = BackboneOf(options);
         return new()
         {
@@ -116,6 +125,7 @@ internal sealed class DetectionTask : LearningTask
                 // It only draws a curve and chooses no epoch, so the score on these images is not optimistic.
                 Validation = new(validation) { EverySteps = steps * Math.Max(1, epochs / Validations) },
                 HasValidationFiles = images.HasValidationFiles,
+                Split = images.Keys,
             };
         }));
 
@@ -146,6 +156,12 @@ internal sealed class DetectionTask : LearningTask
         using DetectionPredictor predictor = PredictorOf(context.Model, SpecOf(context.Description));
         AnnotatedImage[] images = ((DetectionDataset)context.Rows).Images;
         TaskScore score = predictor.Score(images, new(), withCharts: context.Purpose == ScorePurpose.Test, context.Peers);
+        if (context.Purpose == ScorePurpose.Test && context.Splits.Split?.Of(RowRole.Test).Seen is { } seen)
+        {
+            AnnotatedImage[] unseen = [.. images.Where((_, at) => !seen[at])];
+            if (AnnotatedImage.HasObjects(unseen)) score.UnseenMetrics = predictor.Score(unseen, new(), peers: context.Peers).Metrics;
+        }
+
         // Warnings about the initial model's classes would read as if they were about the new model's.
         return context.Purpose == ScorePurpose.Initial ? new(score.Rows, score.Metrics) : score;
     }

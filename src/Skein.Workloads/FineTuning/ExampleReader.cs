@@ -1,5 +1,6 @@
 using Skein.Data;
 using Skein.Data.Csv;
+using Skein.Data.Preprocessing;
 using Skein.Workloads.FineTuning.Jinja;
 
 namespace Skein.Workloads.FineTuning;
@@ -45,6 +46,12 @@ internal sealed class ExampleReader
     /// <summary>The number of bad rows that were skipped so far.</summary>
     public long Skipped { get; private set; }
 
+    /// <summary>The columns that name an example's group, between commas; or null. The table may lack them.</summary>
+    public string? GroupColumn { get; set; }
+
+    /// <summary>The hash of the group of the example that is being passed on.</summary>
+    public ulong Group { get; private set; }
+
     /// <summary>The columns of which no row has been used so far.</summary>
     public string[] Unused => [.. table.ColumnNames.Except(used)];
 
@@ -81,14 +88,19 @@ internal sealed class ExampleReader
         string[] known = [.. names, .. OptionalColumns];
         Dictionary<string, string> spelled = known.Distinct().Where(name => table.FindColumn(name) is not null)
             .ToDictionary(static name => name, table.GetColumn);
-        string[] columns = [.. spelled.Values.Distinct()];
+        bool hasGroups = table.ColumnsIn(GroupColumn).All(name => table.FindColumn(name) is not null);
+        string[] groupColumns = hasGroups ? table.GetColumns(GroupColumn) : [];
+        used.UnionWith(groupColumns);
+        string[] columns = [.. spelled.Values.Union(groupColumns)];
         foreach (TableBatch batch in table.Read([.. columns.Select(static name => new ColumnSpec(name, ColumnKind.Text))]))
         {
             Skipped += batch.SkippedRows;
             if (Format == Documents) expect([.. batch[0].Texts.ToArray().OfType<string>()]);
+            Column[] groups = Array.ConvertAll(groupColumns, name => batch[Array.IndexOf(columns, name)]);
             for (int row = 0; row < batch.RowCount; row++)
             {
                 findings.StartExample(batch.Places, row);
+                Group = CellKeys.HashGroup(groups, row);
                 try
                 {
                     if (ExcludedBy(Cell) is { } mark)

@@ -15,13 +15,18 @@ internal sealed record ExampleShare(IndexedSequence[] Training, IndexedSequence[
     /// <param name="corpus">The examples.</param>
     /// <param name="holdOut">Chooses the rows; null holds out none.</param>
     /// <param name="group">The ranks.</param>
-    public static ExampleShare Split(TokenCorpus corpus, HoldOut? holdOut, ReadingGroup group)
+    /// <param name="groups">Chooses whole groups instead; or null.</param>
+    public static ExampleShare Split(TokenCorpus corpus, HoldOut? holdOut, ReadingGroup group, ExampleGroups? groups = null)
     {
         IEnumerable<ulong> ofSequences = corpus.ReadShare().Select(static one => one.Record.RowHash);
         ulong[] hashes = holdOut is null ? [] : [.. ofSequences.Where(static hash => hash != 0)];
         long[] starts = group.Starts(hashes.Length);
         ValidationSplit? split = holdOut?.Stratified([starts[^1]]);
         bool[] areHeldOut = [.. hashes.Select((_, row) => split!.IsHeldOut(label: 0, starts[group.Rank] + row))];
+        if (holdOut is not null && groups is not null)
+        {
+            areHeldOut = groups.Choose([.. Enumerable.Range(0, hashes.Length)], holdOut, isScored: true);
+        }
 
         List<IndexedSequence> training = new(corpus.ShareCount), heldOut = [];
         long learned = 0;
@@ -37,7 +42,7 @@ internal sealed record ExampleShare(IndexedSequence[] Training, IndexedSequence[
         }
 
         learned = group.Total(learned);
-        Notice[] notices = split is null ? [] : WarnOfCopies(hashes, areHeldOut, split.ValidationRows, group);
+        Notice[] notices = split is null ? [] : WarnOfCopies(hashes, areHeldOut, group.Total(areHeldOut.Count(true)), group);
         return new([.. training], [.. heldOut], learned, notices);
     }
 

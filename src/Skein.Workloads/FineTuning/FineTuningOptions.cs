@@ -48,6 +48,9 @@ public sealed record LanguageData(string Path)
     /// <summary>Selects the held-out rows.</summary>
     public long Seed { get; init; }
 
+    /// <summary>The column of a table whose examples with one value stay on one side of the split. Default null: none.</summary>
+    public string? GroupColumn { get; init; }
+
     /// <summary>A Jinja file that replaces the model's chat template, in the saved model too. Null keeps the model's.</summary>
     public string? ChatTemplateFile { get; init; }
 

@@ -13,7 +13,7 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
     public override TaskTraits Traits { get; } = TraitsOf(Summary) with
     {
         Goals = [ModelTasks.LanguageModel],
-        Options = [.. TaskOptions.OfTables.Except(OfTargets), "--context", "--chat-template", "--packing"],
+        Options = [.. TaskOptions.OfTables.Except(OfTargets), "--context", "--chat-template", "--packing", "--group-column"],
         PreprocessingKind = FineTuningWorkload.Name,
         PredictsFiles = false,
     };
@@ -37,6 +37,7 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
             TestData = options.TestData,
             ValidationSplit = options.ValidationSplit,
             Seed = options.Seed,
+            GroupColumn = options.GroupColumn,
             Table = options.Reading,
             ChatTemplateFile = options.ChatTemplate,
             IsPacked = options.Packing,

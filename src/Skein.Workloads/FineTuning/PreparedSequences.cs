@@ -48,6 +48,8 @@ internal sealed record PreparedSequences(
 
         private ReadingGroup Group => options.Corpus.Group;
 
+        private ExampleGroups? DeclaredGroups => field ??= data.GroupColumn is { } column ? new(column, Group, notices) : null;
+
         public PreparedSequences Run()
         {
             if (model.Tokenizer.Difference is { } difference) notices.Add(NoticeCode.TokenizerDifference, difference);
@@ -113,6 +115,7 @@ internal sealed record PreparedSequences(
             (TokenCorpus corpus, TokenFindings findings) = tokenizer.Open(files, split?.Share ?? 0);
             notices.AddRange([.. files.Notices, .. findings.Notices]);
             endTokens.UnionWith(findings.EndTokens);
+            DeclaredGroups?.Add(files, corpus);
             if (files.IsText)
             {
                 var all = new TokenWindows(corpus, context, KeepsRest: true);
@@ -120,7 +123,7 @@ internal sealed record PreparedSequences(
                 return (findings, CreateSide(training), CreateSide(heldOut));
             }
 
-            var share = ExampleShare.Split(corpus, split, Group);
+            var share = ExampleShare.Split(corpus, split, Group, DeclaredGroups);
             notices.AddRange(share.Notices);
             Side trained = CreateSide(corpus, share.Training, share.Learned);
             Side held = CreateSide(corpus, share.HeldOut, learned: 0);

@@ -22,6 +22,7 @@ internal sealed class SequenceTokenizer
 
     private readonly PretrainedModel model;
     private readonly TableOptions reading;
+    private readonly string? groupColumn;
     private readonly int context;
     private readonly FineTuningOptions options;
     private readonly int[] earlierEndTokens;
@@ -34,6 +35,7 @@ internal sealed class SequenceTokenizer
         this.context = context;
         this.options = options;
         reading = data.Table;
+        groupColumn = data.GroupColumn;
         string earlier = data.Initial?.Folder ?? model.Folder;
         (earlierEndTokens, TemplateSource) = ChatSettings.Read(earlier);
         if (data.ChatTemplateFile is { } file)
@@ -69,7 +71,7 @@ internal sealed class SequenceTokenizer
         int width = CorpusWriter.ChooseWidth(model.Tokenizer.Vocabulary);
         CorpusRecipe<TokenFindings> recipe = files.IsText
             ? new(settings, [files], width, writer => ReadTexts(files, heldOut, isWhole, writer))
-            : new(settings, [files], sizeof(int), writer => ReadTable(files, writer));
+            : new($"{settings}\n{groupColumn}", [files], sizeof(int), writer => ReadTable(files, writer));
         return CorpusCache.Open(recipe, options.Corpus);
     }
 
@@ -93,7 +95,10 @@ internal sealed class SequenceTokenizer
     }
 
     private TokenFindings ReadTable(CorpusFiles files, CorpusWriter writer) =>
-        files.ReadTable(reading, ExampleReader.IsKnown, writer, options.Corpus, pass => ReadExamples(pass, writer));
+        files.ReadTable(reading, IsNeeded, writer, options.Corpus, pass => ReadExamples(pass, writer));
+
+    private bool IsNeeded(string column) => ExampleReader.IsKnown(column)
+        || (groupColumn?.Split(',').Append(groupColumn) ?? []).Any(name => NameLookup.Simplify(name) == NameLookup.Simplify(column));
 
     private TokenFindings ReadExamples(SinglePass pass, CorpusWriter writer)
     {
@@ -105,6 +110,7 @@ internal sealed class SequenceTokenizer
         var findings = new ExampleFindings();
         long rows = 0, truncated = 0, dropped = 0;
         int longest = 0;
+        reader.GroupColumn = groupColumn;
         Group.Together(() => reader.Read(Write, documents => encoder.EncodeAhead(documents, options.Corpus), findings));
 
         (string? firstFile, long earlierLines) = pass.CountEarlierLines();
@@ -131,7 +137,7 @@ internal sealed class SequenceTokenizer
             }
 
             if (sequence is { IsLearned: not null, LearnedTokens: 0 }) dropped++;
-            else sequence.Write(writer, context);
+            else sequence.Write(writer, context, reader.Group);
         }
     }
 

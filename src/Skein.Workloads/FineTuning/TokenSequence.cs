@@ -23,7 +23,7 @@ internal sealed record TokenSequence(int[] Tokens, BitArray? IsLearned)
     /// Writes a row as one or more sequences of at most a context and one token. Consecutive ones share a token, so that every token but
     /// the first is predicted once.
     /// </summary>
-    public void Write(CorpusWriter writer, int context)
+    public void Write(CorpusWriter writer, int context, ulong group)
     {
         ulong hash = Tokens.Aggregate(0UL, static (sum, token) => SplitMix64.Hash(sum + (ulong)token + 1)) | 1;
         for (int start = 0; start == 0 || start < Tokens.Length - 1; start += context)
@@ -31,7 +31,8 @@ internal sealed record TokenSequence(int[] Tokens, BitArray? IsLearned)
             TokenSequence window = this with { Tokens = Tokens[start..Math.Min(Tokens.Length, start + context + 1)] };
             int learned = window.LearnedTokens;
             uint checksum = CorpusSplit.ComputeChecksum(window.Tokens, learned);
-            writer.AddSequence(window.ToValues(), learned, new(window.Tokens.Length, learned, checksum, RowHash: start == 0 ? hash : 0));
+            var record = new TokenRecord(window.Tokens.Length, learned, checksum, RowHash: start == 0 ? hash : 0, group);
+            writer.AddSequence(window.ToValues(), learned, record);
         }
 
         writer.EndRow();

@@ -1,4 +1,3 @@
-using System.Security.Cryptography;
 using Skein.Collectives.Files;
 using Skein.Data;
 using Skein.Data.Images;
@@ -28,7 +27,8 @@ internal sealed class ImageClassificationTask : LearningTask
     public override TaskTraits Traits { get; } = new(ImageWorkload.Name, "its images are labeled by their class folders or shards")
     {
         Goals = [ModelTasks.Classification],
-        Options = [.. TaskOptions.OfTables.Except(["--column"]), "--image-size", "--augment", "--image-column", "--local-data"],
+        Options =
+            [.. TaskOptions.OfTables.Except(["--column"]), "--image-size", "--augment", "--image-column", "--local-data", "--group-column"],
         Partition = "images",
         HasCostlySamples = true,
         PreprocessingKind = ImagePreprocessing.Kind,
@@ -40,6 +40,7 @@ internal sealed class ImageClassificationTask : LearningTask
     {
         TestData = options.TestData,
         ValidationSplit = options.ValidationSplit,
+        GroupColumn = options.GroupColumn,
         Group = options.Group,
         Kept = (KeptImages?)options.Kept,
         Size = options.ImageSize,
@@ -79,6 +80,16 @@ internal sealed class ImageClassificationTask : LearningTask
     }
 
     public override KeptData CreateKeptData() => new KeptImages();
+
+    // The samples of a federation are plain tensors, so no thumbnail or name of a site's image enters a result.
+    public override TaskScore Score(ScoreContext context)
+    {
+        if (context is not { Purpose: ScorePurpose.Test, Rows: ImageDataset images }) return base.Score(context);
+        var mistakes = new WorstMistakes(images);
+        TaskScore score = TargetScore.Of(context, mistakes.Add);
+        score.Charts = mistakes.Draw(context.Splits.Target!.Labels, context.Peers);
+        return score;
+    }
 
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
     {
@@ -132,6 +143,7 @@ internal sealed class ImageClassificationTask : LearningTask
         return new(options.Reading, target, options.ImageColumn)
         {
             Ignored = [.. options.Ignore.SelectMany(static names => names.Split(',').Append(names))],
+            Group = options.GroupColumn,
         };
     }
 
@@ -144,7 +156,7 @@ internal sealed class ImageClassificationTask : LearningTask
 
         ImageShape shape = preprocessing.Shape;
         var labels = new TargetReader(schema.ToTarget());
-        IReadOnlyList<ImageEntry> images = ImageSet.Of(ImageSet.Open(file.Path), RowRole.Training, file.Notice);
+        IReadOnlyList<ImageEntry> images = ImageSet.Of(ImageSet.Open(file.Path, file.Roles?.Group), RowRole.Training, file.Notice);
         if (images.FirstOrDefault(image => image.Label is null || labels.ClassOf(image.Label) < 0) is { } stray)
         {
             throw new InvalidDataException(stray.Label is null
@@ -152,7 +164,8 @@ internal sealed class ImageClassificationTask : LearningTask
                 : $"{stray.Path} has the class {schema.UnknownLabel(stray.Label)}");
         }
 
-        (long Class, byte[]? Pixels)[] decoded = [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image)))];
+        (long Class, byte[]? Pixels, ImageEntry Entry)[] decoded =
+            [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image), image))];
         var usable = Array.FindAll(decoded, static image => image.Pixels is not null);
         if (usable.Length < images.Count)
         {
@@ -162,7 +175,7 @@ internal sealed class ImageClassificationTask : LearningTask
         return usable.Length > 0
             ? new([.. usable.Select(static image => (double)image.Class)], (_, samples) => Encode(samples))
             {
-                Hashes = Array.ConvertAll(usable, static image => BitConverter.ToInt64(SHA256.HashData(image.Pixels!))),
+                Images = Array.ConvertAll(usable, image => ScannedImage.Identify(image.Entry, image.Pixels!, shape)),
             }
             : throw new InvalidDataException($"{file.Path} has no image that can be decoded");
 

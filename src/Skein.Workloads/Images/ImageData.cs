@@ -1,5 +1,6 @@
 using Skein.Data.Images;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Workloads.Images;
 
@@ -22,6 +23,9 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
 
     /// <summary>Whether several ranks would each keep only their share of the images.</summary>
     public required bool IsDivided { get; init; }
+
+    /// <inheritdoc cref="PreparedImages.Keys"/>
+    public required SplitKeys? Keys { get; init; }
 
     /// <summary>Null unless the set is streamed.</summary>
     public StreamedMemory? Streamed { get; init; }
@@ -46,6 +50,7 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
             Test = images.Test is null ? null : new StreamedImageDataset(images, images.Test),
             HasValidationFiles = images.HasValidationFiles,
             IsDivided = images.IsDealt,
+            Keys = images.Keys,
             Streamed = images.Memory,
             CacheBytes = task.CacheBytes,
         };
@@ -63,6 +68,7 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
             Test = images.Test is null ? null : new PreparedImageDataset(images, images.Test),
             HasValidationFiles = images.HasValidationFiles,
             IsDivided = images.IsLarge,
+            Keys = images.Keys,
         };
 
     public DataReport Describe()

@@ -21,6 +21,9 @@ internal abstract class ImageDataset(ImagePreprocessing preprocessing) : Dataset
     /// <summary>The random changes to the images of a training epoch.</summary>
     public ImageAugmentation Augmentation { get; init; } = ImageAugmentation.None;
 
+    /// <summary>The model's input.</summary>
+    public ImageShape Shape => shape;
+
     /// <summary>Turns bytes [n, height, width, channels] into the model's input, in channels-last memory format.</summary>
     public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing)
     {
@@ -28,6 +31,17 @@ internal abstract class ImageDataset(ImagePreprocessing preprocessing) : Dataset
         Tensor scale = tensor(preprocessing.Deviation.Select(static value => (float)(1 / (255 * value))).ToArray());
         (mean, scale) = (PinnedMemory.Upload(mean, pixels.device), PinnedMemory.Upload(scale, pixels.device));
         return Pixels.ToFloat32(pixels).sub_(mean).mul_(scale).permute(0, 3, 1, 2);
+    }
+
+    /// <summary>Returns the path of an image that this rank owns.</summary>
+    public abstract string FindPath(long sample);
+
+    /// <summary>Returns its pixels, without augmentation.</summary>
+    public byte[] ReadPixels(long sample)
+    {
+        var pixels = new byte[shape.Length];
+        Read([sample], pixels, new long[1]);
+        return pixels;
     }
 
     // A row is an image's pixels, and then its class.

@@ -12,7 +12,7 @@ namespace Skein.Workloads.Images;
 internal sealed record ImageFootprint(ImageShape Shape, int Training, int HeldOut)
 {
     // An image's path, place and statistics.
-    private const double IndexBytes = 500;
+    private const double IndexBytes = 650;
 
     // The garbage of decoding all images at once lies between their pixels.
     private const double ScanOverhead = 1.25;

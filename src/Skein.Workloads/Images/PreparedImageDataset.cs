@@ -11,6 +11,8 @@ internal sealed class PreparedImageDataset(PreparedImages all, LabeledImages ima
 
     internal override Division? Division { get; } = all.Owners is { } ranks ? new(StartsOf(images, ranks.Size), ranks.Rank) : null;
 
+    public override string FindPath(long sample) => images.Scanned[(int)sample].Entry.Path;
+
     // Blocks of one image, since images are read at random anyway.
     protected internal override EpochOrder? Shuffle(long seed, int epoch) =>
         all.IsLarge ? BlockShuffle.Even(Count, rowBytes: int.MaxValue, seed, epoch) : null;

@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
@@ -81,8 +82,11 @@ internal sealed record PartyFile(string Path, TableOptions Options, string? Sour
 /// <param name="Rows">The cells, if the samples are the rows of a table.</param>
 internal sealed record PartySamples(double[] Targets, Func<ModelDescription, int[], InMemoryDataset> Encode, SchemaRows? Rows = null)
 {
+    /// <summary>The hashes, sketches and groups of the samples, if they are images.</summary>
+    public ScannedImage[]? Images { get; init; }
+
     /// <summary>A hash of each sample's content, by which duplicates are found without <see cref="Rows"/>.</summary>
-    public long[]? Hashes { get; init; }
+    public long[]? Hashes => Images is null ? null : Array.ConvertAll(Images, static image => image.Hash);
 
     public int[] All => [.. Enumerable.Range(0, Targets.Length)];
 }

@@ -1,6 +1,7 @@
 using System.Numerics;
 using System.Runtime.InteropServices;
 using Skein.Data;
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training;
@@ -27,6 +28,9 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
 
     public bool HasTestData => Splits!.HasValidationFiles || !TestsOnValidation;
 
+    /// <summary>Whether the samples are the rows of a table. Images have keys too, if they have groups.</summary>
+    public bool IsTable => Splits!.Split is not null && Task.Traits.PreprocessingKind != ImagePreprocessing.Kind;
+
     // Preparation may use a group or a time column for something else than the split, so only the keys tell how the rows were held out.
     public override HeldOutRows HeldOut
     {
@@ -52,9 +56,9 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
     public override void CheckSame(ReadingGroup peers)
     {
         base.CheckSame(peers);
-        uint sum = Splits!.Split is null ? Splits.Test.Checksum ?? 0 : 0;
+        uint sum = IsTable ? 0 : Splits!.Test.Checksum ?? 0;
         // Only the rows of a table are cheap to read again.
-        var heldOut = Splits.Split is null ? [] : new[] { Splits.Test, Splits.Validation?.Data ?? Splits.Test }.Except([Splits.Train]);
+        var heldOut = !IsTable ? [] : new[] { Splits!.Test, Splits.Validation?.Data ?? Splits.Test }.Except([Splits.Train]);
         // Divided rows were compared as files.
         heldOut = heldOut.Where(static rows => rows.Division is null);
         foreach (var (rows, batch) in from rows in heldOut from batch in BatchScorer.Share(rows, ReadingGroup.Alone) select (rows, batch))
@@ -65,7 +69,7 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
             foreach (uint bits in MemoryMarshal.Cast<byte, uint>(values.bytes)) sum = BitOperations.Crc32C(sum, bits);
         }
 
-        peers.CheckSame(Options.TestData ?? Options.Data, $"{Splits.Test.Count:N0} held-out rows with checksum {sum:x8}");
+        peers.CheckSame(Options.TestData ?? Options.Data, $"{Splits!.Test.Count:N0} held-out rows with checksum {sum:x8}");
     }
 
     public override long CountRowBytes(ReadingGroup peers)

@@ -31,7 +31,10 @@ internal static class TargetScore
         return context.Description.WithTarget(target);
     }
 
-    public static TaskScore Of(ScoreContext context)
+    /// <summary>Measures a calibrated model.</summary>
+    /// <param name="context">The model.</param>
+    /// <param name="observe">Sees this rank's scored batches, with the target that decides their classes; unless folds are scored.</param>
+    public static TaskScore Of(ScoreContext context, Action<ScoredBatch, Target>? observe = null)
     {
         if (context.Purpose == ScorePurpose.Initial) return OfInitial(context);
         (SampleData data, bool isTest) = (context.Samples, context.Purpose == ScorePurpose.Test);
@@ -44,7 +47,7 @@ internal static class TargetScore
             ?? Measure();
         if (!isTest) return score;
 
-        bool canFold = !data.HasTestData && context.Folds is null && context.Splits.Split is not null;
+        bool canFold = !data.HasTestData && context.Folds is null && data.IsTable;
         string[] scarce = Scarcity(score.Evaluation!, canFold ? "--folds 5 scores more rows" : "add rows");
         score.Doubts = [.. scarce.Select(static text => new Notice(NoticeCode.FewHeldOut, text))];
         if (context.Folds is { Interval: > 1 and var interval })
@@ -75,9 +78,15 @@ internal static class TargetScore
             if (crossFitsThreshold) batches = new CrossFit(blocks, owners).Decide([.. batches], target, context.Peers);
             UnseenScore? unseen = keys?.Seen is { } seen ? new(target, seen, context.Rows.Owned.First) : null;
             if (unseen is not null) batches = batches.Select(unseen.Observe);
-            Evaluation evaluation = ScoredBatch.Evaluate(batches, target, context.Peers, intervals);
+            Evaluation evaluation = ScoredBatch.Evaluate(batches.Select(Observe), target, context.Peers, intervals);
             IReadOnlyDictionary<string, double>? unseenMetrics = unseen?.Finish(context.Peers);
             return new(evaluation) { Loss = kept?.Loss ?? scorer.Loss, UnseenMetrics = unseenMetrics };
+        }
+
+        ScoredBatch Observe(ScoredBatch batch)
+        {
+            observe?.Invoke(batch, target);
+            return batch;
         }
     }
 

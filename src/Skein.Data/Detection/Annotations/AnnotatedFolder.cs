@@ -82,7 +82,13 @@ internal sealed partial class AnnotatedFolder
     public string PathOf(string name) => remote?.Describe(name).Name ?? LocalFiles.Join(root, name);
 
     // A scan refuses an entry without a label.
-    public ImageEntry EntryOf(string image) => remote is null ? new(PathOf(image), "") : new(remote.Describe(image), "");
+    /// <summary>Describes an image. Its group is the innermost folder whose name does not just say <c>images</c> or a split.</summary>
+    public ImageEntry EntryOf(string image)
+    {
+        ImageEntry entry = remote is null ? new(PathOf(image), "") : new(remote.Describe(image), "");
+        entry.Group = CellKeys.Hash(image.Split('/')[..^1].LastOrDefault(static folder => !ImageSplits.IsGenericFolder(folder)));
+        return entry;
+    }
 
     /// <exception cref="InvalidDataException">The file has more than <paramref name="limit"/> bytes.</exception>
     public byte[] Read(string name, int limit = BoundedFile.DefaultLimit) => remote?.Describe(name) switch

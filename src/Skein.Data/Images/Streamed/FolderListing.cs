@@ -55,6 +55,9 @@ internal sealed class FolderListing : ImageListing
 
     public string Locate(string name) => ImageSet.Join(remote, root, name);
 
+    /// <inheritdoc cref="ImageLayout.FindSubfolder"/>
+    public string? FindSubfolder(string name) => layout.FindSubfolder(name);
+
     /// <summary>Returns the object of a name; null if the folder is local.</summary>
     public DataFile? FindStored(string name) => remote?.Describe(name);
 

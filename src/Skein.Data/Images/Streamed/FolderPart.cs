@@ -11,7 +11,7 @@ internal sealed class FolderPart(FolderListing folder, (string Name, string? Lab
 
     public override string FindPath(IndexedImage image) => folder.Locate(files[image.Number].Name);
 
-    protected override IndexedImage[] ListImages()
+    protected override IndexedImage[] ListImages(string? groupColumn)
     {
         var images = new IndexedImage[files.Length];
         for (int number = 0; number < images.Length; number++)
@@ -19,6 +19,7 @@ internal sealed class FolderPart(FolderListing folder, (string Name, string? Lab
             HasMasks |= ImageSplits.IsNamedLikeMask(files[number].Name);
             images[number] = IndexFile(number);
             images[number].Label = files[number].Label;
+            images[number].Group = ImageGroups.HashSubfolder(folder.FindSubfolder(files[number].Name), groupColumn);
         }
 
         return images;

@@ -78,7 +78,7 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
         ImagePart[][] parts = owners.Together(() => Array.ConvertAll(listed, split => split.Deal(owners)));
         int sharers = Math.Min(task.Workers.Local, owners.Size);
         var access = ImageAccess.Choose(parts.SelectMany(static ofSplit => ofSplit), sharers, task.EncodedBytes);
-        ImageShare[] shares = Array.ConvertAll(parts, ofSplit => ImageShare.Index(ofSplit, access, owners));
+        ImageShare[] shares = Array.ConvertAll(parts, ofSplit => ImageShare.Index(ofSplit, access, task.GroupColumn, owners));
         bool hasMasks = owners.Total(parts[0].Count(static part => part.HasMasks)) > 0;
         return hasMasks ? null : new(shares[0], shares[1], shares[2], access);
     }

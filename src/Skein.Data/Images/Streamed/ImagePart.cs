@@ -21,10 +21,10 @@ internal abstract class ImagePart
 
     /// <summary>Lists its images in order, and decodes none. Call it once, before reading.</summary>
     /// <exception cref="InvalidDataException">A shard is truncated or damaged.</exception>
-    public IndexedImage[] Index(ImageAccess access)
+    public IndexedImage[] Index(ImageAccess access, string? groupColumn)
     {
         Access = access;
-        return ListImages();
+        return ListImages(groupColumn);
     }
 
     /// <summary>Returns the path of one of its images.</summary>
@@ -57,7 +57,7 @@ internal abstract class ImagePart
     }
 
     /// <inheritdoc cref="Index"/>
-    protected abstract IndexedImage[] ListImages();
+    protected abstract IndexedImage[] ListImages(string? groupColumn);
 
     /// <summary>Reads one of its images from its file, unless it <see cref="Holds"/> the image.</summary>
     protected abstract byte[] Fetch(IndexedImage image);

@@ -18,10 +18,10 @@ internal sealed record ImageShare(IndexedImage[] Local, long[] Starts, ReadingGr
 
     /// <summary>Indexes this rank's parts.</summary>
     /// <exception cref="InvalidDataException">A shard is truncated or damaged.</exception>
-    public static ImageShare Index(ImagePart[] parts, ImageAccess access, ReadingGroup owners)
+    public static ImageShare Index(ImagePart[] parts, ImageAccess access, string? groupColumn, ReadingGroup owners)
     {
         var images = new IndexedImage[parts.Length][];
-        owners.Together(() => access.ForEach(parts.Length, at => images[at] = parts[at].Index(access)));
+        owners.Together(() => access.ForEach(parts.Length, at => images[at] = parts[at].Index(access, groupColumn)));
         return Of([.. images.SelectMany(static ofPart => ofPart)], owners);
     }
 
@@ -48,6 +48,11 @@ internal sealed record ImageShare(IndexedImage[] Local, long[] Starts, ReadingGr
     /// <summary>Returns the same for this rank's images. Not collective.</summary>
     public Dictionary<string, int> CountLocalLabels() =>
         Local.Select(static image => image.Label).OfType<string>().CountBy(static label => label).ToDictionary();
+
+    /// <summary>Returns the classes and groups of this rank's images. Not collective.</summary>
+    public GroupedSamples CollectGroups(string name, Dictionary<string, int> classes) => new(
+        name, Array.ConvertAll(Local, image => GroupedSamples.ToLabel(classes[image.Label!])),
+        Array.ConvertAll(Local, static image => image.Group));
 
     /// <summary>Returns a number that changes with the images, their labels and their order.</summary>
     public uint ComputeChecksum()

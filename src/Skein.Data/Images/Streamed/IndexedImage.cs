@@ -21,6 +21,9 @@ internal sealed class IndexedImage(ImagePart part, int number, long offset, int 
     /// <summary>Null if it has none.</summary>
     public string? Label { get; set; }
 
+    /// <inheritdoc cref="ImageEntry.Group"/>
+    public ulong Group { get; set; }
+
     /// <summary>The position of its bytes in the <see cref="ImageSpool"/>; negative if they are not there.</summary>
     public long SpoolOffset { get; set; } = -1;
 

@@ -56,7 +56,7 @@ internal sealed class ShardPart(DataFile file) : ImagePart
             && next.Offset + next.Length - first.Offset <= ChunkBytes;
     }
 
-    protected override IndexedImage[] ListImages()
+    protected override IndexedImage[] ListImages(string? groupColumn)
     {
         using Stream stream = Access.Open(file);
         var ranges = stream as RangeStream;
@@ -66,9 +66,14 @@ internal sealed class ShardPart(DataFile file) : ImagePart
         long imageBytes = 0;
         long previousEnd = 0;
         ranges?.ReadAhead = isCompressed ? ChunkBytes : LongestGap;
-        List<(IndexedImage Image, string? Label)> found = TarShard.Walk(file.Name, stream, Access.Unpacked, Visit);
+        var found = TarShard.Walk(file.Name, stream, Access.Unpacked, groupColumn, Visit);
         names = joinedNames.WrittenSpan.ToArray();
-        foreach ((IndexedImage image, string? label) in found) image.Label = label;
+        foreach ((IndexedImage image, string? label, ulong group) in found)
+        {
+            image.Label = label;
+            image.Group = group;
+        }
+
         return [.. found.Select(static entry => entry.Image)];
 
         IndexedImage Visit(string name, TarEntry entry)

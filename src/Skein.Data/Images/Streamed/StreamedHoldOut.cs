@@ -19,15 +19,27 @@ internal static class StreamedHoldOut
             ?? throw new InvalidDataException($"every image of {name} is also test data: pass other --test-data");
         if (validation.Count > 0) training = RemoveCopies(training, validation, index.Access, notices) ?? KeepCopies(training, notices);
         notices.Add(NoticeCode.ScoreCaveat,
-            $"{name} is streamed, so only identical files count as copies of a held-out image; re-encoded or resized ones are not found");
+            $"{name} is streamed, so only identical files are kept on one side of the split; only a sample is searched for near-copies");
         return index with { Training = training, Validation = validation };
+    }
+
+    /// <summary>Holds out whole groups, and leaves the copies of their images out of training.</summary>
+    /// <exception cref="InvalidDataException">There are fewer than two groups.</exception>
+    public static (ImageShare HeldOut, ImageShare Training) DrawGroups(
+        ImageIndex index, GroupedSamples samples, ImageTask task, List<Notice> notices)
+    {
+        ImageShare all = index.Training;
+        bool hasTest = index.Test.Count > 0;
+        DeclaredGroups groups = ImageGroups.Declare(task.GroupColumn, all.Owners, notices)!;
+        RowRole[] roles = groups.Split(samples, new(ChooseShare(all, task, hasTest), task.Seed), isScored: !hasTest);
+        (ImageShare heldOut, ImageShare training) = all.Divide(at => roles[at] == RowRole.Validation);
+        return (heldOut, RemoveCopies(training, heldOut, index.Access, notices) ?? KeepCopies(training, notices));
     }
 
     /// <summary>Holds out images by their fingerprints, so that identical files fall on the same side.</summary>
     public static (ImageShare HeldOut, ImageShare Training) Draw(ImageShare all, ImageTask task, bool hasTest, List<Notice> notices)
     {
-        double share = HoldOut.Of(task.ValidationSplit, task.Seed, hasTest).Share;
-        if (task.ValidationSplit is null) share = Math.Min(share, (double)MostByDefault / all.Count);
+        double share = ChooseShare(all, task, hasTest);
         (ImageShare heldOut, ImageShare training) = DrawBy(at => all.Local[at].Fingerprint);
         bool isUsable = heldOut.Count > 0 && heldOut.Count < all.Count * (1 + share) / 2;
         if (isUsable) return (heldOut, training);
@@ -48,6 +60,12 @@ internal static class StreamedHoldOut
 
             bool IsDrawn(int at) => HoldOut.Draw(keyOf(at), task.Seed) < share;
         }
+    }
+
+    private static double ChooseShare(ImageShare all, ImageTask task, bool hasTest)
+    {
+        double share = HoldOut.Of(task.ValidationSplit, task.Seed, hasTest).Share;
+        return task.ValidationSplit is null ? Math.Min(share, (double)MostByDefault / all.Count) : share;
     }
 
     private static ImageShare KeepCopies(ImageShare training, List<Notice> notices)

@@ -16,9 +16,6 @@ namespace Skein.Data.Images;
 internal sealed record StreamedImages(
     string Name, Target Target, ImagePreprocessing Preprocessing, StreamLayout Layout, IReadOnlyList<Notice> Findings)
 {
-    // The sample that fits the preprocessing.
-    private const int FewestSampled = 64, MostSampled = 512, ImagesPerSampled = 32;
-
     public required StreamedSplit Training { get; init; }
 
     public required StreamedSplit Validation { get; init; }
@@ -37,6 +34,9 @@ internal sealed record StreamedImages(
 
     public required StreamedMemory Memory { get; init; }
 
+    /// <inheritdoc cref="PreparedImages.Keys"/>
+    public required SplitKeys? Keys { get; init; }
+
     /// <summary>Indexes and splits a set. Collective.</summary>
     /// <returns>Null on all ranks if the set is small, or needs the checks that only <see cref="PreparedImages"/> makes.</returns>
     /// <exception cref="InvalidDataException">A shard is damaged, an image has no label, or there are too few classes.</exception>
@@ -52,6 +52,7 @@ internal sealed record StreamedImages(
         if (ImageIndex.Build(splits, task, notices) is not { } index || index.Training.Count < size.Images) return null;
 
         index = index.KeepLabeled(splits, task, notices);
+        RefuseAbsentGroups(index.Training, splits.Name, task);
         ImageEntry[] examples = Array.ConvertAll(splits.Training.Groups, static files => files.Example);
         if (splits.Training.Listing is FolderListing && ImageSplits.WarnOfClasses(examples) is { } warning)
         {
@@ -73,10 +74,10 @@ internal sealed record StreamedImages(
         Dictionary<string, int> classes = MapLabels(index, labels.Keys, target, name);
 
         index = StreamedHoldOut.Separate(index, name, task, notices);
-        (ImageShare validation, ImageShare training) = index.Validation.Count > 0
-            ? (index.Validation, index.Training)
-            : StreamedHoldOut.Draw(index.Training, task, index.Test.Count > 0, notices);
-        ImagePreprocessing preprocessing = FitPreprocessing(training, index.Test, name, task, notices);
+        (ImageShare validation, ImageShare training) = Split();
+        var sample = StreamedSample.Decode(training, index.Test, name, task, notices);
+        sample.WarnOfNearCopies(index.Test.Count > 0 ? index.Test : validation, task, notices);
+        ImagePreprocessing preprocessing = sample.FitPreprocessing(task);
         bool areShards = splits.Training.Listing is ShardListing;
         StreamLayout layout = StreamLayout.Measure(training, target.Width, areShards);
         uint checksum = ComputeChecksum(task.TestData is null ? [training, validation, index.Test] : [training, validation]);
@@ -91,6 +92,10 @@ internal sealed record StreamedImages(
         // Ranks that share all images take only some of each block.
         bool readsBlocks = layout.BlockImages > 1 && (task.Group.Size > 1 || task.Workers.Total == 1);
         StreamedMemory memory = StreamedMemory.Measure(training, areShards, bufferedImages: readsBlocks ? layout.WindowImages : 0);
+        var grouped = new GroupedSplits(
+            training.CollectGroups(name, classes), validating.Images.CollectGroups("the validation split", classes),
+            testing?.Images.CollectGroups(task.TestData ?? "the test split", classes), IsDrawn: index.Validation.Count == 0);
+        SplitKeys? keys = ImageGroups.Check(grouped, task.GroupColumn, task.Group, notices);
         return new(name, target, preprocessing, layout, notices)
         {
             Training = new(training, preprocessing.Shape, classes, index.Access, TryReserve(training))
@@ -104,7 +109,15 @@ internal sealed record StreamedImages(
             Checksum = checksum,
             IsDealt = isDealt,
             Memory = memory,
+            Keys = keys,
         };
+
+        (ImageShare HeldOut, ImageShare Training) Split()
+        {
+            if (index.Validation.Count > 0) return (index.Validation, index.Training);
+            if (task.GroupColumn is null) return StreamedHoldOut.Draw(index.Training, task, index.Test.Count > 0, notices);
+            return StreamedHoldOut.DrawGroups(index, index.Training.CollectGroups(name, classes), task, notices);
+        }
 
         // No other image may stand in for a held-out one, so those that are to be skipped must be known beforehand. So must one
         // whose error would lose the steps of a divided model.
@@ -151,26 +164,10 @@ internal sealed record StreamedImages(
         return classes;
     }
 
-    private static ImagePreprocessing FitPreprocessing(
-        ImageShare training, ImageShare test, string name, ImageTask task, List<Notice> notices)
+    private static void RefuseAbsentGroups(ImageShare training, string name, ImageTask task)
     {
-        int count = (int)Math.Clamp(training.Count / ImagesPerSampled, FewestSampled, MostSampled);
-        ImageEntry[] sample = training.Sample(count, task.EncodedBytes);
-        ImageShape shape = ImageInput.ChooseShape(sample, test.Sample(FewestSampled, heldBytes: 0), name, task, notices);
-        ImageStatistics[] intact = Array.FindAll(ImageShares.Map(sample, task.Group, Measure), static image => image.Channels > 0);
-        if (intact.Length > 0) return ImageInput.Fit(intact, shape, task);
-        throw new InvalidDataException($"none of {sample.Length} sampled images of {name} can be decoded: convert them to PNG or JPEG");
-
-        ImageStatistics Measure(int at)
-        {
-            try
-            {
-                return ScannedImage.Of(sample[at], shape, keep: false).Statistics;
-            }
-            catch (InvalidDataException) when (task.SkipBadImages)
-            {
-                return default;
-            }
-        }
+        if (task.GroupColumn is not { } column) return;
+        long grouped = training.Owners.Total(training.Local.Count(static image => image.Group != CellKeys.Missing));
+        if (grouped == 0) throw ImageGroups.RefuseAbsent(column, name, mayBeInherited: task.Initial is not null);
     }
 }

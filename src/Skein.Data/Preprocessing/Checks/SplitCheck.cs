@@ -51,7 +51,7 @@ internal sealed class SplitCheck : StatisticStage<KeySample>
         }
     }
 
-    private static bool IsSplitAtRandom(TableDraft draft) =>
+    public static bool IsSplitAtRandom(TableDraft draft) =>
         draft is { Files.Test: null, Roles: { Group: null, Time: null }, Plan: { Fold: null, Window: null }, Table.Window: null };
 
     private static IEnumerable<string> ListIgnored(TableDraft draft)

@@ -27,6 +27,13 @@ internal static class CellKeys
     public static double? ParsePeriod(string? text) =>
         TimeColumn.SplitPeriod(text ?? "") is (var year, not "", var number) ? (100 * year) + number : null;
 
+    /// <summary>Adds the hash of a cell to that of a group, which starts as <see cref="Missing"/> and stays so if all cells are.</summary>
+    public static ulong AddToGroup(ulong group, ulong cell) => (group * 0x9E3779B97F4A7C15) + cell;
+
+    /// <summary>Returns the hash of a row's group.</summary>
+    public static ulong HashGroup(IEnumerable<Column> columns, int row) =>
+        columns.Aggregate(Missing, (group, column) => AddToGroup(group, Hash(column, row)));
+
     /// <summary>Returns a hash of a row's cells.</summary>
     public static ulong HashRow(Column[] columns, int row) =>
         columns.Aggregate(0UL, (print, column) => ValidationSplit.Mix(print + Hash(column, row)));
@@ -54,7 +61,8 @@ internal static class CellKeys
             : ValidationSplit.Mix((ulong)one).CompareTo(ValidationSplit.Mix((ulong)other));
     }
 
-    private static ulong Hash(string? text)
+    /// <summary>Returns the hash of a text cell.</summary>
+    public static ulong Hash(string? text)
     {
         if (string.IsNullOrEmpty(text)) return Missing;
         ulong hash = 1;

@@ -88,6 +88,10 @@ internal sealed record HoldOut(double Share, long Seed = 0)
         });
     }
 
+    /// <summary>Divides rows by their <see cref="Roles"/>, and keeps their order.</summary>
+    public static (T[] Training, T[] HeldOut) Divide<T>(T[] rows, RowRole[] roles) =>
+        ([.. rows.Where((_, at) => roles[at] == RowRole.Training)], [.. rows.Where((_, at) => roles[at] == RowRole.Validation)]);
+
     private static (T[] Training, T[] HeldOut) Divide<T>(IEnumerable<T> rows, Func<T, bool> isHeldOut)
     {
         ILookup<bool, T> sides = rows.ToLookup(isHeldOut);

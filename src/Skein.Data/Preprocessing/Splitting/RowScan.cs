@@ -66,11 +66,10 @@ internal sealed class RowScan(KeyColumns columns, TargetReader? targets) : IRowC
         return index;
     }
 
-    // A group is missing only if all of its cells are.
     private ulong HashGroup(RowBatch rows, int row)
     {
         ulong hash = CellKeys.Missing;
-        foreach (int column in columns.Group) hash = (hash * 0x9E3779B97F4A7C15) + CellKeys.Hash(rows[column], row);
+        foreach (int column in columns.Group) hash = CellKeys.AddToGroup(hash, CellKeys.Hash(rows[column], row));
         return hash;
     }
 

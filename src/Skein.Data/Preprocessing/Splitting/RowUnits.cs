@@ -10,6 +10,9 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
     private readonly ComparedColumns compared = new(draft);
     private readonly long rows = draft.ClassRows.Sum();
     private readonly bool isPlain = draft.Roles is { Group: null, Time: null };
+    private bool[]? inTrainedGroups;
+
+    private DeclaredGroups Groups => new(draft.Roles.Group!, "row", ranks, draft.Notices);
 
     /// <summary>Returns the keys of this rank's rows. Up to data rules 3, those that the test data repeats get its role.</summary>
     /// <param name="roles">The roles so far.</param>
@@ -26,7 +29,7 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
         return new(own.Labels, units, times, HasGroups: own.Groups is not null) { Group = ranks, IsLarge = draft.Plan.IsLarge(rows) };
     }
 
-    /// <summary>Returns the keys of this rank's test rows, or null without test data.</summary>
+    /// <summary>Returns the keys of this rank's test rows, or null without test data. Call <see cref="FindKeys"/> first.</summary>
     public RowKeys? FindTestKeys()
     {
         if (scanned.Test is not { } test) return null;
@@ -35,15 +38,11 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
         long timeless = ranks.Total(test.Times?.Count(double.IsNaN) ?? 0);
         int[]? units = null;
         ulong[]? prints = scanned.Training.Prints is null ? null : test.Prints;
-        if (grouped > 0) units = NumberGroups(test.Groups!, (int)starts[ranks.Rank]);
+        if (grouped > 0) units = DeclaredGroups.Number(test.Groups!, (int)starts[ranks.Rank]);
         else if (prints is not null) units = Duplicates.Find(ranks, prints, Duplicates.MostCopies(starts[^1])).FirstRows;
-        bool[]? seen = TestOverlap.FindSeenRows(draft, scanned);
+        bool[]? seen = TestOverlap.FindSeenRows(draft, scanned, inTrainedGroups);
         return new(test.Labels, units, timeless == 0 ? test.Times : null, HasGroups: grouped > 0) { Group = ranks, Seen = seen };
     }
-
-    // Two groups whose hashes collide only stay on the same side.
-    private static int[] NumberGroups(ulong[] groups, int firstRow) =>
-        [.. groups.Select((group, row) => group == CellKeys.Missing ? firstRow + row : (int)group | int.MinValue)];
 
     /// <summary>Returns each row's first copy; null if there are no copies, or if chance explains them.</summary>
     private int[]? FindCopies(ulong[] prints, RowRole[] roles)
@@ -114,8 +113,8 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
     private int[] FindGroups(ulong[] groups, int[]? copies, int firstRow)
     {
         NoteGroups(groups);
-        if (scanned.Test?.Groups is { } tested) WarnOfTestedGroups(groups, tested);
-        int[] units = NumberGroups(groups, firstRow);
+        if (scanned.Test?.Groups is { } tested) inTrainedGroups = Groups.FindOverlap(groups, draft.Table.Name, tested, draft.Test!.Name);
+        int[] units = DeclaredGroups.Number(groups, firstRow);
         if (copies is null) return units;
 
         bool mayBeChance = draft.Plan.Rules.ToleratesChanceCopiesAcrossGroups && compared.AreCoarse;
@@ -138,22 +137,6 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
         draft.Notices.Add(NoticeCode.UnusedColumn, isInput
             ? $"'{name}' groups the rows, and stays an input because the initial model reads it"
             : $"'{name}' only groups the rows, and is not an input of the model");
-
-        long missing = ranks.Total(groups.AsSpan().Count(CellKeys.Missing));
-        if (missing == rows) throw new InvalidDataException($"--group-column '{name}' of {table.Name} is empty");
-        if (missing == 0) return;
-        draft.Notices.Add(NoticeCode.MissingValues,
-            $"{Plural.Count(missing, "row has", "rows have")} no '{name}', and each is a group of its own");
-    }
-
-    private void WarnOfTestedGroups(ulong[] groups, ulong[] tested)
-    {
-        int[] trainedRows = ByKey.CountFrom(ranks, [.. tested, .. groups], tested.Length);
-        ulong[] inBoth = [.. tested.Where((group, row) => group != CellKeys.Missing && trainedRows[row] > 0)];
-        ByKey.Count(ranks, inBoth, out long shared);
-        if (shared == 0) return;
-        draft.Notices.Add(NoticeCode.GroupLeakage,
-            $"{Plural.Count(shared, "group")} of '{draft.Roles.Group}' {Plural.Choose(shared, "is", "are")} in both {draft.Table.Name} "
-            + $"and {draft.Test!.Name}, so the test metrics do not show how the model does on new groups");
+        Groups.CheckMissing(groups, table.Name);
     }
 }

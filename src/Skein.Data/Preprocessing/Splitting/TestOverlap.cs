@@ -1,13 +1,30 @@
 namespace Skein.Data.Preprocessing;
 
-/// <summary>Finds the test rows whose inputs also occur in the training data. Both keep all their rows.</summary>
+/// <summary>Finds the test rows whose inputs or groups also occur in the training data. Both keep all their rows.</summary>
 internal static class TestOverlap
 {
     /// <summary>Returns whether the split of a table will look for an overlap, and so needs the hashes of all rows.</summary>
     public static bool IsMeasured(TableDraft draft) => draft.Test is not null && draft.Plan.Rules.TrainsOnTestedRows;
 
     /// <summary>Warns of an overlap, and returns the <see cref="RowKeys.Seen"/> of this rank's test rows. Collective.</summary>
-    public static bool[]? FindSeenRows(TableDraft draft, ScannedTables scanned)
+    /// <param name="draft">Has the tables.</param>
+    /// <param name="scanned">Has the hashes of their rows.</param>
+    /// <param name="inTrainedGroups">Whether each test row's group occurs in the training data; null without groups.</param>
+    public static bool[]? FindSeenRows(TableDraft draft, ScannedTables scanned, bool[]? inTrainedGroups)
+    {
+        bool[]? seen = FindRepeatedRows(draft, scanned);
+        if (inTrainedGroups is not null) seen = [.. inTrainedGroups.Select((isTrained, row) => isTrained || seen?[row] == true)];
+        return seen is null ? null : KeepPartial(seen, draft.Table.Group);
+    }
+
+    /// <summary>Returns the marks of the seen rows; null if all or none are seen, which leaves no second score. Collective.</summary>
+    public static bool[]? KeepPartial(bool[] seen, ReadingGroup ranks)
+    {
+        long marked = ranks.Total(seen.AsSpan().Count(true));
+        return marked > 0 && marked < ranks.Total(seen.Length) ? seen : null;
+    }
+
+    private static bool[]? FindRepeatedRows(TableDraft draft, ScannedTables scanned)
     {
         // A test on the training files themselves has a warning of its own.
         if (draft.Files.TestsOnTrainingFiles || scanned is not { OverlapPrints: { } trained, Test.Prints: { } tested }) return null;
@@ -21,6 +38,6 @@ internal static class TestOverlap
         draft.Notices.Add(NoticeCode.DuplicateLeakage,
             $"{repeats:N0} of {Plural.Count(rows, "row")} in {draft.Test!.Name} {Plural.Choose(repeats, "duplicates", "duplicate")} the "
             + $"features of a row in {draft.Table.Name}: all are kept, so the test metrics are too good unless new data repeats as often");
-        return repeats < rows ? seen : null;
+        return seen;
     }
 }

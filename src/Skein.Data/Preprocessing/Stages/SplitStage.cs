@@ -5,8 +5,6 @@ namespace Skein.Data.Preprocessing;
 /// <summary>Splits the rows, and warns if the split leaves too little to learn from or to score.</summary>
 internal sealed class SplitStage : DecisionStage
 {
-    private const int FewGroups = 5;
-
     /// <summary>The share of rows to hold out if the plan gives none; null for that of <see cref="HoldOut.Of"/>.</summary>
     public double? DefaultShare { get; init; }
 
@@ -44,10 +42,7 @@ internal sealed class SplitStage : DecisionStage
     private void WarnOfFewGroups(TableDraft draft)
     {
         RowKeys heldOut = draft.Split.Keys.Of(draft.Split.Roles, RowRole.Validation);
-        int groups = heldOut.CountUnits(upTo: FewGroups);
-        if (groups == FewGroups) return;
         string name = string.Join(',', draft.Table.GetColumns(draft.Roles.Group));
-        draft.Notices.Add(NoticeCode.FewHeldOut,
-            $"only {Plural.Count(groups, "group")} of '{name}' {Plural.Choose(groups, "is", "are")} held out, so {EffectOfFewGroups}");
+        new DeclaredGroups(name, "row", draft.Table.Group, draft.Notices).WarnIfFew(heldOut, EffectOfFewGroups);
     }
 }

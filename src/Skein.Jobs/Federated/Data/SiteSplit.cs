@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
@@ -41,7 +42,8 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         }
 
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with { ValidationSplit = job.ValidationSplit };
-        ColumnRoles? roles = task.Rules.CountsGroupsOfCategories ? asked.Roles : null;
+        ColumnRoles? roles = task.Rules.CountsGroupsOfCategories || task.Schema.Image is not null ? asked.Roles : null;
+        if (task.Privacy is not null) SiteImages.RefuseGroups(task, asked.Roles.Group, "in a simulation with differential privacy");
         if (job.ValidationSplit is not null) files = files with { Test = null };
         SiteSplit whole = Read(task, files, job.TableOptions, sourceColumn, roles);
         // The checks count private rows, which would be outside the guarantee.
@@ -69,6 +71,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         // accounts does not take the coordinator's word for the protected unit.
         if (task.Privacy == PrivacyScope.Samples || job.Options.Policy is { MaximumEpsilon: not null } or { Scope: PrivacyScope.Samples })
         {
+            SiteImages.RefuseGroups(task, asked.Roles.Group, "under the privacy of samples or a device's own budget");
             return Unchanged("under the privacy of samples or a device's own budget");
         }
 
@@ -110,10 +113,13 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     private static SiteSplit Read(SchemaFederation task, OwnFiles files, TableOptions options, string? sourceColumn, ColumnRoles? roles)
     {
         PartySamples training = task.Read(files.Train, options, sourceColumn, roles);
+        bool lacksGroups = training.Images?.All(static image => image.Entry.Group == CellKeys.Missing) == true;
+        if (lacksGroups && roles?.Group is { } column) throw new UsageException(ImageGroups.RefuseAbsent(column, files.Train).Message);
         if (files.Test is null) return new(new(training), null, null);
 
         // Test data need have only the schema's columns.
         ColumnRoles withheld = new ColumnRoles(task.Schema.Target.Name).Ignore(training.Rows?.Withheld ?? []);
+        if (training.Images is not null) withheld = withheld with { Group = roles?.Group };
         return new(new(training), null, new(task.Read(files.Test, options, roles: withheld)));
     }
 
@@ -129,11 +135,13 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
     private static bool NamesColumns(TablePlan asked) => (asked.Roles.Group ?? asked.Roles.Time) is not null;
 
-    // As in training on one machine, the copies of an image follow the first one, and those of a test image are left out.
-    private static RowRole[] JoinCopies(RowRole[] roles, long[] hashes, long[] tested)
+    // As in training on one machine, the copies of an image follow the first one, and those of a test image are left out. So are those
+    // that would have to leave their group.
+    private static RowRole[] JoinCopies(RowRole[] roles, long[] hashes, long[] tested, bool hasGroups)
     {
         var first = tested.Distinct().ToDictionary(static hash => hash, static _ => RowRole.LeftOut);
         RowRole[] joined = [.. hashes.Zip(roles, (hash, role) => first.TryAdd(hash, role) ? role : first[hash])];
+        if (hasGroups) joined = [.. joined.Zip(roles, static (moved, role) => moved == role ? role : RowRole.LeftOut)];
         if (roles.Except(joined).Any(static role => role != RowRole.Validation))
         {
             NoticeLog.Raise(NoticeCode.DuplicateLeakage,
@@ -169,9 +177,11 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
         bool isScoredOnFile = Test is not null && task.Schema.HasTarget;
         SplitKeys? tableKeys = table?.Split.KeysByRole;
-        ValidationSplit sides = table?.Split.Sides ?? HoldOut.Of(asked.ValidationSplit, asked.Seed, isScoredOnFile)
-            .Stratified(ValidationSplit.CountClasses(all.Targets, task.Schema.ToTarget().Width));
-        RowRole[] roles = [.. all.Targets.Select(sides.StartRoles("the data"))];
+        var holdOut = HoldOut.Of(asked.ValidationSplit, asked.Seed, isScoredOnFile);
+        SiteImages? images = all.Images is not null && task.Rules.SplitsSitesLikeTraining ? new(all, asked.Roles.Group) : null;
+        ValidationSplit sides = table?.Split.Sides
+            ?? holdOut.Stratified(ValidationSplit.CountClasses(all.Targets, task.Schema.ToTarget().Width));
+        RowRole[] roles = images?.SplitGroups(holdOut, isScored: Test is null) ?? [.. all.Targets.Select(sides.StartRoles("the data"))];
         if (!task.Schema.HasTarget) return new(With(RowRole.Training)!, With(RowRole.Validation), Test);
 
         bool validates = sides.TrainingRows >= fewestToValidate;
@@ -179,15 +189,17 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         if (Test is null && validates)
         {
             int[] rows = With(RowRole.Training)!.Rows;
-            RowKeys keys = tableKeys?.TrainingKeys() ?? new(Array.ConvertAll(rows, row => (short)all.Targets[row]));
+            RowKeys keys = tableKeys?.TrainingKeys() ?? images?.Keys?.Of(roles, RowRole.Training)
+                ?? new(Array.ConvertAll(rows, row => (short)all.Targets[row]));
             foreach ((int row, RowRole role) in rows.Zip(keys.HoldOutForStopping(asked.Seed))) roles[row] = role;
         }
 
-        if (all.Hashes is { } hashes && task.Rules.SplitsSitesLikeTraining) roles = JoinCopies(roles, hashes, Test?.Samples.Hashes ?? []);
+        if (images is not null) roles = JoinCopies(roles, all.Hashes!, Test?.Samples.Hashes ?? [], hasGroups: images.Keys is not null);
         Selection? test = Test ?? With(RowRole.Test);
+        RowKeys? testKeys = test is null ? null : tableKeys?.Of(RowRole.Test) ?? images?.Check(With(RowRole.Training)!, test);
         return new(With(RowRole.Training)!, With(RowRole.Validation), test)
         {
-            TestBlocks = tableKeys?.Of(RowRole.Test) is { } tested && tested.Count == test?.Rows.Length ? tested.Blocks() : null,
+            TestBlocks = testKeys is { } tested && tested.Count == test?.Rows.Length ? tested.Blocks() : null,
             OwnTarget = table?.Target,
         };
 

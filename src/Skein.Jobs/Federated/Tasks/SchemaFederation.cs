@@ -129,7 +129,7 @@ internal sealed class SchemaFederation : FederatedTask
     public override FederatedTask ForDevice(DeviceJob job)
     {
         if (job.Data is null) throw new UsageException("the coordinator trains on its sites' own data: pass --data");
-        if (Schema.Image is not null) job.RefuseColumnOptions();
+        if (Schema.Image is not null) (job with { GroupColumn = null }).RefuseColumnOptions();
         if (!IsPretrained && job.Model is not null && job.Model != Model)
         {
             throw new UsageException($"the coordinator trains the model {Model}: omit --model");

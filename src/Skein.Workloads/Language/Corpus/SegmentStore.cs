@@ -22,8 +22,9 @@ internal readonly record struct Segment(int Part, int Rank, int Number, int Valu
 /// <param name="Tag">For a language model, the number of learned tokens; for a classifier, the row's role.</param>
 /// <param name="Checksum">Its part of the checksum of a dataset.</param>
 /// <param name="RowHash">A hash of the row's tokens; 0 for the later windows of a document.</param>
+/// <param name="Group">The hash of the example's group; 0 if it has none.</param>
 [StructLayout(LayoutKind.Sequential, Pack = 4)]
-internal readonly record struct TokenRecord(int Length, int Tag, uint Checksum, ulong RowHash);
+internal readonly record struct TokenRecord(int Length, int Tag, uint Checksum, ulong RowHash, ulong Group = 0);
 
 /// <summary>
 /// The segments of a corpus that this process has open. They are read through the operating system's page cache, which the ranks of a host

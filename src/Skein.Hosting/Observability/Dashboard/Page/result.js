@@ -1,4 +1,5 @@
 import { detectionCards } from './detection.js';
+import { mistakesCard } from './mistakes.js';
 import { cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
 import { classifierCards, forecastCard, residualCards } from './quality.js';
 
@@ -12,9 +13,9 @@ import { classifierCards, forecastCard, residualCards } from './quality.js';
  *   test_metrics?: Metrics, baseline_metrics?: Metrics, initial_metrics?: Metrics, test_intervals?: Record<string, number[]>,
  *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
  *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
- *   own_metrics?: Metrics | Metrics[], refitted?: boolean,
+ *   own_metrics?: Metrics | Metrics[], refitted?: boolean, unseen_test_metrics?: Metrics,
  *   test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
- *   forecast?: import('./quality.js').ForecastChart },
+ *   mistakes?: import('./mistakes.js').Mistakes, forecast?: import('./quality.js').ForecastChart },
  *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }} Summary
  * @typedef {{ name: string, detail: { result?: Summary, target?: string, has_test_data?: boolean } }} ShownRun
  */
@@ -78,6 +79,7 @@ function resultCards({ detail }) {
   return [
     htmlNode('div', 'columns', overviewCard(detail, result, main), metricsCard(result)), ...(warnings.length > 0 ? [warned] : []),
     htmlNode('div', 'charts',
+      ...(result.task_charts?.mistakes ? [mistakesCard(result.task_charts.mistakes)] : []),
       ...(importance ? [importanceCard(importance)] : []), ...(candidates?.length ? [candidatesCard(candidates, main)] : []),
       ...(charts ? classifierCards(charts, result.decision_threshold ?? 0.5) : []), ...(residuals ? residualCards(residuals) : []),
       ...(result.task_charts?.forecast ? [forecastCard(result.task_charts.forecast)] : []),
@@ -179,6 +181,7 @@ function metricsCard(result) {
   const all = [
     ['Model', metrics, name => numberText(metrics[name])], ['95 % interval', intervals, name => intervalText(intervals?.[name])],
     ['Baseline', baseline, name => numberText(baseline?.[name])], ['Previous', initial, name => numberText(initial?.[name])],
+    ['Without overlap', result.unseen_test_metrics, name => numberText(result.unseen_test_metrics?.[name])],
     ['This site alone', own, name => numberText(own?.[name])],
   ];
   const columns = all.filter(([, source]) => source);
