@@ -152,7 +152,7 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
     {
         if (Group is null || (MayLackGroups && table.ColumnsIn(Group).Any(name => table.FindColumn(name) is null))) return [];
         string[] groups = table.GetColumns(Group);
-        if (!groups.Contains(table.FindColumn(Target ?? ""))) return groups;
+        if (Target is null || !groups.Contains(table.GetColumn(Target))) return groups;
         throw new InvalidDataException($"'{Target}' can be only one of --target and --group-column");
     }
 

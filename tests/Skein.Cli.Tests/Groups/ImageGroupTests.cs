@@ -78,7 +78,8 @@ public sealed class ImageGroupTests : IDisposable
 
         ImageData data = Open(path, Plan("folders", reading, "subfolder"));
 
-        (string[] trained, string[] heldOut) = (ListPaths(data.Training), ListPaths(data.Validation));
+        string[] trained = ListPaths(data.Training);
+        string[] heldOut = ListPaths(data.Validation);
         Assert.Empty(trained.Select(TestClips.ClipOf).Intersect(heldOut.Select(TestClips.ClipOf)));
         Assert.Empty(trained.Select(ReadContent).Intersect(heldOut.Select(ReadContent)));
 

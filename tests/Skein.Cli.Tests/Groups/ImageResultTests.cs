@@ -65,7 +65,7 @@ public sealed class ImageResultTests : IDisposable
         TrainSummary whole = await NewTaskTests.TrainAsync(job with { RunDirectory = federation.PathOf("whole") });
         await NewTaskTests.TrainAsync(job with { PauseAt = 0.5 });
 
-        await Assert.ThrowsAsync<UsageException>(() => NewTaskTests.TrainAsync(job with { Resume = true, GroupColumn = null }));
+        await Assert.ThrowsAsync<InvalidDataException>(() => NewTaskTests.TrainAsync(job with { Resume = true, GroupColumn = null }));
         TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });
         // Other frames of the same clips.
         string later = (new TestClips(federation.PathOf("")) { AreStill = false }).Write("folders", "later", ..30);

@@ -76,7 +76,7 @@ public sealed class TextGroupTests : IDisposable
         PreparedSequences Prepare(LanguageData asked, ReadingGroup group) => PreparedSequences.Prepare(
             model, asked, new() { Corpus = new() { Group = group, Cache = new DataCache(Path.Combine(folder, $"cache{group.Size}")) } });
 
-        // A prompt is the number of its source, and only the tokens of a prompt are negative.
+        // A prompt spells the number of its source, and only the tokens of a prompt are negative.
         static string[] ListSources(CorpusSplit split) =>
         [
             .. Enumerable.Range(0, split.Count).Select(sample => split.Corpus.Read(split.RangesOf(sample)[0]))
@@ -92,8 +92,10 @@ public sealed class TextGroupTests : IDisposable
 
     private string WriteExamples(string name, int first) => TaskSamples.Lines(folder, name,
         from source in Enumerable.Range(first, Sources)
-        from version in Enumerable.Range(first, Versions)
-        select $$"""{"prompt": "{{source}}:", "completion": " dog {{version}}", "source": {{source}}}""");
+        from version in Enumerable.Range(1, Versions)
+        let prompt = string.Join(' ', $"{source:b}".Select(static bit => bit == '1' ? "the" : "dog"))
+        let completion = string.Concat(Enumerable.Repeat(" jumps", version))
+        select $$"""{"prompt": "{{prompt}}", "completion": "{{completion}}", "source": {{source}}}""");
 
     private string WriteTexts(string name, int first, int editedWords)
     {
