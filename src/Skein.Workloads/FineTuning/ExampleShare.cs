@@ -23,20 +23,11 @@ internal sealed class ExampleShare(TokenCorpus corpus, ReadingGroup group)
     /// <param name="role">Their new role.</param>
     /// <param name="holdOut">Chooses them.</param>
     /// <param name="keepsCopiesTogether">Whether equal rows share their role, unless too few rows differ for that.</param>
-    public void SetAside(RowRole role, HoldOut holdOut, bool keepsCopiesTogether)
+    /// <param name="groups">Chooses whole groups instead; or null.</param>
+    public void SetAside(RowRole role, HoldOut holdOut, bool keepsCopiesTogether, ExampleGroups? groups = null)
     {
         int[] rows = [.. Enumerable.Range(0, hashes.Length).Where(row => Roles[row] == RowRole.Training)];
-        long[] starts = group.Starts(rows.Length);
-        ValidationSplit split = holdOut.Stratified([starts[^1]]);
-        bool[] areChosen = [.. rows.Select((_, at) => split.IsHeldOut(label: 0, starts[group.Rank] + at))];
-        if (keepsCopiesTogether)
-        {
-            bool[] together = ChooseWithCopies(Array.ConvertAll(rows, row => hashes[row]), areChosen, starts[group.Rank]);
-            long chosen = group.Total(together.Count(static isChosen => isChosen));
-            bool isNearPlan = chosen * MostDeviation >= split.ValidationRows && chosen <= split.ValidationRows * MostDeviation;
-            if (isNearPlan && chosen < starts[^1]) areChosen = together;
-        }
-
+        bool[] areChosen = groups?.Choose(rows, holdOut, isScored: role == RowRole.Test) ?? Choose(rows, holdOut, keepsCopiesTogether);
         foreach ((int at, int row) in rows.Index())
         {
             if (areChosen[at]) Roles[row] = role;
@@ -74,6 +65,19 @@ internal sealed class ExampleShare(TokenCorpus corpus, ReadingGroup group)
         return copies == 0 ? [] : [new(NoticeCode.DuplicateLeakage, warning)];
 
         bool IsTest(int row) => row >= hashes.Length || Roles[row] == RowRole.Test;
+    }
+
+    private bool[] Choose(int[] rows, HoldOut holdOut, bool keepsCopiesTogether)
+    {
+        long[] starts = group.Starts(rows.Length);
+        ValidationSplit split = holdOut.Stratified([starts[^1]]);
+        bool[] areChosen = [.. rows.Select((_, at) => split.IsHeldOut(label: 0, starts[group.Rank] + at))];
+        if (!keepsCopiesTogether) return areChosen;
+
+        bool[] together = ChooseWithCopies(Array.ConvertAll(rows, row => hashes[row]), areChosen, starts[group.Rank]);
+        long chosen = group.Total(together.Count(static isChosen => isChosen));
+        bool isNearPlan = chosen * MostDeviation >= split.ValidationRows && chosen <= split.ValidationRows * MostDeviation;
+        return isNearPlan && chosen < starts[^1] ? together : areChosen;
     }
 
     // Each copy follows the first one.

@@ -65,6 +65,8 @@ internal sealed record PreparedSequences(
 
         private ReadingGroup Group => options.Corpus.Group;
 
+        private ExampleGroups? DeclaredGroups => field ??= data.GroupColumn is { } column ? new(column, Group, notices) : null;
+
         public PreparedSequences Run()
         {
             if (model.Tokenizer.Difference is { } difference) notices.Add(NoticeCode.TokenizerDifference, difference);
@@ -149,6 +151,7 @@ internal sealed record PreparedSequences(
             (TokenCorpus corpus, TokenFindings findings) = tokenizer.Open(files, split?.Share ?? 0);
             notices.AddRange([.. files.Notices, .. findings.Notices]);
             endTokens.UnionWith(findings.EndTokens);
+            DeclaredGroups?.Add(files, corpus);
             HoldOut? validation = holdsOutValidation ? PlanValidation(corpus) : null;
             return files.IsText ? SplitText(corpus, findings, split, validation) : SplitRows(corpus, findings, split, validation);
         }
@@ -183,7 +186,7 @@ internal sealed record PreparedSequences(
 
             Side SetAside(RowRole role, HoldOut share)
             {
-                rows.SetAside(role, share, keepsCopiesTogether: validates);
+                rows.SetAside(role, share, keepsCopiesTogether: validates, DeclaredGroups);
                 return CreateSide(corpus, rows, role);
             }
         }

@@ -22,7 +22,8 @@ internal sealed class ImageClassificationTask : LearningTask
     public override TaskTraits Traits { get; } = new(ImageWorkload.Name, "its images are labeled by their class folders or shards")
     {
         Goals = [ModelTasks.Classification],
-        Options = [.. TaskOptions.OfTables.Except(["--column"]), "--image-size", "--augment", "--image-column", "--local-data"],
+        Options =
+            [.. TaskOptions.OfTables.Except(["--column"]), "--image-size", "--augment", "--image-column", "--local-data", "--group-column"],
         Partition = "images",
         HasCostlySamples = true,
         PreprocessingKind = ImagePreprocessing.Kind,
@@ -34,6 +35,7 @@ internal sealed class ImageClassificationTask : LearningTask
     {
         TestData = options.TestData,
         ValidationSplit = options.ValidationSplit,
+        GroupColumn = options.GroupColumn,
         Group = options.Group,
         Kept = (KeptImages?)options.Kept,
         Size = options.ImageSize,
@@ -74,6 +76,16 @@ internal sealed class ImageClassificationTask : LearningTask
 
     public override KeptData CreateKeptData() => new KeptImages();
 
+    // The samples of a federation are plain tensors, so no thumbnail or name of a site's image enters a result.
+    public override TaskScore Score(ScoreContext context)
+    {
+        if (context is not { Purpose: ScorePurpose.Test, Rows: ImageDataset images }) return base.Score(context);
+        var mistakes = new WorstMistakes(images);
+        TaskScore score = TargetScore.Of(context, mistakes.Add);
+        score.Charts = mistakes.Draw(context.Splits.Target!.Labels, context.Peers);
+        return score;
+    }
+
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
     {
         if (initial.Description.Architecture.Workload != Name) return null;
@@ -111,6 +123,7 @@ internal sealed class ImageClassificationTask : LearningTask
         return new(options.Reading, target, options.ImageColumn)
         {
             Ignored = [.. options.Ignore.SelectMany(static names => names.Split(',').Append(names))],
+            Group = options.GroupColumn,
         };
     }
 }

@@ -1,4 +1,3 @@
-using System.Security.Cryptography;
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
@@ -26,7 +25,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
         }
 
         var labels = new TargetReader(schema.ToTarget());
-        IReadOnlyList<ImageEntry> images = ImageSet.Of(ImageSet.Open(file.Path), RowRole.Training, file.Notice);
+        IReadOnlyList<ImageEntry> images = ImageSet.Of(ImageSet.Open(file.Path, file.Roles?.Group), RowRole.Training, file.Notice);
         if (images.FirstOrDefault(image => image.Label is null || labels.ClassOf(image.Label) < 0) is { } stray)
         {
             throw new InvalidDataException(stray.Label is null
@@ -35,7 +34,8 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
         }
 
         ImageShape shape = ChooseShape(images, file);
-        (long Class, byte[]? Pixels)[] decoded = [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image)))];
+        (long Class, byte[]? Pixels, ImageEntry Entry)[] decoded =
+            [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image), image))];
         var usable = Array.FindAll(decoded, static image => image.Pixels is not null);
         if (usable.Length < images.Count)
         {
@@ -48,7 +48,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
         if (misfit is not null) file.Notice(misfit);
         return new([.. usable.Select(static image => (double)image.Class)], Encode)
         {
-            Hashes = Array.ConvertAll(usable, static image => BitConverter.ToInt64(SHA256.HashData(image.Pixels!))),
+            Images = Array.ConvertAll(usable, image => ScannedImage.Identify(image.Entry, image.Pixels!, shape)),
             WhiteLevel = shape.WhiteLevel,
         };
 

@@ -1,6 +1,7 @@
 import { detectionCards } from './detection.js';
 import { unitOfEpsilon } from './format.js';
 import { fineTuningCards, fineTuningVerdict, languageGoal } from './language.js';
+import { mistakesCard } from './mistakes.js';
 import { cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
 import { classifierCards, forecastCard, residualCards } from './quality.js';
 import { sentCards } from './sent.js';
@@ -16,8 +17,8 @@ import { sentCards } from './sent.js';
  *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
  *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
  *   own_metrics?: Metrics | Metrics[], refitted?: boolean, privacy_unit?: string, sent?: import('./sent.js').Sent,
- *   test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
- *   forecast?: import('./quality.js').ForecastChart },
+ *   unseen_test_metrics?: Metrics, test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
+ *   mistakes?: import('./mistakes.js').Mistakes, forecast?: import('./quality.js').ForecastChart },
  *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }
  *   & import('./language.js').LanguageResult} Summary
  * @typedef {{ name: string, detail: { result?: Summary, target?: string, has_test_data?: boolean } }} ShownRun
@@ -85,6 +86,7 @@ function resultCards({ detail }) {
     htmlNode('div', 'columns', overviewCard(detail, result, main), metricsCard(result)), ...(warnings.length > 0 ? [warned] : []),
     ...fineTuningCards(result),
     htmlNode('div', 'charts',
+      ...(result.task_charts?.mistakes ? [mistakesCard(result.task_charts.mistakes)] : []),
       ...(importance ? [importanceCard(importance)] : []), ...(candidates?.length ? [candidatesCard(candidates, main)] : []),
       ...(charts ? classifierCards(charts, result.decision_threshold ?? 0.5) : []), ...(residuals ? residualCards(residuals) : []),
       ...(result.task_charts?.forecast ? [forecastCard(result.task_charts.forecast)] : []),
@@ -194,6 +196,7 @@ function metricsCard(result) {
   const all = [
     ['Model', metrics, name => numberText(metrics[name])], ['95 % interval', intervals, name => intervalText(intervals?.[name])],
     ['Baseline', baseline, name => numberText(baseline?.[name])], ['Previous', initial, name => numberText(initial?.[name])],
+    ['Without overlap', result.unseen_test_metrics, name => numberText(result.unseen_test_metrics?.[name])],
     ['This site alone', own, name => numberText(own?.[name])],
   ];
   const columns = all.filter(([, source]) => source);
