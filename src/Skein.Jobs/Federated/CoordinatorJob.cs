@@ -250,7 +250,7 @@ public sealed record CoordinatorJob : FederatedJob
             Seed = Seed,
             RoundTime = RoundTime,
             HasSchema = Schema is not null,
-            HasLaterDefaults = Spec.DataRules is null && (GrowsTrees || Schema?.Image is not null),
+            HasLaterDefaults = !OnlyScores && Spec.DataRules is null && (GrowsTrees || Schema?.Image is not null),
             Augment = task.Augment,
             StartsNewRun = NewRun,
             Refits = Refit,

@@ -11,6 +11,9 @@ internal sealed class StoredImages(InMemoryDataset rows, ImagePreprocessing prep
 {
     public override int Count => rows.Count;
 
+    // A site's samples are kept without their files' names.
+    public override string FindPath(long sample) => $"image {sample + 1}";
+
     protected override void Read(long[] samples, Span<byte> pixels, long[] labels)
     {
         using var scope = NewDisposeScope();
