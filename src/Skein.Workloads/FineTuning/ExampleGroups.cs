@@ -22,6 +22,7 @@ internal sealed class ExampleGroups(string column, ReadingGroup ranks, List<Noti
         var samples = new GroupedSamples(files.Name, new short[hashes.Length], hashes);
         if (training is not null)
         {
+            groups.CheckMissing(training.Groups, training.Name);
             groups.CreateTestKeys(samples, training.Groups, training.Name);
             return;
         }
@@ -33,14 +34,31 @@ internal sealed class ExampleGroups(string column, ReadingGroup ranks, List<Noti
             : $"--group-column '{column}' is absent or empty in {files.Name}: name a column that tells which examples belong together");
     }
 
-    /// <summary>Returns whether each of some training rows is held out with its group.</summary>
+    /// <summary>Returns whether each of some training rows is held out with its group for the test.</summary>
     /// <param name="rows">Indices among this rank's rows.</param>
     /// <param name="holdOut">Has the share and the seed.</param>
-    /// <param name="isScored">Whether the held-out rows give the test loss.</param>
     /// <exception cref="InvalidDataException">There are fewer than two groups.</exception>
-    public bool[] Choose(int[] rows, HoldOut holdOut, bool isScored)
+    public bool[] ChooseTest(int[] rows, HoldOut holdOut) => MarkHeldOut(groups.Split(Select(rows), holdOut, isScored: true));
+
+    /// <summary>Returns the same for validation; null, with a note, if whole groups would be far more or fewer rows than planned.</summary>
+    public bool[]? ChooseValidation(int[] rows, HoldOut holdOut)
     {
-        var samples = new GroupedSamples(training!.Name, new short[rows.Length], Array.ConvertAll(rows, row => training.Groups[row]));
-        return Array.ConvertAll(groups.Split(samples, holdOut, isScored), static role => role == RowRole.Validation);
+        RowKeys keys = groups.CreateKeys(Select(rows));
+        if (keys.CountUnits(upTo: 2) == 2)
+        {
+            bool[] areChosen = MarkHeldOut(holdOut.Roles(keys));
+            long chosen = ranks.Total(areChosen.Count(static isChosen => isChosen));
+            long all = ranks.Total(rows.Length);
+            if (ExampleShare.IsNearPlan(chosen, holdOut.Share * all)) return areChosen;
+        }
+
+        notices.Add(NoticeCode.ScoreCaveat,
+            $"the groups of '{column}' are too few or uneven to validate on whole ones, so random examples choose the saved step");
+        return null;
     }
+
+    private static bool[] MarkHeldOut(RowRole[] roles) => Array.ConvertAll(roles, static role => role == RowRole.Validation);
+
+    private GroupedSamples Select(int[] rows) =>
+        new(training!.Name, new short[rows.Length], Array.ConvertAll(rows, row => training.Groups[row]));
 }

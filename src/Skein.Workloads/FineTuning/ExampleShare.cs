@@ -16,6 +16,9 @@ internal sealed class ExampleShare(TokenCorpus corpus, ReadingGroup group)
 
     private RowRole[] Roles => field ??= new RowRole[hashes.Length];
 
+    /// <summary>Returns whether the number of chosen rows is close enough to the planned one.</summary>
+    public static bool IsNearPlan(long chosen, double planned) => chosen * MostDeviation >= planned && chosen <= planned * MostDeviation;
+
     /// <summary>Returns the number of all ranks' rows with a role. Collective.</summary>
     public long CountRows(RowRole role) => group.Total(Roles.Count(own => own == role));
 
@@ -23,15 +26,18 @@ internal sealed class ExampleShare(TokenCorpus corpus, ReadingGroup group)
     /// <param name="role">Their new role.</param>
     /// <param name="holdOut">Chooses them.</param>
     /// <param name="keepsCopiesTogether">Whether equal rows share their role, unless too few rows differ for that.</param>
-    /// <param name="groups">Chooses whole groups instead; or null.</param>
+    /// <param name="groups">Chooses whole groups instead, whose copies in other groups are then left out; or null.</param>
     public void SetAside(RowRole role, HoldOut holdOut, bool keepsCopiesTogether, ExampleGroups? groups = null)
     {
         int[] rows = [.. Enumerable.Range(0, hashes.Length).Where(row => Roles[row] == RowRole.Training)];
-        bool[] areChosen = groups?.Choose(rows, holdOut, isScored: role == RowRole.Test) ?? Choose(rows, holdOut, keepsCopiesTogether);
+        bool[]? wholeGroups = role == RowRole.Test ? groups?.ChooseTest(rows, holdOut) : groups?.ChooseValidation(rows, holdOut);
+        bool[] areChosen = wholeGroups ?? Choose(rows, holdOut, keepsCopiesTogether);
         foreach ((int at, int row) in rows.Index())
         {
             if (areChosen[at]) Roles[row] = role;
         }
+
+        if (wholeGroups is not null) LeaveOutCopiesOf(role);
     }
 
     /// <summary>Returns this rank's sequences with a role, and the number of their learned tokens.</summary>
@@ -57,7 +63,7 @@ internal sealed class ExampleShare(TokenCorpus corpus, ReadingGroup group)
     public Notice[] WarnOfCopies(ExampleShare? separate)
     {
         ulong[] all = separate is null ? hashes : [.. hashes, .. separate.hashes];
-        int[] trainedCopies = [.. all.Select((_, row) => IsTest(row) ? 0 : 1)];
+        int[] trainedCopies = [.. all.Select((_, row) => IsTest(row) || Roles[row] == RowRole.LeftOut ? 0 : 1)];
         ByKey.Sum(group, all, trainedCopies);
         long testRows = group.Total(Enumerable.Range(0, all.Length).Count(IsTest));
         long copies = group.Total(Enumerable.Range(0, all.Length).Count(row => IsTest(row) && trainedCopies[row] > 0));
@@ -76,8 +82,19 @@ internal sealed class ExampleShare(TokenCorpus corpus, ReadingGroup group)
 
         bool[] together = ChooseWithCopies(Array.ConvertAll(rows, row => hashes[row]), areChosen, starts[group.Rank]);
         long chosen = group.Total(together.Count(static isChosen => isChosen));
-        bool isNearPlan = chosen * MostDeviation >= split.ValidationRows && chosen <= split.ValidationRows * MostDeviation;
-        return isNearPlan && chosen < starts[^1] ? together : areChosen;
+        return IsNearPlan(chosen, split.ValidationRows) && chosen < starts[^1] ? together : areChosen;
+    }
+
+    // If most training rows are such copies, they stay, and get a warning.
+    private void LeaveOutCopiesOf(RowRole role)
+    {
+        int[] heldOutCopies = Array.ConvertAll(Roles, own => own == role ? 1 : 0);
+        ByKey.Sum(group, hashes, heldOutCopies);
+        int[] copies = [.. Enumerable.Range(0, hashes.Length).Where(row => Roles[row] == RowRole.Training && heldOutCopies[row] > 0)];
+        long copied = group.Total(copies.Length);
+        long trained = CountRows(RowRole.Training);
+        if (2 * copied > trained) return;
+        foreach (int row in copies) Roles[row] = RowRole.LeftOut;
     }
 
     // Each copy follows the first one.

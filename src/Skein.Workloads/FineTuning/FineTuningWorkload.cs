@@ -165,8 +165,12 @@ public static class FineTuningWorkload
         TextDataset Open(CorpusSplit split, int? fixedLength) => new(split, target, fixedLength);
     }
 
-    private static HeldOutRows DescribeTestSplit(LanguageData data, PreparedSequences prepared) =>
-        new(data.TestData is not null ? "file" : prepared.Format == SequenceTokenizer.PlainText ? "time" : "random", GroupColumn: null);
+    private static HeldOutRows DescribeTestSplit(LanguageData data, PreparedSequences prepared)
+    {
+        bool hasTestData = data.TestData is not null;
+        if (prepared.Format == SequenceTokenizer.PlainText && !hasTestData) return new("time", GroupColumn: null);
+        return HeldOutRows.Of(new() { GroupColumn = data.GroupColumn }, hasTestData);
+    }
 
     // A multiple of 8 suits sequence parallelism.
     private static int? FixedLength(FineTuningOptions options, int longest, int context) =>

@@ -182,6 +182,14 @@ internal sealed record PreparedSequences(
             Side? tested = test is null ? null : SetAside(RowRole.Test, test);
             long remaining = rows.CountRows(RowRole.Training);
             Side? validated = validation is null || remaining < FewestRowsToValidate ? null : SetAside(RowRole.Validation, validation);
+            long leftOut = rows.CountRows(RowRole.LeftOut);
+            if (leftOut > 0)
+            {
+                notices.Add(NoticeCode.Duplicates,
+                    $"{Plural.Count(leftOut, "example repeats", "examples repeat")} a held-out one of another group, and "
+                    + $"{Plural.Choose(leftOut, "is", "are")} not trained on");
+            }
+
             return new(findings, CreateSide(corpus, rows, RowRole.Training), validated, tested, rows);
 
             Side SetAside(RowRole role, HoldOut share)

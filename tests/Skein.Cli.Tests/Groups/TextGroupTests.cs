@@ -15,6 +15,8 @@ public sealed class TextGroupTests : IDisposable
 {
     private const int Sources = 50, Versions = 4, Words = 30;
 
+    private static readonly string Llama = Repository.PathOf("tests/Skein.Workloads.Tests/Pretrained/fixtures/llama2");
+
     private readonly string folder = Directory.CreateTempSubdirectory("skein-text-groups-").FullName;
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
@@ -55,9 +57,8 @@ public sealed class TextGroupTests : IDisposable
     }
 
     [Fact]
-    public void A_fine_tune_holds_out_whole_groups_and_warns_of_an_overlap()
+    public void A_fine_tune_keeps_each_group_on_one_of_three_sides_and_warns_of_an_overlap()
     {
-        PretrainedModel model = PretrainedModel.Open(Repository.PathOf("tests/Skein.Workloads.Tests/Pretrained/fixtures/llama2"));
         var data = new LanguageData(WriteExamples("examples.jsonl", first: 0)) { GroupColumn = "source" };
 
         PreparedSequences alone = Prepare(data, ReadingGroup.Alone);
@@ -65,24 +66,75 @@ public sealed class TextGroupTests : IDisposable
         PreparedSequences tested = Prepare(data with { TestData = WriteExamples("other.jsonl", Sources - 7) }, ReadingGroup.Alone);
 
         Assert.Equal(5, ListSources(alone.Test).Length);
-        Assert.Empty(ListSources(alone.Test).Intersect(ListSources(alone.Training)));
+        Assert.InRange(ListSources(alone.Validation!).Length, 4, 5);
+        string[] ofSides = [.. ListSources(alone.Training), .. ListSources(alone.Validation!), .. ListSources(alone.Test)];
+        Assert.Equal((Sources, Sources), (ofSides.Length, ofSides.Distinct().Count()));
         Assert.Equal(ListSources(alone.Test), ListSources(onRanks.Test));
-        Assert.DoesNotContain(alone.Report.Notices, static notice => notice.Kind == NoticeCode.UnusedContent);
+        Assert.Equal(ListSources(alone.Validation!), ListSources(onRanks.Validation!));
+        Assert.Empty(ListSources(tested.Validation!).Intersect(ListSources(tested.Training)));
+        Assert.DoesNotContain(alone.Report.Notices, static notice => notice.Kind is NoticeCode.UnusedContent or NoticeCode.ScoreCaveat);
         Notice overlap = Assert.Single(tested.Report.Notices, static notice => notice.Kind == NoticeCode.GroupLeakage);
         Assert.StartsWith("7 groups", overlap.Text, StringComparison.Ordinal);
         var error = Assert.Throws<InvalidDataException>(() => Prepare(data with { GroupColumn = "author" }, ReadingGroup.Alone));
         Assert.Contains("'author'", error.Message, StringComparison.Ordinal);
-
-        PreparedSequences Prepare(LanguageData asked, ReadingGroup group) => PreparedSequences.Prepare(
-            model, asked, new() { Corpus = new() { Group = group, Cache = new DataCache(Path.Combine(folder, $"cache{group.Size}")) } });
-
-        // A prompt spells the number of its source, and only the tokens of a prompt are negative.
-        static string[] ListSources(CorpusSplit split) =>
-        [
-            .. Enumerable.Range(0, split.Count).Select(sample => split.Corpus.Read(split.RangesOf(sample)[0]))
-                .Select(static values => string.Join(' ', values.Where(static value => value < 0))).Distinct(),
-        ];
     }
+
+    [Theory]
+    [InlineData(2)]
+    [InlineData(3)]
+    public void A_fine_tune_with_few_groups_tests_on_one_and_validates_on_random_examples(int sources)
+    {
+        var data = new LanguageData(WriteExamples("examples.jsonl", first: 0, sources, versions: 20)) { GroupColumn = "source" };
+
+        PreparedSequences prepared = ThreadGroup.Run(2, group => Prepare(data, group))[1];
+
+        int others = sources - 1;
+        Assert.Equal((18 * others, 2 * others, 20), (prepared.Training.Count, prepared.Validation!.Count, prepared.Test.Count));
+        string tested = Assert.Single(ListSources(prepared.Test));
+        Assert.DoesNotContain(tested, ListSources(prepared.Training).Concat(ListSources(prepared.Validation)));
+        Assert.Single(prepared.Report.Notices, static notice => notice.Kind == NoticeCode.ScoreCaveat);
+    }
+
+    [Fact]
+    public void A_fine_tune_does_not_train_on_a_copy_of_a_held_out_example_in_another_group()
+    {
+        string path = WriteExamples("examples.jsonl", first: 0);
+        string[] greetings = [.. Enumerable.Range(0, Sources).Select(static source =>
+            $$"""{"prompt": "the dog the dog the dog the dog", "completion": " the", "source": {{source}}}""")];
+        File.AppendAllLines(path, greetings);
+
+        PreparedSequences prepared = ThreadGroup.Run(2, group => Prepare(new LanguageData(path) { GroupColumn = "source" }, group))[1];
+
+        Assert.Empty(ListSources(prepared.Test).Intersect(ListSources(prepared.Training)));
+        Notice note = Assert.Single(
+            prepared.Report.Notices, static notice => notice.Kind is NoticeCode.Duplicates or NoticeCode.DuplicateLeakage);
+        Assert.StartsWith("45 examples", note.Text, StringComparison.Ordinal);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_fine_tunes_summary_says_that_groups_were_held_out()
+    {
+        TrainSummary summary = await NewTaskTests.TrainAsync(new()
+        {
+            Workload = WriteExamples("examples.jsonl", first: 0, sources: 3),
+            Model = Llama,
+            GroupColumn = "source",
+            Epochs = 1,
+            RunDirectory = Path.Combine(folder, "run"),
+        });
+
+        Assert.Equal(("group", "source"), (summary.Validation!.Kind, summary.Validation.GroupColumn));
+    }
+
+    // A prompt spells the number of its source, and only the tokens of a prompt are negative.
+    private static string[] ListSources(CorpusSplit split) =>
+    [
+        .. Enumerable.Range(0, split.Count).Select(sample => split.Corpus.Read(split.RangesOf(sample)[0]))
+            .Select(static values => string.Join(' ', values.Where(static value => value < 0))).Distinct(),
+    ];
+
+    private static string Spell(int number) => string.Join(' ', $"{number:b}".Select(static bit => bit == '1' ? "the" : "dog"));
 
     private static TextTable Prepare(TaskOptions options, ReadingGroup group)
     {
@@ -90,12 +142,17 @@ public sealed class TextGroupTests : IDisposable
         return TextTable.Prepare(plan, options.OpenTables(plan), group);
     }
 
-    private string WriteExamples(string name, int first) => TaskSamples.Lines(folder, name,
-        from source in Enumerable.Range(first, Sources)
-        from version in Enumerable.Range(1, Versions)
-        let prompt = string.Join(' ', $"{source:b}".Select(static bit => bit == '1' ? "the" : "dog"))
-        let completion = string.Concat(Enumerable.Repeat(" jumps", version))
-        select $$"""{"prompt": "{{prompt}}", "completion": "{{completion}}", "source": {{source}}}""");
+    private PreparedSequences Prepare(LanguageData data, ReadingGroup group)
+    {
+        var cache = new DataCache(Path.Combine(folder, $"cache{group.Size}"));
+        var options = new FineTuningOptions { Rules = DataRuleSet.Latest, Corpus = new() { Group = group, Cache = cache } };
+        return PreparedSequences.Prepare(PretrainedModel.Open(Llama), data, options);
+    }
+
+    private string WriteExamples(string name, int first, int sources = Sources, int versions = Versions) => TaskSamples.Lines(folder, name,
+        from source in Enumerable.Range(first, sources)
+        from version in Enumerable.Range(1, versions)
+        select $$"""{"prompt": "{{Spell(source)}}", "completion": " jumps {{Spell(version)}}", "source": {{source}}}""");
 
     private string WriteTexts(string name, int first, int editedWords)
     {
