@@ -32,14 +32,14 @@ internal sealed class ImageLayout
         return (split, folders.ElementAtOrDefault(FindClassLevel(folders)));
     }
 
-    /// <summary>Returns the first folder of a file below those of its class and its split, or null.</summary>
+    /// <summary>Returns the first folder of a file below those of its class and its split that may name a group, or null.</summary>
     public string? FindSubfolder(string name)
     {
         string[] folders = name.Split('/')[..^1];
         int classLevel = FindClassLevel(folders);
         int first = splits.Count > 0 && level == 1 ? 2 : classLevel + 1;
         // Unpacking cat.zip often gives cat/cat.
-        return folders.Skip(first).FirstOrDefault(folder => folder != folders[classLevel]);
+        return folders.Skip(first).FirstOrDefault(folder => folder != folders[classLevel] && !ImageSplits.IsGenericFolder(folder));
     }
 
     private static bool IsShard(string[] path) => TarShard.IsShard(path[^1]);

@@ -1,4 +1,5 @@
 using System.Runtime.CompilerServices;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
@@ -6,13 +7,14 @@ namespace Skein.Data.Images;
 /// <remarks>
 /// Each rank compares a sample of the held-out images with its own training images, so the cost is linear in its share. X-rays and digits
 /// all look alike, so no fixed distance would do. An image has a near-copy if a training image is much closer to it than the nearest tenth
-/// of the sample is. The limits were chosen on CIFAR-10, MNIST, photos of clothes, and clips and edited copies as positive cases.
+/// of the sample is. The limits were chosen on CIFAR-10, MNIST, photos of clothes, and clips and edited copies as positive cases. More
+/// training images give closer neighbors by chance, so the limit then shrinks as that distance does in about eight dimensions.
 /// </remarks>
 /// <param name="Compared">The number of held-out images in the sample.</param>
 /// <param name="Pairs">Those that have a near-copy, each with the nearest one.</param>
 internal sealed record NearCopies(int Compared, (ImageEntry HeldOut, ImageEntry Trained)[] Pairs)
 {
-    private const int MostCompared = 256, FewestCompared = 5, FewestPairs = 3, NeighborsOneIn = 10;
+    private const int MostCompared = 256, FewestCompared = 5, FewestPairs = 3, NeighborsOneIn = 10, MostAtFullRatio = 10_000;
     private const double DistanceRatio = 0.15, NotableShare = 0.05;
 
     /// <summary>Whether there are more pairs than unrelated images give.</summary>
@@ -29,11 +31,12 @@ internal sealed record NearCopies(int Compared, (ImageEntry HeldOut, ImageEntry 
         (int Distance, int Index)[] nearest = ranks.Together(() => Array.ConvertAll(sample, FindLocal));
         (int Distance, int Index)[][] ofRanks = ranks.Gather(nearest);
 
+        double squaredRatio = ChooseSquaredRatio(training.Length);
         List<(ImageEntry, ImageEntry)> pairs = [];
         foreach ((int at, ScannedImage image) in sample.Index())
         {
             (int distance, int index) = ofRanks.Min(ofRank => ofRank[at]);
-            double limit = DistanceRatio * DistanceRatio * MeasureUsualDistance(image, sample);
+            double limit = squaredRatio * MeasureUsualDistance(image, sample);
             if (distance < limit) pairs.Add((image.Entry, training[index].Entry));
         }
 
@@ -56,6 +59,8 @@ internal sealed record NearCopies(int Compared, (ImageEntry HeldOut, ImageEntry 
     {
         if (notices.Exists(static notice => notice.Kind == NoticeCode.DuplicateLeakage)) return;
         NearCopies found = Find(training, scored, ranks);
+        // A declared group on both sides has its own warning, and the remedy below would not help.
+        if (groupColumn is not null) found = found with { Pairs = Array.FindAll(found.Pairs, CrossesGroups) };
         if (!found.AreNotable) return;
         string heldOut = AskOwner(found.Pairs[0].HeldOut);
         string trained = AskOwner(found.Pairs[0].Trained);
@@ -77,6 +82,13 @@ internal sealed record NearCopies(int Compared, (ImageEntry HeldOut, ImageEntry 
             $"{Pairs.Length} of {Compared} compared held-out images have a near-copy among the training images{example}, so the metrics "
             + $"are too good for new images: remove such copies, or {remedy}");
     }
+
+    private static bool CrossesGroups((ImageEntry HeldOut, ImageEntry Trained) pair) =>
+        pair.HeldOut.Group == CellKeys.Missing || pair.HeldOut.Group != pair.Trained.Group;
+
+    // Unlike Math.Pow, square roots are equal on every host.
+    private static double ChooseSquaredRatio(int trained) =>
+        DistanceRatio * DistanceRatio * Math.Sqrt(Math.Sqrt((double)MostAtFullRatio / Math.Max(MostAtFullRatio, trained)));
 
     private static int MeasureUsualDistance(ScannedImage image, ScannedImage[] sample)
     {

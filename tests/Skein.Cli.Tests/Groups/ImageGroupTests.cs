@@ -93,9 +93,9 @@ public sealed class ImageGroupTests : IDisposable
     public void Test_images_of_trained_groups_are_marked(string layout, string reading)
     {
         string path = Still.Write(layout, "set", ..Clips);
-        var moving = new TestClips(folder) { AreStill = false };
         ImageTask task = Plan(layout, reading, layout == "folders" ? "subfolder" : "clip");
-        task = task with { TestData = moving.Write(layout, "other", 37..50) };
+        // Other frames, which are near-copies, of three trained clips.
+        task = task with { TestData = (new TestClips(folder) { FirstFrame = TestClips.Frames }).Write(layout, "other", 37..50) };
 
         ImageData[] ranks = ThreadGroup.Run(2, group => Open(path, task with { Group = group }));
 
@@ -138,10 +138,42 @@ public sealed class ImageGroupTests : IDisposable
         Assert.All(found.Pairs, static pair => Assert.Equal(TestClips.ClipOf(pair.HeldOut.Path), TestClips.ClipOf(pair.Trained.Path)));
     }
 
+    [Fact]
+    public void Chance_gives_no_more_near_copies_among_ten_times_the_images()
+    {
+        var random = new Random(1);
+        var shape = new ImageShape(8, 8, 1);
+        double[][] patterns = [.. Enumerable.Range(0, 8).Select(_ => DrawWeights(shape.Length))];
+        ScannedImage[] heldOut = [.. Enumerable.Range(0, 256).Select(_ => Draw())];
+        ScannedImage[] training = [.. Enumerable.Range(0, 100_000).Select(_ => Draw())];
+
+        Assert.False(NearCopies.Find(training[..10_000], heldOut, ReadingGroup.Alone).AreNotable);
+        Assert.False(NearCopies.Find(training, heldOut, ReadingGroup.Alone).AreNotable);
+        Assert.Equal(20, NearCopies.Find(training, training[..20], ReadingGroup.Alone).Pairs.Length);
+
+        double[] DrawWeights(int count) => [.. Enumerable.Range(0, count).Select(_ => random.NextDouble() - 0.5)];
+
+        // Unrelated images that vary in few ways, as digits do.
+        ScannedImage Draw()
+        {
+            double[] weights = DrawWeights(patterns.Length);
+            var pixels = new byte[shape.Length];
+            for (int at = 0; at < pixels.Length; at++)
+            {
+                double sum = 0;
+                for (int pattern = 0; pattern < patterns.Length; pattern++) sum += weights[pattern] * patterns[pattern][at];
+                pixels[at] = (byte)(128 + (56 * sum));
+            }
+
+            return ScannedImage.Identify(new("", null), pixels, shape);
+        }
+    }
+
     [Theory]
     [InlineData("cat/clip/deep/1.png dog/1.png", "clip")]
     [InlineData("cat/1.png dog/clip/1.png", null)]
     [InlineData("cat/cat/clip/1.png dog/dog/1.png", "clip")]
+    [InlineData("cat/images/clip/1.png dog/images/1.png", "clip")]
     [InlineData("train/cat/clip/1.png test/cat/1.png", "clip")]
     [InlineData("train/train/cat/clip/1.png test/test/cat/1.png", "clip")]
     [InlineData("train/cat/1.png test/cat/1.png", null)]
@@ -154,7 +186,7 @@ public sealed class ImageGroupTests : IDisposable
     public void The_only_subfolder_of_a_class_gets_no_warning()
     {
         var moving = new TestClips(folder) { AreStill = false };
-        for (int clip = 0; clip < Clips; clip++) TestImages.Save($"{folder}/{clip % 2}/images/{clip}.png", moving.Encode(clip, frame: 0));
+        for (int clip = 0; clip < Clips; clip++) TestImages.Save($"{folder}/{clip % 2}/export/{clip}.png", moving.Encode(clip, frame: 0));
 
         Assert.Empty(ListWarnings(Open(folder, new())));
     }

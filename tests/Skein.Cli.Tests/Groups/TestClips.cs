@@ -17,6 +17,9 @@ internal sealed partial class TestClips(string folder)
     /// <summary>Whether a clip's frames differ only by noise. Otherwise each shows a scene of its own.</summary>
     public bool AreStill { get; init; } = true;
 
+    /// <summary>The number of each clip's first frame.</summary>
+    public int FirstFrame { get; init; }
+
     public static int ClipOf(string path) => int.Parse(ClipName().Match(path).Groups[1].ValueSpan, CultureInfo.InvariantCulture);
 
     public static string ClassOf(int clip) => clip % 2 == 0 ? "a" : "b";
@@ -31,7 +34,7 @@ internal sealed partial class TestClips(string folder)
         (int Clip, int Frame)[] frames =
         [
             .. from clip in Enumerable.Range(clips.Start.Value, clips.End.Value - clips.Start.Value)
-               from frame in Enumerable.Range(0, Frames)
+               from frame in Enumerable.Range(FirstFrame, Frames)
                select (clip, frame),
         ];
         if (layout == "shards") return WriteShards(root, frames);

@@ -82,6 +82,7 @@ internal sealed record ImageShare(IndexedImage[] Local, long[] Starts, ReadingGr
             while (index >= Starts[owner + 1]) owner++;
             sample[at] = owner == Owners.Rank ? Open(Local[index - First]) : new ImageEntry("", null);
             sample[at].Owner = owner;
+            if (owner == Owners.Rank) sample[at].Group = Local[index - First].Group;
         }
 
         return sample;

@@ -31,6 +31,8 @@ internal sealed record StreamedSample(ImageShape Shape, ScannedImage[] Images)
 
     private static ScannedImage[] Scan(ImageEntry[] images, ImageShape shape, bool skipsBad, ReadingGroup group)
     {
+        ulong[] groups = ImageShares.Map(images, group, at => images[at].Group);
+        foreach ((ImageEntry image, ulong hash) in images.Zip(groups)) image.Group = hash;
         ImageStatistics[] statistics = ImageShares.Map(images, group, Measure);
         IEnumerable<ScannedImage> all = images.Zip(statistics, static (image, measured) => new ScannedImage(image, Pixels: null, measured));
         return [.. all.Where(static image => image.Statistics.Channels > 0)];
