@@ -16,7 +16,7 @@ public sealed class EdgePredictor : IDisposable
     private const int BatchSize = 1024;
 
     private readonly OnnxModel model;
-    private readonly bool lacksTokenizer;
+    private IOException? tokenizerError;
 
     internal EdgePredictor(OnnxModel model)
     {
@@ -31,14 +31,13 @@ public sealed class EdgePredictor : IDisposable
         Outputs = new PredictionOutputs(model);
         Pixels = PixelInput.Of(model);
         Table = model.ReadMetadata(OnnxModel.DescriptionKey, json => OpenTable(json?["preprocessing"]));
-        lacksTokenizer = Table is null && model.Inputs.Select(static input => input.Name).SequenceEqual(BertInput.Names);
     }
 
     /// <summary>The classes, spelled as in the training data. Empty for regression and anomaly detection.</summary>
     public IReadOnlyList<string> Labels => Outputs.Labels;
 
-    /// <summary>The columns that the model needs, or the one input <c>image</c>.</summary>
-    public IReadOnlyList<OnnxValueInfo> Inputs => Table?.Inputs ?? model.Inputs;
+    /// <summary>The file's inputs: a table's columns, the one input <c>image</c>, or a BERT model's token ids and masks.</summary>
+    public IReadOnlyList<OnnxValueInfo> Inputs => model.Inputs;
 
     internal OnnxModel Model => model;
 
@@ -49,6 +48,9 @@ public sealed class EdgePredictor : IDisposable
 
     /// <summary>Null unless the model takes images.</summary>
     internal PixelInput? Pixels { get; }
+
+    /// <summary>Whether the file is a BERT model.</summary>
+    internal bool TakesTokens => model.Inputs.Select(static input => input.Name).SequenceEqual(BertInput.Names);
 
     /// <summary>
     /// Returns how many values of each column and kind were <see cref="Prediction.Unusual"/> since the model was opened, including the
@@ -134,9 +136,11 @@ public sealed class EdgePredictor : IDisposable
     }
 
     /// <exception cref="InvalidDataException">The file is a BERT model that takes only token ids.</exception>
+    /// <exception cref="IOException">Its tokenizer could not be loaded.</exception>
     internal void RequireTokenizer()
     {
-        if (!lacksTokenizer) return;
+        if (Table is not null || !TakesTokens) return;
+        if (tokenizerError is not null) throw new IOException(tokenizerError.Message, tokenizerError);
         throw new InvalidDataException(
             $"{model.Name} was exported without its tokenizer, so it takes no text: export the model again with 'skein export', or pass "
             + "token ids to Run");
@@ -145,9 +149,23 @@ public sealed class EdgePredictor : IDisposable
     private TableSession? OpenTable(JsonNode? preprocessing) => (string?)preprocessing?["kind"] switch
     {
         "table" => TableSession.OfTable(model, Outputs, preprocessing!),
-        "text" when model.LoadTokenizer() is { } bert => TableSession.OfText(model, Outputs, preprocessing!, bert),
+        "text" when TryLoadTokenizer() is { } bert => TableSession.OfText(model, Outputs, preprocessing!, bert),
         _ => null,
     };
+
+    // A program that passes token ids must start without a writable temporary folder too.
+    private BertInput? TryLoadTokenizer()
+    {
+        try
+        {
+            return model.LoadTokenizer();
+        }
+        catch (IOException error)
+        {
+            tokenizerError = error;
+            return null;
+        }
+    }
 
     private static string? ClassFor(string? task) => task switch
     {

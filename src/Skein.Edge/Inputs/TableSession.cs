@@ -27,7 +27,6 @@ internal sealed class TableSession : IDisposable
         this.createBatch = createBatch;
         Target = (string?)preprocessing["target"]?["name"];
         Reading = reading;
-        Inputs = inputs;
         var known = new NameLookup(monitors.Select(static monitor => monitor.Name));
         // The inputs are in the columns' order, which identifies one that was renamed because an output has its name.
         Columns = [.. inputs.Select((input, position) => new InputColumn(
@@ -36,9 +35,6 @@ internal sealed class TableSession : IDisposable
                 ?? throw new JsonException($"it does not describe the input '{input.Name}'"),
             Reading))];
     }
-
-    /// <summary>The type and shape of each of <see cref="Columns"/>.</summary>
-    public IReadOnlyList<OnnxValueInfo> Inputs { get; }
 
     public InputColumn[] Columns { get; }
 

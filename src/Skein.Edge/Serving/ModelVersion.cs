@@ -20,11 +20,13 @@ internal sealed class ModelVersion
     private readonly IDisposable runner;
     private readonly ModelContract first;
     private int users = 1;
+    private volatile bool isRunOnTensors;
 
     private ModelVersion(OnnxModel model, IDisposable runner, ModelContract own, ModelVersion? previous)
     {
         (Model, this.runner, Labels, first) = (model, runner, own.Labels, previous?.first ?? own);
-        if (first.FindBreach(own) is not { } breach) return;
+        isRunOnTensors = previous?.isRunOnTensors == true;
+        if ((first.FindBreach(own) ?? previous?.FindBreachForRun(model)) is not { } breach) return;
         throw new InvalidDataException($"{model.Name} {breach}: if that is intended, restart the program");
     }
 
@@ -46,7 +48,7 @@ internal sealed class ModelVersion
     public static ModelVersion Load(OnnxModel model, ModelVersion? previous)
     {
         string? task = model.ReadTask();
-        string[] tensors = [.. model.Inputs.Select(static input => $"{input.Name} [{string.Join(", ", input.Shape)}]")];
+        string[] tensors = DescribeTensors(model);
         string[] outputs = [.. model.Outputs.Select(static output => output.Name)];
         switch (task)
         {
@@ -93,6 +95,13 @@ internal sealed class ModelVersion
             _ => nameof(ServedModel.Run),
         });
 
+    /// <summary>Runs the model on a program's own tensors, which later versions must then take too.</summary>
+    public IReadOnlyDictionary<string, OnnxTensor> Run(IReadOnlyDictionary<string, OnnxTensor> inputs)
+    {
+        isRunOnTensors = true;
+        return Model.Run(inputs);
+    }
+
     /// <summary>Returns false if the model is disposed, in which case another version is already current.</summary>
     public bool TryRetain()
     {
@@ -111,6 +120,9 @@ internal sealed class ModelVersion
         metrics.Retire(this);
     }
 
+    private static string[] DescribeTensors(OnnxModel model) =>
+        [.. model.Inputs.Select(static input => $"{input.Name} [{string.Join(", ", input.Shape)}]")];
+
     private static ModelVersion OfPredictor(EdgePredictor predictor, string[] tensors, ModelVersion? previous)
     {
         OnnxModel model = predictor.Model;
@@ -126,7 +138,7 @@ internal sealed class ModelVersion
         if (previous?.first.Inputs.SequenceEqual(tensors) == true) return new(model, predictor, contract, previous);
         if (previous is not null) predictor.RequireTokenizer();
         if (predictor.Table is null) return new(model, predictor, contract, previous);
-        string[] columns = [.. predictor.Inputs.Select(static input => input.Name)];
+        string[] columns = [.. predictor.Table.Columns.Select(static column => column.InputName)];
         return OfTable(predictor, predictor, SeriesOf(predictor, previous), columns, previous);
     }
 
@@ -154,5 +166,13 @@ internal sealed class ModelVersion
     private static void RequireNumbers(OnnxModel model, IEnumerable<float> trial)
     {
         if (trial.Any(float.IsNaN)) throw new InvalidDataException($"{model.Name} predicts NaN: train and export the model again");
+    }
+
+    // The contract of an image or BERT model names what Predict takes, and not the tensors.
+    private string? FindBreachForRun(OnnxModel next)
+    {
+        bool convertsInputs = runner is EdgePredictor { Pixels: not null } or EdgePredictor { TakesTokens: true };
+        if (!isRunOnTensors || !convertsInputs) return null;
+        return (first with { Inputs = DescribeTensors(Model) }).FindBreach(first with { Inputs = DescribeTensors(next) });
     }
 }

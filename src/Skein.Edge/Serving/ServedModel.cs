@@ -83,7 +83,7 @@ public sealed class ServedModel : IDisposable
     /// <summary>Runs a model of any task on tensors, such as a language model on token ids.</summary>
     /// <inheritdoc cref="OnnxModel.Run"/>
     public IReadOnlyDictionary<string, OnnxTensor> Run(IReadOnlyDictionary<string, OnnxTensor> inputs) =>
-        Use(inputs, static (version, inputs) => version.Model.Run(inputs));
+        Use(inputs, static (version, inputs) => version.Run(inputs));
 
     /// <summary>Reads the file now, without waiting for the next check.</summary>
     /// <returns>Whether the file's content is now being served. If not, the log and the health check give the reason.</returns>

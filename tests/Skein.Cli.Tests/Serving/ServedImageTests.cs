@@ -1,4 +1,5 @@
 using System.Text.Json;
+using EdgeServing;
 using Microsoft.Extensions.DependencyInjection;
 using Skein.Data.Images;
 using Skein.Data.Tests.Images;
@@ -37,6 +38,27 @@ public sealed class ServedImageTests
     }
 
     [Fact]
+    public void The_serving_sample_turns_photos_upright_as_training_does_and_refuses_damaged_ones()
+    {
+        byte[] stored = TestImages.Encode(12, 20, static (y, x) => new((byte)(20 * y), (byte)(12 * x), 0), jpeg: true);
+        for (byte orientation = 1; orientation <= 8; orientation++)
+        {
+            byte[] file = TestImages.WithOrientation(stored, orientation);
+            ImageShape upright = orientation <= 4 ? new(12, 20, 3) : new(20, 12, 3);
+            var expected = new byte[upright.Length];
+            ImageDecoder.Decode(file, upright, expected);
+
+            var photo = Photo.Decode(file);
+
+            var input = new PixelInput(upright.Height, upright.Width, upright.Channels);
+            Assert.Equal(expected, input.Convert(photo.Pixels, photo.Height, photo.Width)["image"].As<byte>());
+        }
+
+        Assert.Throws<InvalidDataException>(() => Photo.Decode(stored[..^20]));
+        Assert.Throws<InvalidDataException>(() => Photo.Decode([]));
+    }
+
+    [Fact]
     public void A_tall_image_equals_its_repeated_row_and_takes_little_memory()
     {
         const int Height = 70_000;
@@ -53,7 +75,7 @@ public sealed class ServedImageTests
 
     [Fact]
     [Trait("Tier", "Full")]
-    public async Task A_served_classifier_answers_like_predict_and_may_change_its_size()
+    public async Task A_served_classifier_answers_like_predict_and_may_change_its_size_until_it_is_run_on_tensors()
     {
         using var exports = new Exports();
         string data = TaskSamples.All["ImageClassificationTask"].Write(exports.Folder), photo = exports.PathOf("new/photo.png");
@@ -74,6 +96,11 @@ public sealed class ServedImageTests
             var error = Assert.Throws<ArgumentException>(() => model.Predict(pixels, height, width));
             MessageAssert.Names($"12600…{height}…{width}", error.Message);
         }
+
+        // A program that passes tensors relies on their size.
+        using (var large = OnnxModel.Open(exports.Served)) model.Run(PixelInput.Of(large)!.Convert(pixels, 45, 70));
+        File.Copy(exports.PathOf("small.onnx"), exports.Served, overwrite: true);
+        Assert.False(model.Reload());
     }
 
     private static void AssertSameAsDecoded(byte[] pixels, int height, int width, PixelInput input)

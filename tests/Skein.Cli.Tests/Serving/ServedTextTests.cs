@@ -36,7 +36,7 @@ public sealed class ServedTextTests : IDisposable
 
         BertInput bert = untyped.Model.LoadTokenizer()!;
         Assert.Equal(Python.GetProperty(family).GetProperty("ids").Deserialize<int[][]>(), Texts.Select(one => bert.Tokenize(one).Tokens));
-        Assert.Equal(("note", typeof(string)), (untyped.Inputs.Single().Name, untyped.Inputs[0].ElementType));
+        Assert.Equal(["input_ids", "token_type_ids", "attention_mask"], untyped.Inputs.Select(static input => input.Name));
         Assert.All(Texts, (text, at) => Exports.AssertSame(expected[at], untyped.Predict(RowOf(text))));
         Assert.All(Texts, (text, at) => Exports.AssertSame(expected[at], typed.Predict(new(text))));
         // More rows than run at once.
@@ -76,6 +76,12 @@ public sealed class ServedTextTests : IDisposable
             await replaced.CancelAsync();
             await Task.WhenAll(clients);
         }
+
+        // A program that passes token ids cannot follow.
+        var untyped = services.GetRequiredService<ServedModel>();
+        untyped.Run(RawInputs.OfTokens(BertInput.Pad([[2, 3]])));
+        File.Copy(linear, exports.Served, overwrite: true);
+        Assert.False(untyped.Reload());
 
         void Ask()
         {

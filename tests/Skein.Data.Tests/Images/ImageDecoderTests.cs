@@ -37,11 +37,7 @@ public sealed class ImageDecoderTests
     public void Exif_orientation_is_applied(byte orientation, int rows, string blocks)
     {
         byte[] stored = TestImages.Encode(16, 24, static (y, x) => TestImages.Gray(50 * ((y / 8 * 3) + (x / 8))), jpeg: true);
-        byte[] jpeg =
-        [
-            .. stored[..2], 0xFF, 0xE1, 0, 34, .. "Exif\0\0MM\0*\0\0\0\b"u8, 0, 1, 0x01, 0x12, 0, 3, 0, 0, 0, 1, 0, orientation, 0, 0,
-            0, 0, 0, 0, .. stored[2..],
-        ];
+        byte[] jpeg = TestImages.WithOrientation(stored, orientation);
         int columns = 6 / rows;
         Assert.Equal((8 * rows, 8 * columns), ImageDecoder.Measure(jpeg));
         byte[] pixels = Decode(jpeg, new(8 * rows, 8 * columns, 1));

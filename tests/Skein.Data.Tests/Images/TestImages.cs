@@ -34,6 +34,13 @@ internal static class TestImages
         ];
     }
 
+    /// <summary>Returns a JPEG file with an EXIF orientation from 1 to 8.</summary>
+    public static byte[] WithOrientation(byte[] jpeg, byte orientation) =>
+    [
+        .. jpeg[..2], 0xFF, 0xE1, 0, 34, .. "Exif\0\0MM\0*\0\0\0\b"u8, 0, 1, 0x01, 0x12, 0, 3, 0, 0, 0, 1, 0, orientation, 0, 0,
+        0, 0, 0, 0, .. jpeg[2..],
+    ];
+
     public static SKColor Gray(int value) => new((byte)value, (byte)value, (byte)value);
 
     public static void Save(string path, byte[] content)
