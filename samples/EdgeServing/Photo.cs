@@ -9,8 +9,10 @@ internal sealed record Photo(byte[] Pixels, int Height, int Width)
     // A small file can declare a huge image.
     private const int LongestSide = 10_000, MostPixels = 50_000_000;
 
+    private const int PngBitDepthOffset = 24;
+
     /// <summary>Decodes a PNG, JPEG, WebP or BMP file.</summary>
-    /// <exception cref="InvalidDataException">The bytes are not a complete image, or it is too large.</exception>
+    /// <exception cref="InvalidDataException">The bytes are not a complete image, or it is too large or has 16 bits.</exception>
     public static Photo Decode(byte[] file)
     {
         using var stream = new MemoryStream(file);
@@ -20,6 +22,12 @@ internal sealed record Photo(byte[] Pixels, int Height, int Width)
         {
             throw new InvalidDataException(
                 $"the image is {info.Width}x{info.Height}: send at most {MostPixels} pixels, and {LongestSide} on a side");
+        }
+
+        // Skia would keep only the upper byte, so a scan of 12 bits, which training scales to white, would be nearly black.
+        if (codec.EncodedFormat == SKEncodedImageFormat.Png && file[PngBitDepthOffset] == 16)
+        {
+            throw new InvalidDataException("the PNG file has 16 bits: scale it to 8 bits, with the model's white_level as white");
         }
 
         var pixels = new byte[info.BytesSize];

@@ -38,7 +38,7 @@ public sealed class ServedImageTests
     }
 
     [Fact]
-    public void The_serving_sample_turns_photos_upright_as_training_does_and_refuses_damaged_ones()
+    public void The_serving_sample_turns_photos_upright_as_training_does_and_refuses_damaged_or_deep_ones()
     {
         byte[] stored = TestImages.Encode(12, 20, static (y, x) => new((byte)(20 * y), (byte)(12 * x), 0), jpeg: true);
         for (byte orientation = 1; orientation <= 8; orientation++)
@@ -56,6 +56,7 @@ public sealed class ServedImageTests
 
         Assert.Throws<InvalidDataException>(() => Photo.Decode(stored[..^20]));
         Assert.Throws<InvalidDataException>(() => Photo.Decode([]));
+        Assert.Throws<InvalidDataException>(() => Photo.Decode(TestImages.EncodeDeep(2, 2, colorType: 0, samples: 1, static _ => 4095)));
     }
 
     [Fact]
