@@ -158,10 +158,13 @@ public sealed class BatchNormTests : IDisposable
         AssertStatistics(personal, rounds: 2, static values => values[1]);
     }
 
-    [Fact]
-    public async Task A_batch_of_one_sample_leaves_the_statistics_finite()
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task A_batch_of_one_sample_leaves_the_statistics_finite(bool skipsHooks)
     {
-        using var simulation = new FederatedSimulation(Model, Loss, data, Clients) { Local = new(1, 2, 0.1), Workers = 1 };
+        Func<nn.Module<Tensor, Tensor>> create = skipsHooks ? static () => new WithoutHooks() : Model;
+        using var simulation = new FederatedSimulation(create, Loss, data, Clients) { Local = new(1, 2, 0.1), Workers = 1 };
         await simulation.RunRoundAsync();
         Assert.All(BufferOf(simulation.Model, "running_var"), static variance => Assert.InRange(variance, 1e-3, 1e5));
     }
@@ -232,5 +235,15 @@ public sealed class BatchNormTests : IDisposable
             Assert.Equal(mean, BufferOf(model, "running_mean")[feature], 1e-5 * mean);
             Assert.Equal(variance, BufferOf(model, "running_var")[feature], 1e-5 * variance);
         }
+    }
+
+    private sealed class WithoutHooks : nn.Module<Tensor, Tensor>
+    {
+        private readonly BatchNorm1d norm = nn.BatchNorm1d(2, momentum: Momentum);
+
+        public WithoutHooks()
+            : base(nameof(WithoutHooks)) => register_module("0", norm);
+
+        public override Tensor forward(Tensor input) => norm.forward(input);
     }
 }

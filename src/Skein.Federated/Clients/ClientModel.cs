@@ -123,7 +123,9 @@ internal sealed partial class ClientModel : IDisposable
                 cancellationToken.ThrowIfCancellationRequested();
                 ReadOnlySpan<long> batch = order.AsSpan(start, Math.Min(plan.BatchSize, order.Length - start));
                 using DisposeScope scope = NewDisposeScope();
+                float[][]? statistics = batch.Length == 1 ? Statistics.Copy() : null;
                 losses += batch.Length * (double)step.Run(epochData.Gather(batch, CPU));
+                if (statistics is not null) Statistics.RestoreUndefined(statistics);
                 start += batch.Length;
                 seen += batch.Length;
             }

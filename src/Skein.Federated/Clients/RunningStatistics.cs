@@ -73,6 +73,22 @@ internal sealed class RunningStatistics
         foreach (Tensor counter in counters) counter.bytes.Clear();
     }
 
+    /// <summary>Returns the statistics for <see cref="RestoreUndefined"/>.</summary>
+    public float[][] Copy() => Array.ConvertAll(statistics, static one => ValuesOf(one.Values).ToArray());
+
+    /// <summary>
+    /// Restores the variances that a batch with one value per channel has made NaN. <see cref="BatchNormHooks"/> prevent that too, but not
+    /// for a layer that is run with <c>forward</c>.
+    /// </summary>
+    public void RestoreUndefined(float[][] before)
+    {
+        foreach (((_, Tensor tensor, _), float[] earlier) in statistics.Zip(before))
+        {
+            Span<float> values = ValuesOf(tensor);
+            if (TensorPrimitives.IsNaNAny<float>(values)) earlier.CopyTo(values);
+        }
+    }
+
     /// <exception cref="NotSupportedException">A statistic is not float32 on the CPU.</exception>
     public void CheckTypes()
     {
