@@ -183,6 +183,9 @@ public sealed record FederatedServerOptions
     /// <summary>An option of this run that sites of release 331e1596 and earlier cannot follow; null for none.</summary>
     internal string? OptionOfCurrentSites { get; init; }
 
+    /// <summary>An option of this run that sites of release d7e8ddf9 cannot follow either; null for none.</summary>
+    internal string? OptionOfLatestSites { get; init; }
+
     /// <summary>Whether to start another training for the enrolled devices, instead of resuming the state's.</summary>
     internal bool StartsNewRun { get; init; }
 

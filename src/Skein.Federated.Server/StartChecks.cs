@@ -10,7 +10,7 @@ namespace Skein.Federated.Server;
 internal static class StartChecks
 {
     private const string SignatureName = "model-signature", StatisticsName = "statistics/origin", RulesName = "data-rules";
-    private const string PlainScalesName = "plain-scales", GroupsName = "counts-groups", DefaultsName = "defaults";
+    private const string PlainScalesName = "plain-scales", GroupsName = "counts-groups";
 
     /// <summary>Checks that devices' address can be bound.</summary>
     /// <exception cref="FederatedException">It is in use, or not an address of this host.</exception>
@@ -59,9 +59,8 @@ internal static class StartChecks
     /// <summary>Returns whether the run counts groups, as every run does that began after release d7e8ddf9.</summary>
     public static Task<bool> CountsGroupsAsync(CoordinatorStore store) => MarkIfNewAsync(store, GroupsName, "1"u8.ToArray());
 
-    /// <summary>Returns whether the run began before the defaults of data rules 5, and marks a new state as one that did not.</summary>
-    public static async Task<bool> HasEarlierDefaultsAsync(CoordinatorStore store) =>
-        !await MarkIfNewAsync(store, DefaultsName, "5"u8.ToArray()).ConfigureAwait(false);
+    /// <summary>Returns whether the run began before the defaults of data rules 5, which came with the counting of groups.</summary>
+    public static async Task<bool> HasEarlierDefaultsAsync(CoordinatorStore store) => !await CountsGroupsAsync(store).ConfigureAwait(false);
 
     /// <summary>Returns whether the run does without logarithmic scales. Only a new state takes the requested choice.</summary>
     public static async Task<bool> ChoosePlainScalesAsync(CoordinatorStore store, bool isRequested)

@@ -32,17 +32,16 @@ public sealed class FederatedImageTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Fact]
-    public async Task A_site_with_12_bit_images_trains_as_with_8_bit_copies_and_saves_its_white_level()
+    public void A_site_reads_12_bit_images_like_their_8_bit_copies()
     {
-        using var control = new JobFederation();
+        using var scope = NewDisposeScope();
+        var task = SchemaFederation.Of(Job);
         string deep = WriteDeep("deep", white: 4095);
-        (TrainSummary expected, _) = await control.RunAsync(Job, _ => control.Device("site", WriteBytes("bytes")));
 
-        (TrainSummary actual, DeviceResult[] sites) = await federation.RunAsync(Job, _ => federation.Device("site", deep));
+        using InMemoryDataset expected = new Selection(task.Read(WriteBytes("bytes"), new())).Encode(task.Agree(null));
+        using InMemoryDataset actual = new Selection(task.Read(deep, new())).Encode(task.Agree(null));
 
-        Assert.Equal(expected.ParameterChecksum, actual.ParameterChecksum);
-        Assert.Contains(sites[0].Notices, static notice => notice.Text.Contains("so 4095 counts as white", StringComparison.Ordinal));
-        Assert.Equal((4095, 0), (WhiteLevelOf(sites[0].RunDirectory), WhiteLevelOf(actual.RunDirectory)));
+        Assert.Equal(expected.Features.bytes.ToArray(), actual.Features.bytes.ToArray());
         Assert.Equal(Schema.Image, DataSchema.Infer(deep).Image);
     }
 
@@ -112,6 +111,8 @@ public sealed class FederatedImageTests : IDisposable
     {
         string data = WriteBytes("bytes");
         TrainSummary begun = await RunAsync(Job with { Spec = Job.Spec with { DataRules = 4 } });
+        // No release has written this mark.
+        File.Delete(federation.PathOf("state/counts-groups"));
 
         TrainSummary resumed = await RunAsync(Job), next = await RunAsync(Job with { NewRun = true }), again = await RunAsync(Job);
 
@@ -125,25 +126,89 @@ public sealed class FederatedImageTests : IDisposable
     }
 
     [Fact]
-    public async Task A_site_fine_tunes_a_ResNet_whose_weights_only_the_coordinator_has()
+    public async Task An_initial_model_keeps_the_scaling_of_its_pixels_and_must_have_the_schemas_size()
+    {
+        string data = WriteBytes("bytes"), initial = federation.PathOf("initial");
+        await InProcess.SucceedsAsync("train", WriteBytes("dim", white: 120), "--epochs", "1", "--run-dir", initial);
+        CoordinatorJob job = Job with { InitFrom = initial, Optimizer = "sgd", LearningRate = 1e-12, LocalEpochs = 1 };
+        CoordinatorJob larger = job with { Schema = Schema with { Image = new(13, 13, 1) } };
+        var error = await Assert.ThrowsAsync<UsageException>(() => federation.StartAsync(larger));
+
+        (TrainSummary shared, DeviceResult[] sites) =
+            await federation.RunAsync(job, _ => federation.Device("site", data) with { TestData = federation.PathOf("dim") });
+
+        Assert.Contains("12×12 gray where the schema gives it images of 13×13", error.Message, StringComparison.Ordinal);
+        double expected = LossOf(initial, white: 120);
+        Assert.Equal(expected, shared.TestLoss, 1e-5);
+        Assert.Equal(expected, LossOf(shared.RunDirectory, white: 120), 1e-5);
+        Assert.Equal(expected, LossOf(sites[0].RunDirectory, white: 120), 1e-5);
+    }
+
+    [Fact]
+    public void New_images_of_a_fitted_patient_are_not_scored()
+    {
+        var task = SchemaFederation.Of(Job);
+        DeviceJob site = federation.Device("site", "") with { GroupColumn = "subfolder" };
+        string state = site.Options.StateDirectory;
+        SiteSplit first = Read("march", patients: 12, firstImage: 0);
+        SiteHistory.Read(state).Save(state, 0, first, first.Train);
+        SiteSplit drawn = Read("april", patients: 30, firstImage: 100);
+
+        NoticeLog.Begin();
+        SiteSplit kept = SiteHistory.Read(state).KeepFittedRowsInTraining(1, drawn);
+
+        string[] unfitted = [.. PatientsOf(drawn.Test!).Except(PatientsOf(first.Train))];
+        Assert.InRange(unfitted.Length, 1, PatientsOf(drawn.Test!).Count() - 1);
+        Assert.Equal(unfitted, PatientsOf(kept.Test!));
+        Assert.DoesNotContain(NoticeLog.All, static notice => notice.Code == "already-trained");
+
+        SiteSplit Read(string month, int patients, int firstImage)
+        {
+            for (int image = 0; image < 2 * patients; image++)
+            {
+                string path = federation.PathOf($"{month}/{Schema.Target.Values[image % 2]}/patient{image / 2}/{image}.png");
+                TestImages.Save(path, EncodeBytes(firstImage + image, white: 255));
+            }
+
+            return SiteSplit.Read(site, task, OwnFiles.Find(federation.PathOf(month), null));
+        }
+
+        static IEnumerable<string> PatientsOf(Selection side) =>
+            side.Rows.Select(row => Path.GetFileName(Path.GetDirectoryName(side.Samples.Images![row].Entry.Path))!).Distinct();
+    }
+
+    [Fact]
+    public async Task A_12_bit_site_fine_tunes_a_ResNet_whose_weights_only_the_coordinator_has()
     {
         using var scope = NewDisposeScope();
         Dictionary<string, Tensor> weights = WriteResNet(federation.PathOf("resnet.safetensors"));
         CoordinatorJob job = Job with { Model = federation.PathOf("resnet.safetensors"), Optimizer = "sgd", LearningRate = 1e-12 };
         Task<FederatedResult> server = await federation.StartAsync(job);
-        DeviceJob site = federation.Device("site", WriteBytes("bytes"));
+        DeviceJob site = federation.Device("site", WriteDeep("deep", white: 4095));
         var error = await Assert.ThrowsAsync<UsageException>(() => (site with { Compare = true }).RunAsync());
 
-        using TrainedModel saved = TrainedModel.Load((await site.RunAsync()).RunDirectory);
-        using TrainedModel shared = TrainedModel.Load((await server).Summary.RunDirectory);
+        DeviceResult result = await site.RunAsync();
+        string shared = (await server).Summary.RunDirectory;
 
         Assert.Contains("pass your copy of its pretrained weights", error.Message, StringComparison.Ordinal);
+        using TrainedModel saved = TrainedModel.Load(result.RunDirectory);
         Dictionary<string, Tensor> state = saved.Module.state_dict();
         Assert.True(ImagePreprocessing.FromJson(saved.Description.Preprocessing).MatchesImageNet);
         Assert.True(state["layers.0.weight"].allclose(weights["conv1.weight"], atol: 1e-6));
         // The first convolution is nearly 0, so one batch leaves nine tenths of the pretrained variance.
         Assert.True(state["layers.1.running_var"].allclose(weights["bn1.running_var"] * 0.9, rtol: 1e-3));
-        Assert.All(shared.Module.state_dict(), entry => Assert.True(entry.Value.eq(state[entry.Key]).all().item<bool>(), entry.Key));
+        Assert.Equal(ModelFolder.Describe(shared).WeightsSha256!, saved.Description.WeightsSha256);
+        Assert.Contains(result.Notices, static notice => notice.Text.Contains("so 4095 counts as white", StringComparison.Ordinal));
+        Assert.Equal((4095, 0), (WhiteLevelOf(result.RunDirectory), WhiteLevelOf(shared)));
+
+        // The site's copy can be scored with the schema, although it has a white level and takes the gray images in color.
+        job = Job with { Rounds = 0, InitFrom = result.RunDirectory, Augment = "flip" };
+        var request = ScoreRequest.Of(job);
+        var published = SchemaFederation.Of(request.Adapt(job));
+        published.ScoreOnly("hash");
+        var atSite = (SchemaFederation)FederatedTask.Parse(published.Description)!.ForDevice(site with { Compare = true });
+        InitialSchema.CheckImages(request.Model, atSite.Images);
+        Assert.Equal("--augment has no effect with --rounds 0", Assert.Single(request.Notices).Text);
     }
 
     [Theory]
@@ -159,11 +224,21 @@ public sealed class FederatedImageTests : IDisposable
         return InProcess.RefusesAsync(message, [.. command, .. options.Split(' ')]);
     }
 
-    private static int WhiteLevelOf(string run)
+    private static double LossOf(string run, int white)
     {
+        using var scope = NewDisposeScope();
         using TrainedModel model = TrainedModel.Load(run);
-        return model.Description.Preprocessing!["white_level"]?.GetValue<int>() ?? 0;
+        var scaling = ImagePreprocessing.FromJson(model.Description.Preprocessing);
+        int[] shades = [.. Enumerable.Range(0, Images * Side * Side).Select(at => ShadeOf(at / (Side * Side), at % (Side * Side)))];
+        Tensor pixels = tensor(Array.ConvertAll(shades, shade => shade * white / 15)).reshape(Images, 1, Side, Side) / 255f;
+        Tensor logits = model.Module.call((pixels - scaling.Mean[0]) / scaling.Deviation[0]);
+        return nn.functional.cross_entropy(logits, arange(Images).remainder(2)).item<float>();
     }
+
+    private static byte[] EncodeBytes(int image, int white) =>
+        TestImages.Encode(Side, Side, (y, x) => TestImages.Gray(ShadeOf(image, (y * Side) + x) * white / 15));
+
+    private static int WhiteLevelOf(string run) => ModelFolder.Describe(run).Preprocessing!["white_level"]?.GetValue<int>() ?? 0;
 
     // From 0 to 15, which every white level here is a multiple of.
     private static int ShadeOf(int image, int pixel) => new Training.SplitMix64(image, pixel).Next(10) + (image % 2 * 6);
@@ -186,8 +261,7 @@ public sealed class FederatedImageTests : IDisposable
     private Task<JsonElement> SimulateAsync(string data, params string[] options) => NewTaskTests.JsonAsync(
         ["federated", "simulate", data, "--clients", "2", "--rounds", "1", "--run-dir", federation.PathOf("simulated"), .. options]);
 
-    private string WriteBytes(string name, int white = 255) =>
-        Write(name, image => TestImages.Encode(Side, Side, (y, x) => TestImages.Gray(ShadeOf(image, (y * Side) + x) * white / 15)));
+    private string WriteBytes(string name, int white = 255) => Write(name, image => EncodeBytes(image, white));
 
     private string WriteDeep(string name, int white) =>
         Write(name, image => TestImages.EncodeDeep(Side, Side, colorType: 0, samples: 1, pixel => ShadeOf(image, pixel) * white / 15));

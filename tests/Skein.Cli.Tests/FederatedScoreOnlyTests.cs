@@ -1,4 +1,5 @@
 using System.Text.Json;
+using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
 using Skein.Edge;
 using Skein.Federated;
@@ -106,6 +107,21 @@ public sealed class FederatedScoreOnlyTests : IDisposable
     [InlineData("… no epsilon covers…", "server", "--rounds", "0", "--init-from", "run", "--target-epsilon", "3")]
     public Task What_cannot_be_scored_is_refused(string message, params string[] options) =>
         InProcess.RefusesAsync(message, ["federated", .. options]);
+
+    [Theory]
+    [InlineData("classification", "text", "it is a fine-tuned transformer")]
+    [InlineData("forecast", "forecast", "its task is forecast")]
+    [InlineData("classification", null, "it is a model of the workload 'digits'")]
+    public void A_model_that_sites_cannot_score_is_refused_with_the_reason(string task, string? preprocessing, string reason)
+    {
+        var model = new ModelDescription
+        {
+            Architecture = new("digits", "mlp"),
+            Task = task,
+            Preprocessing = preprocessing is null ? null : new JsonObject { ["kind"] = preprocessing },
+        };
+        Assert.Contains($"because {reason}:", Assert.Throws<UsageException>(() => ScoringModel.CheckKind(new("run", model))).Message);
+    }
 
     private static double Evaluate(string run, string data, string metric)
     {

@@ -56,7 +56,7 @@ public sealed class FederatedSiteChangeTests : IDisposable
         CoordinatorJob job = JobOf("trees", 3) with { Privacy = new() { SecureAggregation = true } };
         await federation.RunAsync(job, number => Site(number));
         Task<FederatedResult> server = await federation.StartAsync(job with { NewRun = true, MinimumClients = 4 });
-        Task<DeviceResult> added = Site(3).RunAsync();
+        Task<DeviceResult> added = Site(3, accepted: federation.PathOf("0-state/member")).RunAsync();
 
         FederatedException[] refusals = await Task.WhenAll(
             Enumerable.Range(0, 3).Select(number => Assert.ThrowsAsync<FederatedException>(() => Site(number).RunAsync())));
@@ -68,6 +68,9 @@ public sealed class FederatedSiteChangeTests : IDisposable
         TrainSummary summary = (await server).Summary;
         Assert.Equal((4, 4L * 16), (summary.ClientsPerRound, summary.TestRows));
         Assert.All(sites, site => Assert.Equal(summary.ParameterChecksum, site.ParameterChecksum));
+
+        // The new site knows no peers yet, so its option accepts any.
+        Assert.Equal([false, false, false, true], sites.Select(static site => site.Notices.Any(static one => one.Code == "unused-option")));
 
         DeviceJob Site(int number, string? accepted = null)
         {

@@ -9,15 +9,20 @@ namespace Skein.Federated.Devices;
 /// </summary>
 internal sealed class KnownSites
 {
+    private const string FileName = "sites";
+
     private readonly string path;
     private readonly HashSet<string> accepted;
 
     /// <exception cref="FederatedException">The file of <see cref="FederatedClientOptions.AcceptedSites"/> cannot be read.</exception>
     public KnownSites(FederatedClientOptions options)
     {
-        path = Path.Combine(options.StateDirectory, "sites");
+        path = Path.Combine(options.StateDirectory, FileName);
         accepted = options.AcceptedSites is { } file ? Parse(CoordinatorChannel.ReadFile(file, "list of accepted sites")) : [];
     }
+
+    /// <summary>Returns whether the site of this state directory has recorded its peers.</summary>
+    public static bool AreRecorded(string state) => File.Exists(Path.Combine(state, FileName));
 
     /// <summary>Checks any secure sum, which need not include all sites, for sites that have joined.</summary>
     /// <exception cref="FederatedException">The owner has not accepted one.</exception>

@@ -154,9 +154,12 @@ internal sealed class DeviceSessions(
     /// <exception cref="RpcException">The caller's release would ignore an option of this run.</exception>
     public void CheckRevision(ServerCallContext context)
     {
-        string? option = options.OnlyScores && RunGuard.RevisionOf(context) < CoordinatorConnection.Revision ? "--rounds 0"
-            : IsOfEarlierRelease(context) ? options.OptionOfCurrentSites
-            : null;
+        string? option = RunGuard.RevisionOf(context) switch
+        {
+            0 => options.OptionOfLatestSites ?? options.OptionOfCurrentSites,
+            1 => options.OptionOfLatestSites,
+            _ => null,
+        };
         if (option is null) return;
         throw new RpcException(new Status(
             StatusCode.FailedPrecondition, $"this site runs an older version of Skein, which cannot follow {option}: upgrade it"));

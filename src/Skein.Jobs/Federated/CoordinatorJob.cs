@@ -255,6 +255,7 @@ public sealed record CoordinatorJob : FederatedJob
             StartsNewRun = NewRun,
             Refits = Refit,
             OptionOfCurrentSites = Refit ? "--refit" : GrowsTrees && InitFrom is not null ? "--init-from" : null,
+            OptionOfLatestSites = OnlyScores ? "--rounds 0" : null,
             // Every release that has trees or anomaly detectors also has logarithmic scales.
             NeedsPlainScales = !LogScales && !GrowsTrees && Schema is { HasTarget: true },
             State = State,

@@ -24,6 +24,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
         if (initial is not null) task.StartFrom(initial);
+        if (task.InheritsPixelScaling) options = options with { OptionOfLatestSites = "--init-from" };
         options = options with { Description = task.Description, EarlierDescription = task.EarlierDescription };
         options = options with { HasGroupColumn = job.GroupColumn is not null, AdoptCountsGroups = AdoptCountsGroups };
         if (job.CreateTrainingPackage is not null && task.SuitsEdgeDevices) options = options with { CreateTrainingPackage = Package };

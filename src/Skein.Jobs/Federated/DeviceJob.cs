@@ -130,6 +130,13 @@ public sealed record DeviceJob
                 + "a --new-run");
         }
 
+        if (Options.AcceptedSites is not null && !KnownSites.AreRecorded(Options.StateDirectory))
+        {
+            NoticeLog.Raise(NoticeCode.UnusedOption,
+                "--accept-sites excludes no site here, because this site has not grown trees under required secure aggregation: to allow "
+                + "only the listed sites, pass --members");
+        }
+
         await InstallLibTorch();
         task.Learner?.Load();
         // A site's run directory stays with its data.

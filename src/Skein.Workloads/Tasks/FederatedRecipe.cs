@@ -115,6 +115,11 @@ internal sealed record PartySamples(double[] Targets, Func<ModelDescription, int
     /// <summary>A hash of each sample's content, by which duplicates are found without <see cref="Rows"/>.</summary>
     public long[]? Hashes => Images is null ? null : Array.ConvertAll(Images, static image => image.Hash);
 
+    /// <summary>Whether a group column declares the groups of <see cref="Images"/>. Without one, they are only subfolders.</summary>
+    public bool HasImageGroups { get; init; }
+
+    public bool HasGroups => HasImageGroups || Rows?.Groups is not null;
+
     /// <inheritdoc cref="ImageShape.WhiteLevel"/>
     public int WhiteLevel { get; init; }
 

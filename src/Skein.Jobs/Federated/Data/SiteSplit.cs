@@ -230,9 +230,9 @@ internal sealed record Selection(PartySamples Samples, int[] Rows)
     public InMemoryDataset Encode(ModelDescription agreed) => Usage.OfData(() => Samples.Encode(agreed, Rows));
 
     /// <summary>Returns <see cref="SiteRows.TestBlocks"/> that keep each group whole; null without groups.</summary>
-    public byte[]? ListGroupBlocks() => Samples.Rows?.Groups is null
-        ? null
-        : Array.ConvertAll(Rows, row => (byte)((ulong)(RowHashes.HashGroup(Samples, row) ?? row) % RowKeys.UnitBlocks));
+    public byte[]? ListGroupBlocks() => Samples.HasGroups
+        ? Array.ConvertAll(Rows, row => (byte)((ulong)(RowHashes.HashGroup(Samples, row) ?? row) % RowKeys.UnitBlocks))
+        : null;
 
     /// <summary>Returns the places in <see cref="Rows"/> by the client that each sample names.</summary>
     public ILookup<string, int> BySource() =>

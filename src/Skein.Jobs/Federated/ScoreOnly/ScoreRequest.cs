@@ -21,7 +21,7 @@ internal sealed record ScoreRequest(InitialModel Model, DataSchema Schema, IRead
         "--trees", "--tree-option", "--refit", "--local-epochs", "--batch-size", "--optimizer", "--learning-rate", "--weight-decay",
         "--max-gradient-norm", "--compression", "--model-compression", "--max-client-weight", "--fraction", "--over-selection", "--dropout",
         "--selection", "--speeds", "--availability", "--local-work", "--compare", "--time-column", "--validation-split",
-        "--false-alarm-rate", "--ignore", "--column", "--image-size",
+        "--false-alarm-rate", "--ignore", "--column", "--image-size", "--augment",
     ];
 
     /// <summary>Checks a job without loading LibTorch.</summary>
@@ -49,12 +49,19 @@ internal sealed record ScoreRequest(InitialModel Model, DataSchema Schema, IRead
     /// <summary>Returns the job with this schema, and without the options of training.</summary>
     public T Adapt<T>(T job) where T : FederatedJob => job with
     {
-        // The schema's default recipe reads the rows for a model of any kind.
-        Spec = TrainingOptions.Aggregate(job.Spec with { Model = null }, static (spec, option) => spec.With(option, null)),
+        Spec = TrainingOptions.Aggregate(job.Spec with { Model = FindRecipeModel() }, static (spec, option) => spec.With(option, null)),
         Schema = Schema,
         Strategy = FederatedJob.DefaultStrategy,
         Lora = null,
     };
+
+    // The schema's default recipe reads the samples for any model, except that a pretrained one takes gray images in color.
+    private string? FindRecipeModel()
+    {
+        ModelDescription description = Model.Description;
+        bool isPretrained = Model.Table is null && ImagePreprocessing.FromJson(description.Preprocessing).MatchesImageNet;
+        return isPretrained && Schema.Image is not null ? description.Architecture.Model : null;
+    }
 
     private static void CheckOptions(FederatedJob job, InitialModel model)
     {
@@ -81,7 +88,7 @@ internal sealed record ScoreRequest(InitialModel Model, DataSchema Schema, IRead
             Target = new(target.Name, target.IsClassification ? ColumnType.Category : ColumnType.Number) { Values = target.Labels },
             PositiveLabel = target.Labels is [_, _] ? target.Labels[target.PositiveClass] : null,
             Columns = [.. model.Table?.Columns.Select(Describe) ?? []],
-            Image = model.Table is null ? ImagePreprocessing.FromJson(model.Description.Preprocessing).Shape : null,
+            Image = InitialSchema.FindImageShape(model.Description),
         };
 
         static SchemaColumn Describe(ColumnEncoder column) => new(column.Name, column.Type)

@@ -21,22 +21,13 @@ internal sealed class ScoringModel : IDisposable
         this.task = task;
         Usage.OfData(() => CheckKind(initial));
         InitialSchema.Check(initial, task.Schema);
-        ImageShape? shape = initial.Table is null ? ImagePreprocessing.FromJson(initial.Description.Preprocessing).Shape : null;
-        if (shape != task.Schema.Image)
-        {
-            throw new UsageException(
-                $"the model reads {Name(shape)}, and the schema has {Name(task.Schema.Image)}: use the model's schema, or skein evaluate");
-        }
-
+        InitialSchema.CheckImages(initial, task.Images);
         Description = task.Schema.HasTarget ? WithPlainTarget(initial.Description, task.Options.Threshold) : initial.Description;
         task.Adopt(Description, own: null);
         pooled = task.CreateScoring(Description);
         if (Length == 0) throw new UsageException($"sites pool a score of at most {PooledScoring.MostClasses} classes: use skein evaluate");
         trained = Usage.OfData(() => TrainedModel.Load(initial.Folder));
         Checksum = ParameterChecksum.Of(trained.Module);
-
-        static string Name(ImageShape? shape) =>
-            shape is { } images ? $"{(images.WhiteLevel > 0 ? "rescaled 16-bit " : "")}images of {images}" : "a table";
     }
 
     public ModelDescription Description { get; }
@@ -50,14 +41,9 @@ internal sealed class ScoringModel : IDisposable
     /// <exception cref="UsageException">It has another task, or its inputs are not a site's single rows or images.</exception>
     public static InitialModel CheckKind(InitialModel model)
     {
-        ModelDescription description = model.Description;
-        bool hasTask = description.Task is "classification" or "regression" or "anomaly";
-        bool readsRows = model.Table is not null && TableReading.Of(description.Preprocessing) is null or { Window: null, Clock: null };
-        bool readsImages = description.PreprocessingKind == ImagePreprocessing.Kind && description.Labels.Count > 0;
-        if (hasTask && (readsRows || readsImages)) return model;
+        if (FindObstacle(model) is not { } obstacle) return model;
         throw new UsageException(
-            "--rounds 0 scores classifiers, regressors and anomaly detectors of single rows, and image classifiers, which "
-            + $"{model.Folder} is not: copy it to the sites, and use skein evaluate");
+            $"--rounds 0 cannot score {model.Folder}, because {obstacle}: copy it to the sites, and use skein evaluate");
     }
 
     /// <summary>Returns a site's part of the pooled score; zeros if it has no rows.</summary>
@@ -107,6 +93,21 @@ internal sealed class ScoringModel : IDisposable
     }
 
     public void Dispose() => trained.Dispose();
+
+    private static string? FindObstacle(InitialModel model)
+    {
+        ModelDescription description = model.Description;
+        if (description.Task is not ("classification" or "regression" or "anomaly")) return $"its task is {description.Task}";
+        if (description.PreprocessingKind is "text") return "it is a fine-tuned transformer";
+        if (description.PreprocessingKind == ImagePreprocessing.Kind && description.Labels.Count > 0) return null;
+        if (model.Table is null) return $"it is a model of the workload '{description.Architecture.Workload}'";
+        return TableReading.Of(description.Preprocessing) switch
+        {
+            { Window: not null } => "it reads a --window of earlier rows",
+            { Clock: { } clock } => $"it reads the time of week of '{clock}'",
+            _ => null,
+        };
+    }
 
     // A schema has no weights, and the metric of a training's early stopping does not matter to a score.
     private static ModelDescription WithPlainTarget(ModelDescription description, float? threshold)

@@ -21,7 +21,7 @@ internal sealed class RecordedRows
         long[] groups = [.. today.All.Where(row => rows[row].Any(keys.Contains)).Select(HashGroup).OfType<long>()];
 
         // Release d7e8ddf9 recorded groups without the mark.
-        bool areIdentified = today.Rows?.Groups is not null && (hadGroups || groups.Any(keys.Contains));
+        bool areIdentified = today.HasGroups && (hadGroups || groups.Any(keys.Contains));
 
         // The earlier training may have had no groups, and a group counts as a whole.
         keys.UnionWith(groups);

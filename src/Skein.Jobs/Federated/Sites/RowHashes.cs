@@ -1,6 +1,7 @@
 using System.Buffers.Binary;
 using System.Security.Cryptography;
 using System.Text;
+using Skein.Data.Preprocessing;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -15,21 +16,27 @@ internal static class RowHashes
     /// <remarks>Keys omit the label, or exactly those duplicates that contradict a fitted row would be left to score.</remarks>
     public static IEnumerable<long> ListKeys(PartySamples samples, int row)
     {
-        if (samples.Rows is not { } table)
+        if (samples.Rows is { } table)
+        {
+            yield return Hash([.. table.Inputs.Select(column => column.Format(row))]);
+            if (table.Withheld is not []) yield return Hash([.. table.OriginalInputs.Select(column => column.Format(row))]);
+        }
+        else
         {
             yield return samples.Hashes![row];
-            yield break;
         }
 
-        yield return Hash([.. table.Inputs.Select(column => column.Format(row))]);
-        if (table.Withheld is not []) yield return Hash([.. table.OriginalInputs.Select(column => column.Format(row))]);
         if (HashGroup(samples, row) is { } group) yield return group;
     }
 
     public static IEnumerable<long> ListKeys(Selection? side) => side?.Rows.SelectMany(row => ListKeys(side.Samples, row)) ?? [];
 
-    public static long? HashGroup(PartySamples samples, int row) =>
-        samples.Rows?.Groups?[row] is [_, ..] group ? Hash(["group", group]) : null;
+    public static long? HashGroup(PartySamples samples, int row)
+    {
+        if (!samples.HasImageGroups) return samples.Rows?.Groups?[row] is [_, ..] group ? Hash(["group", group]) : null;
+        ulong key = samples.Images![row].Entry.Group;
+        return key == CellKeys.Missing ? null : unchecked((long)key);
+    }
 
     /// <summary>Returns the hash of a row with its label.</summary>
     public static long HashRow(PartySamples samples, int row)

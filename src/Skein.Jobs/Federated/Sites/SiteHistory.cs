@@ -92,7 +92,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
     public void Save(string state, int run, SiteSplit split, Selection fitted)
     {
         IEnumerable<long> keys = RowHashes.ListKeys(fitted).Union(run == Run ? Fitted : []);
-        if (fitted.Samples.Rows?.Groups is not null) keys = keys.Union([RowHashes.GroupMark]);
+        if (fitted.Samples.HasGroups) keys = keys.Union([RowHashes.GroupMark]);
 
         // A detector holds out no other rows, so like skein train it is scored on those of its threshold.
         Selection? validation = fitted.Samples.Rows is { Schema.HasTarget: false } ? null : split.Validation;

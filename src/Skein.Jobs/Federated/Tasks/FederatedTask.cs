@@ -67,6 +67,9 @@ internal abstract class FederatedTask
     /// <inheritdoc cref="SiteSettings.Augment"/>
     public string? Augment => Published.Sites?.Augment;
 
+    /// <summary>Whether the sites must apply <see cref="SiteSettings.Pixels"/>.</summary>
+    public bool InheritsPixelScaling => Published.Sites?.Pixels is not null;
+
     /// <summary>The unit that differential privacy protects, as the coordinator announces it with a schema; null for none.</summary>
     public virtual PrivacyScope? Privacy => null;
 

@@ -1,5 +1,6 @@
 using Skein.Data;
 using Skein.Data.Csv;
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
@@ -41,6 +42,24 @@ internal static class InitialSchema
                 + $"[{NameLookup.List(ofSchema)}]: use the model's schema, or remove --init-from");
         }
     }
+
+    /// <param name="initial">The model.</param>
+    /// <param name="read">The images that the sites would give it; null for a table.</param>
+    /// <exception cref="UsageException">The model takes another input.</exception>
+    public static void CheckImages(InitialModel initial, ImageShape? read)
+    {
+        ImageShape? shape = FindImageShape(initial.Description);
+        if (shape == read) return;
+        throw new UsageException(
+            $"--init-from {initial.Folder} reads {Name(shape)} where the schema gives it {Name(read)}: use the model's schema");
+
+        static string Name(ImageShape? images) => images is null ? "no images" : $"images of {images}";
+    }
+
+    /// <summary>Returns the images that a model takes; null for none. The white level is left out, because each site has its own.</summary>
+    public static ImageShape? FindImageShape(ModelDescription model) => model.PreprocessingKind == ImagePreprocessing.Kind
+        ? ImagePreprocessing.FromJson(model.Preprocessing).Shape with { WhiteLevel = 0 }
+        : null;
 
     /// <summary>Returns a table model's description without its calibration, which the sites renew.</summary>
     /// <exception cref="UsageException">It is another kind of model.</exception>

@@ -1,5 +1,6 @@
 using System.Text;
 using Skein.Data;
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
@@ -75,6 +76,9 @@ internal sealed class SchemaFederation : FederatedTask
     public override bool ChoosesRound => Calibration is null;
 
     public override IFederatedLearner? Learner => sites?.Initial is { } packed ? recipe.Learner?.StartFrom(packed) : recipe.Learner;
+
+    /// <summary>The images that the model takes, which are in color for a pretrained one; null for a table.</summary>
+    public ImageShape? Images => Schema.Image is null ? null : InitialSchema.FindImageShape(recipe.Describe(null));
 
     public override bool SuitsEdgeDevices => !IsPretrained && Schema.HasTarget;
 
@@ -178,7 +182,7 @@ internal sealed class SchemaFederation : FederatedTask
             throw new UsageException($"the coordinator trains the model {Model}: omit --model");
         }
 
-        if (job.Compare && recipe.LacksWeights)
+        if (job.Compare && recipe.LacksWeights && sites?.Scored is null)
         {
             throw new UsageException($"--compare fine-tunes a {Model} here too: pass your copy of its pretrained weights as --model FILE");
         }
@@ -202,7 +206,13 @@ internal sealed class SchemaFederation : FederatedTask
         }
 
         InitialSchema.Check(initial, Schema);
+        InitialSchema.CheckImages(initial, Images);
         if (Plan is not null) inherited = InitialSchema.Inherit(initial, Model);
+        if (Schema.Image is not null && Rules.TrainsFederatedImagesLikePooled)
+        {
+            sites = sites! with { Pixels = PixelScaling.FindDifferent(initial.Description, recipe.Describe(null)) };
+        }
+
         using TrainedModel trained = Usage.OfData(() => TrainedModel.Load(initial.Folder));
         sites = sites! with { Initial = Usage.Of(() => recipe.Learner?.Pack(trained.Module)) ?? ParameterChecksum.Of(trained.Module) };
     }
@@ -264,6 +274,7 @@ internal sealed class SchemaFederation : FederatedTask
     {
         ModelDescription agreed = inherited ?? recipe.Describe(
             statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear, Learner is not null, MinimumGroups));
+        if (sites?.Pixels is { } scaling) agreed = scaling.ApplyTo(agreed);
         Adopt(agreed, own: null);
         return Options.Threshold is null ? agreed : agreed.WithTarget(agreed.ReadTarget().DecidingAt(Options.Threshold));
     }

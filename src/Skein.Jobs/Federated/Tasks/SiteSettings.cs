@@ -29,6 +29,10 @@ internal sealed record SiteSettings(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     public bool FitsWhiteLevel { get; init; }
 
+    /// <summary>The scaling of an initial image model, if it is not the federation's; otherwise null.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public PixelScaling? Pixels { get; init; }
+
     public static SiteSettings Of(FederatedJob job) =>
         new(job.Privacy.Scope, job.GroupColumn, job.TimeColumn, job.Threshold, job.Trees, job.TreeOptions, job.GrowsTrees ? job.Seed : 0)
         {
