@@ -1,8 +1,10 @@
+using System.Text;
 using System.Text.Json;
 using Skein.Data.Schemas;
 using Skein.Edge;
 using Skein.Export;
 using Skein.Federated;
+using Skein.Federated.Devices;
 using Skein.Federated.Server;
 using Skein.Federated.Statistics;
 using Skein.Training.Data;
@@ -33,6 +35,21 @@ public sealed class DeviceSchemaTests : IDisposable
 
         Assert.Equal((null, null), (edited.FindExcess(canonical), canonical.FindExcess(edited)));
         Assert.Throws<InvalidDataException>(() => SchemaTerms.Parse(Edited.Replace("MIN_COUNT", "min_cuont"), "edited"));
+    }
+
+    [Theory]
+    [InlineData("utf-8")]
+    [InlineData("utf-16")]
+    [InlineData("latin1")]
+    public void A_device_reads_its_schema_in_the_encodings_of_the_command(string encoding)
+    {
+        const string Text = """{ "format": "skein-schema", "columns": [{ "name": "Größe", "type": "number" }] }""";
+        File.WriteAllText(federation.PathOf("accepted.json"), Text, Encoding.GetEncoding(encoding));
+
+        var accepted = new JobSchema(federation.PathOf("accepted.json"));
+
+        accepted.CheckColumn("Größe");
+        Assert.Throws<FederatedException>(() => accepted.CheckColumn("Grosse"));
     }
 
     [Fact]

@@ -1,4 +1,5 @@
 using System.Globalization;
+using System.Text;
 using System.Text.Json;
 using Skein.Collectives.Files;
 
@@ -9,6 +10,9 @@ internal sealed class SchemaFields
 {
     /// <summary>The values of an absent <c>min_count</c>, and of a text's absent <c>length</c>.</summary>
     public const int DefaultMinimumCount = 5, DefaultTokens = 64;
+
+    /// <summary>The size limit of a schema file, in bytes.</summary>
+    public const int SizeLimit = 8 << 20;
 
     private readonly Dictionary<string, JsonElement> unread = new(StringComparer.OrdinalIgnoreCase);
     private readonly SortedSet<string> known = new(StringComparer.Ordinal);
@@ -30,6 +34,18 @@ internal sealed class SchemaFields
     public static StoredFormat Format { get; } = new("skein-schema", 1);
 
     public string Owner { get; set; }
+
+    /// <summary>Reads a schema file in UTF-8, UTF-16 or Windows-1252.</summary>
+    /// <exception cref="InvalidDataException">The file is too large.</exception>
+    public static string ReadText(string path)
+    {
+        byte[] content = BoundedFile.ReadAllBytes(path, SizeLimit);
+        Encoding fallback = System.Text.Unicode.Utf8.IsValid(content)
+            ? Encoding.UTF8
+            : CodePagesEncodingProvider.Instance.GetEncoding(1252)!;
+        using var reader = new StreamReader(new MemoryStream(content), fallback, detectEncodingFromByteOrderMarks: true);
+        return reader.ReadToEnd();
+    }
 
     /// <summary>Parses a schema file, checks its format and version, and passes its other fields to a reader.</summary>
     /// <exception cref="InvalidDataException">The text is invalid, or from a newer version of Skein.</exception>

@@ -14,7 +14,7 @@ namespace Skein.Data.Schemas;
 public sealed record DataSchema
 {
     /// <summary>The largest schema file, in bytes.</summary>
-    public const int SizeLimit = 8 << 20;
+    public const int SizeLimit = SchemaFields.SizeLimit;
 
     /// <summary>
     /// The target column, of type number for regression, or category with the labels as its values. Unused without <see cref="HasTarget"/>.
@@ -70,15 +70,7 @@ public sealed record DataSchema
     /// The file is invalid or from a newer version of Skein; the message names the field.
     /// </exception>
     /// <exception cref="IOException">The file cannot be read.</exception>
-    public static DataSchema Load(string path)
-    {
-        byte[] content = BoundedFile.ReadAllBytes(path, SizeLimit);
-        Encoding fallback = System.Text.Unicode.Utf8.IsValid(content)
-            ? Encoding.UTF8
-            : CodePagesEncodingProvider.Instance.GetEncoding(1252)!;
-        using var reader = new StreamReader(new MemoryStream(content), fallback, detectEncodingFromByteOrderMarks: true);
-        return Parse(reader.ReadToEnd(), path);
-    }
+    public static DataSchema Load(string path) => Parse(SchemaFields.ReadText(path), path);
 
     /// <summary>Parses the text of a schema file.</summary>
     /// <param name="json">The text.</param>

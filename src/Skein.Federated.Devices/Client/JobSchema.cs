@@ -17,11 +17,11 @@ internal sealed class JobSchema
         this.path = path;
         try
         {
-            if (path is not null) accepted = SchemaTerms.Parse(CoordinatorChannel.ReadFile(path, "accepted schema"), path);
+            if (path is not null) accepted = SchemaTerms.Parse(SchemaFields.ReadText(path), path);
         }
-        catch (InvalidDataException error)
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
         {
-            throw new FederatedException(error.Message, error);
+            throw new FederatedException($"the accepted schema cannot be read: {error.Message}", error);
         }
     }
 
