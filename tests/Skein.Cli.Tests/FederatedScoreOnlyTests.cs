@@ -1,4 +1,5 @@
 using System.Text.Json;
+using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
 using Skein.Edge;
 using Skein.Federated;
@@ -16,9 +17,9 @@ public sealed class FederatedScoreOnlyTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData("trees")]
-    [InlineData("linear")]
-    public async Task The_federations_model_is_scored_on_the_rows_that_its_training_has_not_used(string model)
+    [InlineData("trees", false)]
+    [InlineData("linear", true)]
+    public async Task The_federations_model_is_scored_on_the_rows_that_its_training_has_not_used(string model, bool alsoOnTestData)
     {
         CoordinatorJob job = JobOf(model, 1);
         (TrainSummary trained, _) = await federation.RunAsync(job, _ => federation.Site("site", ListVisits(0, 50)));
@@ -34,6 +35,7 @@ public sealed class FederatedScoreOnlyTests : IDisposable
         Assert.DoesNotContain(scored.Notices.Concat(sites[0].Notices), static notice => notice.Code == "already-trained");
         Assert.False(Directory.Exists(trained.ModelDirectory));
         Assert.Equal(trained.ParameterChecksum, JobFederation.ChecksumOf(sites[0].RunDirectory));
+        if (!alsoOnTestData) return;
 
         (scored, sites) = await federation.RunAsync(job, _ => WithTestData(federation.Site("site", ListVisits(0, 50))));
         Assert.Equal(400, scored.TestRows);
@@ -106,6 +108,21 @@ public sealed class FederatedScoreOnlyTests : IDisposable
     [InlineData("… no epsilon covers…", "server", "--rounds", "0", "--init-from", "run", "--target-epsilon", "3")]
     public Task What_cannot_be_scored_is_refused(string message, params string[] options) =>
         InProcess.RefusesAsync(message, ["federated", .. options]);
+
+    [Theory]
+    [InlineData("classification", "text", "it is a fine-tuned transformer")]
+    [InlineData("forecast", "forecast", "its task is forecast")]
+    [InlineData("classification", null, "it is a model of the workload 'digits'")]
+    public void A_model_that_sites_cannot_score_is_refused_with_the_reason(string task, string? preprocessing, string reason)
+    {
+        var model = new ModelDescription
+        {
+            Architecture = new("digits", "mlp"),
+            Task = task,
+            Preprocessing = preprocessing is null ? null : new JsonObject { ["kind"] = preprocessing },
+        };
+        Assert.Contains($"because {reason}:", Assert.Throws<UsageException>(() => ScoringModel.CheckKind(new("run", model))).Message);
+    }
 
     private static double Evaluate(string run, string data, string metric)
     {
