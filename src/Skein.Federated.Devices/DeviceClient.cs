@@ -40,7 +40,7 @@ public sealed class DeviceClient : IDisposable
             if (options.Run is { } run) state.JoinRun(run);
             policy = new PolicyGuard(options, state);
             coordinator = new CoordinatorConnection(options, state);
-            runs = new RunFollower(coordinator, state, Schema, options.Logger);
+            runs = new RunFollower(coordinator, state, Schema, policy, options.Logger);
         }
         catch
         {

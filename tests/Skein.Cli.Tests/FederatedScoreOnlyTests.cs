@@ -67,6 +67,19 @@ public sealed class FederatedScoreOnlyTests : IDisposable
     }
 
     [Fact]
+    public async Task The_score_of_too_few_patients_is_withheld_however_many_visits_they_have()
+    {
+        DeviceJob own = federation.Site("own", ListVisits(0, 10));
+        string run = await TrainAsync(own.Data!, "--target", "marker", "--ignore", "patient,street,note", "--model", "trees");
+        Task<FederatedResult> server = await federation.StartAsync(new() { Rounds = 0, InitFrom = run, MinimumClients = 1 });
+
+        DeviceResult site = await (federation.Site("site", ListVisits(1, 4)) with { GroupColumn = "patient" }).RunAsync();
+
+        Assert.Contains("fewer rows or groups (4)", (await Assert.ThrowsAsync<FederatedException>(() => server)).Message);
+        Assert.Contains(site.Sent!.Kinds, static sent => sent is { Kind: "held-out-sums", Bytes: > 0 });
+    }
+
+    [Fact]
     public async Task A_site_with_a_privacy_budget_and_an_edge_device_refuse_to_score()
     {
         DeviceJob site = federation.Site("own", ListVisits(0, 10));

@@ -1,4 +1,6 @@
 using System.Text.Json;
+using Skein.Cli.Tests.Groups;
+using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Privacy;
@@ -88,6 +90,63 @@ public sealed class PrivacyUnitTests : IDisposable
         RoundPrivacy spent = RoundLedger.Verify(federation.PathOf("run/ledger.jsonl"), out _)[0].Privacy!;
         Assert.Equal(("group", "group", 5 / 20.0), (summary.PrivacyUnit, spent.Unit, spent.SamplingRate));
         Assert.StartsWith("40 groups of --group-column lie at several clients", error.Message);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Further_copies_of_a_patients_scans_do_not_change_a_private_model()
+    {
+        var clips = new TestClips(federation.PathOf(""));
+        var job = new SimulationJob
+        {
+            Schema = new() { Target = new("label", ColumnType.Category) { Values = ["a", "b"] }, Image = new(16, 16, 1) },
+            Data = clips.Write("folders", "set", ..4),
+            TestData = clips.Write("folders", "test", 4..6),
+            GroupColumn = "subfolder",
+            Clients = 1,
+            Rounds = 1,
+            LocalEpochs = 1,
+            Workers = 1,
+            Privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 1, NoiseSeed = 1, DeviceSamples = 4 },
+            RunDirectory = federation.PathOf("run"),
+        };
+
+        TrainSummary once = (await job.RunAsync()).Summary;
+        foreach (string scan in Directory.GetFiles(federation.PathOf("set/a/clip-0"))) File.Copy(scan, $"{scan}.png");
+        TrainSummary twice = (await job.RunAsync()).Summary;
+
+        // The patient's mean gradient is the same. Clipped one by one, the scans would count double.
+        Assert.Equal("group", twice.PrivacyUnit);
+        Assert.Equal(once.TestLoss, twice.TestLoss, 1e-6);
+    }
+
+    [Fact]
+    public void Scans_without_a_group_form_one_and_are_noted()
+    {
+        var clips = new TestClips(federation.PathOf(""));
+        string data = clips.Write("folders", "set", ..2);
+        clips.Write("flat", "set", 2..4);
+        var schema = new DataSchema { Target = new("label", ColumnType.Category) { Values = ["a", "b"] }, Image = new(16, 16, 1) };
+        var task = SchemaFederation.Of(new SimulationJob { Schema = schema, Privacy = new() { Scope = PrivacyScope.Samples } });
+        NoticeLog.Begin();
+
+        var split = SiteSplit.Read(federation.Device("site", data) with { GroupColumn = "subfolder" }, task, new(data, null));
+
+        Assert.Equal([6, 6, 12], RowGroups.Of(split).Train!.CountBy(static group => group).Select(static one => one.Value).Order());
+        Assert.Contains(NoticeLog.All, static notice => notice.Text.StartsWith("12 of 24 samples have no", StringComparison.Ordinal));
+    }
+
+    [Theory]
+    [InlineData("patient", 3)]
+    [InlineData("visitor", null)]
+    public void Test_data_has_groups_if_it_has_the_column(string column, int? groups)
+    {
+        DeviceJob site = federation.Site("site", ListVisits(0, 10)) with { GroupColumn = "patient" };
+        string test = TaskSamples.Lines(federation.PathOf(""), "test.csv", ListVisits(1, 3).Prepend($"{column},a,b,marker,ward,sick"));
+
+        var split = SiteSplit.ReadWhole(site, SchemaFederation.Of(JobOf("linear", 1)), new(site.Data!, test));
+
+        Assert.Equal(groups, RowGroups.Of(split).Test?.Distinct().Count());
     }
 
     [Fact]

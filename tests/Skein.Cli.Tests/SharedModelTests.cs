@@ -2,10 +2,14 @@ using System.Globalization;
 using System.Text;
 using System.Text.Json.Nodes;
 using System.Text.RegularExpressions;
+using Skein.Cli.Tests.Groups;
 using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
+using Skein.Data.Tests.Images;
+using Skein.Federated.Privacy;
 using Skein.Hosting.Observability;
+using Skein.TestKit;
 using Skein.Training;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -19,6 +23,7 @@ public sealed partial class SharedModelTests : IDisposable
     private const float Marker = 987.654f, Cost = 54_321.5f;
     private const int PlantedVisits = 60;
 
+    private static readonly string Bert = Repository.PathOf("tests/Skein.Workloads.Tests/Pretrained/fixtures/bert");
     private static readonly DateTimeOffset Born = new(1922, 3, 17, 0, 0, 0, TimeSpan.Zero);
 
     private readonly JobFederation federation = new();
@@ -46,6 +51,63 @@ public sealed partial class SharedModelTests : IDisposable
         Assert.Empty(Search(folders, summary.RunDirectory));
         AssertWithinOthers(summary.RunDirectory, target);
     }
+
+    [Theory]
+    [InlineData("scans", false)]
+    [InlineData("scans", true)]
+    [InlineData("texts", false)]
+    [Trait("Tier", "Full")]
+    public async Task No_shared_file_of_scans_or_texts_names_a_patient_and_a_patients_class_is_rare(string kind, bool isPrivate)
+    {
+        var target = new SchemaColumn("label", ColumnType.Category) { Values = ["a", "b", "rare"] };
+        var job = new CoordinatorJob { Rounds = 1, LocalEpochs = 1, MinimumClients = 1 };
+        if (isPrivate) job = job with { Privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 1, DeviceSamples = 10 } };
+        job = kind == "scans"
+            ? job with { Schema = new() { Target = target, Image = new(16, 16, 1) }, GroupColumn = "subfolder" }
+            : job with { Schema = new() { Target = target, Columns = [new("note", ColumnType.Text) { Length = 4 }] }, Model = Bert };
+        string data = kind == "scans" ? WriteScans() : WriteTexts();
+        string column = job.GroupColumn ?? "patient";
+
+        (TrainSummary summary, DeviceResult[] sites) = await federation.RunAsync(
+            job, _ => federation.Device("site", data) with { TestData = data, Model = job.Model, GroupColumn = column });
+        if (!isPrivate) await NewTaskTests.JsonAsync("export", summary.RunDirectory, "--output", federation.PathOf("run/model.onnx"));
+        RunReport.Write(summary.RunDirectory, federation.PathOf("run/report.html"));
+
+        Assert.Empty(Search([federation.PathOf("run"), federation.PathOf("state"), sites[0].ModelDirectory], planted: []));
+        Assert.All([summary.PrivacyUnit, sites[0].PrivacyUnit], unit => Assert.Equal(isPrivate ? "group" : null, unit));
+        // The patient's eight samples would exceed min_count.
+        Assert.Equal(!isPrivate, summary.Notices.Any(static notice => notice.Kind == NoticeCode.RareClass));
+    }
+
+    [Theory]
+    [InlineData("trees")]
+    [InlineData("linear")]
+    [Trait("Tier", "Full")]
+    public async Task The_extremes_of_an_initial_model_are_not_shared(string model)
+    {
+        string data = Write(0), initial = federation.PathOf("initial");
+        string[] options = ["--ignore", "patient,born,ward,note,cost", "--model", model, model == "trees" ? "--trees" : "--epochs", "1"];
+        await InProcess.SucceedsAsync(["train", data, "--target", "sick", .. options, "--run-dir", initial]);
+        DataSchema schema = SchemaOf("sick") with { Columns = [new("marker", ColumnType.Number)] };
+        CoordinatorJob job = HospitalFederation.JobOf(model, 1) with { Schema = schema, InitFrom = initial };
+
+        (TrainSummary summary, DeviceResult[] sites) =
+            await federation.RunAsync(job, _ => federation.Device("site", data) with { GroupColumn = "patient" });
+
+        Assert.NotEmpty(Search([Path.Combine(initial, ModelFolder.Name)], initial));
+        Assert.Empty(Search([federation.PathOf("run"), federation.PathOf("state"), sites[0].ModelDirectory], summary.RunDirectory));
+        Assert.Contains(summary.Notices, static notice => notice.Kind == NoticeCode.CountedRows);
+        // Its other values are still the initial model's, so the next training warns again.
+        Assert.False(SharedPreprocessing.Meets(ModelFolder.Describe(summary.RunDirectory), schema.MinimumCount));
+    }
+
+    [Theory]
+    [InlineData("min_data_in_leaf=1", "min_data_in_leaf=1")]
+    [InlineData("min_child_weight=0.5", "min_sum_hessian_in_leaf=0.5")]
+    [InlineData("min_data_in_leaf=1 min_child_weight=2", null)]
+    [InlineData("num_leaves=31", null)]
+    public void An_option_that_allows_small_leaves_is_found(string options, string? found) =>
+        Assert.Equal(found, TreeSettings.Parse(null, options.Split(' '), 0).FindSmallLeaves(HospitalFederation.Schema.ToTarget(), 5));
 
     [Fact]
     [Trait("Tier", "Full")]
@@ -114,6 +176,7 @@ public sealed partial class SharedModelTests : IDisposable
     private static void AssertWithinOthers(string run, string? target)
     {
         ModelDescription description = ModelFolder.Describe(run);
+        Assert.True(SharedPreprocessing.Meets(description, 5));
         var table = TablePreprocessor.FromJson(description.Preprocessing!);
         Assert.Equal(["ward0", "ward1", "ward2"], table.Columns.OfType<CategoryEncoder>().Single().Values.Except([""]));
         NumberEncoder marker = table.Columns.OfType<NumberEncoder>().Single();
@@ -139,13 +202,17 @@ public sealed partial class SharedModelTests : IDisposable
         var table = TablePreprocessor.FromJson(ModelFolder.Describe(run).Preprocessing!);
         double start = table.Columns.OfType<DateTimeEncoder>().SingleOrDefault()?.Start ?? 0;
         double seconds = Born.ToUnixTimeSeconds();
-        (string Name, double Value)[] planted =
-            [("marker", Marker), ("cost", Cost), ("birth", seconds), ("birth in days", (seconds - start) / 86_400)];
+        return Search(folders, [("marker", Marker), ("cost", Cost), ("birth", seconds), ("birth in days", (seconds - start) / 86_400)]);
+    }
+
+    private static IEnumerable<string> Search(string[] folders, (string Name, double Value)[] planted)
+    {
         foreach (string file in folders.SelectMany(static folder => Directory.GetFiles(folder, "*", SearchOption.AllDirectories)))
         {
             byte[] content = ReadContent(file);
             string text = Encoding.Latin1.GetString(content);
             if (text.Contains("planted", StringComparison.Ordinal)) yield return $"a word in {file}";
+            if (planted is []) continue;
             double[] numbers = [.. Number().Matches(text).Select(static one => double.Parse(one.Value, CultureInfo.InvariantCulture))];
             foreach ((string name, double value) in planted)
             {
@@ -166,6 +233,24 @@ public sealed partial class SharedModelTests : IDisposable
 
     [GeneratedRegex(@"-?\d+(\.\d+)?")]
     private static partial Regex Number();
+
+    private string WriteScans()
+    {
+        var clips = new TestClips(federation.PathOf(""));
+        for (int scan = 0; scan < 8; scan++)
+        {
+            TestImages.Save(federation.PathOf($"scans/rare/planted/planted-{scan}.png"), clips.Encode(99, scan));
+        }
+
+        return clips.Write("folders", "scans", ..14);
+    }
+
+    private string WriteTexts()
+    {
+        IEnumerable<string> others = Enumerable.Range(0, 14).Select(static patient => $"p{patient},card {patient},{"ab"[patient % 2]}");
+        IEnumerable<string> own = Enumerable.Range(0, 8).Select(static visit => $"p,planted tea {visit},rare");
+        return TaskSamples.Lines(federation.PathOf(""), "texts.csv", ["patient,note,label", .. others, .. own]);
+    }
 
     private string Write(int site)
     {

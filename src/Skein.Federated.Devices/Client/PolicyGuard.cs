@@ -19,20 +19,20 @@ internal sealed partial class PolicyGuard
     private readonly RenyiAccountant accountant = new();
     private readonly string path;
     private readonly bool knowsMembers, hasGroups;
-    private readonly int? run;
     private readonly SentRecord? sent;
     private Account account;
+    private int? run;
 
     /// <summary>Loads the device's account, and discards an undelivered update that was made under another policy.</summary>
-    /// <exception cref="FederatedException">The stored account is damaged.</exception>
+    /// <exception cref="FederatedException">The stored account is damaged, or <see cref="JoinRun"/> refuses.</exception>
     public PolicyGuard(FederatedClientOptions options, DeviceState state)
     {
         (path, knowsMembers) = (Path.Combine(options.StateDirectory, "privacy.json"), options.Members is not null);
         sent = options.Sent;
         Sites = new KnownSites(options);
         hasGroups = options.HasGroups;
-        run = options.Run;
         account = Load();
+        if (options.Run is { } joined) JoinRun(joined);
         Measure();
         DevicePolicy asked = options.Policy, stored = account.Policy;
         DevicePolicy policy = asked with
@@ -70,6 +70,23 @@ internal sealed partial class PolicyGuard
 
     private double Delta => account.Policy.Delta ?? DefaultDelta;
 
+    private string UnitOfSamples => PrivacyUnit.Of(PrivacyScope.Samples, hasGroups);
+
+    /// <summary>Enters a training. Call it before any authenticated call, from which the coordinator learns the device's unit.</summary>
+    /// <exception cref="FederatedException">The device has protected another unit in this training.</exception>
+    public void JoinRun(int number)
+    {
+        // Rounds by row and rounds by group add up to a guarantee for neither.
+        if (account.Training is { } earlier && earlier.Run == number && earlier.Unit != UnitOfSamples)
+        {
+            throw new FederatedException(
+                $"this training has protected each {earlier.Unit} of this site so far, and would now protect each {UnitOfSamples}: "
+                + "restore --group-column as it was, or ask the coordinator for a --new-run");
+        }
+
+        run = number;
+    }
+
     /// <summary>Checks a task against the policy, and records its cost on disk before the device trains for it.</summary>
     /// <exception cref="FederatedException">The task offers less protection than the policy requires.</exception>
     public void Approve(TrainingTask task)
@@ -82,8 +99,17 @@ internal sealed partial class PolicyGuard
             Sites.Admit(task.Protection!.Sum);
         }
 
-        if (task.Protection?.Steps is not null) KeepUnit(task);
-        if (!RequiresNoise) return;
+        if (RequiresNoise) ApproveNoise(task, policy);
+
+        // Only an approved task fixes the unit, so that a refused device can come back with another.
+        if (task.Protection?.Steps is not null && run is { } number && account.Training?.Run != number)
+        {
+            Save(account with { Training = new(number, UnitOfSamples) });
+        }
+    }
+
+    private void ApproveNoise(TrainingTask task, DevicePolicy policy)
+    {
         Release release = ReleaseOf(task);
         // Costs under different definitions of neighbouring data do not add up.
         foreach (PrivacyScope? required in (PrivacyScope?[])[policy.Scope, account.Spent.FirstOrDefault()?.Scope])
@@ -107,23 +133,6 @@ internal sealed partial class PolicyGuard
         }
 
         if (policy.MaximumEpsilon is { } maximum) Spend(task, release, maximum);
-    }
-
-    // Rounds by row and rounds by group add up to a guarantee for neither.
-    private void KeepUnit(TrainingTask task)
-    {
-        if (run is null) return;
-        string unit = PrivacyUnit.Of(PrivacyScope.Samples, hasGroups);
-        if (account.Training is not { } earlier || earlier.Run != run)
-        {
-            Save(account with { Training = new(run.Value, unit) });
-        }
-        else if (earlier.Unit != unit)
-        {
-            throw Refusal(
-                task, $"this training has protected each {earlier.Unit} of this site so far, and would now protect each {unit}: restore "
-                + "--group-column as it was, or ask the coordinator for a --new-run");
-        }
     }
 
     private void Spend(TrainingTask task, Release release, double maximum)

@@ -7,7 +7,8 @@ namespace Skein.Federated.Devices;
 /// Keeps a device in its coordinator's latest training. Every call names the run that the device has entered, and a later run refuses it.
 /// The device then forgets what it has stored for the earlier run, and starts again. It owns none of its arguments.
 /// </summary>
-internal sealed class RunFollower(CoordinatorConnection coordinator, DeviceState state, JobSchema schema, ILogger logger)
+internal sealed class RunFollower(
+    CoordinatorConnection coordinator, DeviceState state, JobSchema schema, PolicyGuard policy, ILogger logger)
 {
     /// <summary>The start of every refusal that is due to a later run.</summary>
     public const string NewRun = "another training has begun";
@@ -56,6 +57,7 @@ internal sealed class RunFollower(CoordinatorConnection coordinator, DeviceState
                     + "federated client --data or a DeviceJob, or wait for the next training");
             }
 
+            policy.JoinRun(info.Run);
             state.JoinRun(info.Run);
             coordinator.Run = info.Run;
             return await takePart(info).ConfigureAwait(false);

@@ -141,10 +141,20 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
     private void AdoptCountsGroups(bool countsGroups)
     {
         task.CountsGroups = countsGroups;
-        if (countsGroups || task.Plan is null) return;
-        NoticeLog.Raise(NoticeCode.CountedRows,
-            "an earlier release began this training, so its model may hold the extreme values of single rows, and min_count and epsilon "
-            + "count rows and not groups: pass --new-run before you pass a model on");
+        if (task.Plan is not { } plan) return;
+        if (!countsGroups)
+        {
+            NoticeLog.Raise(NoticeCode.CountedRows,
+                "an earlier release began this training, so its model may hold the extreme values of single rows, and min_count and "
+                + "epsilon count rows and not groups: pass --new-run before you pass a model on");
+        }
+        else if (initial is not null && !SharedPreprocessing.Meets(initial.Description, plan.MinimumCount))
+        {
+            NoticeLog.Raise(NoticeCode.CountedRows,
+                $"the model of --init-from does not record a min_count of {plan.MinimumCount} or more. The shared model drops its "
+                + "extremes and quantiles, but keeps its vocabularies, scales, knots, first and last dates and any trees, which may be "
+                + "one patient's: unless its training data is public, remove --init-from");
+        }
     }
 
     private ModelDescription Describe(FederatedServer server, HeldOutSums? heldOut, bool isPrivate)

@@ -175,7 +175,6 @@ public abstract record FederatedJob
         Require(Schema is { Image: null, HasTarget: true }, "your own tables with a target", "--refit");
         Require(Privacy.Scope is null, "a run without differential privacy, which pools no score", "--refit");
         Require(Schema is not null, "your own tables or images", "--group-column");
-        Require(Schema?.Image is null || Privacy.Scope != PrivacyScope.Samples, "a table under --privacy samples", "--group-column");
         Require(Schema is { Image: null }, "your own tables", "--time-column");
         Require(Schema is { Image: not null }, "your own images", "--augment");
         Require(Augment is "none" || Privacy.Scope != PrivacyScope.Samples, "a run without --privacy samples", "--augment");

@@ -49,6 +49,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
         return new([.. usable.Select(static image => (double)image.Class)], Encode)
         {
             Images = Array.ConvertAll(usable, image => ScannedImage.Identify(image.Entry, image.Pixels!, shape)),
+            HasImageGroups = file.Roles?.Group is not null,
             WhiteLevel = shape.WhiteLevel,
         };
 

@@ -100,7 +100,13 @@ internal sealed record PartyFile(string Path, TableOptions Options, string? Sour
     /// <summary>The party's training samples, if this is its test data; otherwise null.</summary>
     public PartySamples? Training { get; init; }
 
-    public SchemaRows ReadTable(DataSchema schema) => SchemaRows.Read(schema, Table.Open(Path, Options), SourceColumn, Notice, Roles);
+    /// <summary>Reads a table. Test data may lack the group columns, and then has no groups.</summary>
+    public SchemaRows ReadTable(DataSchema schema)
+    {
+        var table = Table.Open(Path, Options);
+        bool lacksGroups = Training is not null && table.ColumnsIn(Roles?.Group).Any(name => table.FindColumn(name) is null);
+        return SchemaRows.Read(schema, table, SourceColumn, Notice, lacksGroups ? Roles! with { Group = null } : Roles);
+    }
 }
 
 /// <summary>One party's samples, checked against a schema but not yet preprocessed.</summary>
@@ -114,6 +120,11 @@ internal sealed record PartySamples(double[] Targets, Func<ModelDescription, int
 
     /// <summary>A hash of each sample's content, by which duplicates are found without <see cref="Rows"/>.</summary>
     public long[]? Hashes => Images is null ? null : Array.ConvertAll(Images, static image => image.Hash);
+
+    /// <summary>Whether a group column declares the groups of <see cref="Images"/>. Without one, they are only subfolders.</summary>
+    public bool HasImageGroups { get; init; }
+
+    public bool HasGroups => HasImageGroups || Rows?.Groups is not null;
 
     /// <inheritdoc cref="ImageShape.WhiteLevel"/>
     public int WhiteLevel { get; init; }

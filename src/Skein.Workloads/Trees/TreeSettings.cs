@@ -163,6 +163,16 @@ internal sealed class TreeSettings
         if (Text("max_bin") is null) yield return "max_bin=63";
     }
 
+    /// <summary>Returns the given option that lets a leaf have fewer than so many rows, as <c>KEY=VALUE</c>; null for none.</summary>
+    public string? FindSmallLeaves(Target target, int rows)
+    {
+        // The hessian of a row is 1 in a regression, and at most about 1/4 with classes.
+        double rowsOfHessian = (Number("min_sum_hessian_in_leaf") ?? 0) * (target.IsClassification ? 4 : 1);
+        if (Math.Max(Number("min_data_in_leaf") ?? 1, rowsOfHessian) >= rows) return null;
+        string? name = Array.Find(["min_data_in_leaf", "min_sum_hessian_in_leaf"], name => Text(name) is not null);
+        return name is null ? null : $"{name}={Text(name)}";
+    }
+
     public TreeSettings WithRounds(int most) => new(most, given, seed, origins);
 
     /// <summary>Adds the options that further trees must share with those of an initial model, unless the job sets them.</summary>

@@ -5,7 +5,6 @@ using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Data.Tests;
 using Skein.Data.Tests.Images;
-using Skein.Federated.Privacy;
 using Skein.Workloads.Images;
 
 namespace Skein.Cli.Tests.Groups;
@@ -211,17 +210,6 @@ public sealed class ImageGroupTests : IDisposable
 
         static IEnumerable<int> ListClips(Selection side) =>
             side.Rows.Select(row => TestClips.ClipOf(side.Samples.Images![row].Entry.Path)).Distinct();
-    }
-
-    [Fact]
-    public void Groups_of_images_are_refused_under_the_privacy_of_samples()
-    {
-        var task = SchemaFederation.Of(new SimulationJob { Schema = Schema, Privacy = new() { Scope = PrivacyScope.Samples } });
-        DeviceJob device = CreateDevice() with { GroupColumn = "subfolder" };
-
-        var error = Assert.Throws<UsageException>(() => SiteSplit.Read(device, task, new(Still.Write("folders", "set", ..4), null)));
-
-        Assert.Contains("--group-column", error.Message, StringComparison.Ordinal);
     }
 
     private static DeviceJob CreateDevice() =>

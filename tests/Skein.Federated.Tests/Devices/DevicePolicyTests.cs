@@ -73,6 +73,25 @@ public sealed class DevicePolicyTests : IDisposable
         Assert.InRange(new PolicyGuard(Options(new DevicePolicy()), state).Epsilon!.Value, exact, 1.15 * exact);
     }
 
+    [Fact]
+    public void A_training_keeps_the_unit_of_its_first_approved_round()
+    {
+        using var state = new DeviceState(folder);
+        FederatedClientOptions byRow = Options(new DevicePolicy { MaximumEpsilon = 100 }), byGroup = byRow with { HasGroups = true };
+        var round = new TrainingTask { Round = 1, Protection = Steps(2) };
+        var follower = new PolicyGuard(byRow, state);
+        follower.JoinRun(0);
+        follower.Approve(round);
+
+        var changed = Assert.Throws<FederatedException>(() => new PolicyGuard(byGroup with { Run = 0 }, state));
+        var spent = Assert.Throws<FederatedException>(() => new PolicyGuard(byGroup with { Run = 1 }, state).Approve(round));
+
+        Assert.Contains("has protected each row", changed.Message);
+        Assert.Contains("train per row again", spent.Message);
+        // The remedy works within the same training.
+        new PolicyGuard(byRow with { Run = 1 }, state).Approve(round);
+    }
+
     [Theory]
     [InlineData("")]
     [InlineData("{}")]

@@ -1,8 +1,9 @@
+using Skein.Data.Preprocessing;
 using Skein.Federated.Privacy;
 
 namespace Skein.Jobs;
 
-/// <summary>The number of each row's declared group, such as its patient, for every side of a party's split.</summary>
+/// <summary>The number of each row's or image's declared group, such as its patient, for every side of a party's split.</summary>
 /// <remarks>A side is null if it has no rows or no groups, so that each row counts by itself.</remarks>
 internal sealed record RowGroups(int[]? Train, int[]? Validation, int[]? Test, int[]? All)
 {
@@ -27,18 +28,36 @@ internal sealed record RowGroups(int[]? Train, int[]? Validation, int[]? Test, i
         else if (protectsSamples)
         {
             NoticeLog.Raise(NoticeCode.ProtectedGroups,
-                $"epsilon protects each group of '{column}' at this site: its rows are sampled together, and give one clipped gradient");
+                $"epsilon protects each group of '{column}' at this site: its samples are drawn together, and give one clipped gradient");
         }
 
         return task.CountsGroups;
     }
 
-    /// <summary>Numbers the groups of some rows from 0, in the order of their first rows.</summary>
+    /// <summary>Numbers the groups of some samples from 0, in the order of their first ones. Those without a group form one.</summary>
     public static int[]? Number(Selection? side)
     {
-        if (side?.Samples.Rows?.Groups is not { } names) return null;
+        if (side is not { Samples.HasGroups: true }) return null;
+        string[] names = ListNames(side);
         Dictionary<string, int> numbers = [];
-        foreach (int row in side.Rows) numbers.TryAdd(names[row], numbers.Count);
-        return Array.ConvertAll(side.Rows, row => numbers[names[row]]);
+        foreach (string name in names) numbers.TryAdd(name, numbers.Count);
+        return Array.ConvertAll(names, name => numbers[name]);
+    }
+
+    /// <summary>Notes the samples without a group, which together have the weight of one under DP-SGD.</summary>
+    public static void ReportMissing(Selection side, string column)
+    {
+        int missing = side.Samples.HasGroups ? ListNames(side).Count(static name => name.Length == 0) : 0;
+        if (missing == 0) return;
+        NoticeLog.Raise(NoticeCode.MissingValues,
+            $"{missing:N0} of {Plural.Count(side.Rows.Length, "sample")} {Plural.Choose(missing, "has", "have")} no '{column}', and all "
+            + "such samples count as one group: give each its group");
+    }
+
+    // A sample without a group has the empty name.
+    private static string[] ListNames(Selection side)
+    {
+        if (side.Samples.Images is not { } images) return Array.ConvertAll(side.Rows, row => side.Samples.Rows!.Groups![row]);
+        return [.. side.Rows.Select(row => images[row].Entry.Group).Select(static hash => hash == CellKeys.Missing ? "" : $"{hash:x}")];
     }
 }

@@ -15,14 +15,6 @@ internal sealed class SiteImages(PartySamples all, string? groupColumn)
     /// <summary>The keys of all images; null without declared groups.</summary>
     public RowKeys? Keys { get; } = ImageGroups.Declare(groupColumn, ReadingGroup.Alone, [])?.CreateKeys(Collect(new(all), Name));
 
-    /// <summary>Refuses groups of images where they would neither split the images nor be protected as a whole.</summary>
-    /// <exception cref="UsageException">The task has images, and a group column.</exception>
-    public static void RefuseGroups(SchemaFederation task, string? groupColumn, string reason)
-    {
-        if (task.Schema.Image is null || groupColumn is null) return;
-        throw new UsageException($"--group-column does not work with images {reason}: remove it, and pass other groups as --test-data");
-    }
-
     /// <summary>Holds out whole groups; returns null without declared groups.</summary>
     /// <exception cref="UsageException">There are fewer than two groups.</exception>
     public RowRole[]? SplitGroups(HoldOut holdOut, bool isScored)

@@ -43,7 +43,6 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with { ValidationSplit = job.ValidationSplit };
         ColumnRoles? roles = task.Rules.CountsGroupsOfCategories || task.Schema.Image is not null ? asked.Roles : null;
-        if (task.Privacy is not null) SiteImages.RefuseGroups(task, asked.Roles.Group, "in a simulation with differential privacy");
         if (job.ValidationSplit is not null) files = files with { Test = null };
         SiteSplit whole = Read(task, files, job.TableOptions, sourceColumn, roles);
         // The checks count private rows, which would be outside the guarantee.
@@ -71,7 +70,6 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         // accounts does not take the coordinator's word for the protected unit.
         if (task.Privacy == PrivacyScope.Samples || job.Options.Policy is { MaximumEpsilon: not null } or { Scope: PrivacyScope.Samples })
         {
-            SiteImages.RefuseGroups(task, asked.Roles.Group, "under the privacy of samples or a device's own budget");
             return Unchanged("under the privacy of samples or a device's own budget");
         }
 
@@ -126,8 +124,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         if (files.Test is null) return new(new(training), null, null);
 
         // Test data need have only the schema's columns.
-        ColumnRoles withheld = new ColumnRoles(task.Schema.Target.Name).Ignore(training.Rows?.Withheld ?? []);
-        if (training.Images is not null) withheld = withheld with { Group = roles?.Group };
+        ColumnRoles withheld = new ColumnRoles(task.Schema.Target.Name) { Group = roles?.Group }.Ignore(training.Rows?.Withheld ?? []);
         return new(new(training), null, new(task.Read(files.Test, options, roles: withheld, training: training)));
     }
 
@@ -164,6 +161,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     private SiteSplit Undivided(SchemaFederation task, TablePlan asked, string reason)
     {
         // Groups that are counted still have a purpose.
+        if (task.CountsGroups && asked.Roles.Group is { } column) RowGroups.ReportMissing(Train, column);
         bool hasUnusedGroups = asked.Roles.Group is not null && !task.CountsGroups;
         if (hasUnusedGroups) NoticeLog.Raise(NoticeCode.UnusedOption, $"--group-column and --time-column split no rows {reason}");
         else if (asked.Roles.Time is not null) NoticeLog.Raise(NoticeCode.UnusedOption, $"--time-column splits no rows {reason}");

@@ -4,12 +4,13 @@ namespace Skein.Jobs;
 /// <param name="Sums">The result of <see cref="ScoringModel.Sum"/>.</param>
 /// <param name="RowsLeftOut">The rows that were not scored, because a training has used them.</param>
 /// <param name="DoubtfulSites">The sites whose scored rows have trained the model, or may have.</param>
-internal sealed record ScoreAnswer(long[] Sums, long RowsLeftOut, long DoubtfulSites)
+/// <param name="Groups">The scored groups, or rows without groups. Each site counts only up to the schema's <c>min_count</c>.</param>
+internal sealed record ScoreAnswer(long[] Sums, long RowsLeftOut, long DoubtfulSites, long Groups)
 {
     /// <summary>The number of integers beside the <see cref="Sums"/>.</summary>
-    public const int FurtherLength = 2;
+    public const int FurtherLength = 3;
 
-    public static ScoreAnswer Read(long[] vector) => new(vector[..^FurtherLength], vector[^2], vector[^1]);
+    public static ScoreAnswer Read(long[] vector) => new(vector[..^FurtherLength], vector[^3], vector[^2], vector[^1]);
 
-    public long[] ToVector() => [.. Sums, RowsLeftOut, DoubtfulSites];
+    public long[] ToVector() => [.. Sums, RowsLeftOut, DoubtfulSites, Groups];
 }

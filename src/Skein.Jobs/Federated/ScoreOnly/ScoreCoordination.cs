@@ -10,7 +10,7 @@ namespace Skein.Jobs;
 /// <summary>Sends a model to a coordinator's sites, and reports its pooled score. It writes no model.</summary>
 internal sealed class ScoreCoordination(CoordinatorJob job, ScoreRequest request)
 {
-    /// <exception cref="FederatedException">The state cannot be used, or no site has a row to score.</exception>
+    /// <exception cref="FederatedException">The state cannot be used, or the sites have too few rows to score.</exception>
     public async Task<FederatedResult> RunAsync(FederatedServerOptions options, RunClaim claim, CancellationToken cancellationToken)
     {
         var task = SchemaFederation.Of(job);
@@ -51,6 +51,14 @@ internal sealed class ScoreCoordination(CoordinatorJob job, ScoreRequest request
             throw new FederatedException(
                 $"there is no score, because earlier trainings have fitted all {answer.RowsLeftOut:N0} rows of the sites: they need newer "
                 + "rows for a --new-run");
+        }
+
+        // The errors of a model and of its baseline would give a single patient's target away.
+        if (answer.Groups < task.Schema.MinimumCount)
+        {
+            throw new FederatedException(
+                $"the score is withheld, because the sites have scored fewer rows or groups ({answer.Groups}) than the schema's min_count "
+                + $"of {task.Schema.MinimumCount}: they need further rows for a --new-run");
         }
 
         List<DeviceStatus> enrolled = await server.ListDevicesAsync(cancellationToken);

@@ -39,7 +39,7 @@ internal sealed class ScoreSite(DeviceJob job, SchemaFederation task, RunClaim c
         {
             return new(NoticeCode.AlreadyTrained,
                 $"an earlier training has fitted or validated on {overlap:N0} of the {Plural.Count(scored.Rows.Length, "row")} of the test "
-                + "data, so the score is too good if the model comes from it: pass newer --test-data");
+                + "data or on their groups, so the score is too good if the model comes from it: pass newer --test-data");
         }
 
         if (!isKnownModel)
@@ -65,7 +65,7 @@ internal sealed class ScoreSite(DeviceJob job, SchemaFederation task, RunClaim c
         if (scored.Rows is [])
         {
             NoticeLog.Raise(NoticeCode.AlreadyTrained, "earlier trainings have fitted all rows of this site, so it scores none: add rows");
-            return new(model.Sum(rows: null), leftOut, DoubtfulSites: 0);
+            return new(model.Sum(rows: null), leftOut, DoubtfulSites: 0, Groups: 0);
         }
 
         if (leftOut > 0)
@@ -80,7 +80,8 @@ internal sealed class ScoreSite(DeviceJob job, SchemaFederation task, RunClaim c
         using InMemoryDataset test = scored.Encode(model.Description);
         var rows = new SiteRows(test, null, test) { TestBlocks = scored.ListGroupBlocks() };
         score = model.Score(rows);
-        return new(model.Sum(rows), leftOut, doubt is null ? 0 : 1);
+        int groups = RowGroups.Number(scored)?.Distinct().Count() ?? scored.Rows.Length;
+        return new(model.Sum(rows), leftOut, doubt is null ? 0 : 1, Math.Min(groups, task.Schema.MinimumCount));
     }
 
     private void ReportOptions()

@@ -82,7 +82,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
         if (kept.Test is { } test && test.Rows.Any(row => fitted.Contains(test.Samples, row)))
         {
             NoticeLog.Raise(NoticeCode.AlreadyTrained,
-                "an earlier training has fitted rows of the test data, so the score is too good: pass newer --test-data");
+                "an earlier training has fitted rows or groups of the test data, so the score is too good: pass newer --test-data");
         }
 
         return kept;

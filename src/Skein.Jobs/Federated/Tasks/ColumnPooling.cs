@@ -98,7 +98,8 @@ internal static class ColumnPooling
         return FitScales(schema, statistics, mayBeSkewed: false, growsTrees, minimumGroups);
     }
 
-    private static TablePreprocessor FitScales(
+    /// <summary>Like <see cref="Fit"/>, with given scales and without notices.</summary>
+    public static TablePreprocessor FitScales(
         DataSchema schema, PooledStatistics statistics, bool mayBeSkewed, bool growsTrees, int minimumGroups)
     {
         var pooled = new Pooled(schema, statistics, minimumGroups);

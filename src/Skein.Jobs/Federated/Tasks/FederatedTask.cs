@@ -130,7 +130,7 @@ internal abstract class FederatedTask
     /// <summary>Adds the metrics on the public data. The model is in evaluation mode.</summary>
     public virtual TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model, WorkloadData data) => summary;
 
-    /// <summary>Returns the columns that group a device's rows; null for none.</summary>
+    /// <summary>Returns the columns that group a device's rows or images; null for none.</summary>
     public virtual string? FindGroupColumn(DeviceJob job) => null;
 
     /// <summary>Returns the task as a device's options adapt it.</summary>

@@ -167,7 +167,7 @@ internal sealed class SchemaFederation : FederatedTask
             ? base.JoinAsync(job, files, claim, cancellationToken)
             : new ScoreSite(job, this, claim).RunAsync(files!, cancellationToken);
 
-    public override string? FindGroupColumn(DeviceJob job) => Schema.Image is null ? job.GroupColumn ?? Options.GroupColumn : null;
+    public override string? FindGroupColumn(DeviceJob job) => job.GroupColumn ?? Options.GroupColumn;
 
     public override FederatedTask ForDevice(DeviceJob job)
     {
@@ -262,9 +262,16 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override ModelDescription Agree(PooledStatistics? statistics)
     {
+        if (statistics is not null && inherited is not null && !SharedPreprocessing.Meets(inherited, MinimumGroups))
+        {
+            TablePreprocessor pooled = ColumnPooling.FitScales(Schema, statistics, mayBeSkewed: false, growsTrees: true, MinimumGroups);
+            inherited = SharedPreprocessing.Clean(inherited, pooled);
+        }
+
         ModelDescription agreed = inherited ?? recipe.Describe(
             statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear, Learner is not null, MinimumGroups));
         Adopt(agreed, own: null);
+        if (CountsGroups && statistics is not null && inherited is null) agreed = SharedPreprocessing.Mark(agreed, MinimumGroups);
         return Options.Threshold is null ? agreed : agreed.WithTarget(agreed.ReadTarget().DecidingAt(Options.Threshold));
     }
 

@@ -27,6 +27,7 @@ internal sealed record SharedRound(
         // If another site has groups, each row here is one.
         int[]? groups = countsGroups && counts[2] > 0 ? training.Groups ?? [.. Enumerable.Range(0, training.Data.Count)] : null;
         training = training with { Groups = groups };
+        if (groups is null && training.MinimumGroups is { } minimum) WarnOfSmallLeaves(settings, model, minimum);
         (int rows, int stoppingRows) = checked(((int)counts[0], (int)counts[1]));
         model.Content = model.Content with { Trees = [] };
         byte[]? saved = null;
@@ -59,6 +60,14 @@ internal sealed record SharedRound(
     {
         earlier.AddRange(ReadTrees());
         model.Content = Header with { Trees = [.. earlier.Take(Progress.Best * model.Scores)], FeatureInfos = null };
+    }
+
+    private static void WarnOfSmallLeaves(TreeSettings settings, TreeModel model, int minimum)
+    {
+        if (settings.FindSmallLeaves(model.Target, minimum) is not { } option) return;
+        NoticeLog.Raise(NoticeCode.CountedRows,
+            $"with --tree-option {option}, a leaf may hold the targets of fewer rows than the schema's min_count of {minimum}: raise "
+            + "it, or pass --group-column, with which such leaves are pruned");
     }
 
     private IEnumerable<Tree> ReadTrees() => Trees.Select(static text => new Tree(text));

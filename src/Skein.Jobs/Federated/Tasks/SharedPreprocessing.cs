@@ -1,0 +1,40 @@
+using System.Text.Json.Nodes;
+using Skein.Data.Preprocessing;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>Records the threshold behind a federation's table preprocessing, and cleans that of an initial model without one.</summary>
+/// <remarks>
+/// The record is no property of <see cref="TablePreprocessor"/>, so <c>skein train --init-from</c>, which fits exact values, drops it.
+/// </remarks>
+internal static class SharedPreprocessing
+{
+    private const string MinimumField = "min_count";
+
+    /// <summary>Returns a description that says how many groups stand behind each value of its preprocessing.</summary>
+    public static ModelDescription Mark(ModelDescription description, int minimumCount)
+    {
+        JsonObject preprocessing = description.Preprocessing!.DeepClone().AsObject();
+        preprocessing[MinimumField] = minimumCount;
+        return description with { Preprocessing = preprocessing };
+    }
+
+    /// <summary>Returns whether a table model comes from a federation with at least this threshold.</summary>
+    public static bool Meets(ModelDescription description, int minimumCount)
+    {
+        int recorded = description.Preprocessing?[MinimumField] is JsonValue value && value.TryGetValue(out int count) ? count : 1;
+        return recorded >= minimumCount;
+    }
+
+    /// <summary>Removes the extremes of the columns, and takes the quantiles and the target's limits from the sites' statistics.</summary>
+    /// <remarks>No prediction depends on any of them.</remarks>
+    public static ModelDescription Clean(ModelDescription inherited, TablePreprocessor pooled)
+    {
+        JsonObject preprocessing = inherited.Preprocessing!.DeepClone().AsObject();
+        foreach (JsonNode? column in preprocessing["columns"]!.AsArray()) column!.AsObject().Remove("range");
+        preprocessing["quantiles"] = pooled.ToJson()["quantiles"]?.DeepClone();
+        ModelDescription cleaned = inherited with { Preprocessing = preprocessing };
+        return cleaned.WithTarget(cleaned.ReadTarget() with { Low = pooled.Target.Low, High = pooled.Target.High });
+    }
+}
