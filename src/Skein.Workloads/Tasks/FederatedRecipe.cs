@@ -100,7 +100,13 @@ internal sealed record PartyFile(string Path, TableOptions Options, string? Sour
     /// <summary>The party's training samples, if this is its test data; otherwise null.</summary>
     public PartySamples? Training { get; init; }
 
-    public SchemaRows ReadTable(DataSchema schema) => SchemaRows.Read(schema, Table.Open(Path, Options), SourceColumn, Notice, Roles);
+    /// <summary>Reads a table. Test data may lack the group columns, and then has no groups.</summary>
+    public SchemaRows ReadTable(DataSchema schema)
+    {
+        var table = Table.Open(Path, Options);
+        bool lacksGroups = Training is not null && table.ColumnsIn(Roles?.Group).Any(name => table.FindColumn(name) is null);
+        return SchemaRows.Read(schema, table, SourceColumn, Notice, lacksGroups ? Roles! with { Group = null } : Roles);
+    }
 }
 
 /// <summary>One party's samples, checked against a schema but not yet preprocessed.</summary>
