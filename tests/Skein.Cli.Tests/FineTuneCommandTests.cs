@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Microsoft.Extensions.AI;
 using Skein.TestKit;
 using Skein.Workloads.Pretrained;
 
@@ -111,6 +112,13 @@ public sealed class FineTuneCommandTests : IDisposable
         Assert.Equal("dog jumps", await AnswerAsync(run, "### Instruction:\nthe lazy\n\n### Response:\n"));
         Assert.NotEqual("dog jumps", await AnswerAsync(run, "the lazy", "--chat", "false"));
 
+        File.WriteAllText(folder.PathOf("prompts.csv"), "prompt\nthe lazy");
+        await JsonAsync("predict", run, folder.PathOf("prompts.csv"), "--output", folder.PathOf("answers.csv"));
+        Assert.Equal(["prediction", "dog jumps"], File.ReadLines(folder.PathOf("answers.csv")));
+        using var chat = Workloads.SkeinChatClient.Load(run);
+        ChatResponse response = await chat.GetResponseAsync("the lazy", new() { Temperature = 0 }, TestContext.Current.CancellationToken);
+        Assert.Equal("dog jumps", response.Text);
+
         static async Task<string?> AnswerAsync(string model, params string[] prompt) =>
             (await JsonAsync(["generate", model, "--tokens", "20", "--temperature", "0", "--prompt", .. prompt]))
                 .GetProperty("text").GetString();
@@ -161,6 +169,19 @@ public sealed class FineTuneCommandTests : IDisposable
         string[] generate = ["generate", Model("qwen2"), "--tokens", "9", "--prompt"];
         (_, string[] streamed, _) = await InProcess.RunAsync([.. generate, " dog", "--system", "the lazy"]);
         Assert.Equal((await JsonAsync([.. generate, "the lazy dog"])).GetProperty("text").GetString(), string.Join('\n', streamed));
+        await InProcess.RefusesAsync("--system needs the chat template…", [.. generate, "dog", "--system", "the", "--chat", "false"]);
+    }
+
+    [Fact]
+    public async Task A_model_that_learned_conversations_names_the_flag_that_applies_its_template()
+    {
+        (string data, string run) = (folder.PathOf("rows.jsonl"), folder.PathOf("run"));
+        File.WriteAllText(data, """{"messages": [{"role": "user", "content": "the"}, {"role": "assistant", "content": " dog"}]}""");
+        await JsonAsync("train", data, "--test-data", data, "--model", Model("qwen2"), "--max-steps", "1", "--run-dir", run);
+        string[] generate = ["generate", run, "--tokens", "1", "--prompt", "the"];
+
+        MessageAssert.Names("conversations…--chat", Assert.Single((await InProcess.RunAsync(generate)).Errors));
+        Assert.Empty((await InProcess.RunAsync([.. generate, "--chat"])).Errors);
     }
 
     [Theory]

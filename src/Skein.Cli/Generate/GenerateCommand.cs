@@ -35,16 +35,20 @@ internal static class GenerateCommand
         if (prompt.Length == 0) throw new UsageException("--prompt is empty: pass the text to continue");
         SamplingFlags.Validate(parsed);
         bool isChat = parsed.GetValue(Chat) || parsed.GetValue(SystemMessage) is not null;
+        if (isChat && parsed.IsWritten(Chat) && !parsed.GetValue(Chat))
+        {
+            throw new UsageException("--system needs the chat template: remove --chat false");
+        }
+
         return new Asked(parsed.GetRequiredValue(Run), prompt, isChat, Usage.AtLeast(parsed, Texts, 1), parsed);
     }
 
     private static async Task<int> GenerateAsync(Asked asked, CancellationToken cancellationToken)
     {
         var folder = LanguageModelFolder.Open(asked.Directory);
-        bool mayChat = asked.IsChat || !asked.Parsed.IsWritten(Chat);
-        ChatTemplate? learned = mayChat && folder.Pretrained is { } pretrained ? PromptFormat.Find(pretrained) : null;
-        if (learned is not null && !PromptFormat.IsApplied(learned, asked.Prompt)) asked = asked with { IsChat = true };
-        IReadOnlyList<int> prompt = Tokenize(asked, folder, learned);
+        var format = new PromptEncoder(folder, templateFile: null);
+        if (!asked.IsChat && !asked.Parsed.IsWritten(Chat)) asked = asked with { IsChat = ChatsByDefault(asked, format) };
+        IReadOnlyList<int> prompt = asked.IsChat ? EncodeMessages(asked, format) : format.Encode(new CompletionExample(asked.Prompt, ""));
         if (prompt.Count == 0 || folder.Exceeds(prompt))
         {
             throw new UsageException($"--prompt has {prompt.Count} tokens, but the model takes from 1 to {folder.Context}");
@@ -65,27 +69,32 @@ internal static class GenerateCommand
         return ExitCodes.Done;
     }
 
-    private static IReadOnlyList<int> Tokenize(Asked asked, LanguageModelFolder folder, ChatTemplate? learned)
+    private static bool ChatsByDefault(Asked asked, PromptEncoder format)
     {
-        if (folder.Pretrained is not { } model)
-        {
-            return asked.IsChat
-                ? throw new UsageException($"--chat and --system need a chat template, which {asked.Directory} does not have")
-                : folder.Tokenizer.Encode(asked.Prompt);
-        }
-
-        return asked.IsChat
-            ? model.Tokenizer.Encode(Conversation(asked, learned ?? ChatTemplate.Of(model)), addSpecialTokens: false)
-            : model.Tokenizer.EncodePrompt(asked.Prompt);
+        if (format.DataFormat is not (ExampleReader.Instructions or ExampleReader.Chat) || format.IsWrapped(asked.Prompt)) return false;
+        if (format.DataFormat == ExampleReader.Instructions) return true;
+        NoticeLog.Raise(NoticeCode.OptionEffect,
+            $"{asked.Directory} was trained on conversations, but the prompt is continued as plain text; pass --chat to get an answer");
+        return false;
     }
 
-    private static string Conversation(Asked asked, ChatTemplate template)
+    private static IReadOnlyList<int> EncodeMessages(Asked asked, PromptEncoder format)
     {
-        string alone = template.Render([new("user", asked.Prompt)], addGenerationPrompt: true);
+        if (!format.TakesConversations)
+        {
+            throw new UsageException($"--chat and --system need a chat template, which {asked.Directory} does not have");
+        }
+
+        var request = new Turn(Turn.User, asked.Prompt);
+        IReadOnlyList<int> alone = format.Encode(new Conversation([request]));
         if (asked.Parsed.GetValue(SystemMessage) is not { } system) return alone;
-        string text = template.Render([new("system", system), new("user", asked.Prompt)], addGenerationPrompt: true);
-        if (text == alone) NoticeLog.Raise(NoticeCode.OptionEffect, "--system does not change the text of the model's chat template");
-        return text;
+        IReadOnlyList<int> tokens = format.Encode(new Conversation([new(Turn.System, system), request]));
+        if (tokens.SequenceEqual(alone))
+        {
+            NoticeLog.Raise(NoticeCode.OptionEffect, "--system does not change the text of the model's chat template");
+        }
+
+        return tokens;
     }
 
     private static void Print(

@@ -59,7 +59,7 @@ public sealed record PredictionOptions
     /// </summary>
     public double? TopP { get; init; }
 
-    /// <summary>The seed of sampled answers, 0 or more. An answer depends only on it and on the row's prompt. Default null: 0.</summary>
+    /// <summary>The seed of sampled answers, 0 or more. A sample also depends on its row's position. Default null: 0.</summary>
     public long? Seed { get; init; }
 
     /// <summary>A Jinja file that replaces a pretrained language model's chat template. Other models refuse it.</summary>

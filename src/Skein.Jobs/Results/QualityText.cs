@@ -18,7 +18,7 @@ internal static class QualityText
             $"{run.TestRows:N0} held-out {run.TestUnit ?? "rows"}", OmitLoss(run.TestMetrics!), run.BaselineMetrics, run.TestIntervals,
             run.BaselineLoss is null ? run.InitialMetrics : null, run.Baseline),
         run.Validation?.ForPeople(),
-        run.BestStep is { } best ? $"saved: step {best:N0} of {run.Steps:N0}, which had the lowest validation loss" : null,
+        DescribeSavedStep(run),
         DescribeUnseen(run),
         run.Refitted && run.Validation?.Folds is null ? "the saved model was trained again on all rows" : null,
         "",
@@ -33,6 +33,13 @@ internal static class QualityText
         metrics.Count == 1 || metrics.ContainsKey("perplexity")
             ? metrics
             : new OrderedDictionary<string, double>(metrics.Where(static metric => metric.Key != "loss"));
+
+    private static string? DescribeSavedStep(TrainSummary run) => run.BestStep switch
+    {
+        null => null,
+        0 => $"saved: the unchanged weights of {run.Baseline}, since no step lowered the validation loss",
+        { } best => $"saved: step {best:N0} of {run.Steps:N0}, which had the lowest validation loss",
+    };
 
     private static string? DescribeUnseen(TrainSummary run)
     {

@@ -394,7 +394,10 @@ public sealed record TrainSummary
     /// </summary>
     public double? BaselineLoss { get; init; }
 
-    /// <summary>Whether a fine-tuned language model's <see cref="TestLoss"/> is below the <see cref="BaselineLoss"/>.</summary>
+    /// <summary>
+    /// Whether a fine-tuned language model's <see cref="TestLoss"/> is below the <see cref="BaselineLoss"/>. Examples of
+    /// <see cref="JobSpec.TestData"/> that were trained on do not count; if all were, a lower loss gives null.
+    /// </summary>
     public bool? Improved { get; init; }
 
     /// <summary>

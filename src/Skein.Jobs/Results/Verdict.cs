@@ -22,6 +22,16 @@ internal static class Verdict
             return "Only labeled anomalies can show whether the detector beats the baseline: skein evaluate takes them with --target.";
         }
 
+        if (run is { BaselineLoss: not null, Improved: null })
+        {
+            return "All test examples were trained on, so they cannot show whether the model beats the baseline.";
+        }
+
+        if (run is { Improved: { } improved, UnseenTestMetrics: not null })
+        {
+            return $"On the test examples that were not trained on, the model {(improved ? "beats" : "does not beat")} the baseline.";
+        }
+
         double value = metrics[metric];
         double baseline = baselines.GetValueOrDefault(metric, double.NaN);
         if (double.IsNaN(value) || double.IsNaN(baseline)) return null;

@@ -5,51 +5,77 @@ using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
+/// <summary>A language model's losses on the test split.</summary>
+/// <param name="All">The loss on all of its examples.</param>
+/// <param name="Unseen">The loss on <see cref="BaseComparison.UnseenTest"/>, or null.</param>
+internal sealed record TestLosses(double All, double? Unseen);
+
 /// <summary>Says whether fine-tuning has improved a language model, and what to do if it has not.</summary>
-/// <param name="Test">The saved model's evaluation on the test split.</param>
-/// <param name="BaseLoss">The loss on that split of the model that training started from.</param>
-/// <param name="Validations">The validations during the fit.</param>
-/// <param name="KeepsBest">Whether the saved model is that of the best validation, instead of the last step.</param>
-internal sealed record FineTuneOutcome(EvaluationReport Test, double BaseLoss, IReadOnlyList<EvaluationInfo> Validations, bool KeepsBest)
+/// <param name="Samples">The size of the test split.</param>
+/// <param name="Before">The losses of the model that training started from.</param>
+/// <param name="After">Those of the saved model.</param>
+/// <param name="BestStep">The step that was saved for its validation loss; null if the last one was saved without a choice.</param>
+internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLosses After, long? BestStep)
 {
     // Another number of workers rounds differently, which must not count as progress.
     private const double Rounding = 1e-5;
 
+    /// <inheritdoc cref="BaseComparison.TestsOnTrainingRows"/>
+    public bool TestsOnTrainingRows { get; init; }
+
+    /// <summary>The validations during the fit.</summary>
+    public IReadOnlyList<EvaluationInfo> Validations { get; init; } = [];
+
     /// <summary>Some test prompts, with the answers before and after training.</summary>
     public IReadOnlyList<(SamplePrompt Sample, string Before, string After)> Answers { get; init; } = [];
 
-    public long? BestStep => KeepsBest ? Validations.LastOrDefault(static one => one.IsBest)?.Step : null;
-
-    public bool IsImproved => BestStep != 0 && Test.Loss < BaseLoss * (1 - Rounding);
-
-    public TaskScore ToScore(TrainOptions job)
+    /// <summary>Whether the loss has fallen on examples that were not trained on. If there are none, a fall gives null.</summary>
+    public bool? IsImproved
     {
-        bool isRetrained = job.Data!.Options.Initial is not null;
-        string baseline = isRetrained ? "the initial model" : "the base model";
-        NoticeCode code = isRetrained ? NoticeCode.WorseThanInitial : NoticeCode.WorseThanBaseline;
-        return new(Test.Samples, MetricsOf(Test.Loss))
+        get
         {
-            Unit = job.Data.Options.Packing ? "packed rows" : "sequences",
-            Baseline = baseline,
-            BaselineMetrics = MetricsOf(BaseLoss),
-            Doubts = IsImproved ? [] : [new(code, Explain(baseline, job.LearningRate))],
-            Charts = new() { ["fine_tuning"] = ToChart(job.Strategy.DividesModel) },
-        };
+            bool hasFallen = BestStep != 0 && Judged.After < Judged.Before * (1 - Rounding);
+            return hasFallen && TestsOnTrainingRows && !JudgesUnseen ? null : hasFallen;
+        }
     }
+
+    private bool JudgesUnseen => Before.Unseen is not null && After.Unseen is not null;
+
+    private (double Before, double After) Judged => JudgesUnseen ? (Before.Unseen!.Value, After.Unseen!.Value) : (Before.All, After.All);
+
+    /// <summary>Returns the warning of a run that saves its starting weights.</summary>
+    public static Notice WarnOfUnchanged(TrainOptions job) => new(
+        ChooseCode(job),
+        $"fine-tuning did not improve on {NameBaseline(job)}: no validation had a lower loss, so its weights are saved unchanged; "
+        + $"{Advise(job)}. To learn the examples by heart instead, pass the training data as --test-data too");
+
+    public TaskScore ToScore(TrainOptions job) => new(Samples, MetricsOf(After.All))
+    {
+        Unit = job.Data!.Options.Packing ? "packed rows" : "sequences",
+        UnseenMetrics = After.Unseen is { } unseen ? MetricsOf(unseen) : null,
+        Baseline = NameBaseline(job),
+        BaselineMetrics = MetricsOf(Before.All),
+        Doubts = BestStep == 0 ? [WarnOfUnchanged(job)] : IsImproved == false ? [WarnOfLoss(job)] : [],
+        Charts = new() { ["fine_tuning"] = ToChart(job.Strategy.DividesModel) },
+    };
 
     private static OrderedDictionary<string, double> MetricsOf(double loss) => new() { ["loss"] = loss, ["perplexity"] = Math.Exp(loss) };
 
-    private string Explain(string baseline, double learningRate)
-    {
-        string remedy = $"add data, or use a --learning-rate below {learningRate:G2}";
-        if (BestStep == 0)
-        {
-            return $"fine-tuning did not improve on {baseline}: no validation had a lower loss, so its weights are saved unchanged; "
-                + $"{remedy}. To learn the examples by heart instead, pass the training data as --test-data too";
-        }
+    private static NoticeCode ChooseCode(TrainOptions job) =>
+        job.Data!.Options.Initial is null ? NoticeCode.WorseThanBaseline : NoticeCode.WorseThanInitial;
 
-        return $"the fine-tuned model is {(Test.Loss > BaseLoss ? "worse than" : "not better than")} {baseline} on the test data "
-            + $"(loss {Test.Loss:0.0000}, before {BaseLoss:0.0000}): keep that model, or {remedy}{(KeepsBest ? "" : " or fewer --epochs")}";
+    private static string NameBaseline(TrainOptions job) => job.Data!.Options.Initial is null ? "the base model" : "the initial model";
+
+    private static string Advise(TrainOptions job) => $"add data, or use a --learning-rate below {job.LearningRate:G2}";
+
+    private Notice WarnOfLoss(TrainOptions job)
+    {
+        (double before, double after) = Judged;
+        string examples = JudgesUnseen ? "the test examples that were not trained on" : "the test data";
+        string remedy = BestStep is null ? $"{Advise(job)} or fewer --epochs" : Advise(job);
+        return new(ChooseCode(job),
+            $"the fine-tuned model is {(after > before ? "worse than" : "not better than")} {NameBaseline(job)} on {examples} "
+            + $"(loss {after:0.0000}, before {before:0.0000}): keep that model, or {remedy}");
     }
 
     private JsonObject ToChart(bool isDivided)

@@ -28,6 +28,7 @@ internal sealed class NetworkFit : WorkerFit
     private readonly long? trainableCount;
     private string? accountTable;
     private EvaluationReport? test;
+    private EvaluationReport? unseenTest;
 
     private NetworkFit(Worker worker, JoinedStrategy job, string? run, BalanceMode balance)
         : base(worker, job, run)
@@ -53,7 +54,7 @@ internal sealed class NetworkFit : WorkerFit
         if (watching is not null && !isOnGpu) objective = objective.Watched(watching.Watch);
         loans = worker.Fold is null ? WorkerBalance.CreateLoans(worker) : null;
         bool measuresStart = Splits.BaseComparison is not null && options.Strategy.CanValidate;
-        start = measuresStart ? new(Splits, token => Trainer!.Evaluator.Measure(Splits.Test, token), AnsweringModel) : null;
+        start = measuresStart ? new(Splits, (rows, token) => Trainer!.Evaluator.Measure(rows, token), AnsweringModel) : null;
         // The guard is last, so that the step that ends the run is recorded.
         ITrainerCallback?[] callbacks = [turns, quantization, pruning, pause, Recording, start, Progress, guard];
         Trainer = new Trainer(worker.Model, job.CreateOptimizer, objective)
@@ -105,6 +106,9 @@ internal sealed class NetworkFit : WorkerFit
 
     private TrainingData Splits => Worker.Splits;
 
+    private long? BestStep =>
+        Trainer.Validation is { KeepBest: true } ? Report!.Evaluations.LastOrDefault(static one => one.IsBest)?.Step : null;
+
     // A divided model would take a collective pass over all of its layers for each token.
     private nn.Module<Tensor, Tensor>? AnsweringModel =>
         Recording.OwnedDirectory is null || Options.Strategy.DividesModel ? null : Worker.Model;
@@ -150,8 +154,7 @@ internal sealed class NetworkFit : WorkerFit
 
     public override async Task<(double? Length, double? Loss)> MeasureFoldAsync(CancellationToken cancellationToken)
     {
-        bool stoppedEarly = Trainer.Validation is { KeepBest: true } && Report!.Steps != Options.Spec.MaxSteps;
-        long? bestStep = stoppedEarly ? Report!.Evaluations.LastOrDefault(static one => one.IsBest)?.Step : null;
+        long? bestStep = Report!.Steps != Options.Spec.MaxSteps ? BestStep : null;
         EvaluationReport test = await Trainer.EvaluateAsync(Splits.Test, cancellationToken);
         return (bestStep / FoldFit.UnitOfLength(Options), test.Loss);
     }
@@ -176,6 +179,7 @@ internal sealed class NetworkFit : WorkerFit
             if (Splits.Target is not { IsWeighted: true }) Recording.Add(test, Trainer.Position.TotalSteps);
         }
 
+        if (Splits.BaseComparison?.UnseenTest is { } unseen) unseenTest = await Trainer.EvaluateAsync(unseen, cancellationToken);
         // Before the next collective, so that the other ranks are still there.
         IReadOnlyDictionary<string, double>? own = Evaluate(Splits), ownHeldOut = heldOut is null ? null : Evaluate(heldOut);
         double peak = LanguageUsage.MeasurePeak(Job.Strategy, Options.Workload, Worker.Device);
@@ -203,12 +207,14 @@ internal sealed class NetworkFit : WorkerFit
         if (quantization is not null) description = description with { ActivationRanges = quantization.Ranges };
         var saving = new NetworkSaving(Worker, Trainer, folder, peers);
         if (Data.IsScored) return saving.ScoreAndSave(description);
-        SavedModel saved = saving.Save(description);
-        double? startingLoss = start?.Loss ?? await MeasureStartAgainAsync(saving);
-        if (peers is null || startingLoss is not { } before) return saved;
+        bool isUnchanged = Splits.BaseComparison is not null && BestStep == 0;
+        SavedModel saved = saving.Save(isUnchanged ? Splits.BaseComparison!.DescribeUnchanged(description) : description);
+        TestLosses? before = start?.Losses ?? await MeasureStartAgainAsync(saving);
+        if (isUnchanged && before is null && folder is not null) NoticeLog.Raise(FineTuneOutcome.WarnOfUnchanged(Options));
+        if (peers is null || before is null) return saved;
         if (Splits.BaseComparison is { } comparison) saved = saved.With(Compare(comparison, before), Options);
         if (Data.Options.Initial is null) return saved;
-        var score = new TaskScore(test!.Samples, MetricsOf(new(before, null, 0), null));
+        var score = new TaskScore(test!.Samples, MetricsOf(new(before.All, null, 0), null));
         return saved with { Initial = score, Overlap = Data.CheckOverlap(peers) };
     }
 
@@ -226,11 +232,16 @@ internal sealed class NetworkFit : WorkerFit
         return base.DisposeAsync();
     }
 
-    /// <summary>Loads the model that training started from, and returns its test loss; null if there is none to compare.</summary>
-    private async Task<double?> MeasureStartAgainAsync(NetworkSaving saving)
+    /// <summary>Loads the model that training started from, and returns its test losses; null if there is none to compare.</summary>
+    private async Task<TestLosses?> MeasureStartAgainAsync(NetworkSaving saving)
     {
-        if (Data.Options.Initial is { } initial) return (await saving.EvaluateInitialAsync(initial))?.Loss;
-        if (Splits.BaseComparison is not null && start is null) return (await saving.EvaluateBaseAsync())?.Loss;
+        if (Data.Options.Initial is not null || (Splits.BaseComparison is not null && start is null))
+        {
+            EvaluationReport? all = await saving.EvaluateStartAsync(Splits.Test);
+            EvaluationReport? unseen = Splits.BaseComparison?.UnseenTest is { } rows ? await saving.EvaluateStartAsync(rows) : null;
+            return all is null ? null : new(all.Loss, unseen?.Loss);
+        }
+
         if (start is { HasOtherTestData: true } && Recording.OwnedDirectory is not null)
         {
             NoticeLog.Raise(NoticeCode.ScoreCaveat,
@@ -240,11 +251,14 @@ internal sealed class NetworkFit : WorkerFit
         return null;
     }
 
-    private FineTuneOutcome Compare(BaseComparison comparison, double baseLoss)
+    private FineTuneOutcome Compare(BaseComparison comparison, TestLosses starting)
     {
-        // Without a validation split, --evaluate-every measures the test split.
-        IReadOnlyList<EvaluationInfo> validations = Splits.Validation is null ? [] : Report!.Evaluations;
-        var outcome = new FineTuneOutcome(test!, baseLoss, validations, KeepsBest: Trainer.Validation is { KeepBest: true });
+        var outcome = new FineTuneOutcome(test!.Samples, starting, new(test.Loss, unseenTest?.Loss), BestStep)
+        {
+            TestsOnTrainingRows = comparison.TestsOnTrainingRows,
+            // Without a validation split, --evaluate-every measures the test split.
+            Validations = Splits.Validation is null ? [] : Report!.Evaluations,
+        };
         string[] before = start?.ReadAnswers() ?? [];
         if (before is [] || AnsweringModel is not { } model) return outcome;
         return outcome with { Answers = [.. comparison.ListPrompts().Zip(before, comparison.Answer(model))] };

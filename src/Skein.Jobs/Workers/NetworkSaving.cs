@@ -1,5 +1,6 @@
 using Skein.Data;
 using Skein.Training;
+using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -52,8 +53,11 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         return new(folder, description);
     }
 
-    /// <summary>Returns the initial model's loss on the test rows, on the ranks that score; otherwise null.</summary>
-    public async Task<EvaluationReport?> EvaluateInitialAsync(InitialModel initial)
+    /// <summary>Loads the model that training started from, and returns its loss on the ranks that score; otherwise null.</summary>
+    public Task<EvaluationReport?> EvaluateStartAsync(Dataset<(Tensor Features, Tensor Labels)> rows) =>
+        Data.Options.Initial is { } initial ? EvaluateInitialAsync(initial, rows) : EvaluateBaseAsync(rows);
+
+    private async Task<EvaluationReport?> EvaluateInitialAsync(InitialModel initial, Dataset<(Tensor Features, Tensor Labels)> rows)
     {
         bool isDivided = Options.Strategy.DividesModel;
         if (peers is null && !isDivided) return null;
@@ -61,21 +65,22 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         if (isDivided && !HasRoomFor(model)) return null;
         if (!isDivided) model.MoveToIfItFits(worker.Device);
         using Strategy strategy = isDivided ? CreateInitialStrategy() : new SingleProcess();
-        EvaluationReport report = await EvaluateAsync(model, strategy);
+        EvaluationReport report = await EvaluateAsync(model, strategy, rows);
         return peers is null ? null : report;
     }
 
-    /// <summary>Returns a pretrained model's loss on the test rows, on the ranks that score. For a model that is not divided.</summary>
-    public async Task<EvaluationReport?> EvaluateBaseAsync()
+    // Only strategies that cannot validate need it, and those do not divide the model.
+    private async Task<EvaluationReport?> EvaluateBaseAsync(Dataset<(Tensor Features, Tensor Labels)> rows)
     {
         if (peers is null) return null;
         using nn.Module<Tensor, Tensor> model = Data.CreateModel(Options.Model);
         model.MoveToIfItFits(worker.Device);
         using var strategy = new SingleProcess();
-        return await EvaluateAsync(model, strategy);
+        return await EvaluateAsync(model, strategy, rows);
     }
 
-    private async Task<EvaluationReport> EvaluateAsync(nn.Module<Tensor, Tensor> model, Strategy strategy)
+    private async Task<EvaluationReport> EvaluateAsync(
+        nn.Module<Tensor, Tensor> model, Strategy strategy, Dataset<(Tensor Features, Tensor Labels)> rows)
     {
         int rowsPerRank = Math.Max(1, Options.BatchSize / (Options.WorldSize * Options.GradientAccumulation));
         var evaluator = new Trainer(model, all => OptimizerChoice.Create(Options, all), Options.Workload.Objective)
@@ -83,7 +88,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
             Strategy = strategy,
             BatchSize = rowsPerRank * strategy.WorldSize,
         };
-        return await evaluator.EvaluateAsync(worker.Splits.Test);
+        return await evaluator.EvaluateAsync(rows);
     }
 
     private SavedModel ScoreAndSaveInParts(ModelDescription description)

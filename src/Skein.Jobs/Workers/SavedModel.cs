@@ -115,7 +115,7 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
             summary = summary with { ValidationMetrics = metrics };
         }
 
-        summary = summary with { BaselineLoss = FineTune?.BaseLoss, Improved = FineTune?.IsImproved, BestStep = FineTune?.BestStep };
+        summary = summary with { BaselineLoss = FineTune?.Before.All, Improved = FineTune?.IsImproved, BestStep = FineTune?.BestStep };
         if (Initial is null) return summary;
         foreach (Notice notice in Overlap) NoticeLog.Raise(notice);
         // The initial model is a fine-tune's baseline, so its score has that warning already.

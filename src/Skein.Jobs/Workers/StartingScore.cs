@@ -1,5 +1,6 @@
 using System.Text;
 using Skein.Training;
+using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -11,10 +12,11 @@ namespace Skein.Jobs;
 /// under its strategy, so no second one is loaded. The results are extra state, which checkpoints and elastic jobs keep.
 /// </summary>
 /// <param name="data">The splits, with their <see cref="TrainingData.BaseComparison"/>.</param>
-/// <param name="evaluate">Evaluates the attached model on the test split; returns null if that is cancelled. Collective.</param>
+/// <param name="evaluate">Evaluates the attached model on a split; returns null if that is cancelled. Collective.</param>
 /// <param name="answering">The whole model, on the one rank that answers the prompts; otherwise null.</param>
 internal sealed class StartingScore(
-    TrainingData data, Func<CancellationToken, EvaluationReport?> evaluate, nn.Module<Tensor, Tensor>? answering)
+    TrainingData data, Func<Dataset<(Tensor Features, Tensor Labels)>, CancellationToken, EvaluationReport?> evaluate,
+    nn.Module<Tensor, Tensor>? answering)
     : ITrainerCallback, IDisposable
 {
     private const int AnswerBytes = BaseComparison.MostPrompts * ((3 * BaseComparison.MostCharacters) + 1);
@@ -25,38 +27,43 @@ internal sealed class StartingScore(
     // In UTF-8, each ended by a zero, and padded to a shape that never changes.
     private readonly Tensor answers = zeros(AnswerBytes, uint8).DetachFromDisposeScope();
     private double loss = double.NaN;
+    private double unseenLoss = double.NaN;
     private double measuredChecksum = double.NaN;
 
-    /// <summary>The test loss; null if the run was resumed from a checkpoint without it, or with other test data.</summary>
-    public double? Loss => measuredChecksum == TestChecksum ? loss : null;
+    /// <summary>The losses; null if the run was resumed from a checkpoint without them, or with other test data.</summary>
+    public TestLosses? Losses => measuredChecksum == TestChecksum ? new(loss, double.IsNaN(unseenLoss) ? null : unseenLoss) : null;
 
     /// <summary>Whether the run was resumed with other test data than it began with.</summary>
-    public bool HasOtherTestData => Loss is null && !double.IsNaN(measuredChecksum);
+    public bool HasOtherTestData => Losses is null && !double.IsNaN(measuredChecksum);
 
     private double TestChecksum => data.Test.Checksum ?? 0;
 
-    /// <summary>Returns the answers in the order of their prompts; none if the model was divided, or <see cref="Loss"/> is null.</summary>
-    public string[] ReadAnswers() => Loss is null ? [] : Encoding.UTF8.GetString(answers.bytes.TrimEnd(Padding)).Split('\0')[..^1];
+    /// <summary>Returns the answers in the order of their prompts; none for a divided model, or without <see cref="Losses"/>.</summary>
+    public string[] ReadAnswers() => Losses is null ? [] : Encoding.UTF8.GetString(answers.bytes.TrimEnd(Padding)).Split('\0')[..^1];
 
     public void OnFitStart(FitContext fit)
     {
         fit.ExtraState.Register("start.loss", () => loss, saved => loss = saved);
+        fit.ExtraState.Register("start.unseen_loss", () => unseenLoss, saved => unseenLoss = saved);
         fit.ExtraState.Register("start.test_checksum", () => measuredChecksum, saved => measuredChecksum = saved);
         fit.ExtraState.Register("start.answers", answers);
-        if (fit.Position.TotalSteps == 0) Measure((FitState)fit);
+        if (fit.Position.TotalSteps > 0) return;
+        var state = (FitState)fit;
+        if (!TryMeasure(state)) state.End = FitEnd.Cancellation;
     }
 
     public void Dispose() => answers.Dispose();
 
-    private void Measure(FitState fit)
+    private bool TryMeasure(FitState fit)
     {
-        if (evaluate(fit.CancellationToken) is not { } report)
+        if (evaluate(data.Test, fit.CancellationToken) is not { } report) return false;
+        if (data.BaseComparison!.UnseenTest is { } rows)
         {
-            fit.End = FitEnd.Cancellation;
-            return;
+            if (evaluate(rows, fit.CancellationToken) is not { } unseen) return false;
+            unseenLoss = unseen.Loss;
         }
 
-        string[] own = answering is null ? [] : data.BaseComparison!.Answer(answering);
+        string[] own = answering is null ? [] : data.BaseComparison.Answer(answering);
         IReadOnlyList<string[]> ofRanks = Agreement.Gather(fit.Strategy.Others.Groups, own).All;
         string joined = string.Concat(ofRanks.SelectMany(static texts => texts).Select(static text => text.Replace('\0', ' ') + '\0'));
         answers.bytes.Fill(Padding);
@@ -64,5 +71,6 @@ internal sealed class StartingScore(
         loss = report.Loss;
         measuredChecksum = TestChecksum;
         fit.Tally.RestartClock();
+        return true;
     }
 }

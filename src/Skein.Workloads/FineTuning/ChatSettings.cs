@@ -16,6 +16,7 @@ internal static class ChatSettings
         JsonObject fields = description.Preprocessing!.DeepClone().AsObject();
         fields[EndTokens] = Ids(prepared.EndTokens);
         if (prepared.TemplateSource is { } source) fields[Template] = source;
+        else fields.Remove(Template);
         return description with { Preprocessing = fields };
     }
 

@@ -19,7 +19,8 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
     private const string AnyWord = "a";
 
     private readonly PretrainedTokenizer tokenizer = model.Tokenizer;
-    private readonly Dictionary<bool, AnswerFinder> finders = [];
+    private readonly Dictionary<bool, ChatTemplate> templates = [];
+    private readonly Dictionary<ChatTemplate, AnswerFinder> finders = [];
     private readonly Dictionary<string, int[]> encodedAhead = new(ReferenceEqualityComparer.Instance);
     private readonly Lazy<int[]> anyWord = new(() => [.. model.Tokenizer.Encode(AnyWord, addSpecialTokens: false)]);
 
@@ -27,7 +28,7 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
     public SortedSet<int> EndTokens { get; } = [];
 
     /// <summary>Whether a chat template has been used so far.</summary>
-    public bool UsedTemplate => finders.Count > 0;
+    public bool UsedTemplate => templates.Count > 0;
 
     /// <summary>Returns an example's tokens; null if nothing in it is to be learned.</summary>
     /// <exception cref="FormatException">The example is bad.</exception>
@@ -52,7 +53,7 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
     public int[] EncodePrompt(Example example) => example switch
     {
         CompletionExample pair => tokenizer.EncodePrompt(pair.Prompt),
-        Conversation chat => Plain(FinderFor(chat).RenderPrompt(chat)),
+        Conversation chat => Plain(RenderPrompt(chat)),
         _ => EncodeLong(((DocumentExample)example).Text),
     };
 
@@ -192,10 +193,22 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
 
     private AnswerFinder FinderFor(Conversation chat)
     {
-        bool hasTools = chat.Variables.ContainsKey("tools");
-        return finders.TryGetValue(hasTools, out AnswerFinder? finder) ? finder
-            : finders[hasTools] = new(ownTemplate ?? ChatTemplate.Of(model, hasTools), chat, tokenizer.SpecialTexts, tokenizer.AddedTexts);
+        ChatTemplate template = TemplateFor(chat);
+        return finders.TryGetValue(template, out AnswerFinder? finder) ? finder
+            : finders[template] = new(template, chat, tokenizer.SpecialTexts, tokenizer.AddedTexts);
     }
+
+    private ChatTemplate TemplateFor(Conversation chat)
+    {
+        bool hasTools = chat.Variables.ContainsKey("tools");
+        return templates.TryGetValue(hasTools, out ChatTemplate? template) ? template
+            : templates[hasTools] = ownTemplate ?? ChatTemplate.Of(model, hasTools);
+    }
+
+    // A finder refuses the templates in which answers cannot be located, but only tool calls need one here.
+    private string RenderPrompt(Conversation chat) => chat.Turns.Any(static turn => turn.Calls.Count > 0)
+        ? FinderFor(chat).RenderPrompt(chat)
+        : TemplateFor(chat).Render(chat, addGenerationPrompt: true);
 
     // The model must learn to stop.
     private int[] Ended(int[] tokens, ExampleFindings findings)

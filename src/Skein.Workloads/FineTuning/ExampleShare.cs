@@ -14,6 +14,8 @@ internal sealed class ExampleShare(TokenCorpus corpus, ReadingGroup group)
 
     private readonly ulong[] hashes = [.. corpus.ReadShare().Select(static one => one.Record.RowHash).Where(static hash => hash != 0)];
 
+    public TokenCorpus Corpus => corpus;
+
     private RowRole[] Roles => field ??= new RowRole[hashes.Length];
 
     /// <summary>Returns the number of all ranks' rows with a role. Collective.</summary>
@@ -61,19 +63,26 @@ internal sealed class ExampleShare(TokenCorpus corpus, ReadingGroup group)
         return ([.. sequences], learned);
     }
 
-    /// <summary>Returns a warning if test rows have copies among the other rows. Collective.</summary>
+    /// <summary>Returns for each of this rank's test rows whether it has a copy among the other rows. Collective.</summary>
     /// <param name="separate">The rows of separate test data; null if the test rows are among these.</param>
-    public Notice[] WarnOfCopies(ExampleShare? separate)
+    public bool[] FindCopies(ExampleShare? separate)
     {
         ulong[] all = separate is null ? hashes : [.. hashes, .. separate.hashes];
         int[] trainedCopies = [.. all.Select((_, row) => IsTest(row) ? 0 : 1)];
         ByKey.Sum(group, all, trainedCopies);
-        long testRows = group.Total(Enumerable.Range(0, all.Length).Count(IsTest));
-        long copies = group.Total(Enumerable.Range(0, all.Length).Count(row => IsTest(row) && trainedCopies[row] > 0));
-        string warning = $"{copies:N0} of {testRows:N0} held-out examples have a copy in training, so the test loss is too low";
-        return copies == 0 ? [] : [new(NoticeCode.DuplicateLeakage, warning)];
+        return [.. Enumerable.Range(0, all.Length).Where(IsTest).Select(row => trainedCopies[row] > 0)];
 
         bool IsTest(int row) => row >= hashes.Length || Roles[row] == RowRole.Test;
+    }
+
+    /// <summary>Makes test rows of those rows of separate test data that have no copy.</summary>
+    /// <param name="haveCopies">The result of <see cref="FindCopies"/>.</param>
+    public void SetAsideUnseen(bool[] haveCopies)
+    {
+        foreach ((int row, bool hasCopy) in haveCopies.Index())
+        {
+            if (!hasCopy) Roles[row] = RowRole.Test;
+        }
     }
 
     // Each copy follows the first one.

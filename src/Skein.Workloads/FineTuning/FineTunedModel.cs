@@ -12,16 +12,29 @@ namespace Skein.Workloads.FineTuning;
 /// </summary>
 internal static class FineTunedModel
 {
-    private const string BaseModel = "base_model", DataFormat = "data";
+    private const string BaseModel = "base_model", DataFormat = "data", Unchanged = "unchanged";
 
     /// <summary>Returns the folder of the model that was fine-tuned; null for a model of another kind.</summary>
     public static string? BaseOf(ModelDescription description) =>
         description.Architecture.Workload == FineTuningWorkload.Name ? description.Architecture.Options?[BaseModel]?.ToString() : null;
 
     /// <summary>Returns the format of the data that a language model was last trained on; null for a folder from elsewhere.</summary>
-    public static string? ReadDataFormat(string folder) => File.Exists(Path.Combine(folder, ModelFolder.DescriptionFile))
-        ? ModelDescription.Read(folder).Preprocessing?[DataFormat]?.ToString()
-        : null;
+    public static string? ReadDataFormat(string folder) => ReadSetting(folder, DataFormat)?.ToString();
+
+    /// <summary>Returns whether a language model has the weights that its fine-tune started from.</summary>
+    public static bool IsUnchanged(string folder) => ReadSetting(folder, Unchanged) is not null;
+
+    /// <summary>Amends the description of a language model whose starting weights are saved. They have learned no new format.</summary>
+    /// <param name="description">The description of the trained model.</param>
+    /// <param name="format">The <see cref="ReadDataFormat"/> of the starting model.</param>
+    public static ModelDescription MarkUnchanged(ModelDescription description, string? format)
+    {
+        JsonObject fields = description.Preprocessing!.DeepClone().AsObject();
+        fields[Unchanged] = true;
+        if (format is null) fields.Remove(DataFormat);
+        else fields[DataFormat] = format;
+        return description with { Preprocessing = fields };
+    }
 
     /// <summary>Describes a language model that was trained on data of the given format.</summary>
     public static ModelDescription Describe(PretrainedModel model, int context, string format) => new()
@@ -42,6 +55,9 @@ internal static class FineTunedModel
             Labels = target.Labels,
             Input = new("int64", [3, context]),
         }.WithTarget(target);
+
+    private static JsonNode? ReadSetting(string folder, string name) =>
+        File.Exists(Path.Combine(folder, ModelFolder.DescriptionFile)) ? ModelDescription.Read(folder).Preprocessing?[name] : null;
 
     private static string TokenizerChecksum(PretrainedModel model) => model.SmallFiles.TryGetValue(TokenizerFile.Name, out byte[]? content)
         ? Convert.ToHexStringLower(SHA256.HashData(content))

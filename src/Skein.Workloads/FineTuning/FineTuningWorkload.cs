@@ -81,11 +81,11 @@ public static class FineTuningWorkload
                 notices.Add(NoticeCode.ModelChoice, $"the base model {adapter!.Base} is gone, so new adapters start on the merged one");
             }
 
-            var answers = new SampleAnswers(model, prepared, test.Owned);
+            SequenceDataset? unseen = prepared.UnseenTest is { } others ? new(others, length, data.IsPacked) : null;
             var loaded = new TrainingData(training, test)
             {
                 Validation = validation is null ? null : new(validation) { KeepBest = true, IncludesEnds = true },
-                BaseComparison = new(DescribeTestSplit(data, prepared), answers.ListPrompts, answers.Answer),
+                BaseComparison = PlanComparison(model, data, prepared, test) with { UnseenTest = unseen },
             };
             return Fit(fitted, new(lines, notices), loaded);
         });
@@ -165,8 +165,22 @@ public static class FineTuningWorkload
         TextDataset Open(CorpusSplit split, int? fixedLength) => new(split, target, fixedLength);
     }
 
-    private static HeldOutRows DescribeTestSplit(LanguageData data, PreparedSequences prepared) =>
-        new(data.TestData is not null ? "file" : prepared.Format == SequenceTokenizer.PlainText ? "time" : "random", GroupColumn: null);
+    private static BaseComparison PlanComparison(PretrainedModel model, LanguageData data, PreparedSequences prepared, SequenceDataset test)
+    {
+        string kind = data.TestData is not null ? "file" : prepared.Format == SequenceTokenizer.PlainText ? "time" : "random";
+        var answers = new SampleAnswers(model, prepared, test.Owned);
+        string start = data.Initial?.Folder ?? model.Folder;
+        string? startFormat = FineTunedModel.ReadDataFormat(start);
+        // The user's template stays, since the data cannot be scored without it. Alpaca's goes with the weights that learned it.
+        string? startTemplate = data.ChatTemplateFile is null ? ChatSettings.Read(start).Template : prepared.TemplateSource;
+        return new(new(kind, GroupColumn: null), answers.ListPrompts, answers.Answer, DescribeUnchanged)
+        {
+            TestsOnTrainingRows = prepared.TestsOnTrainingRows,
+        };
+
+        ModelDescription DescribeUnchanged(ModelDescription trained) =>
+            ChatSettings.AddTo(FineTunedModel.MarkUnchanged(trained, startFormat), prepared with { TemplateSource = startTemplate });
+    }
 
     // A multiple of 8 suits sequence parallelism.
     private static int? FixedLength(FineTuningOptions options, int longest, int context) =>

@@ -18,6 +18,12 @@ internal sealed record PreparedSequences(
     /// <summary>The samples that choose the step to keep; null if there are none.</summary>
     public CorpusSplit? Validation { get; private init; }
 
+    /// <summary>Whether the user's test data repeats training rows. An overlap of two plain texts is not found.</summary>
+    public bool TestsOnTrainingRows { get; private init; }
+
+    /// <summary>The other rows of such test data; null if there are none.</summary>
+    public CorpusSplit? UnseenTest { get; private init; }
+
     /// <summary>Tokenizes and splits the data. Collective.</summary>
     /// <exception cref="InvalidDataException">The data is bad or too small, or the chat template is missing or unsupported.</exception>
     public static PreparedSequences Prepare(PretrainedModel model, LanguageData data, FineTuningOptions options) =>
@@ -93,11 +99,11 @@ internal sealed record PreparedSequences(
                     $"{data.Path} is too small to train on one part and test on another: add data, or pass --test-data");
             }
 
-            if (sides.Rows is { } rows && (sides.Test is not null || separate?.Rows is not null))
-            {
-                notices.AddRange(rows.WarnOfCopies(separate?.Rows));
-            }
-
+            bool comparesRows = sides.Rows is not null && (sides.Test is not null || separate?.Rows is not null);
+            bool[] haveCopies = comparesRows ? sides.Rows!.FindCopies(separate?.Rows) : [];
+            bool hasCopies = comparesRows && WarnOfCopies(haveCopies);
+            bool overlaps = hasCopies && separate is not null;
+            CorpusSplit? unseen = overlaps ? PlaceUnseen(separate!.Rows!, haveCopies) : null;
             Side? validation = sides.Validation is { Sequences: > 0 } ? sides.Validation : null;
             if (validates && validation is null) notices.Add(ExplainMissingValidation(testsOnTraining));
             int? mostScored = data is { TestData: null, ValidationSplit: null } ? options.Corpus.MostScoredTokens : null;
@@ -107,7 +113,30 @@ internal sealed record PreparedSequences(
             CorpusSplit tested = test.Place(scored);
             CorpusSplit? validated = validation?.Place(new(validation.Sequences, validation.Sequences));
             DataReport report = Describe(sides.Findings.Format, training, validation, test);
-            return new(sides.Findings.Format, trained, tested, report, endTokens, template) { Validation = validated };
+            return new(sides.Findings.Format, trained, tested, report, endTokens, template)
+            {
+                Validation = validated,
+                TestsOnTrainingRows = testsOnTraining || overlaps,
+                UnseenTest = unseen,
+            };
+        }
+
+        /// <summary>Returns whether any test row has a copy in training. Collective.</summary>
+        private bool WarnOfCopies(bool[] haveCopies)
+        {
+            long testRows = Group.Total(haveCopies.Length);
+            long copies = Group.Total(haveCopies.Count(static hasCopy => hasCopy));
+            if (copies == 0) return false;
+            notices.Add(NoticeCode.DuplicateLeakage,
+                $"{copies:N0} of {testRows:N0} held-out examples have a copy in training, so the test loss is too low");
+            return true;
+        }
+
+        private CorpusSplit? PlaceUnseen(ExampleShare testRows, bool[] haveCopies)
+        {
+            testRows.SetAsideUnseen(haveCopies);
+            Side unseen = CreateSide(testRows, RowRole.Test);
+            return unseen.Sequences == 0 ? null : unseen.Place(new(unseen.Sequences, unseen.Sequences));
         }
 
         private Notice ExplainMissingValidation(bool testsOnTraining) => testsOnTraining
@@ -179,12 +208,12 @@ internal sealed record PreparedSequences(
             Side? tested = test is null ? null : SetAside(RowRole.Test, test);
             long remaining = rows.CountRows(RowRole.Training);
             Side? validated = validation is null || remaining < FewestRowsToValidate ? null : SetAside(RowRole.Validation, validation);
-            return new(findings, CreateSide(corpus, rows, RowRole.Training), validated, tested, rows);
+            return new(findings, CreateSide(rows, RowRole.Training), validated, tested, rows);
 
             Side SetAside(RowRole role, HoldOut share)
             {
                 rows.SetAside(role, share, keepsCopiesTogether: validates);
-                return CreateSide(corpus, rows, role);
+                return CreateSide(rows, role);
             }
         }
 
@@ -199,7 +228,7 @@ internal sealed record PreparedSequences(
             });
         }
 
-        private Side CreateSide(TokenCorpus corpus, ExampleShare rows, RowRole role)
+        private Side CreateSide(ExampleShare rows, RowRole role)
         {
             (IndexedSequence[] own, long ownLearned) = rows.ListSequences(role);
             long learned = Group.Total(ownLearned);
@@ -210,7 +239,7 @@ internal sealed record PreparedSequences(
                 var index = new SequenceIndex(own, options.Corpus);
                 if (scored is not null) index = index.Keep(scored);
                 if (data.IsPacked) index = index.Pack(isLarge, pool => SequencePacking.Pack(pool, context));
-                return index.Place(corpus, isLarge, isTest: scored is not null);
+                return index.Place(rows.Corpus, isLarge, isTest: scored is not null);
             });
         }
 

@@ -35,17 +35,12 @@ internal static class PromptFormat
         {%- endif -%}
         """;
 
-    /// <summary>Returns the template in which a model has learned instructions; null if it was last trained on something else.</summary>
-    /// <exception cref="InvalidDataException">The model's template is not supported.</exception>
-    public static ChatTemplate? Find(PretrainedModel model)
+    /// <summary>Returns the format of the data that a model was last trained on; null if it is unknown.</summary>
+    public static string? FindDataFormat(PretrainedModel model)
     {
-        string? source = model.Tokenizer.ChatTemplate;
         // An exported folder has no description.
-        bool hasLearned = FineTunedModel.ReadDataFormat(model.Folder) is { } format
-            ? format == ExampleReader.Instructions
-            : source?.StartsWith(Heading, StringComparison.Ordinal) == true;
-        if (!hasLearned) return null;
-        return source is null ? CreateAlpaca(model) : ChatTemplate.Of(model);
+        bool hasAlpaca = model.Tokenizer.ChatTemplate?.StartsWith(Heading, StringComparison.Ordinal) == true;
+        return FineTunedModel.ReadDataFormat(model.Folder) ?? (hasAlpaca ? ExampleReader.Instructions : null);
     }
 
     /// <summary>Returns whether a prompt has the text with which a template starts an answer, so that it is formatted already.</summary>

@@ -1,3 +1,4 @@
+using Skein.Training;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tasks;
@@ -20,9 +21,11 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
 
     public string[] Answer(nn.Module<Tensor, Tensor> module)
     {
-        var generator = new TextGenerator(module, model.Tokenizer, model.Context);
         var greedy = new GenerationOptions { Tokens = BaseComparison.MostTokens, Temperature = 0, StopTokens = [.. data.EndTokens] };
-        return [.. ReadExamples().Select(example => KeepStart(generator.Generate(example.Prompt, greedy, count: 1)[0]))];
+        Generation[] texts = [.. ReadExamples().Select(example => new Generation(example.Prompt, greedy, model.Tokenizer, stream: 0))];
+        using var modes = TrainingModes.Evaluate(module);
+        GenerationBatch.Complete(module, model.Context, texts, afterStep: null, CancellationToken.None);
+        return Array.ConvertAll(texts, static text => KeepStart(text.Decode()));
     }
 
     private static string KeepStart(string text) => text.Length <= BaseComparison.MostCharacters

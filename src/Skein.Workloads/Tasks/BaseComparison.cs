@@ -1,3 +1,4 @@
+using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
@@ -6,11 +7,19 @@ namespace Skein.Workloads.Tasks;
 /// <param name="HeldOut">How that split was chosen.</param>
 /// <param name="ListPrompts">Returns the first few test samples that this rank holds, as text.</param>
 /// <param name="Answer">Returns the greedy answers of a whole model to those prompts. It calls no other rank.</param>
+/// <param name="DescribeUnchanged">Amends the model's description for a run that saves its starting weights.</param>
 internal sealed record BaseComparison(
-    HeldOutRows HeldOut, Func<SamplePrompt[]> ListPrompts, Func<nn.Module<Tensor, Tensor>, string[]> Answer)
+    HeldOutRows HeldOut, Func<SamplePrompt[]> ListPrompts, Func<nn.Module<Tensor, Tensor>, string[]> Answer,
+    Func<ModelDescription, ModelDescription> DescribeUnchanged)
 {
     /// <summary>The most prompts, the most tokens of an answer, and the most characters of any of these texts.</summary>
     public const int MostPrompts = 3, MostTokens = 32, MostCharacters = 400;
+
+    /// <summary>Whether the user's test data repeats training examples, so that its loss cannot show an improvement.</summary>
+    public bool TestsOnTrainingRows { get; init; }
+
+    /// <summary>The other examples of such test data; null if there are none.</summary>
+    public Dataset<(Tensor Features, Tensor Labels)>? UnseenTest { get; init; }
 }
 
 /// <summary>The end of a held-out prompt, and the start of the answer that the data has for it.</summary>

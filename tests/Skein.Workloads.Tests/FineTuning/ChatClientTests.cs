@@ -160,6 +160,22 @@ public sealed class ChatClientTests : IDisposable
             (await Assert.ThrowsAsync<T>(() => client.GetResponseAsync(messages, null, Token))).Message;
     }
 
+    [Fact]
+    public async Task A_template_that_training_would_refuse_still_wraps_a_prompt()
+    {
+        using var client = SkeinChatClient.Load(folder.Create("<u>{{ messages[-1].content }}:").Folder);
+        ChatResponse response = await client.GetResponseAsync("abc", new() { MaxOutputTokens = 1 }, Token);
+        Assert.Equal(5, response.Usage!.InputTokenCount);
+    }
+
+    [Fact]
+    public async Task A_message_that_was_cut_inside_a_character_is_answered()
+    {
+        using var client = SkeinChatClient.Load(folder.Create().Folder);
+        ChatResponse response = await client.GetResponseAsync("a😀"[..2], new() { MaxOutputTokens = 1 }, Token);
+        Assert.Equal(1, response.Usage!.OutputTokenCount);
+    }
+
     private SkeinChatClient LoadEndless()
     {
         string model = folder.Create().Folder;

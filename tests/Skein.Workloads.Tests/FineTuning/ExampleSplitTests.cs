@@ -54,10 +54,13 @@ public sealed class ExampleSplitTests : IDisposable
     }
 
     [Fact]
-    public void Test_data_that_repeats_training_rows_gets_a_warning()
+    public void Test_data_that_repeats_training_rows_gets_a_warning_and_a_split_without_them()
     {
         var rows = new LanguageData(WriteRows("a.jsonl", Enumerable.Range(0, 20))) { TestData = WriteRows("b.jsonl", [18, 19, 20]) };
-        MessageAssert.Names("2 of 3 held-out examples have a copy", Assert.Single(Prepare(rows).Report.Notices).Text);
+        PreparedSequences data = Prepare(rows);
+
+        MessageAssert.Names("2 of 3 held-out examples have a copy", Assert.Single(data.Report.Notices).Text);
+        Assert.Equal([List(data.Test)[^1]], List(data.UnseenTest!));
     }
 
     [Fact]

@@ -69,17 +69,24 @@ public sealed class PromptTests : IDisposable
     }
 
     [Fact]
-    public void A_sampled_answer_depends_only_on_the_seed_and_its_prompt()
+    public void Copies_of_a_prompt_get_different_samples_whatever_the_format_the_workers_and_the_ranks()
     {
         folder.Create();
-        string[] prompts = [.. Enumerable.Range(0, 40).Select(static row => $"{row * row}")];
+        string[] prompts = [.. Enumerable.Range(0, 40).Select(static row => $"{row % 3}")];
         PredictionOptions sampling = Options with { Temperature = 99, Seed = 3 };
         string?[] expected = [.. Predict(WritePrompts(prompts), sampling).Select(AnswerOf)];
-        string some = folder.Write("some.csv", ["prompt", .. prompts.Skip(15).Reverse()]);
+        string some = folder.Write("some.csv", ["prompt", .. prompts.Take(25)]);
 
-        Assert.Equal(expected.Skip(15).Reverse(), Predict(some, sampling with { Workers = 3 }).Select(AnswerOf));
         Assert.Equal(prompts.Length, expected.Distinct().Count());
+        Assert.Equal(expected.Take(25), Predict(some, sampling with { Workers = 3 }).Select(AnswerOf));
         Assert.Empty(expected.Intersect(Predict(some, sampling with { Seed = 4 }).Select(AnswerOf)));
+
+        IEnumerable<string> pairs =
+            prompts.Zip(expected, static (prompt, answer) => JsonSerializer.Serialize(new { prompt, completion = $"{answer} " }));
+        string scored = folder.Write("scored.jsonl", [.. pairs]);
+        using Predictor predictor = TrainedModel.LoadPredictor(folder.PathOf("base"));
+        TaskScore[] ofRanks = ThreadGroup.Run(3, group => predictor.Score(scored, sampling with { Group = group, NoticeRaised = null }));
+        Assert.Equal(1, ofRanks[0].Metrics["exact_match"]);
     }
 
     [Fact]

@@ -29,7 +29,7 @@ public sealed class SkeinChatClient : IChatClient
         scheduler = new(folder.Load(device ?? CPU), folder.Context);
     }
 
-    /// <summary>The reasons why transformers may answer differently, such as unused settings of the model; usually empty.</summary>
+    /// <summary>Facts that affect the answers, such as unused settings or a fine-tune that kept its base; usually empty.</summary>
     public IReadOnlyList<Notice> Notices => folder.Notices;
 
     /// <summary>Loads a fine-tuned, pretrained or built-in language model. Its id is the name of its folder.</summary>

@@ -38,7 +38,7 @@ internal sealed class LanguageModelFolder
     /// <summary>The model's own sampling settings and end-of-sequence tokens.</summary>
     public GenerationOptions Defaults { get; private init; } = new();
 
-    /// <summary>The reasons why transformers may generate another text.</summary>
+    /// <summary>The reasons why its text may not be the expected one.</summary>
     public IReadOnlyList<Notice> Notices { get; private init; } = [];
 
     /// <summary>Returns whether a path holds a model that <see cref="Open"/> takes. It reads no weights.</summary>
@@ -111,6 +111,11 @@ internal sealed class LanguageModelFolder
         }
 
         List<Notice> notices = [];
+        if (FineTunedModel.IsUnchanged(model.Folder))
+        {
+            notices.Add(NoticeCode.ModelChoice, $"{path} has the weights that its fine-tune started from, since no step improved on them");
+        }
+
         if (model.Tokenizer.Difference is { } difference) notices.Add(NoticeCode.TokenizerDifference, difference);
         if (GenerationConfig.Unused(model.Folder) is [_, ..] unused)
         {

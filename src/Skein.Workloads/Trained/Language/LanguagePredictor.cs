@@ -25,6 +25,7 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
     {
         GenerationOptions settings = ChooseSettings(options);
         var prompts = PromptTable.Open(folder, data, options, isScored: false);
+        if (settings.Temperature > 0) prompts.CountEarlierRows();
         ColumnSpec[] specs = [.. prompts.Copied.Append("prediction").Select(static name => new ColumnSpec(name, ColumnKind.Text))];
         return new(prompts.Files, specs, Batches()) { Conclude = options.Group.Size > 1 ? prompts.Conclude : null };
 
@@ -45,6 +46,7 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
     {
         GenerationOptions settings = ChooseSettings(options);
         var prompts = PromptTable.Open(folder, data, options, isScored: true);
+        if (settings.Temperature > 0) prompts.CountEarlierRows();
         var score = new AnswerScore();
         options.Group.Together(() =>
         {
@@ -62,9 +64,9 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
         };
     }
 
-    // The prompt selects the random numbers, so an answer depends neither on its row's place nor on the other rows.
-    private static long HashTokens(IReadOnlyList<int> tokens) =>
-        (long)tokens.Aggregate(0UL, static (hash, token) => SplitMix64.Hash(hash ^ (uint)token));
+    // The position gives copies of a prompt different samples, and the prompt keeps files with one seed independent.
+    private static long ChooseStream(PromptRow row) =>
+        (long)row.Tokens!.Aggregate(SplitMix64.Hash((ulong)row.Position), static (hash, token) => SplitMix64.Hash(hash ^ (uint)token));
 
     // Each worker gets an equal part of the last rows, or of a small file.
     private static IEnumerable<PromptRow[]> Divide(IEnumerable<PromptRow> rows, int workers) =>
@@ -109,7 +111,7 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
     private Answer[] AnswerChunk(PromptRow[] rows, GenerationOptions settings, CancellationToken cancellationToken)
     {
         Generation?[] texts =
-            Array.ConvertAll(rows, row => row.Tokens is { } prompt ? folder.StartAnswer(prompt, settings, HashTokens(prompt)) : null);
+            Array.ConvertAll(rows, row => row.Tokens is { } prompt ? folder.StartAnswer(prompt, settings, ChooseStream(row)) : null);
         GenerationBatch.Complete(module, folder.Context, texts.OfType<Generation>(), afterStep: null, cancellationToken);
         Interlocked.Add(ref generatedTokens, texts.Sum(static text => (long)(text?.NewTokens ?? 0)));
         return [.. rows.Zip(texts, static (row, text) => new Answer(row, text, text?.Decode()))];

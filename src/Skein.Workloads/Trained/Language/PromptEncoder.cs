@@ -12,13 +12,11 @@ internal sealed class PromptEncoder
 
     // Null for a built-in model.
     private readonly ExampleEncoder? encoder;
+    private readonly ChatTemplate? replacement;
     private readonly bool hasOwnTemplate;
 
     // Earlier releases wrapped instructions in Alpaca's format without a template. Tables still get that text, and chats its template.
     private readonly bool hasUnsavedTemplate;
-
-    // The format of the training data; null for a model from elsewhere.
-    private readonly string? trained;
 
     /// <param name="folder">The model.</param>
     /// <param name="templateFile">A Jinja file that replaces the model's chat template, or null.</param>
@@ -30,7 +28,7 @@ internal sealed class PromptEncoder
         if (folder.Pretrained is not { } model)
         {
             if (templateFile is not null) throw new ArgumentException("--chat-template applies only to pretrained language models");
-            trained = ExampleReader.Completions;
+            DataFormat = ExampleReader.Completions;
             return;
         }
 
@@ -38,25 +36,34 @@ internal sealed class PromptEncoder
         hasOwnTemplate = source is not null;
         hasUnsavedTemplate = source is null && PromptFormat.IsUnsaved(model);
         if (hasUnsavedTemplate) source = PromptFormat.WriteAlpaca(model);
-        encoder = new(model, source is null ? null : ChatTemplate.Of(model, source, templateFile ?? model.Folder));
-        trained = FineTunedModel.ReadDataFormat(model.Folder) ?? (PromptFormat.Find(model) is null ? null : ExampleReader.Instructions);
+        replacement = source is null ? null : ChatTemplate.Of(model, source, templateFile ?? model.Folder);
+        encoder = new(model, replacement);
+        DataFormat = PromptFormat.FindDataFormat(model);
     }
+
+    /// <summary>The format of the training data; null for a model from elsewhere.</summary>
+    public string? DataFormat { get; }
+
+    /// <summary>Whether there is a template to wrap messages in.</summary>
+    public bool TakesConversations => HasTemplate || hasUnsavedTemplate;
 
     /// <summary>Whether a chat template has been used so far.</summary>
     public bool UsedTemplate => encoder?.UsedTemplate == true;
 
     private bool HasTemplate => hasOwnTemplate || folder.Pretrained?.Tokenizer.ChatTemplate is not null;
 
-    private bool TakesConversations => HasTemplate || hasUnsavedTemplate;
+    /// <summary>Returns whether a text is in the chat template already.</summary>
+    public bool IsWrapped(string text) =>
+        TakesConversations && PromptFormat.IsApplied(replacement ?? ChatTemplate.Of(folder.Pretrained!), text);
 
     /// <summary>Recognizes the columns of a table of prompts. Collective.</summary>
-    public ExampleReader OpenReader(Table table) => ExampleReader.OpenPrompts(table, HasTemplate, hasOwnTemplate, trained);
+    public ExampleReader OpenReader(Table table) => ExampleReader.OpenPrompts(table, HasTemplate, hasOwnTemplate, DataFormat);
 
     /// <summary>Returns the prompt for a chat's messages.</summary>
     /// <exception cref="FormatException">The only message is empty, and no template wraps it.</exception>
     public Example FromMessages(IReadOnlyList<Turn> turns)
     {
-        bool learnedPlainPrompts = trained == ExampleReader.Completions && !hasOwnTemplate;
+        bool learnedPlainPrompts = DataFormat == ExampleReader.Completions && !hasOwnTemplate;
         bool takesPlainPrompt = learnedPlainPrompts || !TakesConversations;
         if (!takesPlainPrompt || turns is not [{ Role: Turn.User } only]) return new Conversation(turns);
         return only.Content is [_, ..] text ? new CompletionExample(text, "") : throw new FormatException("the message is empty");

@@ -11,7 +11,11 @@ namespace Skein.Workloads.Language;
 /// <param name="Copied">The cells of <see cref="PromptTable.Copied"/>.</param>
 /// <param name="Places">The places of the rows of its batch.</param>
 /// <param name="Index">Its index in that batch.</param>
-internal sealed record PromptRow(IReadOnlyList<int>? Tokens, string? Reference, string?[] Copied, RowPlaces Places, int Index);
+internal sealed record PromptRow(IReadOnlyList<int>? Tokens, string? Reference, string?[] Copied, RowPlaces Places, int Index)
+{
+    /// <summary>The number of rows before it.</summary>
+    public long Position { get; init; }
+}
 
 /// <summary>One pass over a table of prompts, or over a rank's share of it, and what the user should know about them.</summary>
 internal sealed class PromptTable
@@ -22,7 +26,9 @@ internal sealed class PromptTable
     private readonly ExampleReader reader;
     private readonly PredictionOptions options;
     private readonly bool isScored;
+    private readonly string[] columns;
     private readonly ExampleFindings findings = new();
+    private long earlierRows;
     private long skipped;
 
     private PromptTable(
@@ -35,6 +41,7 @@ internal sealed class PromptTable
         this.options = options;
         this.isScored = isScored;
         Copied = [.. options.CopyColumns.Select(table.GetColumn).Distinct()];
+        columns = [.. reader.Columns.Union(Copied)];
     }
 
     public IReadOnlyList<string> Files => table.Files;
@@ -63,17 +70,26 @@ internal sealed class PromptTable
     public static InvalidDataException LacksAnswers(string data) => new(
         $"{data} has no answers to compare with: add the column 'completion' or 'output', or end each conversation with the assistant");
 
+    /// <summary>Makes the rows' positions count from the start of the whole table, which costs several ranks a pass. Collective.</summary>
+    public void CountEarlierRows()
+    {
+        ReadingGroup group = table.Group;
+        if (group.Size == 1) return;
+        long rows = group.Together(() => ReadBatches().Sum(static batch => (long)batch.RowCount));
+        earlierRows = group.Starts(rows)[group.Rank];
+    }
+
     /// <summary>Reads the rows in order.</summary>
     /// <exception cref="InvalidDataException">A row is bad, and bad rows are not to be skipped; the message names its line.</exception>
     public IEnumerable<PromptRow> Read()
     {
-        string[] columns = [.. reader.Columns.Union(Copied)];
-        foreach (TableBatch batch in table.Read([.. columns.Select(static name => new ColumnSpec(name, ColumnKind.Text))]))
+        long position = earlierRows;
+        foreach (TableBatch batch in ReadBatches())
         {
             skipped += batch.SkippedRows;
-            for (int row = 0; row < batch.RowCount; row++)
+            for (int row = 0; row < batch.RowCount; row++, position++)
             {
-                if (TryRead(batch, row, columns) is { } read) yield return read;
+                if (TryRead(batch, row) is { } read) yield return read with { Position = position };
             }
         }
     }
@@ -109,8 +125,10 @@ internal sealed class PromptTable
         }
     }
 
+    private IEnumerable<TableBatch> ReadBatches() => table.Read([.. columns.Select(static name => new ColumnSpec(name, ColumnKind.Text))]);
+
     // Returns null for a row that is left out.
-    private PromptRow? TryRead(TableBatch batch, int row, string[] columns)
+    private PromptRow? TryRead(TableBatch batch, int row)
     {
         findings.StartExample(batch.Places, row);
         try

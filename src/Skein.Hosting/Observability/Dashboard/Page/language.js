@@ -5,7 +5,8 @@ import { cardNode, htmlNode, numberText, plotNode, svgNode } from './nodes.js';
  * @typedef {{ prompt: string, expected: string, before: string, after: string }} SampleAnswer
  * @typedef {{ validation: number[][], answers: SampleAnswer[], answer_tokens: number, is_divided: boolean }} FineTuningCharts
  * @typedef {{ workload?: string, model?: string, steps?: number, test_loss?: number, baseline?: string, baseline_loss?: number,
- *   improved?: boolean, best_step?: number, task_charts?: { fine_tuning?: FineTuningCharts } }} LanguageResult
+ *   improved?: boolean, best_step?: number, unseen_test_metrics?: Record<string, number>,
+ *   task_charts?: { fine_tuning?: FineTuningCharts } }} LanguageResult
  */
 
 /**
@@ -23,15 +24,22 @@ export function languageGoal({ workload, model }) {
  * Returns the lines that say whether a fine-tune has improved; none for another run.
  * @param {LanguageResult} result
  */
-export function fineTuningVerdict({ improved, baseline, baseline_loss: before, test_loss: after, best_step: best }) {
-  if (improved == null) return [];
-  const figures = `its loss is ${numberText(after, 4)}, against ${numberText(before, 4)}`;
-  const verdict = improved ? `The model is better than ${baseline}: ${figures}.`
-    : best === 0 ? `Training did not improve on ${baseline}, whose weights were saved.` : `The model is not better than ${baseline}: ${figures}.`;
+export function fineTuningVerdict(result) {
+  if (result.baseline_loss == null) return [];
   return [
-    htmlNode('p', improved ? 'verdict' : 'verdict doubtful', verdict),
+    htmlNode('p', result.improved ? 'verdict' : 'verdict doubtful', verdictText(result)),
     htmlNode('p', 'hint', 'The loss is the mean cross-entropy of the learned tokens. Lower is better.'),
   ];
+}
+
+/** @param {LanguageResult} result */
+function verdictText({ improved, baseline, baseline_loss: before, test_loss: after, best_step: best, unseen_test_metrics: unseen }) {
+  if (best === 0) return `Training did not improve on ${baseline}, whose weights were saved.`;
+  if (improved == null) return `All test examples were trained on, so they cannot show whether the model is better than ${baseline}.`;
+  const verdict = `The model is ${improved ? 'better' : 'not better'} than ${baseline}`;
+  return unseen
+    ? `${verdict} on the test examples that were not trained on, where its loss is ${numberText(unseen.loss, 4)}.`
+    : `${verdict}: its loss is ${numberText(after, 4)}, against ${numberText(before, 4)}.`;
 }
 
 /**
