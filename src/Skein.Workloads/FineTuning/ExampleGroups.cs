@@ -13,6 +13,9 @@ internal sealed class ExampleGroups(string column, ReadingGroup ranks, List<Noti
     private readonly DeclaredGroups groups = new(column, "example", ranks, notices);
     private GroupedSamples? training;
 
+    /// <summary>Whether the group of each of this rank's rows of test data was trained on; null if that holds for all or none.</summary>
+    public bool[]? SeenTestRows { get; private set; }
+
     /// <summary>Takes the training data, and then any test data, which gets a warning if it shares groups with the former.</summary>
     /// <exception cref="InvalidDataException">The training data has no groups.</exception>
     public void Add(CorpusFiles files, TokenCorpus corpus)
@@ -23,7 +26,7 @@ internal sealed class ExampleGroups(string column, ReadingGroup ranks, List<Noti
         if (training is not null)
         {
             groups.CheckMissing(training.Groups, training.Name);
-            groups.CreateTestKeys(samples, training.Groups, training.Name);
+            SeenTestRows = groups.CreateTestKeys(samples, training.Groups, training.Name).Seen;
             return;
         }
 

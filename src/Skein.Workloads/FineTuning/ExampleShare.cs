@@ -72,13 +72,13 @@ internal sealed class ExampleShare(TokenCorpus corpus, ReadingGroup group)
         bool IsTest(int row) => row >= hashes.Length || Roles[row] == RowRole.Test;
     }
 
-    /// <summary>Makes test rows of those rows of separate test data that have no copy.</summary>
-    /// <param name="haveCopies">The result of <see cref="FindCopies"/>.</param>
-    public void SetAsideUnseen(bool[] haveCopies)
+    /// <summary>Makes test rows of those rows of separate test data that training has not seen.</summary>
+    /// <param name="areSeen">Whether each of this rank's rows has a copy, or its group, in the training data.</param>
+    public void SetAsideUnseen(bool[] areSeen)
     {
-        foreach ((int row, bool hasCopy) in haveCopies.Index())
+        foreach ((int row, bool isSeen) in areSeen.Index())
         {
-            if (!hasCopy) Roles[row] = RowRole.Test;
+            if (!isSeen) Roles[row] = RowRole.Test;
         }
     }
 

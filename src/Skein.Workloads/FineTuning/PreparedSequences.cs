@@ -104,7 +104,7 @@ internal sealed record PreparedSequences(
             bool comparesRows = sides.Rows is not null && (sides.Test is not null || separate?.Rows is not null);
             bool[] haveCopies = comparesRows ? sides.Rows!.FindCopies(separate?.Rows) : [];
             bool hasCopies = comparesRows && WarnOfCopies(haveCopies);
-            bool overlaps = hasCopies && separate is not null;
+            bool overlaps = separate?.Rows is not null && (hasCopies || DeclaredGroups?.SeenTestRows is not null);
             CorpusSplit? unseen = overlaps ? PlaceUnseen(separate!.Rows!, haveCopies) : null;
             Side? validation = sides.Validation is { Sequences: > 0 } ? sides.Validation : null;
             if (validates && validation is null) notices.Add(ExplainMissingValidation(testsOnTraining));
@@ -136,7 +136,8 @@ internal sealed record PreparedSequences(
 
         private CorpusSplit? PlaceUnseen(ExampleShare testRows, bool[] haveCopies)
         {
-            testRows.SetAsideUnseen(haveCopies);
+            bool[]? haveSeenGroups = DeclaredGroups?.SeenTestRows;
+            testRows.SetAsideUnseen([.. haveCopies.Select((hasCopy, row) => hasCopy || haveSeenGroups?[row] == true)]);
             Side unseen = CreateSide(testRows, RowRole.Test);
             return unseen.Sequences == 0 ? null : unseen.Place(new(unseen.Sequences, unseen.Sequences));
         }

@@ -79,6 +79,23 @@ public sealed class TextGroupTests : IDisposable
         Assert.Contains("'author'", error.Message, StringComparison.Ordinal);
     }
 
+    [Fact]
+    public void A_fine_tunes_second_score_leaves_out_new_examples_of_trained_groups()
+    {
+        string test = Path.Combine(folder, "other.jsonl");
+        File.WriteAllLines(test,
+        [
+            """{"prompt": "dog dog dog dog dog dog dog dog", "completion": " the", "source": 0}""",
+            """{"prompt": "dog dog dog dog dog dog dog the", "completion": " the", "source": 1000}""",
+            """{"prompt": "dog dog dog dog dog dog the dog", "completion": " the", "source": 1}""",
+        ]);
+        var data = new LanguageData(WriteExamples("examples.jsonl", first: 0)) { GroupColumn = "source", TestData = test };
+
+        PreparedSequences prepared = ThreadGroup.Run(2, group => Prepare(data, group))[1];
+
+        Assert.Equal([ListSources(prepared.Test)[1]], ListSources(prepared.UnseenTest!));
+    }
+
     [Theory]
     [InlineData(2)]
     [InlineData(3)]

@@ -1,5 +1,4 @@
 using Skein.Collectives.Files;
-using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
