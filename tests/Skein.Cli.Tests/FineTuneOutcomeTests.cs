@@ -82,7 +82,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
         Assert.Equal(await EvaluateAsync(run.RunDirectory, unseen), run.UnseenTestMetrics!["loss"], 1e-4);
         Assert.Equal((true, false), (run.TestLoss < run.BaselineLoss, run.Improved));
         Notice warning = Assert.Single(run.Notices, static notice => notice.Code == "worse-than-baseline");
-        MessageAssert.Names($"not trained on…before {before:0.00}", warning.Text);
+        MessageAssert.Names($"not trained on…before {before:0.0000}", warning.Text);
         MessageAssert.Names("does not beat the baseline", run.ForPeople());
     }
 
@@ -141,7 +141,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
         string chats = Path.Combine(folder, "chats.jsonl");
         await File.WriteAllLinesAsync(chats, Words.Select(static word =>
             $$"""{"messages": [{"role": "user", "content": "{{word}}"}, {"role": "assistant", "content": "dog"}]}"""));
-        job = job with { Workload = chats, Model = null, Lora = null, InitFrom = first.RunDirectory, LearningRate = 30 };
+        job = job with { Workload = chats, Model = null, Lora = null, InitFrom = first.RunDirectory, LearningRate = 1 };
         TrainSummary second = await TrainAsync(job);
 
         Assert.Equal((2, 0), (first.BestStep, second.BestStep));
