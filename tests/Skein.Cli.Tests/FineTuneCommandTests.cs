@@ -169,7 +169,8 @@ public sealed class FineTuneCommandTests : IDisposable
         string[] generate = ["generate", Model("qwen2"), "--tokens", "9", "--prompt"];
         (_, string[] streamed, _) = await InProcess.RunAsync([.. generate, " dog", "--system", "the lazy"]);
         Assert.Equal((await JsonAsync([.. generate, "the lazy dog"])).GetProperty("text").GetString(), string.Join('\n', streamed));
-        await InProcess.RefusesAsync("--system needs the chat template…", [.. generate, "dog", "--system", "the", "--chat", "false"]);
+        (_, _, string[] notices) = await InProcess.RunAsync([.. generate, " dog", "--system", "the", "--chat", "false"]);
+        MessageAssert.Names("--chat false…--system", Assert.Single(notices));
     }
 
     [Fact]

@@ -35,11 +35,6 @@ internal static class GenerateCommand
         if (prompt.Length == 0) throw new UsageException("--prompt is empty: pass the text to continue");
         SamplingFlags.Validate(parsed);
         bool isChat = parsed.GetValue(Chat) || parsed.GetValue(SystemMessage) is not null;
-        if (isChat && parsed.IsWritten(Chat) && !parsed.GetValue(Chat))
-        {
-            throw new UsageException("--system needs the chat template: remove --chat false");
-        }
-
         return new Asked(parsed.GetRequiredValue(Run), prompt, isChat, Usage.AtLeast(parsed, Texts, 1), parsed);
     }
 
@@ -83,6 +78,11 @@ internal static class GenerateCommand
         if (!format.TakesConversations)
         {
             throw new UsageException($"--chat and --system need a chat template, which {asked.Directory} does not have");
+        }
+
+        if (asked.Parsed.IsWritten(Chat) && !asked.Parsed.GetValue(Chat))
+        {
+            NoticeLog.Raise(NoticeCode.OptionEffect, "--chat false has no effect, since --system needs the chat template");
         }
 
         var request = new Turn(Turn.User, asked.Prompt);
