@@ -18,7 +18,7 @@ internal sealed record PreparedSequences(
     /// <summary>The samples that choose the step to keep; null if there are none.</summary>
     public CorpusSplit? Validation { get; private init; }
 
-    /// <summary>Whether the user's test data repeats training rows. An overlap of two plain texts is not found.</summary>
+    /// <summary>Whether the user's test data repeats training rows. Of plain text, only a shared file is found.</summary>
     public bool TestsOnTrainingRows { get; private init; }
 
     /// <summary>The other rows of such test data; null if there are none.</summary>
@@ -116,7 +116,7 @@ internal sealed record PreparedSequences(
             return new(sides.Findings.Format, trained, tested, report, endTokens, template)
             {
                 Validation = validated,
-                TestsOnTrainingRows = testsOnTraining || overlaps,
+                TestsOnTrainingRows = testsOnTraining || overlaps || files.IsAlsoTested,
                 UnseenTest = unseen,
             };
         }

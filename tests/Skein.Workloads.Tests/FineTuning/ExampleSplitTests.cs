@@ -64,6 +64,15 @@ public sealed class ExampleSplitTests : IDisposable
     }
 
     [Fact]
+    public void A_text_is_known_to_be_tested_on_itself_under_another_spelling_of_its_path()
+    {
+        var text = new LanguageData(folder.Write("a.txt", "the fox"));
+
+        Assert.True(Prepare(text with { TestData = folder.PathOf("./a.txt") }).TestsOnTrainingRows);
+        Assert.False(Prepare(text with { TestData = folder.Write("b.txt", "the dog") }).TestsOnTrainingRows);
+    }
+
+    [Fact]
     public void Ranks_share_a_bounded_validation_split_of_a_large_corpus()
     {
         using var corpus = new CorpusFolder();

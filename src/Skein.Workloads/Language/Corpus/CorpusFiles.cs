@@ -62,6 +62,9 @@ internal sealed class CorpusFiles
     public static bool HasTableExtension(string name) =>
         FileFormats.Likelihood(name) == 2 || FileFormats.ExtensionOf(name) == ".json";
 
+    /// <summary>Whether <see cref="ChooseTraining"/> has kept files of the test data among these.</summary>
+    public bool IsAlsoTested { get; private set; }
+
     /// <summary>Returns the same files, to be read as plain text.</summary>
     public CorpusFiles AsText() => new(Name, isText: true, list);
 
@@ -76,6 +79,7 @@ internal sealed class CorpusFiles
         if (shared.Length > 0 && (keepsAll || shared.Length == Files.Length))
         {
             Notices.Add(NoticeCode.DuplicateLeakage, $"{SplitFiles.NameOf(shared)} is also trained on, so the test loss is too low");
+            IsAlsoTested = true;
         }
         else if (shared.Length > 0)
         {
