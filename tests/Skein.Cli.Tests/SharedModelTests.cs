@@ -142,7 +142,7 @@ public sealed partial class SharedModelTests : IDisposable
 
         Assert.Equal(hidden, Hide(5000));
         Assert.Equal(1005, hidden.Sum(static bin => bin.Rows));
-        Assert.DoesNotContain(hidden, bin => usual[..3].Contains(bin.Value));
+        Assert.DoesNotContain(hidden, bin => usual.Take(3).Contains(bin.Value));
         Assert.InRange(hidden[^1].Value, Math.Log(1000), 2 * Math.Log(1000));
         Assert.Empty(GroupCounts.HideTail([.. usual.Zip(GroupCounts.CountPeaks(usual, [.. groups.Select(static one => one % 4)]))], 5));
 

@@ -206,7 +206,7 @@ public sealed class BatchNormTests : IDisposable
 
     private static CompressionSpec? Parse(string? method) => method is null ? null : CompressionSpec.Parse(method);
 
-    private static FederatedStrategy StrategyOf(string name) => name switch
+    private static FedAvg StrategyOf(string name) => name switch
     {
         "fedadam" => new FedAdam(1),
         "fedavgm" => new FedAvgM(0.9),
