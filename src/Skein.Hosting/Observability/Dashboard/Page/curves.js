@@ -2,7 +2,8 @@ import { ask, isReport } from './api.js';
 import { Chart } from './chart.js';
 import { make, oneAtATime } from './dom.js';
 import { marksOf } from './events.js';
-import { dull, format, inOrder, titleOf, unitOf, unitOfEpsilon } from './format.js';
+import { dull, format, inOrder, titleOf, unitOf } from './format.js';
+import { unitOfEpsilon } from './sent.js';
 
 // The wide chart could show more, and all others would have to load as many.
 const mostPoints = 400;

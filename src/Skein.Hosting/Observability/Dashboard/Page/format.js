@@ -24,12 +24,6 @@ export function inOrder(all) {
 
 export const phases = ['data', 'forward', 'backward', 'communication', 'optimizer', 'checkpoint'];
 
-/**
- * Returns the data that a run's ε protects. The summaries of earlier versions name only the kind of privacy.
- * @param {{ privacy_unit?: string, privacy?: string }} result
- */
-export const unitOfEpsilon = result => result.privacy_unit ?? (result.privacy === 'samples' ? 'row' : 'site');
-
 /** A name of metrics.jsonl for people. */
 export function titleOf(name) {
   const words = name.replaceAll('_', ' ');

@@ -1,10 +1,9 @@
 import { detectionCards } from './detection.js';
-import { unitOfEpsilon } from './format.js';
 import { fineTuningCards, fineTuningVerdict, languageGoal } from './language.js';
 import { mistakesCard } from './mistakes.js';
 import { cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
 import { classifierCards, forecastCard, residualCards } from './quality.js';
-import { sentCards } from './sent.js';
+import { sentCards, unitOfEpsilon } from './sent.js';
 
 /**
  * What a run achieved, for the person who owns the problem. Any field of the summary may be absent.

@@ -1,4 +1,3 @@
-import { format } from './format.js';
 import { cardNode, htmlNode, numberText, tableNode } from './nodes.js';
 
 /**
@@ -15,6 +14,12 @@ const sentTitles = {
 };
 
 /**
+ * Returns the data that a run's ε protects. The summaries of earlier versions name only the kind of privacy.
+ * @param {{ privacy_unit?: string, privacy?: string }} result
+ */
+export const unitOfEpsilon = result => result.privacy_unit ?? (result.privacy === 'samples' ? 'row' : 'site');
+
+/**
  * Returns the card of the messages that left a site, or none for any other run.
  * @param {{ sent?: Sent, epsilon?: number, privacy_unit?: string }} result
  */
@@ -26,7 +31,7 @@ export function sentCards({ sent, epsilon, privacy_unit: unit }) {
   const row = (title, kinds) => {
     const [messages, bytes, masked, noised] = /** @type {const} */ (['messages', 'bytes', 'masked', 'noised'])
       .map(name => kinds.reduce((sum, kind) => sum + kind[name], 0));
-    return [title, numberText(messages), format(bytes, 'bytes'), share(masked, messages), share(noised, messages)];
+    return [title, numberText(messages), numberText(bytes), share(masked, messages), share(noised, messages)];
   };
   const named = sent.kinds.filter(({ kind }) => Object.hasOwn(sentTitles, kind));
   const others = sent.kinds.filter(kind => !named.includes(kind));
@@ -35,6 +40,6 @@ export function sentCards({ sent, epsilon, privacy_unit: unit }) {
   const spent = epsilon == null ? '' : `, and this site has spent an ε of ${numberText(epsilon)} per ${unit}`;
   return [cardNode(
     'What this site sent', `Every message since ${since}, from sent.jsonl. Secure aggregation masks a message; noise is the site’s own.`,
-    tableNode(['Content', 'Messages', 'Size', 'Masked', 'With noise'], [...rows, row('In all', sent.kinds)]),
+    tableNode(['Content', 'Messages', 'Bytes', 'Masked', 'With noise'], [...rows, row('In all', sent.kinds)]),
     unit ? htmlNode('p', '', `Differential privacy protects each ${unit}${spent}.`) : '')];
 }
