@@ -145,6 +145,8 @@ public sealed record ModelDescription
         fitted["target"] = JsonSerializer.SerializeToNode<object[]>([target.Labels, target.Center, target.Spread, target.IsSkewed]);
         fitted.Remove("reading");
         fitted.Remove("quantiles");
+        // A fine-tune's outcome, which changes no input.
+        fitted.Remove("unchanged");
         // A checkpoint's best value so far is one of this metric.
         if (target.Metric is { } metric) fitted["metric"] = metric;
         return Convert.ToHexStringLower(SHA256.HashData(JsonSerializer.SerializeToUtf8Bytes(fitted)));
