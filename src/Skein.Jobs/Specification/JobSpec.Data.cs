@@ -35,7 +35,7 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.Data, "--group-column", "COLUMN",
-        "Keep each group, such as a customer, on one side of the split; repeatable. For folders of images: subfolder",
+        "Keep each group, such as a customer, on one side of the split; repeatable. For images: subfolder",
         JoinsValues = true, For = Strategies.All)]
     public string? GroupColumn { get; init; }
 
