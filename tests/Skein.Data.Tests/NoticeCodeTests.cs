@@ -27,7 +27,7 @@ public sealed class NoticeCodeTests
     {
         string[] expected =
         [
-            "assumed-threshold", "budget-spent", "exact-sample-count", "finished-federation", "large-delta", "large-noise",
+            "assumed-threshold", "budget-spent", "counted-rows", "exact-sample-count", "finished-federation", "large-delta", "large-noise",
             "outside-guarantee", "personal-models", "seeded-noise", "slow-secure-sum", "understated-epsilon", "unfinished-run",
             "unused-option", "withheld-score",
         ];

@@ -29,6 +29,7 @@ internal static class ClientGroups
         string finding = $"{Plural.Count(divided, "group")} of --group-column {Plural.Choose(divided, "lies", "lie")} at several clients";
         const string Remedy = "use fewer clients, or a --partition that keeps groups whole";
         if (privacy == PrivacyScope.Samples) throw new UsageException($"{finding}, so epsilon would not protect them: {Remedy}");
-        NoticeLog.Raise(NoticeCode.CountedRows, $"{finding}, and each client counts them towards min_count: {Remedy}");
+        // The number comes from the data, so the code is one that a private run does not publish.
+        NoticeLog.Raise(NoticeCode.GroupLeakage, $"{finding}, and each client counts them towards min_count: {Remedy}");
     }
 }
