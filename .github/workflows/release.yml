@@ -1,4 +1,4 @@
-# A tag such as v0.2.0 runs CI, packs, tries the tool on each system, and publishes. Starting the workflow by hand publishes nothing.
+# A tag such as v0.3.0 runs CI, packs, tries the tool on each system, and publishes. Starting the workflow by hand publishes nothing.
 # The environment "release" needs the variable NUGET_SOURCE (the feed's address) and the secret NUGET_API_KEY.
 name: Release
 
