@@ -29,6 +29,10 @@ internal static class TestParts
     /// <summary>The parts, which together hold every test.</summary>
     public static string[] Names { get; } = [Quick, Training, Tasks, Faults, Clusters, Packages, Platforms, Gpu];
 
+    /// <summary>The traits of the tests that cannot run on this system.</summary>
+    public static string[] ForeignTraits { get; } =
+        OperatingSystem.IsLinux() ? [] : ["Platform=Linux", OperatingSystem.IsWindows() ? "Platform=Unix" : "Platform=x64"];
+
     // The longest first.
     private static IEnumerable<string> Projects => ((string[])[Cli, TrainingTests])
         .Union(new DirectoryInfo(Repository.PathOf("tests")).GetDirectories("*.Tests").Select(static folder => folder.Name).Order());
@@ -37,7 +41,7 @@ internal static class TestParts
     public static TestSuite[] Plan(IReadOnlyCollection<string> parts)
     {
         TestSuite[] suites = [.. from part in parts from suite in SuitesOf(part) select suite with { Part = part }];
-        if (!OperatingSystem.IsLinux() || !Names.All(parts.Contains)) return suites;
+        if (!Names.All(parts.Contains)) return suites;
 
         // In one process, the end-to-end classes share a queue, warm workers and reference runs. The short suites come last, to fill gaps.
         IEnumerable<TestSuite> others = suites.Where(static suite => !TakesTurns(suite))
@@ -52,7 +56,6 @@ internal static class TestParts
     private static TestSuite[] SuitesOf(string part) => part switch
     {
         Gpu => GpuSuites(),
-        _ when !OperatingSystem.IsLinux() => [.. Projects.Append(EndToEnd).Select(static project => Suite(project, With, "Platform=Any"))],
         All => [WholeEndToEndSuite(), .. Projects.Select(static project => Suite(project)), WineSuite()],
         Quick => [EndToEndSuite(Quick), .. Projects.Select(static project => Suite(project, Without, Slow))],
         Platforms => [EndToEndSuite(Platforms), .. InstructionSets.Suites(), WineSuite()],

@@ -79,9 +79,10 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
 
     private int RunSuites()
     {
-        if (parts is not [TestParts.Gpu] && !OperatingSystem.IsLinux())
+        foreach (string trait in TestParts.ForeignTraits)
         {
-            Console.WriteLine("Running the tests marked Platform=Any; the others need Linux.");
+            Console.WriteLine($"The tests marked {trait} do not run on this system.");
+            options.AddRange("--filter-not-trait", trait);
         }
 
         TestSuite[] suites = TestParts.Plan(parts);
