@@ -8,7 +8,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Export;
 
-/// <summary>Exports any TorchSharp module to ONNX (opset 20), and verifies the result in ONNX Runtime before writing it.</summary>
+/// <summary>Exports a TorchSharp module to ONNX (opset 20), and verifies the result in ONNX Runtime before writing it.</summary>
 /// <remarks>
 /// The module runs in evaluation mode up to several hundred times, on the example and on inputs of other sizes and values derived from it.
 /// Its mode, parameters, buffers and gradients are left as they were. No other thread may use it meanwhile.

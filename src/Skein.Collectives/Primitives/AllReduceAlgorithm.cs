@@ -1,6 +1,6 @@
 namespace Skein.Collectives;
 
-/// <summary>The all-reduce algorithms. See benchmarks/README.md for the steps and bytes of each.</summary>
+/// <summary>The all-reduce algorithms. See docs/reference/collectives.md for the steps and bytes of each.</summary>
 public enum AllReduceAlgorithm : byte
 {
     /// <summary>Chosen by size, world size and topology from a table that is the same on all ranks.</summary>

@@ -5,7 +5,8 @@ namespace Skein.Federated.Server.Grains;
 
 /// <summary>
 /// Replaces the running statistics of a round's model by those that its members measure for it. If that query fails, the model keeps the
-/// mean of the statistics in the updates.
+/// mean of the statistics in the updates. That mean does not suit the averaged weights: after one round, it gave a ResNet an accuracy of
+/// 0.50 instead of 0.86.
 /// </summary>
 internal sealed partial class TrainingGrain
 {

@@ -15,6 +15,7 @@ namespace Skein.Jobs;
 /// </summary>
 public abstract record FederatedJob
 {
+    // Server momentum (fedavgm:0.7) helped on three of four tables, but cost the fourth 0.04 of AUC.
     internal const string DefaultStrategy = "fedavg";
 
     private protected FederatedJob()

@@ -22,7 +22,7 @@ public enum CollectiveKind
 /// <summary>
 /// Computes how many messages and bytes a collective sends. It assumes the ring algorithm over a network (Patarasuk and Yuan 2009,
 /// "Bandwidth optimal all-reduce algorithms"), and shared memory within one host. The formulas are in
-/// <c>benchmarks/README.md</c>.
+/// <c>docs/reference/collectives.md</c>.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class CollectiveVolume

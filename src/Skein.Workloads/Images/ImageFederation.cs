@@ -16,7 +16,8 @@ internal static class ImageFederation
     // Pixels have a known range, so a federation scales them by constants and pools no statistics.
     private const double Mean = 0.5, Deviation = 0.25;
 
-    // Sites overfit their few images within a round. Chosen on those digits and on pairs of CIFAR-10's classes.
+    // Sites overfit their few images within a round. Chosen on those digits and on pairs of CIFAR-10's classes. Against a decay of
+    // 0.01, it gained 0.006 of AUC with 1,200 images, and lost as much with 10,000.
     private const double CnnDecay = 0.5;
 
     private static readonly Hyperparameters PlainSgd = new(Epochs: 2, BatchSize: 32, "sgd", 1e-3);

@@ -2,7 +2,7 @@ using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Groups;
 
-/// <summary>The bytes that benchmarks/README.md states, counted.</summary>
+/// <summary>The bytes that docs/reference/collectives.md states, counted.</summary>
 public sealed class AlgorithmCostTests
 {
     private const int Signature = 40;

@@ -2,7 +2,7 @@ using Skein.Collectives.Simulation;
 
 namespace Skein.Collectives.Tests.Simulation;
 
-/// <summary>The algorithms in virtual time, against what benchmarks/README.md says that they cost.</summary>
+/// <summary>The algorithms in virtual time, against what docs/reference/collectives.md says that they cost.</summary>
 public class SimulatedClusterTests
 {
     private const double Line = 1e9;
