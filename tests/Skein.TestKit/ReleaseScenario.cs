@@ -44,6 +44,10 @@ public sealed partial class ReleaseScenario : IDisposable
     /// <summary>Returns the commands for one <see cref="RecordedCommand.Host"/>.</summary>
     public IEnumerable<RecordedCommand> For(string host) => Commands.Where(command => command.Host == host);
 
+    /// <summary>Lists how the status files that the commands have left differ from the release's.</summary>
+    public IEnumerable<string> CompareStatus() =>
+        For("status").SelectMany(status => status.Differences(File.ReadAllText(PathOf(status.Command))));
+
     /// <summary>Returns the path of an unpacked file.</summary>
     public string PathOf(string path) => Path.Combine(Folder, path);
 

@@ -17,6 +17,7 @@ public sealed class ReleasedExportTests
     [InlineData("331e1596/intervals")]
     [InlineData("d7e8ddf9/large-table")]
     [InlineData("d7e8ddf9/refit")]
+    [InlineData("347dc2e8/awkward-cells")]
     public void A_regressor_predicts_the_released_numbers(string name)
     {
         using var files = new ReleaseScenario(name);
@@ -28,6 +29,7 @@ public sealed class ReleasedExportTests
     [InlineData("e6fa931b/splits")]
     [InlineData("331e1596/small-table")]
     [InlineData("d7e8ddf9/small-table")]
+    [InlineData("347dc2e8/small-table")]
     public void A_classifier_predicts_the_released_labels_and_probabilities(string name)
     {
         using var files = new ReleaseScenario(name);
@@ -81,6 +83,7 @@ public sealed class ReleasedExportTests
     [InlineData("331e1596/periods")]
     [InlineData("d7e8ddf9/forecast")]
     [InlineData("d7e8ddf9/counted-periods")]
+    [InlineData("347dc2e8/forecast")]
     public void A_forecaster_gives_the_released_forecasts_and_intervals(string name)
     {
         using var files = new ReleaseScenario(name);

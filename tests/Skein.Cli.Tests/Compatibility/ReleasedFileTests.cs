@@ -35,6 +35,7 @@ public sealed class ReleasedFileTests : IDisposable
             Assert.Empty(command.Differences(output[^1]));
         }
 
+        Assert.Empty(scenario!.CompareStatus());
         if (!Directory.Exists("expected")) return;
         Assert.All(Directory.GetFiles("expected"), static path => AssertSamePredictions(path, File.ReadLines(Path.GetFileName(path))));
     }

@@ -27,6 +27,8 @@ public sealed class ReleasedRunTests
             await using SkeinProcess process = Start(scenario, command);
             await MatchesAsync(command, process);
         }
+
+        Assert.Empty(scenario.CompareStatus());
     }
 
     [Theory]
