@@ -43,7 +43,6 @@ public static class ModelExporter
     {
         ArgumentNullException.ThrowIfNull(model);
         CheckPath(path);
-        JitTracer.EnsureAvailable();
         options ??= new();
         ChannelPruner.Check(options.Prune, options.FineTuningSteps);
         if (options.MaxBoxes is not null && model.Description.Task != ModelTasks.Detection)
@@ -53,6 +52,7 @@ public static class ModelExporter
 
         LakeTables.BeginJob();
         if (TaskFormat.Of(model.Description) is { } own) return own.Export(model, path, options);
+        if (model.Module is not (TreeModel or BlendModel)) JitTracer.EnsureAvailable();
         if (options.Threshold is { } threshold) model = model.DecidingAt(threshold);
         if (options is not { Prune: 0, Quantization: Quantization.None } && model.Module is TreeModel or BlendModel)
         {

@@ -76,7 +76,9 @@ public sealed class CommandLineTests
         Assert.True(json.RootElement.GetProperty("ok").GetBoolean());
         var checks = json.RootElement.GetProperty("checks").EnumerateArray().ToDictionary(
             check => check.GetProperty("name").GetString()!, check => check.GetProperty("status").GetString());
-        Assert.All(["runtime", "cpu", "libtorch", "tcp", "ports", "shm"], name => Assert.Equal("ok", checks[name]));
+        Assert.All(["runtime", "cpu", "libtorch", "tcp", "ports", "shm", "torchsharp"], name => Assert.Equal("ok", checks[name]));
         Assert.All(["mpi", "gpu", "redis"], name => Assert.Contains(checks[name], (string[])["ok", "absent"]));
+        var patches = json.RootElement.GetProperty("patches").EnumerateArray().Select(patch => patch.GetProperty("name").GetString());
+        Assert.Equal(Cli.Doctor.Patch.All.Select(patch => patch.Name), patches);
     }
 }

@@ -102,7 +102,7 @@ public sealed partial class DocumentTests
     private static partial Regex NoLetter();
 
     [GeneratedRegex(
-        "\"((?:SKEIN|OMPI|PMI|MPI|SLURM|MASTER|LOCAL|OMP|MALLOC|XDG|PET|FOR)_[A-Z0-9_]+"
+        "\"((?:SKEIN|OMPI|PMI|MPI|SLURM|MASTER|LOCAL|OMP|MALLOC|XDG|PET|FOR|HOMEBREW)_[A-Z0-9_]+"
         + "|RANK|WORLD_SIZE|JOB_COMPLETION_INDEX|KUBECONFIG)\"")]
     private static partial Regex Variable();
 

@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.Text.Encodings.Web;
 using System.Text.Json;
 using Skein.Cli.LibTorch;
+using Skein.Training.LibTorch;
 
 namespace Skein.Cli.Doctor;
 
@@ -39,26 +40,32 @@ internal static class DoctorCommand
         foreach (var finding in machine.Select(check => check()).OfType<Finding>().Concat(gpus))
         {
             findings.Add(finding);
-            output.WriteLine(
-                $"{Label(finding.Status),-18} {finding.Name,-14} {finding.Detail.Replace("\n", $"\n{"",-33} ", StringComparison.Ordinal)}");
-            if (finding.Remedy is not null) output.WriteLine($"{"",-33} -> {finding.Remedy}");
+            Print(output, finding);
         }
+
+        Finding[] patches = NativeLibTorch.Status.Problem is null ? [.. Patch.All.Select(static patch => patch.Check())] : [];
+        if (patches.Length > 0) output.WriteLine("\nPatches of dependencies (docs/reference/security.md):");
+        foreach (var patch in patches) Print(output, patch);
 
         var ok = findings.TrueForAll(finding => finding.Status != FindingStatus.Failed);
         if (json)
         {
-            var checks = findings.Select(finding => new
-            {
-                finding.Name,
-                Status = finding.Status.ToString().ToLowerInvariant(),
-                finding.Detail,
-                finding.Remedy,
-            });
-            Console.WriteLine(JsonSerializer.Serialize(new { ok, checks }, Format));
+            var report = new { ok, Checks = findings.Select(ToJson), Patches = patches.Select(ToJson) };
+            Console.WriteLine(JsonSerializer.Serialize(report, Format));
         }
 
         return ok ? 0 : ExitCodes.Failed;
     }
+
+    private static void Print(TextWriter output, Finding finding)
+    {
+        string detail = finding.Detail.Replace("\n", $"\n{"",-35} ", StringComparison.Ordinal);
+        output.WriteLine($"{Label(finding.Status),-18} {finding.Name,-16} {detail}");
+        if (finding.Remedy is not null) output.WriteLine($"{"",-35} -> {finding.Remedy}");
+    }
+
+    private static object ToJson(Finding finding) =>
+        new { finding.Name, Status = finding.Status.ToString().ToLowerInvariant(), finding.Detail, finding.Remedy };
 
     private static Func<Finding?>[] ListChecks(bool startsGpuWorkers) =>
     [
@@ -75,6 +82,8 @@ internal static class DoctorCommand
         TransportChecks.SharedMemory,
         LibraryChecks.Mpi,
         TransportChecks.Redis,
+        LibraryChecks.TorchSharp,
+        LibraryChecks.LightGbm,
     ];
 
     private static string Label(FindingStatus status) => status switch

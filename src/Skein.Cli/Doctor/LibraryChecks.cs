@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using Skein.Core.Platform;
 using Skein.Training.LibTorch;
+using Skein.Workloads.Trees;
 
 namespace Skein.Cli.Doctor;
 
@@ -28,6 +29,19 @@ internal static class LibraryChecks
 
         var way = status.Rewritten ? "with TorchSharp's binding patched for a libstdc++ older than GCC 13" : "unmodified";
         return Finding.Ok(Name, $"{status.Version}, {build}, {way} ({status.Directory})");
+    }
+
+    // Loading LibTorch has checked the version.
+    public static Finding? TorchSharp() =>
+        NativeLibTorch.Status.Problem is null ? Finding.Ok("torchsharp", TorchSharpInternals.Version) : null;
+
+    public static Finding? LightGbm()
+    {
+        const string Name = "lightgbm";
+        if (NativeLibTorch.Status.Problem is not null) return null;
+        return LightGbmLibrary.Problem is { } problem
+            ? Finding.Absent(Name, problem, $"needed by trees and forecasts: {LightGbmLibrary.Remedy}")
+            : Finding.Ok(Name, LightGbmLibrary.Version);
     }
 
     public static Finding Gpu(bool runsKernels)

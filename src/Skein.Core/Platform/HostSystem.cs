@@ -13,7 +13,11 @@ internal static class HostSystem
 
     /// <summary>Whether calls that only Linux has are used.</summary>
     [SupportedOSPlatformGuard("linux")]
-    public static bool IsLinux { get; } = OperatingSystem.IsLinux() && Environment.GetEnvironmentVariable(PortableVariable) != "1";
+    public static bool IsLinux { get; } =
+        OperatingSystem.IsLinux() && Environment.GetEnvironmentVariable(PortableVariable) != "1" && !ImitatesMac;
+
+    /// <summary>Whether the variable is <c>macos</c>, which also withholds the calls into LibTorch that macOS lacks.</summary>
+    public static bool ImitatesMac => Environment.GetEnvironmentVariable(PortableVariable) == "macos";
 
     /// <summary>Whether users type commands into cmd or PowerShell, instead of a POSIX shell.</summary>
     public static bool HasWindowsShell => OperatingSystem.IsWindows();

@@ -37,6 +37,20 @@ internal sealed unsafe class JitTracer : IDisposable
     /// <exception cref="PlatformNotSupportedException">The loaded LibTorch cannot be driven.</exception>
     public static void EnsureAvailable() => _ = Native.Value;
 
+    /// <summary>Traces one operator, and reads its constant back.</summary>
+    /// <exception cref="NotSupportedException">The tracer is missing, or its result is wrong.</exception>
+    public static void Probe()
+    {
+        using var scope = NewDisposeScope();
+        Tensor input = arange(3, float32, CPU);
+        Tensor detached = input.detach();
+        using var tracer = new JitTracer();
+        tracer.Declare(input, detached);
+        input.neg();
+        if (tracer.Finish().Contains("aten::neg", StringComparison.Ordinal) && tracer.Constants([0])[0].Equals(input)) return;
+        throw new NotSupportedException("the tracer of this build of LibTorch has an unknown layout");
+    }
+
     /// <summary>Enters a tensor as the graph's next constant.</summary>
     /// <param name="tensor">A dense tensor that was not declared before.</param>
     /// <param name="detached">Its result of <c>detach</c> from before the recording: LibTorch refuses constants that require grad.</param>
@@ -135,8 +149,6 @@ internal sealed unsafe class JitTracer : IDisposable
         public Symbols()
         {
             NativeLibTorch.Load();
-            if (NativeLibTorch.LoadedVersion() is not "2.10" and var version) throw Unavailable($"LibTorch {version} is loaded");
-
             Construct = Find("_ZN5torch3jit6tracer12TracingStateC1Ev", "??0TracingState@tracer@jit@torch@@QEAA@XZ");
             Destroy = Find("_ZN5torch3jit6tracer12TracingStateD1Ev", "??1TracingState@tracer@jit@torch@@QEAA@XZ");
             GetState = Find("_ZN5torch3jit6tracer15getTracingStateEv", $"?getTracingState@tracer@jit@torch@@YAAEBV{MsvcState}XZ");
@@ -168,7 +180,8 @@ internal sealed unsafe class JitTracer : IDisposable
         }
 
         private static PlatformNotSupportedException Unavailable(string reason) => new(
-            $"ONNX export needs LibTorch 2.10 on x64 Linux or Windows, but {reason}: save the weights and export them on such a machine");
+            $"exporting a network needs LibTorch's tracer on x64 Linux or Windows, but {reason}: copy the model to such a machine and "
+            + "export it there");
 
         private static nint Find(string itanium, string msvc)
         {

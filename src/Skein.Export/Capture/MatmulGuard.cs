@@ -30,7 +30,8 @@ internal sealed unsafe class MatmulGuard : IDisposable
         lock (Gate)
         {
             if (import is null) Locate();
-            if (guards++ == 0) *import = (nint)(delegate* unmanaged<nint*, nint, nint, nint*>)&Checked;
+            if (guards == 0) Abi.SetImport(import, (nint)(delegate* unmanaged<nint*, nint, nint, nint*>)&Checked);
+            guards++;
         }
 
         current = this;
@@ -39,12 +40,17 @@ internal sealed unsafe class MatmulGuard : IDisposable
     /// <summary>The first invalid call. It returned its left operand, so the module's results are meaningless.</summary>
     public string? Error { get; private set; }
 
+    private static CppAbi Abi => NativePlatform.Current.Abi!;
+
+    /// <exception cref="NotSupportedException">The import cannot be redirected.</exception>
+    public static void Probe() => new MatmulGuard().Dispose();
+
     public void Dispose()
     {
         current = outer;
         lock (Gate)
         {
-            if (--guards == 0) *import = original;
+            if (--guards == 0) Abi.SetImport(import, original);
         }
     }
 
@@ -85,7 +91,7 @@ internal sealed unsafe class MatmulGuard : IDisposable
     {
         JitTracer.EnsureAvailable();
         original = NativeLibTorch.FindExport(Matmul);
-        if (original != 0) import = NativePlatform.Current.Abi!.FindImport(NativeLibTorch.Binding, Matmul, original);
+        if (original != 0) import = Abi.FindImport(NativeLibTorch.Binding, Matmul, original);
         if (import is null) throw new PlatformNotSupportedException("ONNX export needs the native library of TorchSharp 0.107");
     }
 }

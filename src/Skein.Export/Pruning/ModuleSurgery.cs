@@ -1,5 +1,5 @@
-using System.Reflection;
 using Skein.Training;
+using Skein.Training.LibTorch;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -62,13 +62,8 @@ internal sealed class ModuleSurgery
     }
 
     // TorchSharp checks inputs against these sizes, and offers no setters for all of them.
-    private static void SetSize(nn.Module layer, string property, long size)
-    {
-        for (Type? type = layer.GetType(); type is not null; type = type.BaseType)
-        {
-            type.GetField($"<{property}>k__BackingField", BindingFlags.Instance | BindingFlags.NonPublic)?.SetValue(layer, size);
-        }
-    }
+    private static void SetSize(nn.Module layer, string property, long size) =>
+        TorchSharpInternals.FindBackingField(layer.GetType(), property).SetValue(layer, size);
 
     private void UpdateSizes()
     {

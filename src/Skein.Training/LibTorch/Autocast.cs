@@ -54,6 +54,9 @@ public sealed unsafe class Autocast : IDisposable
         Set(before.IsEnabled, before.Type, before.Caches);
     }
 
+    /// <exception cref="NotSupportedException">This build of LibTorch does not export autocast.</exception>
+    internal static void Probe() => _ = Exports.Instance.Value;
+
     private void Set(bool isEnabled, ScalarType type, bool caches)
     {
         Exports.Instance.Value.SetCaching(caches ? 1 : 0);

@@ -10,7 +10,7 @@ namespace Skein.Training.LibTorch;
 internal static unsafe class BackwardThread
 {
     // c10::AutogradState has an optional pair of pointers, and then its flags as bits. Linux builds export no setter for them.
-    private const int FlagsOffset = 24, GradMode = 1, Multithreading = 8;
+    private const int FlagsOffset = 24, GradMode = 1, InferenceMode = 2, ForwardGradMode = 4, Multithreading = 8;
 
     private static readonly Lazy<nint> StateOfThread = new(Find);
 
@@ -20,6 +20,9 @@ internal static unsafe class BackwardThread
     {
         if (parameter.device_type == DeviceType.CUDA) Flags(StateOfThread.Value) &= byte.MaxValue - Multithreading;
     }
+
+    /// <inheritdoc cref="UseCaller" path="/exception"/>
+    public static void Probe() => _ = StateOfThread.Value;
 
     private static ref byte Flags(nint stateOfThread) => ref ((delegate* unmanaged<byte*>)stateOfThread)()[FlagsOffset];
 
@@ -32,10 +35,12 @@ internal static unsafe class BackwardThread
             : throw new NotSupportedException(
                 $"this build of LibTorch has an unknown c10::AutogradState: use LibTorch {LibTorchPackage.Version} from pytorch.org");
 
-        bool Shows(bool isEnabled)
+        // Inference mode turns the other three flags off, and leaving it turns them on.
+        bool Shows(bool isInference)
         {
-            using var mode = set_grad_enabled(isEnabled);
-            return (Flags(function) & GradMode) != 0 == isEnabled;
+            const int others = GradMode | ForwardGradMode | Multithreading;
+            using var mode = inference_mode(isInference);
+            return (Flags(function) & (others | InferenceMode)) == (isInference ? InferenceMode : others);
         }
     }
 }

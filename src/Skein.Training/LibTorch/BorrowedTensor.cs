@@ -28,6 +28,14 @@ internal static unsafe class BorrowedTensor
     /// <summary>Returns the address of the memory that the tensor is a view of; 0 where there is none.</summary>
     public static nint StorageAddress(Tensor tensor) => LockedTensor.Is(tensor) ? 0 : THSStorage_data_ptr(tensor.Handle);
 
+    /// <exception cref="NotSupportedException">The binding copies the memory.</exception>
+    public static void Probe()
+    {
+        float value = 0;
+        using Tensor probe = Create((nint)(&value), 1, float32);
+        if (Address(probe) != (nint)(&value)) throw new NotSupportedException("this build of TorchSharp copies borrowed memory");
+    }
+
     [DllImport("LibTorchSharp")]
     private static extern nint THSTensor_new(
         nint data, nint deleter, long* sizes, int dimensions, sbyte scalarType, sbyte dtype, int deviceType, int deviceIndex,

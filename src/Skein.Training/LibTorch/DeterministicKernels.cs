@@ -27,6 +27,12 @@ public static unsafe class DeterministicKernels
         return new OnDispose(() => Leave(scope));
     }
 
+    /// <inheritdoc cref="Enable" path="/exception"/>
+    internal static void Probe()
+    {
+        lock (Scopes) Set(isOn: Scopes.Count > 0);
+    }
+
     private static void Leave(object scope)
     {
         lock (Scopes)

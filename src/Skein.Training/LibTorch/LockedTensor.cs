@@ -59,6 +59,12 @@ internal static unsafe class LockedTensor
         return storage is not null && storage->RefusesAccess;
     }
 
+    /// <exception cref="NotSupportedException">Tensors cannot be locked.</exception>
+    public static void Probe()
+    {
+        if (!IsSupported) throw new NotSupportedException("this build of LibTorch has an unknown c10::StorageImpl");
+    }
+
     private static bool HasKnownLayout()
     {
         using Tensor probe = empty(3, float32, CPU);
@@ -79,7 +85,7 @@ internal static unsafe class LockedTensor
 
     /// <summary>Some fields of <c>c10::StorageImpl</c>.</summary>
     [StructLayout(LayoutKind.Explicit)]
-    private struct Storage
+    internal struct Storage
     {
         [FieldOffset(48)]
         public long Bytes;

@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using System.Reflection;
 using System.Runtime.InteropServices;
 using Skein.Training.LibTorch;
 using TorchSharp.Modules;
@@ -15,20 +14,18 @@ namespace Skein.Training;
 /// </remarks>
 internal static unsafe class NativeCasts
 {
-    // More words than a module's virtual table has on either side of its address.
-    private const int Reach = 32;
-
     private static readonly string[] Overloads =
     [
         "_ZN5torch2nn6Module2toEN3c1010ScalarTypeEb", "_ZN5torch2nn6Module2toEN3c106DeviceEb",
         "_ZN5torch2nn6Module2toEN3c106DeviceENS2_10ScalarTypeEb",
     ];
 
-    private static readonly FieldInfo? HandleField = typeof(nn.Module).GetField("handle", BindingFlags.Instance | BindingFlags.NonPublic);
     private static readonly Lazy<int[]> Slots = new(FindSlots);
 
     // One for each C++ class. They are never freed, because a module's destructor is called through its table.
     private static readonly ConcurrentDictionary<nint, nint> Copies = new();
+
+    public static bool IsNeeded => !OperatingSystem.IsWindows();
 
     /// <summary>Disables LibTorch's conversion, for good, in those of the layers that have a locked parameter.</summary>
     public static void Disable(IEnumerable<nn.Module> layers)
@@ -42,25 +39,42 @@ internal static unsafe class NativeCasts
         }
     }
 
+    /// <exception cref="NotSupportedException">The virtual tables cannot be copied here.</exception>
+    public static void Probe()
+    {
+        if (Slots.Value.Length == 0) throw new NotSupportedException("the size or the layout of a layer's virtual table is unknown here");
+    }
+
     // A handle is the address of a shared pointer, and the object begins with the address of its virtual table.
-    private static nint* FindTable(nn.Module module) => *(nint**)((SafeHandle)HandleField!.GetValue(module)!).DangerousGetHandle();
+    private static nint* FindTable(nn.Module module)
+    {
+        var handle = (SafeHandle)TorchSharpInternals.FindField(typeof(nn.Module), "handle").GetValue(module)!;
+        return *(nint**)handle.DangerousGetHandle();
+    }
 
     // Some classes override the functions, so their places come from one that does not. Empty if one is missing.
     private static int[] FindSlots()
     {
         nint[] functions = Array.ConvertAll(Overloads, static name => NativeLibTorch.FindExport(new(name)));
-        if (HandleField is null || functions.Contains(0)) return [];
-        using Identity plain = nn.Identity();
-        nint[] table = new ReadOnlySpan<nint>((nint*)*FindTable(plain), Reach).ToArray();
+        if (functions.Contains(0)) return [];
+        using var scope = NewDisposeScope();
+        // Without elements, it draws no random numbers.
+        using Embedding plain = nn.Embedding(0, 0);
+        nint address = *FindTable(plain);
+        if (NativePlatform.Current.Abi?.FindBounds(address) is not var (_, end)) return [];
+        nint[] table = new ReadOnlySpan<nint>((nint*)address, (int)(end - address) / sizeof(nint)).ToArray();
         int[] slots = Array.ConvertAll(functions, function => Array.IndexOf(table, function));
         return slots.Contains(-1) ? [] : slots;
     }
 
     private static nint CopyTable(nint original)
     {
-        nuint bytes = (nuint)(2 * Reach * sizeof(nint));
-        nint* copy = (nint*)NativeMemory.Alloc(bytes) + Reach;
-        NativeMemory.Copy((nint*)original - Reach, copy - Reach, bytes);
+        // Only the binding's class for modules written in C# has no symbol, and LibTorch does not know their parameters.
+        if (NativePlatform.Current.Abi!.FindBounds(original) is not var (start, end)) return original;
+        var whole = (byte*)NativeMemory.Alloc((nuint)(end - start));
+        NativeMemory.Copy((void*)start, whole, (nuint)(end - start));
+        // An object points behind the table's header.
+        var copy = (nint*)(whole + (original - start));
         foreach (int slot in Slots.Value) copy[slot] = (nint)(delegate* unmanaged<void>)&Skip;
         return (nint)copy;
     }

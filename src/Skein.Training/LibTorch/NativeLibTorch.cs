@@ -1,5 +1,4 @@
 using System.Diagnostics.CodeAnalysis;
-using System.Reflection;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using TorchSharp;
@@ -94,6 +93,7 @@ public static class NativeLibTorch
         var status = new LibTorchStatus(null, Folder, null, false, null);
         try
         {
+            HandleLifetimes.Require();
             string directory = status.Directory ?? throw new DllNotFoundException(ExplainMissing());
             string binding = Path.Combine(
                 FindOwn(NativePlatform.BindingLibrary) ?? throw new DllNotFoundException(
@@ -104,7 +104,9 @@ public static class NativeLibTorch
             status = status with { Binding = loaded, Rewritten = loaded != binding };
             return status with { Version = InitializeTorchSharp() };
         }
-        catch (Exception e) when (e is DllNotFoundException or BadImageFormatException or TypeInitializationException or IOException)
+        catch (Exception e)
+            when (e is DllNotFoundException or BadImageFormatException or TypeInitializationException or IOException
+                or NotSupportedException)
         {
             return status with { Problem = e.InnerException is NotSupportedException inner ? inner.Message : OneLine(e.Message) };
         }
@@ -134,9 +136,10 @@ public static class NativeLibTorch
 
         // With another version, the binding would end the process at the first function that differs.
         string? version = LoadedVersion();
-        if (GivenFolder is null || LibTorchPackage.Version.StartsWith($"{version}.", StringComparison.Ordinal)) return;
+        if (LibTorchPackage.Version.StartsWith($"{version}.", StringComparison.Ordinal)) return;
+        string source = GivenFolder is null ? "this program has" : $"{FolderVariable} names";
         throw new DllNotFoundException(
-            $"{FolderVariable} names {(version is null ? "an older LibTorch" : $"LibTorch {version}")} in {directory}, but TorchSharp was "
+            $"{source} {(version is null ? "an older LibTorch" : $"LibTorch {version}")} in {directory}, but TorchSharp was "
             + $"built for {LibTorchPackage.Version}: use that version");
     }
 
@@ -145,10 +148,7 @@ public static class NativeLibTorch
     private static string InitializeTorchSharp()
     {
         // TorchSharp would also load the program's own copy, and two copies abort the process when they register their operators.
-        if (GivenFolder is not null)
-        {
-            typeof(torch).GetField("nativeBackendLoaded", BindingFlags.NonPublic | BindingFlags.Static)?.SetValue(null, true);
-        }
+        if (GivenFolder is not null) TorchSharpInternals.FindField(typeof(torch), "nativeBackendLoaded").SetValue(null, true);
 
         torch.InitializeDeviceType(DeviceType.CPU);
         ProcessTuning.LimitThreads();

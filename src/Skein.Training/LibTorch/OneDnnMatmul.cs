@@ -23,6 +23,8 @@ public static unsafe class OneDnnMatmul
     private static readonly ConditionalWeakTable<nn.Module, object?> Preferring = [];
     private static readonly Lazy<Switch?> Available = new(Find);
 
+    internal static bool IsNeeded => IsWanted() && IsAmdWithoutAmx();
+
     /// <summary>
     /// Marks a model whose time goes into products of 10 million multiplications or more. oneDNN takes about 20 µs longer per call, so it
     /// slows down small layers, recurrent layers and <c>scaled_dot_product_attention</c> on fewer than 768 tokens.
@@ -41,7 +43,7 @@ public static unsafe class OneDnnMatmul
     /// <summary>Returns the switch if this processor gains from it and it keeps float32's precision.</summary>
     internal static Switch? Find()
     {
-        if (!IsWanted() || !IsAmdWithoutAmx()) return null;
+        if (!IsNeeded) return null;
         nint context = NativeLibTorch.FindExport(new("_ZN2at13globalContextEv", "?globalContext@at@@YAAEAVContext@1@XZ"));
         nint set = NativeLibTorch.FindExport(new(
             "_ZN2at7Context19setFloat32PrecisionENS_14Float32BackendENS_9Float32OpENS_16Float32PrecisionE",
@@ -49,6 +51,12 @@ public static unsafe class OneDnnMatmul
         if (context == 0 || set == 0) return null;
         var found = new Switch(((delegate* unmanaged<nint>)context)(), (delegate* unmanaged<nint, int, int, int, void>)set);
         return KeepsAllBits(found) ? found : null;
+    }
+
+    /// <exception cref="NotSupportedException">There is no usable switch.</exception>
+    internal static void Probe()
+    {
+        if (Available.Value is null) throw new NotSupportedException("this build of LibTorch cannot multiply in float32 with oneDNN");
     }
 
     private static bool IsWanted() => Environment.GetEnvironmentVariable(Variable) switch

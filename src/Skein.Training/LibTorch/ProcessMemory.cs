@@ -8,7 +8,7 @@ internal abstract class ProcessMemory
 {
     /// <exception cref="PlatformNotSupportedException">This system offers no way to measure.</exception>
     public static ProcessMemory Current => NativePlatform.Current.Memory ?? throw new PlatformNotSupportedException(
-        $"measuring a model's memory needs Linux or x64 Windows, but this is {RuntimeInformation.RuntimeIdentifier}");
+        $"measuring a model's memory needs Linux, macOS or x64 Windows, but this is {RuntimeInformation.RuntimeIdentifier}");
 
     /// <summary>The bytes that native code has allocated and not freed.</summary>
     /// <exception cref="PlatformNotSupportedException">The C library does not report them.</exception>
@@ -32,8 +32,17 @@ internal abstract class ProcessMemory
     }
 
     /// <summary>Prepares a series of measurements.</summary>
+    /// <exception cref="PlatformNotSupportedException">LibTorch's allocator cannot be counted.</exception>
     public virtual void Start() { }
 
     /// <summary>Resets <see cref="Peak"/>, and returns the resident size.</summary>
     public abstract long BeginPeak();
+
+    /// <summary>Returns the most memory that <paramref name="work"/> added at any time.</summary>
+    public virtual long MeasureRise(Action work)
+    {
+        long resident = BeginPeak();
+        work();
+        return Peak - resident;
+    }
 }

@@ -27,6 +27,14 @@ internal static unsafe class TensorStorage
         return *(byte**)(implementation + FirstMember);
     }
 
+    /// <exception cref="NotSupportedException">This build of LibTorch keeps a tensor's allocation elsewhere.</exception>
+    public static void Probe()
+    {
+        using Tensor probe = empty(3, float32, CPU);
+        Free(probe);
+        Allocate(probe);
+    }
+
     private static void SwapWithNew(Tensor whole, long length)
     {
         using Tensor other = empty(length, whole.dtype, whole.device);

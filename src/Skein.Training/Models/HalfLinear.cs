@@ -2,6 +2,7 @@ using System.ComponentModel;
 using System.Reflection;
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics.X86;
+using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -60,8 +61,7 @@ public static class HalfLinear
         ? input.dtype == float32 || IsSlowFor(input)
         : RowProducts.IsPreferred && RowProducts.Suits(input, layer.weight);
 
-    private static FieldInfo Hooks(string name) => typeof(Linear).GetField(name, BindingFlags.Instance | BindingFlags.NonPublic)
-        ?? throw new NotSupportedException($"this version of TorchSharp has no '{name}' in its modules: use float32 weights");
+    private static FieldInfo Hooks(string name) => TorchSharpInternals.FindField(typeof(Linear), name);
 
     // [..., inputs] and [outputs, inputs] to [..., outputs].
     private static Tensor Product(Tensor input, Tensor weight)

@@ -1,6 +1,7 @@
 using System.Linq.Expressions;
 using System.Reflection;
 using System.Runtime.CompilerServices;
+using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -54,7 +55,7 @@ internal static class ModuleCalls
 
     /// <summary>Returns whether a module has hooks that may replace its output.</summary>
     public static bool HasOutputHooks(nn.Module module) =>
-        HookableOf(module)!.GetField("post_hooks", BindingFlags.Instance | BindingFlags.NonPublic)?.GetValue(module)
+        TorchSharpInternals.FindField(HookableOf(module)!, "post_hooks").GetValue(module)
             is System.Collections.ICollection { Count: > 0 };
 
     /// <summary>Runs a module's <c>forward</c>, without its hooks.</summary>

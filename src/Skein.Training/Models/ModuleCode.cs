@@ -32,6 +32,13 @@ internal sealed class ModuleCode
         }
     }
 
+    /// <exception cref="NotSupportedException">The runtime does not provide the bodies of methods.</exception>
+    public static void Probe()
+    {
+        MethodInfo known = typeof(ModuleCode).GetMethod(nameof(OfForward))!;
+        if (!CompiledCode.ListMembers(known).Any()) throw new NotSupportedException("this runtime does not provide the IL of methods");
+    }
+
     /// <summary>Reads the code that runs when the module is called.</summary>
     public static ModuleCode OfForward(nn.Module module) => new(module, static method => method.Name == "forward");
 

@@ -1,4 +1,5 @@
 using System.Reflection;
+using Skein.Training.LibTorch;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -102,10 +103,7 @@ internal static class ModuleTree
     // TorchSharp's Sequential has no way to exchange a member.
     private static void ReplaceIn(Sequential sequential, nn.Module present, nn.Module<Tensor, Tensor> replacement)
     {
-        FieldInfo field = typeof(Sequential).GetField("_modules", BindingFlags.Instance | BindingFlags.NonPublic)
-            ?? throw new NotSupportedException(
-                $"cannot replace a layer of a Sequential in TorchSharp {typeof(Sequential).Assembly.GetName().Version}, whose internals "
-                + $"have changed: implement {nameof(ILayeredModel)} instead");
+        FieldInfo field = TorchSharpInternals.FindField(typeof(Sequential), "_modules");
         var members = (IList<nn.IModule<Tensor, Tensor>>)field.GetValue(sequential)!;
         members[members.IndexOf((nn.IModule<Tensor, Tensor>)present)] = replacement;
     }

@@ -31,6 +31,15 @@ internal sealed class RepeatedInitialization(Func<nn.Module> create, Tensor gene
         return new((start, count) => Read(name, start, count)) { Origin = generatorState, Release = Release };
     }
 
+    /// <exception cref="NotSupportedException">The compiler's closures are not recognized.</exception>
+    public static void Probe()
+    {
+        int captured = 1;
+        var copied = (Func<int>)CopyClosure(new Func<int>(() => captured), [])!;
+        captured++;
+        if (copied() == captured) throw new NotSupportedException("the variables that a lambda captures cannot be copied");
+    }
+
     /// <summary>Returns the factory with a private copy of its captured variables, which a loop may change later.</summary>
     private static Func<nn.Module> Freeze(Func<nn.Module> factory) =>
         (Func<nn.Module>)CopyClosure(factory, new(ReferenceEqualityComparer.Instance))!;

@@ -11,7 +11,7 @@ namespace Skein.Training.Planning;
 
 /// <summary>
 /// Profiles a model's time and memory per layer at two micro-batch sizes. To capture contention for memory and caches, it runs concurrently
-/// in as many processes as a host has workers, up to the core count. Requires Linux with glibc. Not thread-safe.
+/// in as many processes as a host has workers, up to the core count. Not thread-safe.
 /// </summary>
 /// <remarks>
 /// Each process has a worker's thread settings and measures for 2.5 seconds or 300 passes; other micro-batch sizes are extrapolated
@@ -231,17 +231,23 @@ public sealed class ModelProfiler
 
     private static (double Seconds, long Peak, long Change) Watch(bool memory, Action run)
     {
-        long resident = 0, before = 0;
-        if (memory)
+        if (!memory) return (Time(run), 0, 0);
+        double seconds = 0;
+        long change = 0;
+        long peak = Memory.MeasureRise(() =>
         {
-            resident = Memory.BeginPeak();
-            before = Memory.InUse;
-        }
+            long before = Memory.InUse;
+            seconds = Time(run);
+            change = Memory.InUse - before;
+        });
+        return (seconds, peak, change);
+    }
 
+    private static double Time(Action run)
+    {
         long start = Stopwatch.GetTimestamp();
         run();
-        double seconds = Stopwatch.GetElapsedTime(start).TotalSeconds;
-        return memory ? (seconds, Memory.Peak - resident, Memory.InUse - before) : (seconds, 0, 0);
+        return Stopwatch.GetElapsedTime(start).TotalSeconds;
     }
 
     private double TrainingPeak(int samples)
@@ -261,18 +267,15 @@ public sealed class ModelProfiler
         return PeakInRow(samples, static _ => { });
     }
 
-    private double PeakInRow(int samples, Action<Tensor> follow)
+    private double PeakInRow(int samples, Action<Tensor> follow) => Memory.MeasureRise(() =>
     {
-        long resident = Memory.BeginPeak();
         for (int pass = 0; pass < PassesInRow; pass++)
         {
             using DisposeScope scope = NewDisposeScope();
             (Tensor features, Tensor labels) = Batch(samples);
             follow(loss(model.call(features), labels));
         }
-
-        return Memory.Peak - resident;
-    }
+    });
 
     /// <summary>Measures the optimizer on copies of the parameters, so that the model stays as it is.</summary>
     private (double CopySeconds, double Seconds, double Bytes) MeasureOptimizer(
@@ -309,7 +312,7 @@ public sealed class ModelProfiler
         for (int i = 0; i < Repetitions; i++)
         {
             group.Barrier();
-            best = Math.Min(best, Watch(memory: false, run).Seconds);
+            best = Math.Min(best, Time(run));
         }
 
         return best;

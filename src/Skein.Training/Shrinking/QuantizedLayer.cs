@@ -1,4 +1,5 @@
 using System.Reflection;
+using Skein.Training.LibTorch;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -20,11 +21,7 @@ internal sealed class QuantizedLayer : IDisposable
     {
         this.layer = layer;
         if (layer is IQuantizableLinear own) own.QuantizesWeight = true;
-        else
-        {
-            weightField = layer.GetType().GetField("_weight", BindingFlags.Instance | BindingFlags.NonPublic)
-                ?? throw new NotSupportedException($"cannot reach the weight of a {layer.GetType().Name} in this version of TorchSharp");
-        }
+        else weightField = TorchSharpInternals.FindField(layer.GetType(), "_weight");
 
         unhook = layer.register_forward_pre_hook((_, input) =>
         {

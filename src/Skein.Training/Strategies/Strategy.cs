@@ -118,6 +118,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
             throw new InvalidOperationException($"another model is already attached; use one {GetType().Name} for each model");
         }
 
+        HandleLifetimes.Require();
         CheckAdapters(model);
         CheckDevices(model);
         ConnectNccl(model);

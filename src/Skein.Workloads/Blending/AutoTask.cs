@@ -120,7 +120,7 @@ internal sealed class AutoTask : TableLearnerTask
 
         if (blend.Unavailable is not [_, ..] missing) yield break;
         yield return new(NoticeCode.MissingLibrary,
-            $"the blend leaves out {string.Join(" and ", missing)}, because a worker cannot load LightGBM: {LightGbm.Requirement}");
+            $"the blend leaves out {string.Join(" and ", missing)}, because a worker cannot load LightGBM: {LightGbmLibrary.Remedy}");
     }
 
     private static double SecondsOf(TaskOptions options)

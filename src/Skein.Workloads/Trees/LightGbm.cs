@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Training.LibTorch;
 
 namespace Skein.Workloads.Trees;
 
@@ -10,29 +9,18 @@ internal static unsafe partial class LightGbm
     /// <summary>The codes of element types.</summary>
     public const int Float32 = 0, Float64 = 1;
 
-    /// <summary>The systems that have both LibTorch and a library in LightGBM's package.</summary>
-    public const string Requirement = "lib_lightgbm needs x64 Linux, or x64 Windows with the Visual C++ Redistributable";
+    private const string Library = LightGbmLibrary.Name;
 
-    private const string Library = "lib_lightgbm";
-
-    /// <summary>Whether the library loads. LibTorch comes first, because on Linux its OpenMP runtime stands in for the system's.</summary>
-    public static bool IsAvailable
-    {
-        get
-        {
-            NativeLibTorch.Load();
-            return NativeLibrary.TryLoad(Library, typeof(LightGbm).Assembly, searchPath: null, out _);
-        }
-    }
+    /// <summary>Whether the library loads, and has the right version.</summary>
+    public static bool IsAvailable => LightGbmLibrary.Problem is null;
 
     /// <exception cref="NotSupportedException">The library cannot be loaded on this machine.</exception>
     public static void Load()
     {
-        if (!IsAvailable)
+        if (LightGbmLibrary.Problem is { } problem)
         {
             throw new NotSupportedException(
-                $"LightGBM, which trains trees, cannot be loaded on {RuntimeInformation.RuntimeIdentifier}: {Requirement}. "
-                + "--model auto trains on a table without it");
+                $"trees need LightGBM, but {problem}: {LightGbmLibrary.Remedy}. --model auto trains on a table without it");
         }
 
         Silence();

@@ -134,6 +134,16 @@ public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed
             .SelectMany(Dependencies).SelectMany(other => Closure(other.Id).Append(other.Id));
     }
 
+    [Theory]
+    [InlineData("TorchSharp", "[0.107.0]")]
+    [InlineData("LightGBM", "[4.7.0]")]
+    public void Dependencies_whose_internals_are_used_have_an_exact_version(string id, string exact)
+    {
+        var dependencies = Directory.GetFiles(feed.Folder, "Skein.*.nupkg").SelectMany(Dependencies);
+
+        Assert.Equal((id, exact), Assert.Single(dependencies.Distinct(), dependency => dependency.Id == id));
+    }
+
     // A dependency raises that package in every program, but not the packages that must match it, such as SkiaSharp's native assets.
     [Fact]
     public void Libraries_leave_the_versions_of_TorchSharps_dependencies_alone()

@@ -1,4 +1,6 @@
 using System.Text.Json;
+using Skein.TestKit;
+using Skein.Training.LibTorch;
 
 namespace Skein.EndToEnd.Platforms;
 
@@ -49,6 +51,60 @@ public sealed class MissingLibraryTests : IDisposable
             ["linear", "least-squares", "deep-trees"],
             result.GetProperty("candidates").EnumerateArray().Select(static candidate => candidate.GetProperty("model").GetString()));
         Assert.Matches("leaves out trees, .*LightGBM", result.GetProperty("warnings").ToString());
+    }
+
+    [Theory]
+    [InlineData(false, "cannot be loaded")]
+    [InlineData(true, "is not version 4.7.0")]
+    public async Task A_Mac_without_the_right_library_is_told_how_to_install_it(bool hasOther, string cause)
+    {
+        if (hasOther) InstallInHomebrew(Path.Combine(NativeLibTorch.Folder!, "libc10.so"));
+
+        string[] errors = await RunOnMacAsync($"{Train} --model trees", exitCode: 1);
+
+        MessageAssert.Names($"{folder}/lib/lib_lightgbm.so {cause}…brew install lightgbm", errors[^1]);
+    }
+
+    [Theory]
+    [InlineData("--target sold --model trees")]
+    [InlineData("--task forecast --target sold --time-column day --group-column shop --horizon 2")]
+    [InlineData("--task recommend --user-column day --item-column sold")]
+    public async Task A_Mac_trains_with_Homebrews_library_and_exports_without_the_tracer(string task)
+    {
+        InstallInHomebrew(Directory.GetFiles(AppContext.BaseDirectory, "lib_lightgbm.so", SearchOption.AllDirectories)[0]);
+        IEnumerable<string> sales =
+            from day in Enumerable.Range(0, 60)
+            from shop in Enumerable.Range(0, 4)
+            select $"{new DateOnly(2024, 1, 1).AddDays(day):O},s{shop},{(day % 7) + (7 * shop)}.5";
+        await File.WriteAllLinesAsync(Path.Combine(folder, "sales.csv"), ["day,shop,sold", .. sales]);
+
+        await RunOnMacAsync($"train sales.csv {task} --max-steps 3 --run-dir run");
+        await RunOnMacAsync("export run --output model.onnx");
+
+        // An export is written only if it predicts like its model.
+        Assert.True(File.Exists(Path.Combine(folder, "model.onnx")));
+    }
+
+    [Fact]
+    public async Task A_Mac_plans_and_trains_a_network_but_refuses_its_export()
+    {
+        await RunOnMacAsync("plan digits --workers 1");
+        await RunOnMacAsync($"{Train} --model linear --max-steps 1");
+
+        string[] errors = await RunOnMacAsync("export run --output model.onnx", exitCode: 1);
+
+        MessageAssert.Names("network…tracer…x64 Linux or Windows", errors[^1]);
+    }
+
+    private void InstallInHomebrew(string library) =>
+        File.CreateSymbolicLink(Path.Combine(Directory.CreateDirectory($"{folder}/lib").FullName, "lib_lightgbm.so"), library);
+
+    private async Task<string[]> RunOnMacAsync(string command, int exitCode = 0)
+    {
+        await using var process = SkeinProcess.StartIn(
+            folder, "dotnet", [("SKEIN_PORTABLE", "macos"), ("HOMEBREW_PREFIX", folder)], [Lacking, .. command.Split(' ')]);
+        Assert.True(await process.ExitAsync() == exitCode, string.Join('\n', process.Errors));
+        return process.Errors;
     }
 
     private SkeinProcess Start(string[] arguments) => SkeinProcess.StartIn(folder, "dotnet", [], arguments);

@@ -22,6 +22,15 @@ public sealed class PosixFallbackTests : IDisposable
     }
 
     [Fact]
+    public async Task A_missing_temporary_folder_is_named_in_one_line()
+    {
+        await using var job = SkeinProcess.Start([.. Portable, ("TMPDIR", $"{run}/missing")], "train", "digits", "--run-dir", run);
+
+        Assert.Equal(1, await job.ExitAsync());
+        MessageAssert.Names($"{run}/missing…TMPDIR", Assert.Single(job.Errors));
+    }
+
+    [Fact]
     public async Task Workers_share_a_temporary_file_and_save_on_signals()
     {
         await using var job = SkeinProcess.Start(Portable, "train", "digits", "--epochs", "100000", "--workers", "2", "--run-dir", run);

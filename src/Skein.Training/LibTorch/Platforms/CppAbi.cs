@@ -23,9 +23,15 @@ internal abstract unsafe class CppAbi
     /// <summary>Frees a block from <c>std::allocator</c>.</summary>
     public abstract void Free(nint block, nint bytes);
 
-    /// <summary>Returns the writable slot through which a loaded library calls an imported function, or null if it has none.</summary>
+    /// <summary>Returns the slot through which a loaded library calls an imported function, or null if it has none.</summary>
     /// <param name="library">The importing library's handle.</param>
     /// <param name="symbol">The function's name.</param>
     /// <param name="function">The function's address.</param>
     public abstract nint* FindImport(nint library, NativeSymbol symbol, nint function);
+
+    /// <summary>Changes a slot from <see cref="FindImport"/>. Its page keeps the protection that the loader gave it.</summary>
+    public abstract void SetImport(nint* slot, nint function);
+
+    /// <summary>Returns the extent of the exported object around an address; null if the system does not report it.</summary>
+    public virtual (nint Start, nint End)? FindBounds(nint address) => null;
 }

@@ -26,7 +26,7 @@ internal sealed unsafe class GccAbi : CppAbi
     public override nint* FindImport(nint library, NativeSymbol symbol, nint function)
     {
         const long RelocationBytes = 2, Strings = 5, Symbols = 6, Relocations = 23;
-        const int LinkMap = 2, ReadWrite = 3, EntryWords = 3;
+        const int LinkMap = 2, EntryWords = 3;
         nint* map = null;
         if (LibraryInfo(library, LinkMap, &map) != 0) return null;
         var table = new Dictionary<long, nint>();
@@ -37,11 +37,27 @@ internal sealed unsafe class GccAbi : CppAbi
             uint name = *(uint*)((nint*)table[Symbols] + (EntryWords * (relocation[1] >> 32)));
             if (Marshal.PtrToStringUTF8(table[Strings] + (nint)name) != symbol.Itanium) continue;
             nint slot = map[0] + relocation[0];
-            if (LinuxPlatform.Protect(slot & -Environment.SystemPageSize, 1, ReadWrite) == 0) return (nint*)slot;
+            // The binding is linked for lazy binding, so the loader keeps its table writable.
+            if (LinuxPlatform.IsWritable(slot)) return (nint*)slot;
         }
 
         return null;
     }
+
+    public override void SetImport(nint* slot, nint function) => *slot = function;
+
+    public override (nint Start, nint End)? FindBounds(nint address)
+    {
+        // RTLD_DL_SYMENT, and words of Dl_info and Elf64_Sym.
+        const int SymbolEntry = 1, InfoWords = 4, StartWord = 3, SizeWord = 2;
+        nint* info = stackalloc nint[InfoWords];
+        nint* symbol = null;
+        if (AddressInfo(address, info, &symbol, SymbolEntry) == 0 || symbol is null) return null;
+        return (info[StartWord], info[StartWord] + symbol[SizeWord]);
+    }
+
+    [DllImport("libdl.so.2", EntryPoint = "dladdr1")]
+    private static extern int AddressInfo(nint address, nint* info, nint** extra, int request);
 
     [DllImport("libdl.so.2", EntryPoint = "dlinfo")]
     private static extern int LibraryInfo(nint library, int request, nint** result);

@@ -18,9 +18,12 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
 
     public override string CudaDriver => "libcuda.so.1";
 
-    public override CppAbi? Abi { get; } = IsX64 ? new GccAbi() : null;
+    public override CppAbi? Abi { get; } = IsX64 && !HostSystem.ImitatesMac ? new GccAbi() : null;
 
-    public override ProcessMemory Memory { get; } = new LinuxProcessMemory();
+    public override ProcessMemory Memory { get; } =
+        HostSystem.IsLinux ? new LinuxProcessMemory() : new SampledProcessMemory(LinuxProcessMemory.CountAllocated);
+
+    public override string? Homebrew => HostSystem.IsLinux ? null : new MacPlatform().Homebrew;
 
     public override string FileName(string library) => $"lib{library}.so";
 
@@ -100,6 +103,8 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
         if (Directory.Exists("/sys/kernel/mm/transparent_hugepage")) _ = SetVariable("THP_MEM_ALLOC_ENABLE", "1", overwrite: 0);
     }
 
+    internal static bool IsWritable(nint address) => (ProtectionOf(address) & Write) != 0;
+
     private static int ProtectionOf(nint address)
     {
         const string maps = "/proc/self/maps";
@@ -137,7 +142,7 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
     private static extern nint Map(nint address, nuint length, int protection, int flags, int file, nint offset);
 
     [DllImport("libc", EntryPoint = "mprotect", SetLastError = true)]
-    internal static extern int Protect(nint address, nuint length, int protection);
+    private static extern int Protect(nint address, nuint length, int protection);
 
     [DllImport("libc", EntryPoint = "mremap", SetLastError = true)]
     private static extern nint Remap(nint address, nuint length, nuint newLength, int flags, nint newAddress);

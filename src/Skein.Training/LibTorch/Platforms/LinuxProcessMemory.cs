@@ -9,24 +9,23 @@ internal sealed class LinuxProcessMemory : ProcessMemory
 {
     private const string ResetPeak = "5";
 
-    public override long InUse
-    {
-        get
-        {
-            try
-            {
-                AllocatorState state = GetAllocatorState();
-                return checked((long)(state.InUse + state.Mapped));
-            }
-            catch (Exception error) when (error is DllNotFoundException or EntryPointNotFoundException)
-            {
-                throw new PlatformNotSupportedException(
-                    "measuring memory requires Linux with glibc 2.33 or later", error);
-            }
-        }
-    }
+    public override long InUse => CountAllocated();
 
     public override long Peak => Status("VmHWM:");
+
+    /// <inheritdoc cref="InUse"/>
+    public static long CountAllocated()
+    {
+        try
+        {
+            AllocatorState state = GetAllocatorState();
+            return checked((long)(state.InUse + state.Mapped));
+        }
+        catch (Exception error) when (error is DllNotFoundException or EntryPointNotFoundException)
+        {
+            throw new PlatformNotSupportedException("measuring memory requires Linux with glibc 2.33 or later", error);
+        }
+    }
 
     public override long BeginPeak()
     {

@@ -37,11 +37,13 @@ internal sealed unsafe class MsvcAbi : CppAbi
     /// <summary>Finds the slot in the import address table, through the PE header. A library's handle is its base address.</summary>
     public override nint* FindImport(nint library, NativeSymbol symbol, nint function)
     {
-        const int HeaderPointer = 0x3c, Directories = 24 + 112, ImportAddressTable = 12, ReadWrite = 4;
+        const int HeaderPointer = 0x3c, Directories = 24 + 112, ImportAddressTable = 12;
         int* directory = (int*)(library + *(int*)(library + HeaderPointer) + Directories) + (2 * ImportAddressTable);
         var table = (nint*)(library + directory[0]);
-        int index = new ReadOnlySpan<nint>(table, directory[1] / sizeof(nint)).IndexOf(function), before;
-        if (index < 0) return null;
-        return WindowsPlatform.VirtualProtect(table + index, (nuint)sizeof(nint), ReadWrite, &before) != 0 ? table + index : null;
+        int index = new ReadOnlySpan<nint>(table, directory[1] / sizeof(nint)).IndexOf(function);
+        return index < 0 ? null : table + index;
     }
+
+    public override void SetImport(nint* slot, nint function) =>
+        NativePlatform.Current.Overwrite((byte*)slot, BitConverter.GetBytes(function));
 }

@@ -36,6 +36,9 @@ internal abstract unsafe class NativePlatform
     /// <summary>The way to measure memory; null where there is none.</summary>
     public virtual ProcessMemory? Memory => null;
 
+    /// <summary>Homebrew's folder, on a system that takes libraries without a NuGet package from there; otherwise null.</summary>
+    public virtual string? Homebrew => null;
+
     protected static bool IsX64 => RuntimeInformation.ProcessArchitecture == Architecture.X64;
 
     /// <summary>Returns a library's file name, such as <c>libtorch_cpu.so</c> for <c>torch_cpu</c>.</summary>

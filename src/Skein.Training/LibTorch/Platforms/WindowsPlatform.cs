@@ -66,5 +66,5 @@ internal sealed unsafe class WindowsPlatform : NativePlatform
     }
 
     [DllImport("kernel32", SetLastError = true)]
-    internal static extern int VirtualProtect(void* address, nuint length, int protection, int* before);
+    private static extern int VirtualProtect(void* address, nuint length, int protection, int* before);
 }

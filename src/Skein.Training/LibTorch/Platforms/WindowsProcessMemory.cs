@@ -11,7 +11,7 @@ namespace Skein.Training.Planning;
 internal sealed unsafe class WindowsProcessMemory : ProcessMemory
 {
     // Slots in the virtual table of c10::Allocator, and words of a c10::DataPtr.
-    private const int AllocateSlot = 1, RawDeleterSlot = 3, DeleterWord = 1, ContextWord = 2;
+    private const int AllocateSlot = 1, IsSimpleSlot = 2, RawDeleterSlot = 3, DeleterWord = 1, ContextWord = 2;
 
     private static readonly Lock Counting = new();
     private static readonly Dictionary<nint, long> Sizes = [];
@@ -36,6 +36,7 @@ internal sealed unsafe class WindowsProcessMemory : ProcessMemory
             if (allocate != 0) return;
             var allocator = (nint**)CppAbi.Call(find);
             nint* table = *allocator;
+            CheckSlots(table);
             (allocate, delete) = (table[AllocateSlot], (nint)CppAbi.Call(table[RawDeleterSlot], allocator));
             Replace(table + RawDeleterSlot, (nint)(delegate* unmanaged<void*, nint>)&RawDeleter);
             Replace(table + AllocateSlot, (nint)(delegate* unmanaged<void*, nint*, nint, nint*>)&Allocate);
@@ -47,6 +48,14 @@ internal sealed unsafe class WindowsProcessMemory : ProcessMemory
         long resident = Environment.WorkingSet;
         lock (Counting) (highest, uncounted) = (inUse, resident - inUse);
         return resident;
+    }
+
+    // The function between the two replaced ones is exported, so it shows that they are in their places.
+    private static void CheckSlots(nint* table)
+    {
+        if (table[IsSimpleSlot] == NativeLibTorch.FindExport(new("?is_simple_data_ptr@Allocator@c10@@UEBA_NAEBVDataPtr@2@@Z"))) return;
+        throw new PlatformNotSupportedException(
+            $"cannot measure memory, because this LibTorch has an unknown c10::Allocator: {LibTorchPackage.Remedy}");
     }
 
     private static void Replace(nint* slot, nint function) =>

@@ -25,7 +25,11 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
 
     public int MostRounds(bool stopsEarly) => settings.MostRounds(stopsEarly);
 
-    public void Load() => LightGbm.Load();
+    public void Load()
+    {
+        LightGbm.Load();
+        _ = RootMessage.Probe();
+    }
 
     public (long Values, IEnumerable<Notice> Notes) Describe(nn.Module model)
     {

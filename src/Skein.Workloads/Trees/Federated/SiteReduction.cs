@@ -10,12 +10,10 @@ namespace Skein.Workloads.Trees;
 /// <param name="sites">The sites.</param>
 internal sealed class SiteReduction(BoosterPair.Side ranks, SiteSums sites)
 {
-    // LightGBM's tuple of a root, which both libstdc++ and MSVC store backwards: the hessian, the gradient, and an int32 of rows.
-    private const int RootBytes = 24;
-
     // How much larger than their hessians the gradients of LightGBM's own objectives may be.
     private const double GradientRoom = 1 << 14;
 
+    private readonly RootMessage root = RootMessage.Probe();
     private double hessianUnit;
 
     /// <summary>The grid on which all gradients lie; null if they lie on none.</summary>
@@ -41,14 +39,29 @@ internal sealed class SiteReduction(BoosterPair.Side ranks, SiteSums sites)
     /// </summary>
     public void Pool(Span<byte> message)
     {
-        if (message.Length is not (RootBytes or sizeof(int))) return;
-        Span<double> totals = MemoryMarshal.Cast<byte, double>(message[..(message.Length == RootBytes ? 2 * sizeof(double) : 0)]);
-        ref int rows = ref MemoryMarshal.AsRef<int>(message[(totals.Length * sizeof(double))..]);
-        Span<double> sums = [.. totals, rows];
+        if (message.Length == RootMessage.Bytes) PoolRoot(message);
+        else if (message.Length == sizeof(int)) PoolCount(ref MemoryMarshal.AsRef<int>(message));
+    }
+
+    private void PoolRoot(Span<byte> message)
+    {
+        ref double hessian = ref MemoryMarshal.AsRef<double>(message[root.Hessian..]);
+        ref double gradient = ref MemoryMarshal.AsRef<double>(message[root.Gradient..]);
+        ref int rows = ref MemoryMarshal.AsRef<int>(message[root.Rows..]);
+        // All sites send this order, whatever their library's.
+        Span<double> sums = [hessian, gradient, rows];
         Sum(sums);
-        if (!totals.IsEmpty) hessianUnit = TreeLoss.GridFor(sums[0] / 8);
+        hessianUnit = TreeLoss.GridFor(sums[0] / 8);
         if (ranks.Rank > 0) sums.Clear();
-        sums[..^1].CopyTo(totals);
-        rows = checked((int)sums[^1]);
+        hessian = sums[0];
+        gradient = sums[1];
+        rows = checked((int)sums[2]);
+    }
+
+    private void PoolCount(ref int rows)
+    {
+        Span<double> sum = [rows];
+        Sum(sum);
+        rows = ranks.Rank == 0 ? checked((int)sum[0]) : 0;
     }
 }

@@ -1,0 +1,128 @@
+using Skein.Export.Capture;
+using Skein.Training;
+using Skein.Training.LibTorch;
+using Skein.Training.Planning;
+using Skein.Workloads.Trees;
+
+namespace Skein.Cli.Doctor;
+
+/// <summary>A place where Skein changes a dependency, or relies on its internals.</summary>
+/// <param name="Name">Its name in docs/reference/security.md, which says why it exists.</param>
+/// <param name="Probe">Throws if it does not work with the loaded libraries.</param>
+internal sealed record Patch(string Name, Action Probe)
+{
+    public static IReadOnlyList<Patch> All { get; } =
+    [
+        new("handle-lifetimes", HandleLifetimes.Probe)
+        {
+            Purpose = "keeps operands alive during native calls",
+            Fallback = "a garbage collection can free an operand that is in use",
+        },
+        new("older-libstdc++", NativeLibTorch.Load)
+        {
+            Purpose = "loads TorchSharp's binding with GCC 12's libstdc++",
+            Fallback = "LibTorch is not loaded",
+            IsNeeded = static () => NativeLibTorch.Status.Rewritten,
+        },
+        new("private-fields", TorchSharpInternals.Probe)
+        {
+            Purpose = "reaches the hooks, weights and sizes of TorchSharp's layers",
+            Fallback = "the feature that needs the field is refused",
+        },
+        new("borrowed-tensors", BorrowedTensor.Probe)
+        {
+            Purpose = "makes tensors over shared buffers",
+            Fallback = "distributed training cannot be used",
+        },
+        new("locked-tensors", LockedTensor.Probe)
+        {
+            Purpose = "makes reading a sharded parameter an error",
+            Fallback = "sharded parameters read as NaN",
+        },
+        new("tensor-storage", TensorStorage.Probe)
+        {
+            Purpose = "frees gathered parameters on a GPU",
+            Fallback = "ZeRO stage 3 is refused on GPUs",
+        },
+        new("native-casts", NativeCasts.Probe)
+        {
+            Purpose = "makes casting a sharded layer an error",
+            Fallback = "module.to on a model under ZeRO stage 3 can abort the process",
+            IsNeeded = static () => NativeCasts.IsNeeded,
+        },
+        new("backward-thread", BackwardThread.Probe)
+        {
+            Purpose = "keeps a GPU's backward pass on the calling thread",
+            Fallback = "training on GPUs is refused",
+        },
+        new("autocast", Autocast.Probe)
+        {
+            Purpose = "switches mixed precision on",
+            Fallback = "mixed precision is refused",
+        },
+        new("deterministic", DeterministicKernels.Probe)
+        {
+            Purpose = "selects deterministic kernels",
+            Fallback = "deterministic kernels are refused",
+        },
+        new("onednn", OneDnnMatmul.Probe)
+        {
+            Purpose = "multiplies faster on AMD processors",
+            Fallback = "MKL multiplies instead",
+            IsNeeded = static () => OneDnnMatmul.IsNeeded,
+        },
+        new("allocator-count", static () => ProcessMemory.Current.Start())
+        {
+            Purpose = "counts tensors' memory on Windows",
+            Fallback = "skein plan cannot profile a model",
+            IsNeeded = static () => NativePlatform.Current is WindowsPlatform,
+        },
+        new("tracer", JitTracer.Probe)
+        {
+            Purpose = "records a network's operators for export",
+            Fallback = "only trees, forecasts and recommenders can be exported",
+        },
+        new("matmul-guard", MatmulGuard.Probe)
+        {
+            Purpose = "makes a wrong shape an error during export",
+            Fallback = "only trees, forecasts and recommenders can be exported",
+        },
+        new("module-code", ModuleCode.Probe)
+        {
+            Purpose = "finds layers that a model uses without their hooks",
+            Fallback = "ZeRO stage 3 and activation checkpointing need their layers named",
+        },
+        new("closures", RepeatedInitialization.Probe)
+        {
+            Purpose = "repeats a deferred layer's initialization",
+            Fallback = "a layer that comes out differently is refused",
+        },
+        new("tree-messages", static () => RootMessage.Probe())
+        {
+            Purpose = "pools LightGBM's sums over a federation's sites",
+            Fallback = "federated trees are refused",
+        },
+    ];
+
+    public required string Purpose { get; init; }
+
+    /// <summary>The consequence of a failed probe.</summary>
+    public required string Fallback { get; init; }
+
+    public Func<bool> IsNeeded { get; init; } = static () => true;
+
+    /// <summary>Runs the probe. LibTorch must be loaded.</summary>
+    public Finding Check()
+    {
+        try
+        {
+            if (!IsNeeded()) return Finding.Ok(Name, $"not needed here ({Purpose})");
+            Probe();
+            return Finding.Ok(Name, Purpose);
+        }
+        catch (Exception error) when (error is NotSupportedException or InvalidOperationException or IOException or TypeLoadException)
+        {
+            return Finding.Absent(Name, error.Message, $"without it, {Fallback}");
+        }
+    }
+}
