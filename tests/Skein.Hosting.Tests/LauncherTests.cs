@@ -7,6 +7,7 @@ namespace Skein.Hosting.Tests;
 public sealed class LauncherTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-launcher-").FullName;
+    private readonly LauncherClock clock = new();
 
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
@@ -29,10 +30,12 @@ public sealed class LauncherTests : IDisposable
         string[] earlier = [Path.Combine(directory, "rank-1.metrics.jsonl"), Path.Combine(directory, "rank-1.recorder")];
         foreach (string path in earlier) await File.WriteAllTextAsync(path, "old");
         string told = Path.Combine(directory, "told");
-        string script = $$"""echo '{"step":1,"loss":1}' >{{directory}}/metrics.jsonl; until [ -e {{told}} ]; do sleep 0.2; done; sleep 1""";
+        string script = $$"""echo '{"step":1,"loss":1}' >{{directory}}/metrics.jsonl; until [ -e {{told}} ]; do sleep 0.02; done""";
         using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(1));
-        var hangs = new HangOptions(TimeSpan.FromSeconds(0.5), EndsJob: false, _ => File.WriteAllText(told, ""));
-        Assert.Equal(0, (await Launcher.RunAsync(Job(1, script) with { Hangs = hangs }, limit.Token)).ExitCode);
+        var hangs = new HangOptions(TimeSpan.FromSeconds(10), EndsJob: false, _ => File.WriteAllText(told, ""));
+        Task<LaunchOutcome> job = Launcher.RunAsync(Job(1, script) with { Hangs = hangs, Clock = clock }, limit.Token);
+        await clock.AdvanceUntilAsync(job);
+        Assert.Equal(0, (await job).ExitCode);
         Assert.DoesNotContain(earlier, File.Exists);
     }
 
@@ -49,20 +52,27 @@ public sealed class LauncherTests : IDisposable
     public async Task The_failure_of_the_first_rank_to_fail_is_the_jobs()
     {
         // Rank 1 fails only once rank 0 is told to end.
-        var outcome = await Launcher.RunAsync(Job(2, "[ $RANK = 0 ] && exit 3; trap 'exit 4' TERM; while :; do sleep 0.05; done"));
+        LaunchOptions options = Job(2, "[ $RANK = 0 ] && exit 3; trap 'exit 4' TERM; while :; do sleep 0.05; done");
+        Task<LaunchOutcome> job = Launcher.RunAsync(options with { Clock = clock });
+        await clock.ExpireAsync(seconds: 1);
+        var outcome = await job.WaitAsync(TimeSpan.FromMinutes(1));
         Assert.Equal((3, 0), (outcome.ExitCode, outcome.FailedRank));
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task A_survivor_that_is_saving_gets_the_grace_period()
     {
-        // The save takes longer than any other survivor may live.
-        string save = $"trap '' TERM; echo 'Saving ' > $SKEIN_EVENTS_FILE; touch {directory}/began; sleep 5; touch {directory}/saved";
+        string write = $"until [ -e {directory}/written ]; do sleep 0.02; done";
+        string save = $"trap '' TERM; echo 'Saving ' > $SKEIN_EVENTS_FILE; touch {directory}/began; {write}; touch {directory}/saved";
         string fail = $"until [ -e {directory}/began ]; do sleep 0.05; done; exit 3";
         LaunchOptions job = Job(2, $"if [ $RANK = 0 ]; then {save}; else {fail}; fi");
 
-        var outcome = await Launcher.RunAsync(job with { Grace = TimeSpan.FromMinutes(1) });
+        Task<LaunchOutcome> running = Launcher.RunAsync(job with { Grace = TimeSpan.FromMinutes(1), Clock = clock });
+        // The save takes longer than any other survivor may live.
+        await clock.WaitForTimerAsync(seconds: 1);
+        await clock.AdvanceUntilAsync(Task.Delay(TimeSpan.FromSeconds(30), clock));
+        await File.WriteAllTextAsync(Path.Combine(directory, "written"), "");
+        var outcome = await running.WaitAsync(TimeSpan.FromMinutes(1));
 
         Assert.Equal((3, true), (outcome.ExitCode, File.Exists(Path.Combine(directory, "saved"))));
     }
@@ -205,9 +215,10 @@ public sealed class LauncherTests : IDisposable
     private async Task<(LaunchOutcome Outcome, List<string> Said)> RunAndListen(int restarts, string script)
     {
         var said = new List<string>();
-        var outcome = await Launcher.RunAsync(
-            Job(2, script) with { SurvivesLossOf = static rank => rank == 1, Restarts = restarts, LossSurvived = said.Add });
-        return (outcome, said);
+        Task<LaunchOutcome> job = Launcher.RunAsync(
+            Job(2, script) with { SurvivesLossOf = static rank => rank == 1, Restarts = restarts, LossSurvived = said.Add, Clock = clock });
+        await clock.AdvanceUntilAsync(job);
+        return (await job, said);
     }
 
     private LaunchOptions Job(int processes, string script) => new()

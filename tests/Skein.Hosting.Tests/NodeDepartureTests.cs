@@ -12,6 +12,7 @@ public sealed class NodeDepartureTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-departure-").FullName;
     private readonly CancellationTokenSource[] signals = [new(), new(), new()];
+    private readonly LauncherClock clock = new();
 
     public void Dispose()
     {
@@ -46,9 +47,9 @@ public sealed class NodeDepartureTests : IDisposable
     public async Task A_first_node_that_returns_to_a_finished_run_does_not_train_again()
     {
         await File.WriteAllTextAsync(Path.Combine(directory, "summary.json"), "{}");
-        LaunchOptions late = CreateOptions(least: 1) with { RunDirectory = directory, Timeout = TimeSpan.FromSeconds(0.2) };
+        LaunchOptions late = CreateOptions(least: 1) with { RunDirectory = directory, Clock = clock };
 
-        var error = await Assert.ThrowsAsync<LaunchException>(() => Launcher.RunAsync(late));
+        var error = await Assert.ThrowsAsync<LaunchException>(() => clock.AdvanceUntilAsync(Launcher.RunAsync(late)));
 
         Assert.Contains("holds a finished run", error.Message);
         Assert.Equal(["summary.json"], Directory.GetFiles(directory).Select(Path.GetFileName));

@@ -11,19 +11,29 @@ public sealed class SaveAgreementTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-agreement-").FullName;
     private readonly ConcurrentQueue<string> said = [];
+    private readonly LauncherClock clock = new();
 
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Theory]
-    [InlineData(false, 0, 75)]
-    [InlineData(true, 2, 75)]
-    [InlineData(false, -1, 130)]
-    public async Task Every_node_reports_the_save_of_any(bool isElastic, int saver, int expected)
+    [InlineData(false, 0)]
+    [InlineData(true, 2)]
+    public async Task Every_node_reports_the_save_of_any(bool isElastic, int saver)
     {
         // The save outlasts the other workers.
         LaunchOptions options = CreateNodes($"[ $RANK = {saver} ] || exit 143; sleep 0.5; exit 75", isElastic);
 
-        Assert.Equal([expected, expected, expected], await TerminateAsync(options));
+        Assert.Equal([75, 75, 75], await TerminateAsync(options));
+    }
+
+    [Fact]
+    public async Task Without_a_save_every_node_reports_an_interruption()
+    {
+        Task<IEnumerable<int>> codes = TerminateAsync(CreateNodes("exit 143", isElastic: false));
+        await WaitUntilStoppedAsync(nodes: 3);
+        await clock.AdvanceUntilAsync(codes);
+
+        Assert.Equal([130, 130, 130], await codes);
     }
 
     [Fact]
@@ -31,14 +41,24 @@ public sealed class SaveAgreementTests : IDisposable
     {
         LaunchOptions options = CreateNodes("[ $RANK = 2 ] || exit 143; exit 75", isElastic: true);
 
-        Assert.Equal([75, 75, 75], await TerminateAsync(options, skew: TimeSpan.FromSeconds(0.4)));
+        Assert.Equal([75, 75, 75], await TerminateAsync(options, isFirstEarly: true));
     }
 
     [Fact]
     public async Task A_launcher_that_kills_its_workers_says_that_they_had_not_saved()
     {
-        Assert.Equal(130, Assert.Single(await TerminateAsync(CreateOptions("") with { Grace = TimeSpan.FromSeconds(0.1) })));
+        Task<IEnumerable<int>> codes = TerminateAsync(CreateOptions(""));
+        await clock.ExpireAsync(seconds: 30);
+        await clock.ExpireAsync(seconds: 2);
+
+        Assert.Equal(130, Assert.Single(await codes));
         Assert.Contains("had not saved", Assert.Single(said));
+    }
+
+    // A node begins one such wait for the other nodes' signals, and another when its worker has ended.
+    private async Task WaitUntilStoppedAsync(int nodes)
+    {
+        for (int wait = 0; wait < 2 * nodes; wait++) await clock.WaitForTimerAsync(seconds: 2);
     }
 
     private LaunchOptions CreateOptions(string onTermination) => new()
@@ -49,6 +69,7 @@ public sealed class SaveAgreementTests : IDisposable
         Grace = TimeSpan.FromSeconds(30),
         Output = LaunchOutput.None,
         LossSurvived = said.Enqueue,
+        Clock = clock,
     };
 
     private LaunchOptions CreateNodes(string onTermination, bool isElastic) => CreateOptions(onTermination) with
@@ -60,7 +81,7 @@ public sealed class SaveAgreementTests : IDisposable
         Elastic = isElastic ? new ElasticSize(1, 3) : null,
     };
 
-    private async Task<IEnumerable<int>> TerminateAsync(LaunchOptions options, TimeSpan? skew = null)
+    private async Task<IEnumerable<int>> TerminateAsync(LaunchOptions options, bool isFirstEarly = false)
     {
         using var signal = new CancellationTokenSource();
         using var first = CancellationTokenSource.CreateLinkedTokenSource(signal.Token);
@@ -70,13 +91,13 @@ public sealed class SaveAgreementTests : IDisposable
                 .Select(node => Launcher.RunAsync(options with { NodeRank = node }, node == 0 ? first.Token : signal.Token)),
         ];
         Assert.True(SpinWait.SpinUntil(() => Directory.GetFiles(directory).Length == nodes.Length, TimeSpan.FromMinutes(1)));
-        if (skew is { } lead)
+        if (isFirstEarly)
         {
             await first.CancelAsync();
-            await Task.Delay(lead);
+            await WaitUntilStoppedAsync(nodes: 1);
         }
 
         await signal.CancelAsync();
-        return (await Task.WhenAll(nodes)).Select(static outcome => outcome.ExitCode);
+        return (await Task.WhenAll(nodes).WaitAsync(TimeSpan.FromMinutes(1))).Select(static outcome => outcome.ExitCode);
     }
 }

@@ -18,7 +18,7 @@ public sealed class FailureDetectorTests
         var secret = JobSecret.Generate();
         await using AuthenticatedListener listener = AuthenticatedListener.Start(new IPEndPoint(IPAddress.Loopback, 0), secret);
         int port = listener.Endpoint.Port;
-        await using FailureDetector first = FailureDetector.Host(listener, WorldSize);
+        await using FailureDetector first = FailureDetector.Host(listener, WorldSize, TimeProvider.System);
         await using FailureDetector second = await FailureDetector.ConnectAsync("127.0.0.1", port, 1, WorldSize, secret, Patience);
         await using FailureDetector last = await FailureDetector.ConnectAsync("127.0.0.1", port, 3, WorldSize, secret, Patience);
         FailureDetector[] ranks = [first, second, last];

@@ -132,6 +132,9 @@ public sealed record ProcessGroupOptions
     /// <summary>Whether a failure leaves no flight recorder in the temporary directory, because the caller expects failures.</summary>
     internal bool DiscardsFlightRecorder { get; init; }
 
+    /// <summary>Times heartbeats and the decisions that a rank is late or frozen. Tests replace it. Waits for I/O ignore it.</summary>
+    internal TimeProvider Clock { get; init; } = TimeProvider.System;
+
     /// <summary>The logger for warnings and failures.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 

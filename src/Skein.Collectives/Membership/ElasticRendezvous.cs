@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using System.Globalization;
 using System.Text;
 
@@ -17,6 +16,7 @@ internal sealed class ElasticRendezvous(RankMembership member, Heartbeat heartbe
     private static readonly TimeSpan Seldom = TimeSpan.FromMilliseconds(250);
 
     private readonly Store store = member.Store!;
+    private readonly TimeProvider clock = member.Options.Clock;
     private readonly string job = member.JobName;
     private readonly ElasticSize size = member.Options.Elastic!;
     private readonly int process = member.Options.Rank;
@@ -91,7 +91,7 @@ internal sealed class ElasticRendezvous(RankMembership member, Heartbeat heartbe
             before = Entrant.ReadAll((await store.TryReadAsync(last, cancellationToken).ConfigureAwait(false))!);
         }
 
-        long start = Stopwatch.GetTimestamp();
+        long start = clock.GetTimestamp();
         while (true)
         {
             // Before any wait: the last one to come decides at once.
@@ -100,8 +100,8 @@ internal sealed class ElasticRendezvous(RankMembership member, Heartbeat heartbe
             (int[] awaited, int[] silent) = await AbsentAsync(before, there, cancellationToken).ConfigureAwait(false);
             // While the others train on, whoever wants to join them waits for the end of a step.
             bool onlyNew = number > 0 && survivors.Length == 0;
-            if (onlyNew && awaited.Length > 0) start = Stopwatch.GetTimestamp();
-            bool isLate = Stopwatch.GetElapsedTime(start) > member.Options.Timeout;
+            if (onlyNew && awaited.Length > 0) start = clock.GetTimestamp();
+            bool isLate = clock.GetElapsedTime(start) > member.Options.Timeout;
             // Whoever is only silent may come back with all that has been learned, and must not meet another job then.
             bool isDecidable = awaited.Length == 0 ? !onlyNew || silent.Length == 0 : isLate;
             int count = !isDecidable ? 0

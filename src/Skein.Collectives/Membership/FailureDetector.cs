@@ -28,8 +28,10 @@ internal sealed class FailureDetector : IAsyncDisposable
         this.uplink = uplink;
         states = new PeerState[worldSize];
         reasons = [.. Enumerable.Repeat("", worldSize)];
-        if (uplink is null) hub = new FailureDetectorHub(worldSize, Apply);
     }
+
+    private FailureDetector(int worldSize, TimeProvider clock)
+        : this(rank: 0, worldSize, uplink: null) => hub = new FailureDetectorHub(worldSize, Apply, clock);
 
     /// <summary>Raised on a thread of the pool when <see cref="Failure"/> or the state of a rank has changed.</summary>
     public event Action? Changed;
@@ -41,9 +43,9 @@ internal sealed class FailureDetector : IAsyncDisposable
     public IReadOnlyList<(int Rank, WaitReport? Last)> LastReports => hub?.LastReports ?? [];
 
     /// <summary>Rank 0's detector, which the others connect to through <paramref name="listener"/>.</summary>
-    public static FailureDetector Host(AuthenticatedListener listener, int worldSize)
+    public static FailureDetector Host(AuthenticatedListener listener, int worldSize, TimeProvider clock)
     {
-        var detector = new FailureDetector(0, worldSize, uplink: null);
+        var detector = new FailureDetector(worldSize, clock);
         listener.Serve(ConnectionPurpose.Lifeline, detector.hub!.ServeAsync);
         return detector;
     }

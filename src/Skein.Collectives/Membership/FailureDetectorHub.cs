@@ -5,7 +5,7 @@ namespace Skein.Collectives.Rendezvous;
 /// The centre of the <see cref="FailureDetector"/>'s star, on rank 0: hears every rank, notices who is lost, compares what they
 /// wait in, and tells all of them. Rank 0's own detector hears it through <paramref name="deliver"/>. Thread-safe.
 /// </summary>
-internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMessage> deliver) : IAsyncDisposable
+internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMessage> deliver, TimeProvider clock) : IAsyncDisposable
 {
     /// <summary>
     /// The time that a rank may take to say that it runs, before it is called frozen: seconds where a host has more to do than cores.
@@ -171,6 +171,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
     private async Task FailAfterAskingAsync(JobFailure waited)
     {
         isAsking = true;
+        Task deadline = Task.Delay(AnswerLimit, clock);
         byte[] ping = new FailureDetectorMessage.Ping().Encode();
         for (int rank = 1; rank < worldSize; rank++)
         {
@@ -179,7 +180,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
             _ = link.SendAsync(ping);
         }
 
-        await Task.WhenAny(allAnswered.Task, Task.Delay(AnswerLimit)).ConfigureAwait(false);
+        await Task.WhenAny(allAnswered.Task, deadline).ConfigureAwait(false);
         lock (gate)
         {
             Fail(asked.Count == 0 ? waited : waited with

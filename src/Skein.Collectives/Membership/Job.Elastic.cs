@@ -22,7 +22,7 @@ internal sealed partial class Job
     {
         (Generation generation, ElasticRendezvous meeting) = await member.MeetAsync(cancellationToken).ConfigureAwait(false);
         FailureDetector? detector = generation.Processes.Length == 1 ? null
-            : member.Options.Rank == 0 ? FailureDetector.Host(member.Listener!, generation.Processes.Length)
+            : member.Options.Rank == 0 ? FailureDetector.Host(member.Listener!, generation.Processes.Length, member.Options.Clock)
             : await ConnectAsync().ConfigureAwait(false);
         var job = new Job(member, generation, detector);
         _ = job.WatchAsync(meeting);

@@ -27,7 +27,7 @@ internal sealed partial class Job
         try
         {
             if (options.Elastic is not null) return await JoinAsync(member, cancellationToken).ConfigureAwait(false);
-            if (options.Rank == 0) detector = FailureDetector.Host(member.Listener!, options.WorldSize);
+            if (options.Rank == 0) detector = FailureDetector.Host(member.Listener!, options.WorldSize, options.Clock);
             Generation generation = await EnterAsync(member, cancellationToken).ConfigureAwait(false);
             detector ??= await ConnectDetectorAsync(member, generation, cancellationToken).ConfigureAwait(false);
             var job = new Job(member, generation, detector);

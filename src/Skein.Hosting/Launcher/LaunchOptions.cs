@@ -152,6 +152,9 @@ public sealed record LaunchOptions
     /// <summary>Tells where the kernel counts its kills for lack of memory. Tests replace it.</summary>
     internal SystemCounters Counters { get; init; } = SystemCounters.Current;
 
+    /// <summary>Times grace periods, silences and back-offs. Tests replace it. Polling and waits for I/O follow the real clock.</summary>
+    internal TimeProvider Clock { get; init; } = TimeProvider.System;
+
     internal NodeAddress Node => new(AdvertisedHost, Ports);
 }
 

@@ -48,7 +48,7 @@ public static partial class Launcher
     private static async Task<LaunchOutcome> AttemptAsync(LaunchOptions options, string jobId, RunWriter? run, Interruption interruption)
     {
         string? stopFile = options.Preemptible ? Path.Combine(Path.GetTempPath(), $"skein-stop-{Guid.NewGuid():N}") : null;
-        using var workers = new WorkerGroup { StopFile = stopFile };
+        using var workers = new WorkerGroup(options.Clock) { StopFile = stopFile };
         try
         {
             var outcome = await RunAsync(options, jobId, run, workers, interruption).ConfigureAwait(false);

@@ -123,7 +123,7 @@ internal sealed class MovableStore : IAsyncDisposable
     {
         string[] keys = [LocationKey, .. Enumerable.Range(0, options.Nodes).Select(ArrivalKey)];
         double patience = Math.Min(LongestSearch.TotalMilliseconds, options.Timeout.TotalMilliseconds / 2);
-        for (long start = Environment.TickCount64; Environment.TickCount64 - start < patience;)
+        for (long start = options.Clock.GetTimestamp(); options.Clock.GetElapsedTime(start).TotalMilliseconds < patience;)
         {
             string?[] values = await lobby.ReadAllAsync(keys, cancellationToken).ConfigureAwait(false);
             if (values[0] is not null || !values.Skip(1).Contains(null)) return values[0];

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 
@@ -41,9 +40,9 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
         return false;
     }
 
-    private static async Task<bool> TryAsync(Func<CancellationToken, Task<bool>> ask, TimeSpan patience)
+    private async Task<bool> TryAsync(Func<CancellationToken, Task<bool>> ask, TimeSpan patience)
     {
-        using var limit = new CancellationTokenSource(patience);
+        using var limit = new CancellationTokenSource(patience, options.Clock);
         try
         {
             return await ask(limit.Token).ConfigureAwait(false);
@@ -64,12 +63,12 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
     /// <summary>Returns the node of each worker that lives and stays; none if they are too few.</summary>
     private async Task<int[]> FindStayingNodesAsync(CancellationToken cancellationToken)
     {
-        long start = Stopwatch.GetTimestamp();
+        long start = options.Clock.GetTimestamp();
         await nodes.Store.AddAsync(LeavingKey(options.NodeRank), 1, cancellationToken).ConfigureAwait(false);
         long[] firstBeats = await ReadCountersAsync(NodeRendezvous.BeatOf, cancellationToken).ConfigureAwait(false);
         while (true)
         {
-            bool hasWaited = Stopwatch.GetElapsedTime(start) >= Spread;
+            bool hasWaited = options.Clock.GetElapsedTime(start) >= Spread;
             long[] beats = await ReadCountersAsync(NodeRendezvous.BeatOf, cancellationToken).ConfigureAwait(false);
             long[] leaving = await ReadCountersAsync(LeavingKey, cancellationToken).ConfigureAwait(false);
             int[] workers = await FindNodesOfWorkersAsync(cancellationToken).ConfigureAwait(false);

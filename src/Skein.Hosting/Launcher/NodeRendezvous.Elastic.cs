@@ -41,8 +41,8 @@ internal sealed partial class NodeRendezvous
             if (await TryReadAsync(Store, FailureKey, limit.Token).ConfigureAwait(false) is not null) return true;
             foreach (int node in Enumerable.Range(0, options.Nodes).Except([options.NodeRank]))
             {
-                bool isSilent = Environment.TickCount64 - heard[node] >= silenceLimit.TotalMilliseconds;
-                if (!isSilent && await TryReadAsync(Store, PlaceOf(node), limit.Token).ConfigureAwait(false) is not null) return false;
+                if (IsSilent(node)) continue;
+                if (await TryReadAsync(Store, PlaceOf(node), limit.Token).ConfigureAwait(false) is not null) return false;
             }
 
             return true;
@@ -83,8 +83,8 @@ internal sealed partial class NodeRendezvous
         }
     }
 
-    /// <summary>Takes this node's place, unless a launcher has it that lives.</summary>
-    /// <exception cref="LaunchException">One has, or the job has ended.</exception>
+    /// <summary>Claims this node's rank, unless the launcher that holds it still sends heartbeats.</summary>
+    /// <exception cref="LaunchException">A running launcher holds the rank, or the job has ended.</exception>
     private async Task TakePlaceAsync(CancellationToken cancellationToken)
     {
         var failed = await TryReadAsync(Store, FailureKey, cancellationToken).ConfigureAwait(false);
@@ -107,7 +107,7 @@ internal sealed partial class NodeRendezvous
     private async Task<bool> LivesAsync(int node, CancellationToken cancellationToken)
     {
         var before = await Store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false);
-        for (var start = Environment.TickCount64; Environment.TickCount64 - start < ShortestSilence.TotalMilliseconds;)
+        for (long start = options.Clock.GetTimestamp(); options.Clock.GetElapsedTime(start) < ShortestSilence;)
         {
             await Task.Delay(Beat / 2, cancellationToken).ConfigureAwait(false);
             if (await Store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false) != before) return true;
@@ -124,19 +124,19 @@ internal sealed partial class NodeRendezvous
 
     private async Task WatchElasticAsync()
     {
-        for (var answered = Environment.TickCount64; !closing.IsCancellationRequested && (!finished || HostsStore);)
+        for (var answered = options.Clock.GetTimestamp(); !closing.IsCancellationRequested && (!finished || HostsStore);)
         {
             using var round = CancellationTokenSource.CreateLinkedTokenSource(closing.Token);
             round.CancelAfter(silenceLimit + Beat);
             try
             {
                 if (!await HearNewsAsync(round.Token).ConfigureAwait(false)) return;
-                answered = Environment.TickCount64;
+                answered = options.Clock.GetTimestamp();
             }
             catch (Exception error) when (error is OperationCanceledException or SkeinException or ObjectDisposedException)
             {
                 if (closing.IsCancellationRequested) return;
-                if (Environment.TickCount64 - answered > options.Timeout.TotalMilliseconds)
+                if (options.Clock.GetElapsedTime(answered) > options.Timeout)
                 {
                     Fail(1, $"node {options.NodeRank} was cut off from the job's store for {options.Timeout.TotalSeconds:0} s");
                     return;
@@ -222,8 +222,7 @@ internal sealed partial class NodeRendezvous
         finished = true;
         foreach (int node in Enumerable.Range(0, options.Nodes).Except([options.NodeRank]))
         {
-            while (Environment.TickCount64 - heard[node] < silenceLimit.TotalMilliseconds
-                && await TryReadAsync(Store, PlaceOf(node), closing.Token).ConfigureAwait(false) is not null)
+            while (!IsSilent(node) && await TryReadAsync(Store, PlaceOf(node), closing.Token).ConfigureAwait(false) is not null)
             {
                 await Task.Delay(Beat / 4, closing.Token).ConfigureAwait(false);
             }

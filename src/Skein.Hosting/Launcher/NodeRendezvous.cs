@@ -39,7 +39,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         JobId = jobId;
         beats = new long[options.Nodes];
         heard = new long[options.Nodes];
-        Array.Fill(heard, Environment.TickCount64);
+        Array.Fill(heard, options.Clock.GetTimestamp());
     }
 
     /// <summary>The job's name, the same on all nodes.</summary>
@@ -329,17 +329,19 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
             var beat = await Store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false);
             if (beat != beats[node])
             {
-                (beats[node], heard[node]) = (beat, Environment.TickCount64);
+                beats[node] = beat;
+                heard[node] = options.Clock.GetTimestamp();
                 missed.Remove(node);
             }
 
             // A node that never came is reported by the workers' rendezvous, after the job's own timeout.
-            bool isSilent = beat > 0 && Environment.TickCount64 - heard[node] > silenceLimit.TotalMilliseconds;
-            if (isSilent && missed.Add(node)) silent.Add(node);
+            if (beat > 0 && IsSilent(node) && missed.Add(node)) silent.Add(node);
         }
 
         return silent;
     }
+
+    private bool IsSilent(int node) => options.Clock.GetElapsedTime(heard[node]) >= silenceLimit;
 
     /// <summary>Returns the key of the counter that a node raises about once a second.</summary>
     public static string BeatOf(int node) => $"launcher/beat/{node}";

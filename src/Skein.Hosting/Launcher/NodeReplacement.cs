@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
@@ -22,16 +21,16 @@ internal sealed class NodeReplacement(LaunchOptions options, Interruption interr
     private static readonly TimeSpan RollCall = TimeSpan.FromSeconds(15);
     private static readonly TimeSpan Pause = TimeSpan.FromSeconds(1);
 
-    private readonly long began = Stopwatch.GetTimestamp();
+    private readonly long began = options.Clock.GetTimestamp();
 
-    private bool HasExpired => Stopwatch.GetElapsedTime(began) > options.WaitForNodes;
+    private bool HasExpired => options.Clock.GetElapsedTime(began) > options.WaitForNodes;
 
     /// <summary>Runs attempts until the job has ended, or this node is told to stop.</summary>
     public static async Task<LaunchOutcome> RepeatAsync(LaunchOptions options, Interruption interruption, Func<Task<LaunchOutcome>> attempt)
     {
         for (int losses = 0; ;)
         {
-            long start = Stopwatch.GetTimestamp();
+            long start = options.Clock.GetTimestamp();
             LaunchOutcome outcome = await attempt().ConfigureAwait(false);
             if (outcome.ExitCode != 0 && interruption.First.IsCompleted)
             {
@@ -40,7 +39,7 @@ internal sealed class NodeReplacement(LaunchOptions options, Interruption interr
             }
 
             if (!outcome.HasLostNode) return outcome;
-            losses = IsPreemption(outcome) || Stopwatch.GetElapsedTime(start) > Healthy ? 0 : losses + 1;
+            losses = IsPreemption(outcome) || options.Clock.GetElapsedTime(start) > Healthy ? 0 : losses + 1;
             if (losses > MostLosses) return outcome with { Failure = $"{outcome.Failure}; the job lost a node {losses} times in a row" };
             options.LossSurvived($"{outcome.Failure}; the job restarts when the missing node has been replaced");
         }
@@ -133,7 +132,7 @@ internal sealed class NodeReplacement(LaunchOptions options, Interruption interr
                 await store.SetAsync(BeginKey, Array.Empty<byte>(), cancellationToken).ConfigureAwait(false);
             }
 
-            TimeSpan rest = options.WaitForNodes!.Value - Stopwatch.GetElapsedTime(began);
+            TimeSpan rest = options.WaitForNodes!.Value - options.Clock.GetElapsedTime(began);
             await store.GetAsync(BeginKey, (rest > TimeSpan.Zero ? rest : TimeSpan.Zero) + Pause, cancellationToken).ConfigureAwait(false);
             return true;
         }

@@ -19,20 +19,22 @@ internal sealed class SaveAgreement
     private readonly TaskCompletionSource<bool> local = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private readonly NodeRendezvous nodes;
     private readonly Task hurry;
+    private readonly TimeProvider clock;
     private Task<bool> agreed;
 
-    private SaveAgreement(NodeRendezvous nodes, Task hurry)
+    private SaveAgreement(NodeRendezvous nodes, Task hurry, TimeProvider clock)
     {
         this.nodes = nodes;
         this.hurry = hurry;
+        this.clock = clock;
         agreed = local.Task;
     }
 
     /// <summary>Starts listening before the workers are stopped, because the store may be gone when they have ended.</summary>
     public static SaveAgreement Begin(NodeRendezvous nodes, LaunchOptions options, Interruption interruption)
     {
-        var agreement = new SaveAgreement(nodes, interruption.Second);
-        if (options.Nodes > 1) agreement.agreed = agreement.RunAsync(Task.Delay(options.Grace));
+        var agreement = new SaveAgreement(nodes, interruption.Second, options.Clock);
+        if (options.Nodes > 1) agreement.agreed = agreement.RunAsync(Task.Delay(options.Grace, options.Clock));
         return agreement;
     }
 
@@ -47,7 +49,7 @@ internal sealed class SaveAgreement
     private async Task<bool> RunAsync(Task deadline)
     {
         bool isSaved = false;
-        Task allSignalled = Task.Delay(SignalSkew);
+        Task allSignalled = Task.Delay(SignalSkew, clock);
         try
         {
             await AddAsync(StoppingKey, 1).ConfigureAwait(false);
@@ -82,7 +84,7 @@ internal sealed class SaveAgreement
 
     private async Task<long> AddAsync(string key, long amount)
     {
-        using var limit = new CancellationTokenSource(Patience);
+        using var limit = new CancellationTokenSource(Patience, clock);
         return await nodes.Store.AddAsync(key, amount, limit.Token).ConfigureAwait(false);
     }
 }

@@ -42,7 +42,7 @@ internal sealed partial class WorkerGroup
                 }
 
                 options.LossSurvived($"{Describe(worker)}, {restart}");
-                backingOff.Add((worker, Task.Delay(restart.Delay)));
+                backingOff.Add((worker, Task.Delay(restart.Delay, clock)));
             }
 
             if (isDone) backingOff.Clear();

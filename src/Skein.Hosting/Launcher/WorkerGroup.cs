@@ -9,7 +9,7 @@ namespace Skein.Hosting;
 /// The workers of this node: watches them, starts those again that may be lost, and ends them all when another fails or the
 /// launcher is interrupted.
 /// </summary>
-internal sealed partial class WorkerGroup : IDisposable
+internal sealed partial class WorkerGroup(TimeProvider clock) : IDisposable
 {
     // Together these stay under the five seconds within which a job must be gone, unless a rank is saving it.
     private static readonly TimeSpan ToSpeak = TimeSpan.FromSeconds(1);
@@ -117,7 +117,7 @@ internal sealed partial class WorkerGroup : IDisposable
         bool followsPeer = options.WaitForNodes is not null && outcome.ExitCode == Signals.TryAgain;
         bool hasGrace = terminated || followsPeer;
         bool hasFailed = !hasGrace && !outcome.IsInterrupted;
-        Task saveDeadline = hasFailed ? Task.Delay(options.Grace) : Task.CompletedTask;
+        Task saveDeadline = hasFailed ? Task.Delay(options.Grace, clock) : Task.CompletedTask;
         // A preempted node exits with the same code whoever has saved.
         var saves = terminated && !ReferenceEquals(outcome, LaunchOutcome.Preempted)
             ? SaveAgreement.Begin(nodes, options, interruption)
@@ -198,14 +198,14 @@ internal sealed partial class WorkerGroup : IDisposable
         bool IsIndispensable(WorkerProcess worker) => !options.SurvivesLossOf(worker.Rank!.Value);
     }
 
-    private static async Task<LaunchOutcome> FinishAsync(NodeRendezvous nodes, LaunchOptions options, Interruption interruption)
+    private async Task<LaunchOutcome> FinishAsync(NodeRendezvous nodes, LaunchOptions options, Interruption interruption)
     {
         var finished = nodes.FinishAsync();
         await Task.WhenAny(finished, interruption.First, nodes.Failure).ConfigureAwait(false);
         if (options.WaitForNodes is not null && interruption.First.IsCompleted)
         {
             // Other nodes may have succeeded already, and this one's replacement would wait for them in vain.
-            await Task.WhenAny(finished, nodes.Failure, interruption.Second, Task.Delay(ToEnd)).ConfigureAwait(false);
+            await Task.WhenAny(finished, nodes.Failure, interruption.Second, Task.Delay(ToEnd, clock)).ConfigureAwait(false);
         }
 
         return finished.IsCompletedSuccessfully ? new LaunchOutcome(0, null, null) : Ended(nodes, interruption)!;
@@ -268,11 +268,11 @@ internal sealed partial class WorkerGroup : IDisposable
         if (signal is not null) Signal(signal.Value, static worker => worker.Rank is not null);
 
         // A failed rank's peers notice by themselves; a moment lets them say what they were waiting for.
-        await Task.WhenAny(signal is null ? all : ranks, interruption.Second, Task.Delay(grace)).ConfigureAwait(false);
+        await Task.WhenAny(signal is null ? all : ranks, interruption.Second, Task.Delay(grace, clock)).ConfigureAwait(false);
         await WaitForSavesAsync().ConfigureAwait(false);
         if (interruption.Second.IsCompleted) await PassOnHurryAsync(ranks).ConfigureAwait(false);
         Signal(ProcessSignal.Terminate);
-        await Task.WhenAny(all, interruption.Second, Task.Delay(ToEnd)).ConfigureAwait(false);
+        await Task.WhenAny(all, interruption.Second, Task.Delay(ToEnd, clock)).ConfigureAwait(false);
         await WaitForSavesAsync().ConfigureAwait(false);
 
         Task WaitForSavesAsync()

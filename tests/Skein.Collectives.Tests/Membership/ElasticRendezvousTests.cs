@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Microsoft.Extensions.Time.Testing;
 using Skein.Collectives.Rendezvous;
 using Skein.TestKit;
 
@@ -10,8 +11,9 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
     private const int Rounds = 5;
 
     // A process counts as silent after a second.
-    private static readonly TimeSpan Timeout = TimeSpan.FromSeconds(60);
+    private static readonly TimeSpan Timeout = TimeSpan.FromSeconds(150);
 
+    private readonly FakeTimeProvider clock = new();
     private readonly InProcessStore store = new();
     private readonly JobSecret secret = JobSecret.Generate();
     private readonly ConcurrentQueue<((int Process, int Restarts) One, RankMembership Member)> opened = [];
@@ -48,7 +50,7 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
                 if (!waiting.ContainsKey(one)) waiting[one] = EnterAsync(one, size, processes);
             }
 
-            Generation formed = await await Task.WhenAny(waiting.Values).WaitAsync(Timeout);
+            Generation formed = await await AdvanceUntilAsync(Task.WhenAny(waiting.Values));
             (int Process, int Restarts)[] ranks = [.. living.Where(one => formed.Processes.Contains(one.Process)).Order()];
             await Task.WhenAll(ranks.Select(rank => waiting[rank])).WaitAsync(Timeout);
             Assert.Equal(formed.Processes, ranks.Select(static rank => rank.Process));
@@ -86,7 +88,7 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
         Generation[] first = await Task.WhenAll(all.Select(one => EnterAsync(one, size, 3))).WaitAsync(Timeout);
         Assert.All(first, static one => Assert.Equal([0, 1, 2], one.Processes));
         await EndAsync((2, 0), isReported: false);
-        Generation[] second = await Task.WhenAll(all[..2].Select(one => EnterAsync(one, size, 3))).WaitAsync(Timeout);
+        Generation[] second = await AdvanceUntilAsync(Task.WhenAll(all[..2].Select(one => EnterAsync(one, size, 3))));
         Assert.All(second, static one => Assert.Equal([0, 1], one.Processes));
         Generation[] third = await Task.WhenAll(all.Reverse().Select(one => EnterAsync(one, size, 3))).WaitAsync(Timeout);
         Assert.All(third, static one => Assert.Equal([0, 1, 2], one.Processes));
@@ -113,6 +115,13 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
         MessageAssert.Names("process 0…replaced", error.Message);
     }
 
+    // Each step sends the heartbeats that are due, so no living process falls silent on a busy machine.
+    private Task<T> AdvanceUntilAsync<T>(Task<T> task) => Task.Run(async () =>
+    {
+        while (await Task.WhenAny(task, Task.Delay(20)) != task) clock.Advance(TimeSpan.FromMilliseconds(100));
+        return await task;
+    }).WaitAsync(Timeout);
+
     private async Task<Generation> EnterAsync((int Process, int Restarts) one, ElasticSize size, int started)
     {
         var options = new ProcessGroupOptions
@@ -126,6 +135,7 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
             Secret = secret,
             Elastic = size,
             Timeout = Timeout,
+            Clock = clock,
         };
         RankMembership member = await RankMembership.OpenAsync(options, store, CancellationToken.None);
         opened.Enqueue((one, member));

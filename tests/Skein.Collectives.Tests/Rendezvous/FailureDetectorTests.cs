@@ -1,5 +1,6 @@
 using System.Net;
 using System.Threading.Channels;
+using Microsoft.Extensions.Time.Testing;
 using Skein.Collectives.Rendezvous;
 using Skein.TestKit;
 
@@ -10,6 +11,7 @@ public sealed class FailureDetectorTests : IAsyncLifetime
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(20);
     private readonly JobSecret secret = JobSecret.Generate();
+    private readonly FakeTimeProvider clock = new();
     private readonly List<FailureDetector> lifelines = [];
     private AuthenticatedListener listener = null!;
 
@@ -42,7 +44,7 @@ public sealed class FailureDetectorTests : IAsyncLifetime
     public async Task The_cause_is_announced_before_the_rank_counts_as_lost()
     {
         var announced = Channel.CreateUnbounded<FailureDetectorMessage>();
-        await using var hub = new FailureDetectorHub(2, message => announced.Writer.TryWrite(message));
+        await using var hub = new FailureDetectorHub(2, message => announced.Writer.TryWrite(message), clock);
         listener.Serve(ConnectionPurpose.Lifeline, hub.ServeAsync);
         await (await ConnectAsync(1, 2)).DisposeAsync();
 
@@ -189,7 +191,7 @@ public sealed class FailureDetectorTests : IAsyncLifetime
     public async Task A_rank_may_connect_before_rank_0_hosts()
     {
         Task<FailureDetector> early = ConnectAsync(1, 2);
-        FailureDetector host = FailureDetector.Host(listener, 2);
+        FailureDetector host = FailureDetector.Host(listener, 2, clock);
         lifelines.Add(host);
         FailureDetector rank = await early;
         await Task.WhenAll(host.LeaveAsync(Patience), rank.LeaveAsync(Patience));
@@ -199,7 +201,7 @@ public sealed class FailureDetectorTests : IAsyncLifetime
     [Fact]
     public async Task A_connection_dropped_after_its_handshake_is_made_again()
     {
-        await using var hub = new FailureDetectorHub(2, _ => { });
+        await using var hub = new FailureDetectorHub(2, _ => { }, clock);
         using Impostor overloaded =
             Impostor.StartOverloaded(secret, dropped: 2, (socket, hello) => hub.ServeAsync(new PeerStream(socket), hello));
         await using FailureDetector rank = await FailureDetector.ConnectAsync("127.0.0.1", overloaded.Port, 1, 2, secret, Patience);
@@ -236,9 +238,20 @@ public sealed class FailureDetectorTests : IAsyncLifetime
         await using FrameConnection slow = await ConnectByHandAsync();
         Task<JobFailure> verdict = Task.Run(() => ranks[0].ReportTimeout("waited"));
         Assert.IsType<FailureDetectorMessage.Ping>(FailureDetectorMessage.Decode((await slow.ReceiveAsync())!, 2));
-        await Task.Delay(TimeSpan.FromSeconds(1.5), TestContext.Current.CancellationToken);
+        clock.Advance(TimeSpan.FromSeconds(4.9));
         await slow.SendAsync(new FailureDetectorMessage.Pong().Encode());
         Assert.Equal(new JobFailure(FailureKind.Timeout, 0, "waited"), await verdict);
+    }
+
+    [Fact]
+    public async Task A_rank_that_does_not_answer_for_five_seconds_is_called_frozen()
+    {
+        FailureDetector[] ranks = await StartAsync(2, except: 1);
+        await using FrameConnection frozen = await ConnectByHandAsync();
+        Task<JobFailure> verdict = Task.Run(() => ranks[0].ReportTimeout("waited"));
+        Assert.IsType<FailureDetectorMessage.Ping>(FailureDetectorMessage.Decode((await frozen.ReceiveAsync())!, 2));
+        clock.Advance(TimeSpan.FromSeconds(5));
+        MessageAssert.Names("waited…rank 1…frozen", (await verdict).Message);
     }
 
     [Fact]
@@ -266,7 +279,7 @@ public sealed class FailureDetectorTests : IAsyncLifetime
 
     private async Task<FailureDetector[]> StartAsync(int worldSize, int except = -1)
     {
-        lifelines.Add(FailureDetector.Host(listener, worldSize));
+        lifelines.Add(FailureDetector.Host(listener, worldSize, clock));
         for (int rank = 1; rank < worldSize; rank++)
         {
             if (rank != except) await ConnectAsync(rank, worldSize);

@@ -29,7 +29,7 @@ internal sealed class HangWatch : IAsyncDisposable
     public HangWatch(LaunchOptions launch, Func<IReadOnlyDictionary<int, int>> processes, Action<string> end)
     {
         (directory, options, logger, this.processes, this.end) = (launch.RunDirectory!, launch.Hangs!, launch.Logger, processes, end);
-        watching = WatchAsync();
+        watching = WatchAsync(launch.Clock);
     }
 
     /// <inheritdoc/>
@@ -40,22 +40,22 @@ internal sealed class HangWatch : IAsyncDisposable
         closing.Dispose();
     }
 
-    private async Task WatchAsync()
+    private async Task WatchAsync(TimeProvider clock)
     {
-        using var timer = new PeriodicTimer(Beat);
+        using var timer = new PeriodicTimer(Beat, clock);
         string before = "";
-        long since = TimeProvider.System.GetTimestamp();
+        long since = clock.GetTimestamp();
         bool isTold = false;
         while (await timer.WaitForNextTickAsync(closing.Token).ConfigureAwait(false))
         {
             string now = Progress();
             if (now != before)
             {
-                (before, since, isTold) = (now, TimeProvider.System.GetTimestamp(), false);
+                (before, since, isTold) = (now, clock.GetTimestamp(), false);
                 continue;
             }
 
-            TimeSpan silence = TimeProvider.System.GetElapsedTime(since);
+            TimeSpan silence = clock.GetElapsedTime(since);
             // Before the ranks have met there is nothing to tell, and limits of its own.
             if (isTold || now.Length == 0 || silence < options.After) continue;
             isTold = true;
