@@ -35,7 +35,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: .ci/run ${{ matrix.part }}
+      - run: .ci/run all ${{ matrix.part }}
       # Also after a success, since the results hold the duration of every test.
       - if: ${{ !cancelled() }}
         uses: actions/upload-artifact@v4

@@ -17,20 +17,22 @@ internal static class InstructionSets
     ];
 
     /// <summary>Prints the instruction sets, and returns their suites.</summary>
-    public static IEnumerable<TestSuite> Suites()
+    /// <param name="isSmoke">Whether to repeat only the kernels of the collectives, as scalar code.</param>
+    public static IEnumerable<TestSuite> Suites(bool isSmoke)
     {
-        foreach (InstructionSet set in Known)
+        InstructionSet[] sets = isSmoke ? Known[..1] : Known;
+        foreach (InstructionSet set in sets)
         {
             Console.WriteLine($"Numeric tests, {set.Name}: {(set.IsSupported ? string.Join(' ', set.Variables) : "not supported here")}");
         }
 
         // Starting a project that has no such test would take seconds each time.
         DirectoryInfo[] projects = Array.FindAll(
-            new DirectoryInfo(Repository.PathOf("tests")).GetDirectories("*.Tests"),
+            new DirectoryInfo(Repository.PathOf("tests")).GetDirectories(isSmoke ? "Skein.Collectives.Tests" : "*.Tests"),
             static project => project.EnumerateFiles("*.cs", SearchOption.AllDirectories)
                 .Any(static file => File.ReadAllText(file.FullName).Contains(Trait, StringComparison.Ordinal)));
         return
-            from set in Known
+            from set in sets
             where set.IsSupported
             from project in projects
             select new TestSuite(project.Name, "--filter-trait", "Kind=Numeric")

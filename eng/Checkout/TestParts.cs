@@ -38,9 +38,11 @@ internal static class TestParts
         .Union(new DirectoryInfo(Repository.PathOf("tests")).GetDirectories("*.Tests").Select(static folder => folder.Name).Order());
 
     /// <summary>Returns the suites of some parts or of <see cref="All"/>, in the order in which they start.</summary>
-    public static TestSuite[] Plan(IReadOnlyCollection<string> parts)
+    /// <param name="parts">Their names.</param>
+    /// <param name="isSmoke">Whether only a few tests are repeated on other instruction sets, under Wine and on GPUs.</param>
+    public static TestSuite[] Plan(IReadOnlyCollection<string> parts, bool isSmoke)
     {
-        TestSuite[] suites = [.. from part in parts from suite in SuitesOf(part) select suite with { Part = part }];
+        TestSuite[] suites = [.. from part in parts from suite in SuitesOf(part, isSmoke) select suite with { Part = part }];
         if (!Names.All(parts.Contains)) return suites;
 
         // In one process, the end-to-end classes share a queue, warm workers and reference runs. The short suites come last, to fill gaps.
@@ -53,12 +55,12 @@ internal static class TestParts
     /// <summary>Whether it is one of the end-to-end suites on the CPU, of which one at a time keeps the machine busy.</summary>
     public static bool TakesTurns(TestSuite suite) => suite is { Project: EndToEnd, RunsAlone: false, Part: not Gpu };
 
-    private static TestSuite[] SuitesOf(string part) => part switch
+    private static TestSuite[] SuitesOf(string part, bool isSmoke) => part switch
     {
-        Gpu => GpuSuites(),
-        All => [WholeEndToEndSuite(), .. Projects.Select(static project => Suite(project)), WineSuite()],
+        Gpu => GpuSuites(isSmoke),
+        All => [WholeEndToEndSuite(), .. Projects.Select(static project => Suite(project)), WineSuite(isSmoke)],
         Quick => [EndToEndSuite(Quick), .. Projects.Select(static project => Suite(project, Without, Slow))],
-        Platforms => [EndToEndSuite(Platforms), .. InstructionSets.Suites(), WineSuite()],
+        Platforms => [EndToEndSuite(Platforms), .. InstructionSets.Suites(isSmoke), WineSuite(isSmoke)],
         _ => [EndToEndSuite(part), .. Projects.Where(project => PartOf(project) == part).Select(static name => Suite(name, With, Slow))],
     };
 
@@ -90,13 +92,14 @@ internal static class TestParts
     }
 
     // On a busy machine, Wine sometimes breaks a thread that .NET suspends. Its prefix has a cache folder of its own.
-    private static TestSuite WineSuite() =>
-        EndToEndSuite(Wine) with { Name = "Wine", RunsAlone = true, Variables = new(["XDG_CACHE_HOME="]) };
+    private static TestSuite WineSuite(bool isSmoke) =>
+        new(EndToEnd, With, isSmoke ? "Smoke=Wine" : OnWine) { Name = "Wine", RunsAlone = true, Variables = new(["XDG_CACHE_HOME="]) };
 
-    private static TestSuite[] GpuSuites()
+    private static TestSuite[] GpuSuites(bool isSmoke)
     {
         Lazy<string[]> devices = new(TestGpus.Prepare);
-        TestSuite[] suites = [EndToEndSuite(Gpu), new(TrainingTests, With, OnGpu)];
+        string trait = isSmoke ? "Smoke=Gpu" : OnGpu;
+        TestSuite[] suites = [new(EndToEnd, With, trait), new(TrainingTests, With, trait)];
         return [.. suites.Select(suite => suite with { Variables = devices })];
     }
 }

@@ -6,20 +6,22 @@ namespace Skein.Checkout;
 
 /// <summary>Builds and runs the tests, and ends with "N passed, N failed, N skipped".</summary>
 /// <param name="parts">Arguments for <see cref="TestParts.Plan"/>.</param>
+/// <param name="isSmoke">Whether to leave out most repetitions on other platforms.</param>
 /// <param name="checksSkips">Whether a skipped test fails unless <see cref="AllowedSkips"/> lists it.</param>
 /// <param name="options">Further arguments for xUnit.</param>
-internal sealed class TestRun(List<string> parts, bool checksSkips, List<string> options)
+internal sealed class TestRun(List<string> parts, bool isSmoke, bool checksSkips, List<string> options)
 {
     private const string AllowedSkips = "tests/allowed-skips.txt", Results = "artifacts/test-results";
 
     private static readonly string Usage = $"""
-        Usage: ./test [PART... | all] [--no-build] [--check-skips] [XUNIT OPTIONS]
+        Usage: ./test [PART... | all] [--smoke] [--no-build] [--check-skips] [XUNIT OPTIONS]
 
           ./test        The quick part, which needs only the .NET SDK
           ./test PART   One or more parts: {string.Join(", ", TestParts.Names)}
           ./test all    Every test on the CPU; those that need a service are skipped where it is not installed
           ./test gpu    The accelerator tests: on simulated GPUs, or on real ones if SKEIN_LIBTORCH names a CUDA build
 
+        --smoke repeats only a few tests on other instruction sets, under Wine and on GPUs.
         --no-build uses the last build. With --check-skips, a skipped test fails unless {AllowedSkips} lists it.
         Other arguments go to xUnit: ./test all --filter-class '*.CheckpointTests'
         """;
@@ -38,6 +40,7 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
     public static int Run(string[] arguments)
     {
         (List<string> parts, bool builds, bool checksSkips, List<string> options) = ([], true, false, []);
+        bool isSmoke = false;
         foreach (string argument in arguments)
         {
             switch (argument)
@@ -50,6 +53,7 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
                     parts = [.. parts.Union([argument])];
                     break;
                 case "published": (parts, options) = ([TestParts.All], [.. options, "--filter-trait", "Tries=Published"]); break;
+                case "--smoke": isSmoke = true; break;
                 case "--no-build": builds = false; break;
                 case "--check-skips": checksSkips = true; break;
                 case "--no-ansi": break;
@@ -65,7 +69,7 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
         Environment.SetEnvironmentVariable("ORT_DISABLE_TELEMETRY", "1");
         if (parts is []) parts = [TestParts.Quick];
         int code = !builds ? 0 : parts is [TestParts.Quick] ? TestBuild.Quick() : TestBuild.Precompiled(analyzes: false);
-        return code != 0 ? code : new TestRun(parts, checksSkips, options).RunSuites();
+        return code != 0 ? code : new TestRun(parts, isSmoke, checksSkips, options).RunSuites();
     }
 
     /// <summary>Reads the full names of test methods from a list that gives a reason after each.</summary>
@@ -85,7 +89,7 @@ internal sealed class TestRun(List<string> parts, bool checksSkips, List<string>
             options.AddRange("--filter-not-trait", trait);
         }
 
-        TestSuite[] suites = TestParts.Plan(parts);
+        TestSuite[] suites = TestParts.Plan(parts, isSmoke);
         foreach (string results in suites.Select(static suite => $"{Results}/{suite.Part}").Distinct())
         {
             if (Directory.Exists(results)) Directory.Delete(results, recursive: true);

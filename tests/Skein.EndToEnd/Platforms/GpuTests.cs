@@ -123,6 +123,7 @@ public sealed class GpuTests : IDisposable
     }
 
     [Fact]
+    [Trait("Smoke", "Gpu")]
     public async Task Predictions_are_those_of_the_cpu()
     {
         await JsonAsync("train {penguins} --target species --epochs 3 --run-dir {run}");

@@ -17,6 +17,7 @@ public sealed class NcclCommandTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Smoke", "Gpu")]
     public async Task Backend_nccl_has_the_loss_of_host_staging_and_keeps_gradients_off_the_transport()
     {
         JsonElement host = await TrainAsync("host"), nccl = await TrainAsync("nccl");

@@ -57,6 +57,7 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     }
 
     [Fact]
+    [Trait("Smoke", "Wine")]
     public async Task Checkpoints_and_models_move_between_Linux_and_Windows()
     {
         File.Copy(Repository.PathOf("data/penguins.csv"), PathOf("penguins.csv"));

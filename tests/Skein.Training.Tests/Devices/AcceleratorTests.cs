@@ -23,6 +23,7 @@ public sealed class AcceleratorTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Cases))]
+    [Trait("Smoke", "Gpu")]
     public async Task Strategy_matches_the_cpu(string name)
     {
         StrategyCase strategy = StrategyCases.All[name];
