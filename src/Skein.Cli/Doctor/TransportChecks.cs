@@ -1,6 +1,5 @@
 using System.Net;
 using System.Net.Sockets;
-using System.Text;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
@@ -41,42 +40,22 @@ internal static class TransportChecks
     public static Finding Redis()
     {
         const string Name = "redis";
-        const string Address = "127.0.0.1:6379";
-        if (Environment.GetEnvironmentVariable("SKEIN_REDIS_STORE") is { Length: > 0 } configured) return ConfiguredRedis(Name, configured);
-        try
-        {
-            using var client = new TcpClient();
-            client.ConnectAsync(IPEndPoint.Parse(Address)).WaitAsync(Patience).Block();
-            client.GetStream().Write("PING\r\n"u8);
-            client.GetStream().ReadTimeout = (int)Patience.TotalMilliseconds;
-            var reply = new byte[64];
-            var count = client.GetStream().Read(reply);
-            // A server that wants a password answers too, with an error.
-            return count > 0 && reply[0] is (byte)'+' or (byte)'-'
-                ? Finding.Ok(Name, $"server found at {Address}")
-                : Finding.Absent(
-                    Name, $"the server at {Address} is not Redis: {Encoding.ASCII.GetString(reply, 0, count)}",
-                    "set SKEIN_REDIS_STORE=HOST:PORT");
-        }
-        catch (Exception error) when (error is SocketException or IOException or TimeoutException)
+        if (Environment.GetEnvironmentVariable("SKEIN_REDIS_STORE") is not { Length: > 0 } configuration)
         {
             return Finding.Absent(
-                Name, $"no server at {Address}",
+                Name, "SKEIN_REDIS_STORE is not set",
                 "for a rendezvous store that survives rank 0: install Redis (Debian: redis-server), and set SKEIN_REDIS_STORE=HOST:PORT");
         }
-    }
 
-    // Connects as a job would, so that TLS and the credentials are checked too.
-    private static Finding ConfiguredRedis(string name, string configuration)
-    {
         try
         {
+            // As a job would, so that TLS and the credentials are checked too.
             RedisStore.ConnectAsync(configuration, "doctor", Patience).Block().DisposeAsync().AsTask().Block();
-            return Finding.Ok(name, "the server in SKEIN_REDIS_STORE accepts connections");
+            return Finding.Ok(Name, "the server in SKEIN_REDIS_STORE accepts connections");
         }
         catch (RendezvousException error)
         {
-            return Finding.Absent(name, error.Message, "start the server, or correct or unset SKEIN_REDIS_STORE");
+            return Finding.Absent(Name, error.Message, "start the server, or correct or unset SKEIN_REDIS_STORE");
         }
     }
 
