@@ -144,12 +144,7 @@ public sealed record JobRunner
         // A rank must still join its peers, which would otherwise wait for it.
         if (cancellationToken.IsCancellationRequested && !LauncherEnvironment.HasRank()) return new(ExitCodes.Interrupted, null);
         if (StrategyTable.IsFederated(spec.Strategy)) return await FederatedTraining.RunAsync(spec, this, cancellationToken);
-        TrainOptions options = JobResolver.Validate(spec) with { Runner = this };
-        if (DataRules.OfResumed(options) is { } rules)
-        {
-            options = JobResolver.Validate(spec with { DataRules = rules }) with { Runner = this };
-        }
-
+        TrainOptions options = JobResolver.ValidateToRun(spec) with { Runner = this };
         if (UseConsole) options.Phases.IncludeProcessStart();
         StrategyTable.ReportUnused(spec, options.StrategyKind);
         if (LaunchSettings.SpeaksForJob) PretrainedChoice.NoteUnusedFolder(options.Spec);

@@ -120,6 +120,9 @@ public sealed record Workload
     /// <summary>Builds a large model with only its first blocks, to be timed, and returns the number of blocks left out; or null.</summary>
     internal Func<(nn.Module<Tensor, Tensor> Model, int OmittedBlocks)>? CreateExcerpt { get; init; }
 
+    /// <summary>Returns a model's recipe in the releases whose runs store none; null while that is still the default.</summary>
+    internal Func<string, Recipe>? ReleasedRecipe { get; init; }
+
     private Func<IReadOnlyDictionary<string, object>, Workload>? Factory { get; init; }
 
     /// <summary>

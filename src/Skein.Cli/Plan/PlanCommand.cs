@@ -22,9 +22,10 @@ internal static class PlanCommand
         }
 
         MachineReport? machines = planner.PredictsMachines ? await PredictMachinesAsync(options) : null;
-        if (!planner.HasStrategies && planner.PredictsMachines)
+        if (!planner.HasStrategies)
         {
-            Write(new(spec.Workload!, spec.Model!, spec.Workers!.Value, options.MemoryBytes, null, [], null, null, machines), runner);
+            PlanReport only = new(spec.Workload!, spec.Model!, spec.Workers!.Value, options.MemoryBytes, null, [], null, null, machines);
+            Write(only with { Command = PlanReport.FormatCommand(planner.Planned, options) }, runner);
             return 0;
         }
 
@@ -45,7 +46,7 @@ internal static class PlanCommand
                 ? [.. impossible.Select(static entry => new ImpossibleRow(entry.Plan.Mesh.ToString(), (int?)entry.Plan.Zero, entry.Reason))]
                 : null,
             check, machines);
-        Write(report with { Auto = plans.Auto }, runner);
+        Write(report with { Auto = plans.Auto, Command = fits ? report.Plans[0].Command : null }, runner);
         return fits
             ? 0
             : throw new InvalidOperationException(
@@ -78,6 +79,7 @@ internal static class PlanCommand
         }
 
         if (report.Plans.Count > 0) report.WriteForPeople(Console.Out, runner.Verbose);
+        else Console.WriteLine($"--model {report.Model} has only one way to use several workers\nbest: {report.Command}");
         report.Machines?.WriteForPeople(Console.Out);
     }
 }

@@ -22,6 +22,9 @@ internal sealed record PlanReport(
 
     public AutoForecast? Auto { get; init; }
 
+    /// <summary>The command of the best plan; null if none fits.</summary>
+    public string? Command { get; init; }
+
     public static PlanRow Row(PlanPrediction prediction, PlanOptions options) => new(
         prediction.Plan.Mesh.ToString(), (int?)prediction.Plan.Zero, prediction.Plan.Schedule?.ToString(),
         prediction.Plan.Schedule is null ? null : prediction.Plan.MicroBatches,
@@ -75,13 +78,18 @@ internal sealed record PlanReport(
     private static string CommandOf(PlanPrediction prediction, PlanOptions options)
     {
         JobSpec spec = options.Planner.Apply(prediction.Plan);
+        string command = FormatCommand(spec, options);
+        return PlanSyntax.FindUntimedOption(spec) is null ? $"{command} --planned-step {prediction.StepSeconds:0.######}" : command;
+    }
+
+    /// <summary>Returns the shell command that trains a job.</summary>
+    public static string FormatCommand(JobSpec spec, PlanOptions options)
+    {
         // The job first, then the plan.
-        string[] last = ["--workers", "--strategy", "--mesh", "--zero", "--schedule", "--micro-batches"];
+        string[] last = ["--workers", "--strategy", "--mesh", "--zero", "--schedule", "--micro-batches", "--resolved"];
         IEnumerable<string> flags = JobOption.All.OrderBy(option => Array.IndexOf(last, option.Name))
             .SelectMany(option => option.ToArguments(spec with { Workload = null }));
-        string step = $"{prediction.StepSeconds:0.######}";
         string[] words = ["skein", "train", spec.Workload!, .. options.WorkloadArguments, .. flags];
-        if (PlanSyntax.FindUntimedOption(spec) is null) words = [.. words, "--planned-step", step];
         return string.Join(' ', words.Select(ShellWord.Quote));
     }
 }

@@ -29,12 +29,17 @@ internal static class PlanSyntax
     // They change the memory of a pretrained model, but the model is timed without them.
     private static readonly string[] OfMemory = ["--lora", "--precision", "--device", "--activation-checkpointing"];
 
+    private static readonly HelpGroup[] OfModel =
+        [HelpGroup.Data, HelpGroup.TableFormat, HelpGroup.Language, HelpGroup.Recommendations, HelpGroup.Schedule, HelpGroup.JobFiles];
+
+    // A plan times one fit, on the data that this machine has.
+    private static readonly string[] Unpredictable = ["--folds", "--refit", "--local-data"];
+
     private static readonly string[] Shared =
     [
-        "--model", "--workers", "--batch-size", "--optimizer", "--text", "--tokenizer", "--context", "--target", "--task", "--ignore",
-        "--column", "--skip-bad-rows", "--set", .. Skein.Data.TableOptions.Flags, "--epochs", "--trees", "--tree-option", "--test-data",
-        "--validation-split", "--group-column", "--time-column", "--weight-column", "--window", "--horizon", "--frequency", "--per-period",
-        "--known-columns", "--user-column", "--item-column", "--factors", "--iterations", .. OfMemory,
+        "--model", "--workers", "--batch-size", "--optimizer", "--learning-rate", "--weight-decay", "--max-gradient-norm", "--epochs",
+        "--max-steps", "--seed", "--trees", "--tree-option", .. OfMemory,
+        .. JobOption.Of(OfModel).Select(static option => option.Name).Except(Unpredictable),
     ];
 
     public static Command Create(Func<PlanOptions, Task<int>> run) => NewCommand.Of(

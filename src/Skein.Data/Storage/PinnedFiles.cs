@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Collectives.Files;
 
 namespace Skein.Data;
 
@@ -37,7 +38,7 @@ internal sealed class PinnedFiles
         Current is { expected: not null } pins ? pins.listed.GetOrAdd($"{reader} {path}", key => pins.Choose(key, path, list())) : list();
 
     /// <summary>Returns whether the job that this process joins or resumes has pinned a folder or pattern.</summary>
-    public static bool HasPinned(string reader, string path) => Current?.expected?.ContainsKey($"{reader} {path}") == true;
+    public static bool HasPinned(string reader, string path) => Current?.FindExpected($"{reader} {path}") is not null;
 
     /// <summary>Begins to pin listings.</summary>
     /// <param name="earlier">The result of <see cref="Export"/> in the job that this process joins or resumes; or null.</param>
@@ -46,10 +47,27 @@ internal sealed class PinnedFiles
     /// <summary>Returns the listings so far.</summary>
     public Dictionary<string, string[]> Export() => new(listed);
 
+    /// <summary>Returns the listings under their absolute paths too, by which a <c>job.json</c> names them.</summary>
+    public Dictionary<string, string[]> ExportForStorage()
+    {
+        Dictionary<string, string[]> listings = Export();
+        foreach ((string key, string[] names) in listed) listings[MakeAbsolute(key)] = names;
+        return listings;
+    }
+
+    private static string MakeAbsolute(string key)
+    {
+        string[] parts = key.Split(' ', 2);
+        bool isLocal = parts[1].Length > 0 && LocalPath.SchemeOf(parts[1]) is null;
+        return isLocal ? $"{parts[0]} {Path.TrimEndingDirectorySeparator(Path.GetFullPath(parts[1]))}" : key;
+    }
+
+    private string[]? FindExpected(string key) => expected?.GetValueOrDefault(key) ?? expected?.GetValueOrDefault(MakeAbsolute(key));
+
     private string[] Choose(string key, string path, string[] present)
     {
         // If some are gone, the comparison with the other hosts or with the checkpoint says how the data differs.
-        if (expected!.GetValueOrDefault(key) is not { } names || names.Except(present).Any()) return present;
+        if (FindExpected(key) is not { } names || names.Except(present).Any()) return present;
         if (present.Length > names.Length)
         {
             NoticeLog.Raise(NoticeCode.UnusedFile,

@@ -2,7 +2,7 @@ namespace Skein.Data;
 
 /// <summary>
 /// The behaviours that <c>--data-rules</c> selects. A run resumes only under the rules that it began with, so a change to how data is
-/// split, preprocessed or fitted by default gets a name here and the next version. No other code compares versions.
+/// split or preprocessed gets a name here and the next version. A default needs none: runs store theirs. No other code compares versions.
 /// </summary>
 /// <param name="Version">From 1 to <see cref="LatestVersion"/>.</param>
 internal sealed record DataRuleSet(int Version)
@@ -79,6 +79,7 @@ internal sealed record DataRuleSet(int Version)
     public bool TimesFitWorkers => Since(4);
     public bool ClipsIntervalsAtZero => Since(4);
     public bool SpreadsBatchesOverManyRanks => Since(5);
+    public bool StoresDefaults => Since(6);
 
     // Anomalies
     public bool LearnsUsualLevels => Since(3);

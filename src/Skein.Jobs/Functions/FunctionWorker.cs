@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Skein.Data;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.LibTorch;
@@ -78,7 +79,12 @@ internal sealed class FunctionWorker : IDisposable
     private async Task<LoadedJob> LoadAsync(Invocation request, CancellationToken cancellationToken)
     {
         var key = (request.JobId, request.Job, request.Data, request.Storage, request.S3Endpoint);
-        if (last is not null && last.Key == key) return last;
+        if (last is not null && last.Key == key)
+        {
+            CheckBaseModel(request, last.Options.Spec);
+            return last;
+        }
+
         last?.Data.Dispose();
         last = null;
 
@@ -87,7 +93,11 @@ internal sealed class FunctionWorker : IDisposable
         FunctionSettings.CheckSupported(spec);
         if (spec.Strategy != LocalSgdTraining.Kind.Name) throw new UsageException("a function runs only --strategy local-sgd");
         CheckpointStorage storage = CheckpointLocation.Open(request.Storage, request.S3Endpoint);
-        TrainOptions options = Inspect(spec);
+        byte[]? listing = request.HasListing ? new RoundFiles(storage, request.JobId).ReadListing() : null;
+        LakeTables.BeginJob();
+        PinnedFiles.BeginJob();
+        TrainOptions options = Inspect(spec, listing, request.DataVersion);
+        CheckBaseModel(request, spec);
         NativeLibTorch.Load();
         options = await WorkerData.LoadAsync(options, cancellationToken);
         TaskData data = options.Data!;
@@ -102,11 +112,22 @@ internal sealed class FunctionWorker : IDisposable
         return last = new LoadedJob(key, options, data, storage);
     }
 
-    private static TrainOptions Inspect(JobSpec spec)
+    // Every invocation reads the weights again.
+    private static void CheckBaseModel(Invocation request, JobSpec spec)
+    {
+        if (request.BaseChecksum is null) return;
+        string? found = BaseModel.ComputeChecksum(spec);
+        if (found == request.BaseChecksum) return;
+        throw new InvalidDataException(
+            $"the function's base model {BaseModel.FindPath(spec)} has the checksum {found}, but the driver's has {request.BaseChecksum}: "
+            + "give both the same weights");
+    }
+
+    private static TrainOptions Inspect(JobSpec spec, byte[]? listing, long? version)
     {
         try
         {
-            return JobResolver.PrepareData(JobResolver.Validate(spec, spec.Workers ?? 1));
+            return JobResolver.PrepareData(JobResolver.Validate(spec, spec.Workers ?? 1) with { DriverData = (listing, version) });
         }
         catch (UsageException error) when (DataChoice.NamesData(spec) && !DataChoice.IsRemote(spec))
         {

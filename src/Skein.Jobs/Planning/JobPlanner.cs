@@ -52,10 +52,11 @@ public sealed class JobPlanner
             BatchSize = HasStrategies ? options.BatchSize : null,
             Workers = workers,
             RunDirectory = null,
+            Resolved = options.Resolved.Format(),
         };
     }
 
-    /// <summary>The job, with its workload, model, batch size and number of workers filled in.</summary>
+    /// <summary>The job, with its workload, model, batch size, number of workers and resolved values filled in.</summary>
     public JobSpec Spec { get; }
 
     /// <summary>Whether the model is a network, for which <see cref="RankAsync"/> compares the strategies.</summary>
@@ -63,6 +64,13 @@ public sealed class JobPlanner
 
     /// <summary>Whether the job reads a table, for which <see cref="PredictMachinesAsync"/> compares numbers of machines.</summary>
     public bool PredictsMachines => options.Task.Traits.Options.Contains(FitWorkerSettings.Option);
+
+    /// <summary>The job to train, before any strategy. A batch size that is given as an option would have to divide evenly.</summary>
+    internal JobSpec Planned => Spec with
+    {
+        BatchSize = options.AllowsUnevenShares ? options.Spec.BatchSize : Spec.BatchSize,
+        Workers = Spec.Workers == 1 ? null : Spec.Workers,
+    };
 
     /// <summary>Whether the memory follows from a pretrained model's configuration, for any precision, adapters and device.</summary>
     internal bool EstimatesMemory => options.Network?.EstimateMemory is not null;
@@ -114,7 +122,7 @@ public sealed class JobPlanner
             ? await Measurements.CollectivesAsync(runner, workers, sizeof(float) * profile.ParameterCount)
             : CollectiveCosts.OfLink(link.BytesPerSecond, link.Latency.TotalSeconds);
         (IReadOnlyList<ParallelPlan> possible, IReadOnlyList<ImpossiblePlan> impossible) =
-            PlanCandidates.Of(profile, workers, options.BatchSize);
+            PlanCandidates.Of(profile, workers, options.BatchSize, options.AllowsUnevenShares);
         IEnumerable<PlanPrediction> predictions = possible.Select(plan => Planner.Predict(profile, collectives, plan, options.BatchSize));
         return possible.Count > 0
             ? new JobPlans(Planner.Order(predictions.Select(WithEstimatedMemory), memoryBytes), impossible)
@@ -130,7 +138,7 @@ public sealed class JobPlanner
     public JobSpec Apply(ParallelPlan plan)
     {
         ArgumentNullException.ThrowIfNull(plan);
-        if (Spec.Workers == 1) return Spec with { Workers = null };
+        if (Spec.Workers == 1) return Planned;
         string strategy = (plan.Data > 1, plan.Stages > 1, plan.Tensor > 1) switch
         {
             (true, false, false) => plan.Zero is null ? DataParallelTraining.Ddp : MeshTraining.Sharded,
@@ -138,7 +146,7 @@ public sealed class JobPlanner
             (false, false, true) => MeshTraining.Tensor,
             _ => MeshTraining.Mesh,
         };
-        return Spec with
+        return Planned with
         {
             Strategy = strategy,
             Mesh = strategy == MeshTraining.Mesh ? plan.Mesh.ToString() : null,

@@ -7,6 +7,7 @@ using Skein.Core.Runs;
 using Skein.Data;
 using Skein.Training;
 using Skein.Training.Elastic;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -40,7 +41,7 @@ public sealed class JobReplay
         (string[] command, threads) = ReadConfiguration(Path.Combine(run, RunFiles.Configuration));
         string file = Path.Combine(run, RunFiles.Job);
         JobSpec spec = File.Exists(file) || parseCommand is null ? JobSpec.Load(file) : parseCommand(command);
-        spec = spec with { RunDirectory = this.directory };
+        spec = spec with { RunDirectory = this.directory, Resolved = spec.Resolved ?? ResolvedValues.OfEarlierRelease };
         if (DataChoice.NamesData(spec)) spec = spec with { DataRules = spec.DataRules ?? DataRuleSet.OfUnmarkedRun.Version };
         string? endpoint = DataChoice.UsesEndpoint(spec) ? spec.S3Endpoint : null;
         spec = spec.Without(JobOption.Of(HelpGroup.Checkpoints)) with { CheckpointEvery = null, Resume = false, S3Endpoint = endpoint };
@@ -52,6 +53,11 @@ public sealed class JobReplay
         CheckReproducible(options, generations);
         CheckChoices(generations);
         CheckFolds(options);
+        if (BaseModel.DescribeChange(spec, BaseModel.ComputeChecksum(spec)) is { } change)
+        {
+            throw new UsageException($"{change}: restore it to replay the run");
+        }
+
         if (Directory.Exists(this.directory) && Directory.EnumerateFileSystemEntries(this.directory).Any()
             && !File.Exists(Path.Combine(this.directory, Mark)))
         {

@@ -102,8 +102,16 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     public long? FindResumedDataVersion(TrainOptions job)
     {
         if (FindResumed(job.RunDirectory) is not { DataVersion: { } version } index) return null;
+        return RepeatsFinishedRun(job, index) ? null : version;
+    }
+
+    /// <summary>Returns whether a job meets the checkpoint of its own finished run, which new data would replace.</summary>
+    public bool RepeatsFinishedRun(TrainOptions job, CheckpointIndex index)
+    {
+        // The data has not chosen the default model yet.
+        if (job.Spec.Model is null) job = job with { Model = index.Model ?? job.Model };
         bool isRepeated = Resume && new ResumeRules(job).Repeats(index);
-        return isRepeated && new CheckpointFolder(StorageOf(RunOf(job.RunDirectory) ?? "")).IsFinished(index.Step) ? null : version;
+        return isRepeated && new CheckpointFolder(StorageOf(RunOf(job.RunDirectory) ?? "")).IsFinished(index.Step);
     }
 
     public CheckpointStorage StorageOf(string runDirectory) =>

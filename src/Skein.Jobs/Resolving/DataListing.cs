@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Data;
 using Skein.Training.Checkpointing;
@@ -7,13 +8,14 @@ namespace Skein.Jobs;
 
 /// <summary>
 /// Passes the list of a job's files on to the workers that join it, and to a job that resumes it. The list lies beside the checkpoints
-/// until the run has finished, after which a repeated command reads the files that it finds.
+/// until the run has finished, after which a repeated command reads the files that it finds. A replay reads the run
+/// directory's copy, and a function that of its driver.
 /// </summary>
 /// <remarks>A job has one listing, or under <c>--local-data</c> one for each rank.</remarks>
 internal static class DataListing
 {
-    private const string FileName = "data-files.json";
-    private const int LargestFile = 256 << 20;
+    public const string FileName = "data-files.json";
+    public const int LargestFile = 256 << 20;
 
     // A later one overrides an earlier one. Without a shared disk, a finished run may have left its list on a former rank 0.
     private enum Knowledge { Nothing, StoredListings, RunHasFinished, RunningListings }
@@ -27,6 +29,7 @@ internal static class DataListing
         if (PinnedFiles.Current is not { } pins) return;
         Dictionary<string, string[]>[]? listings = null;
         if (!pins.IsEmpty) listings = [pins.Export()];
+        else if ((job.DriverData?.Listing ?? ReadReplayed()) is { } given) listings = Parse(given);
         else if (mayResume) listings = Read(job);
 
         listings = Share(listings, ranks, hasFinished: job.Checkpoints.Resume && HasSummary(job), isRunning: !pins.IsEmpty);
@@ -36,16 +39,32 @@ internal static class DataListing
     /// <summary>Tells every rank the files of all hosts, because any survivor may write a checkpoint. Collective.</summary>
     public static void GatherLocalFiles(ReadingGroup ranks)
     {
-        if (PinnedFiles.Current is { } pins) pins.OfAllRanks = ranks.AllGather(pins.Export());
+        if (PinnedFiles.Current is { } pins) pins.OfAllRanks = ranks.AllGather(pins.ExportForStorage());
     }
 
     /// <summary>Stores the list beside the checkpoints, once.</summary>
     public static void Record(CheckpointStorage storage)
     {
         if (PinnedFiles.Current is not { IsEmpty: false, IsRecorded: false } pins) return;
-        Dictionary<string, string[]>[] listings = pins.OfAllRanks ?? [pins.Export()];
-        storage.Write("", FileName, new MemoryStream(JsonSerializer.SerializeToUtf8Bytes(listings)));
+        storage.Write("", FileName, new MemoryStream(Serialize()!));
         pins.IsRecorded = true;
+    }
+
+    /// <summary>Returns the content of the list's file; null if the job reads no folder or pattern.</summary>
+    public static byte[]? Serialize()
+    {
+        if (PinnedFiles.Current is not { IsEmpty: false } pins) return null;
+        Dictionary<string, string[]>[] listings = pins.OfAllRanks ?? [pins.ExportForStorage()];
+        return JsonSerializer.SerializeToUtf8Bytes(listings);
+    }
+
+    /// <summary>Replaces the list in the run directory.</summary>
+    public static void WriteToRun(TrainOptions job, string run)
+    {
+        string path = Path.Combine(run, FileName);
+        // A replay of --local-data reads the files of all hosts from one folder.
+        if (!job.Spec.LocalData && Serialize() is { } content) DurableFile.Write(path, file => file.Write(content));
+        else File.Delete(path);
     }
 
     /// <summary>Removes the list of a run that has finished.</summary>
@@ -69,6 +88,25 @@ internal static class DataListing
         return ranks.AllGather(ranks.Rank == teller ? own : null)[teller];
     }
 
+    private static byte[]? ReadReplayed()
+    {
+        if (Environment.GetEnvironmentVariable(ChoiceLog.FollowVariable) is not { Length: > 0 } run) return null;
+        string path = Path.Combine(run, FileName);
+        return File.Exists(path) ? BoundedFile.ReadAllBytes(path, LargestFile) : null;
+    }
+
+    private static Dictionary<string, string[]>[]? Parse(byte[] content)
+    {
+        try
+        {
+            return JsonSerializer.Deserialize<Dictionary<string, string[]>[]>(content);
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"the job's {FileName} is damaged: {error.Message}", error);
+        }
+    }
+
     private static bool HasSummary(TrainOptions job) =>
         CheckpointSettings.RunOf(job.RunDirectory) is { } run && File.Exists(Path.Combine(run, RunFiles.Summary));
 
@@ -81,9 +119,9 @@ internal static class DataListing
             CheckpointStorage storage = job.Checkpoints.StorageOf(run ?? "");
             long length = storage.Files("").GetValueOrDefault(FileName);
             if (length is 0 or > LargestFile || !new CheckpointFolder(storage).HasWork()) return null;
-            return JsonSerializer.Deserialize<Dictionary<string, string[]>[]>(storage.ReadAll("", FileName, length));
+            return Parse(storage.ReadAll("", FileName, length));
         }
-        catch (Exception error) when (error is JsonException or IOException or UnauthorizedAccessException)
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
         {
             // The checkpoint's checksum still refuses other rows.
             return null;

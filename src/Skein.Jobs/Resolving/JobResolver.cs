@@ -31,11 +31,22 @@ internal static class JobResolver
     /// <summary>Validates the job for the world size of this process's launcher, or else for the requested number of workers.</summary>
     public static TrainOptions Validate(JobSpec spec) => Validate(spec, Usage.Of(() => WorldSizeOf(spec)));
 
+    /// <summary>Validates a job that is about to run, with the data rules and the resolved values of any run that it resumes.</summary>
+    public static TrainOptions ValidateToRun(JobSpec spec, int? workers = null)
+    {
+        int worldSize = workers ?? Usage.Of(() => WorldSizeOf(spec));
+        TrainOptions asked = Parse(spec, worldSize);
+        if (DataRules.OfResumed(asked) is { } rules) asked = Parse(spec with { DataRules = rules }, worldSize);
+        return Complete(asked with { Resumed = ResumedRun.Find(asked) });
+    }
+
     /// <summary>
     /// Stage 1: parses and checks every option, and reads no data. The result has the workload's declared defaults, so that a conflict with
     /// the strategy is refused before a large file is read.
     /// </summary>
-    public static TrainOptions Validate(JobSpec spec, int worldSize) => Usage.Of(() =>
+    public static TrainOptions Validate(JobSpec spec, int worldSize) => Complete(Parse(spec, worldSize));
+
+    private static TrainOptions Parse(JobSpec spec, int worldSize) => Usage.Of(() =>
     {
         if (LocalPath.SchemeOf(spec.RunDirectory ?? "") is { } scheme && BucketService.Of(spec.RunDirectory) is null)
         {
@@ -46,6 +57,7 @@ internal static class JobResolver
         bool isAlone = worldSize == 1 && LaunchSettings.ReadElastic(spec, null) is null;
         StrategyKind strategy = StrategyTable.Find(spec.Strategy ?? (isAlone ? SingleTraining.Kind : DataParallelTraining.Kind).Name);
         StrategyTable.Check(spec, strategy);
+        ResolvedJob.Check(spec);
         spec = InheritedOptions.Apply(spec);
         (LearningTask task, Workload? network, string model) = WorkloadChoice.Of(spec);
         ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);
@@ -76,7 +88,13 @@ internal static class JobResolver
         };
         BackendSettings.Check(asked);
         PrecisionSettings.Check(asked, IsInLockstep(spec, strategy));
-        TrainOptions job = FitWorkerSettings.Checked(HostData.Checked(WithDefaults(asked, network)));
+        return asked;
+    });
+
+    private static TrainOptions Complete(TrainOptions asked) => Usage.Of(() =>
+    {
+        ResolvedJob.Follow(asked, data: null);
+        TrainOptions job = FitWorkerSettings.Checked(HostData.Checked(WithDefaults(asked, asked.Network)));
         return CheckpointSettings.Checked(PlannedPause.Checked(BalanceSettings.Checked(job)));
     });
 
@@ -96,25 +114,38 @@ internal static class JobResolver
             // Every worker that had trained may have failed, leaving only checkpoints.
             DataListing.Pin(job, options.Group, mayResume: job.Checkpoints.Resume || group?.Generation > 0);
             if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
-            if (fold is not null) options = options with { ChosenNgrams = job.Data?.Options.ChosenNgrams };
+            job = fold is null ? ResolveModel(job) : job with { Resolved = job.Resolved.CreateForFold() };
+            options = options with { Resolved = ResolvedJob.OpenModel(job) };
             options = options with { ReadResumedChecksum = () => job.Checkpoints.FindResumed(job.RunDirectory)?.Order?.Fingerprint };
             return FillDefaults(job with { Data = DefaultRefit.Prepare(job, Pinned(options, job)) });
         });
     }
 
     /// <summary>Stage 3: gives the options that the user left out the defaults of the network as fitted to its data.</summary>
-    public static TrainOptions FillDefaults(TrainOptions job) =>
-        ReferenceEquals(job.Data!.Network, job.Network) ? job : Usage.Of(() => WithDefaults(job, job.Data.Network));
+    public static TrainOptions FillDefaults(TrainOptions job)
+    {
+        if (job.Data!.Options.Fold is null) ResolvedJob.Follow(job, job.Data);
+        return job.Data.Network is { } network ? Usage.Of(() => WithDefaults(job, network)) : job;
+    }
 
     /// <summary>Recomputes only what depends on the world size: the elastic batch size and learning rate, and the strategy.</summary>
     public static TrainOptions Resize(TrainOptions job, int worldSize) =>
         worldSize == job.WorldSize ? job : Usage.Of(() => Sized(Unsized(job), worldSize));
 
+    // The task's stored choices belong to one model, which must therefore be known before the data is read.
+    private static TrainOptions ResolveModel(TrainOptions job)
+    {
+        ResolvedJob.Follow(job, data: null);
+        job = job with { BaseChecksum = job.BaseChecksum ?? BaseModel.ComputeChecksum(job.Spec) };
+        BaseModel.Record(job);
+        return job.Network is null ? job : job with { Model = ResolvedJob.ChooseModel(job) };
+    }
+
     private static TaskOptions Pinned(TaskOptions options, TrainOptions job)
     {
         if (options.Data.Length == 0) return options;
         long? version = LakeTables.Pin(
-            options.Data, options.Group, () => GivenDataVersion ?? job.Checkpoints.FindResumedDataVersion(job));
+            options.Data, options.Group, () => job.DriverData?.Version ?? GivenDataVersion ?? job.Checkpoints.FindResumedDataVersion(job));
         // Another host's own table may have rows.
         if (version is not null && !options.Group.HasLocalData) LakeTables.RefuseEmpty(options.Data);
         if (options.TestData is { } test) LakeTables.Pin(test, options.Group);
@@ -126,8 +157,11 @@ internal static class JobResolver
         if (workload is null) return Sized(job, job.WorldSize);
         JobSpec spec = job.Spec;
         job = Unsized(job) with { Network = workload };
-        if (spec.Model is null && job.HasOwnData) job = job with { Model = workload.Models[0].Name };
-        Hyperparameters defaults = workload.DefaultsOf(job.Model);
+        job = job with { Model = ResolvedJob.ChooseModel(job) };
+        // The data may have chosen another model, to which the task's choices then belong.
+        ResolvedJob.OpenModel(job);
+        Recipe recipe = RecipeChoice.Choose(job, job.Resolved);
+        Hyperparameters defaults = recipe.Settings;
         if (job.HasOwnData && defaults.Optimizer == "adamw")
         {
             // Parameter servers have no AdamW, and its decoupled weight decay would be far too strong as another optimizer's L2 penalty.
@@ -138,6 +172,7 @@ internal static class JobResolver
         string optimizer = Usage.OneOf("optimizer", spec.Optimizer ?? defaults.Optimizer, OptimizerChoice.Names);
         job = job with
         {
+            Recipe = recipe,
             Defaults = ScheduleSettings.Read(spec, defaults),
             Epochs = (int)Usage.AtLeast("--epochs", spec.Epochs ?? defaults.Epochs, 1),
             BatchSize = (int)Usage.AtLeast("--batch-size", spec.BatchSize ?? defaults.BatchSize, 1),
@@ -165,6 +200,9 @@ internal static class JobResolver
     {
         WorldSize = job.WorldSize,
         Data = job.Data,
+        Resolved = job.Resolved,
+        Resumed = job.Resumed,
+        BaseChecksum = job.BaseChecksum,
         Runner = job.Runner,
         RunDirectory = job.RunDirectory,
         UsesThreads = job.UsesThreads,

@@ -34,6 +34,8 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
 
     public IReadOnlyDictionary<string, string> Options { get; } = Describe(job.Spec);
 
+    public string Resolved => job.Resolved.Format();
+
     private bool IsLearner => job.Task.Traits.Learner is not null;
 
     public bool Repeats(CheckpointIndex index) =>

@@ -38,7 +38,7 @@ internal static class ScheduleSettings
         // Not limited by --max-steps, so that a run that is stopped and resumed has the rates of an uninterrupted one.
         long steps = options.Spec.DecaySteps ?? options.Epochs * ((samples + options.BatchSize - 1) / options.BatchSize);
         (double peak, int warmup) = (options.LearningRate, options.Defaults!.WarmupSteps);
-        Func<long, long, double>? factor = options.Workload.LearningRateSchedule;
+        Func<long, long, double>? factor = options.Recipe!.Decay;
         return options.Spec.LrSchedule switch
         {
             Constant => WarmupSchedule.Constant(peak, warmup),

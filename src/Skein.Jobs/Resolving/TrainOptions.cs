@@ -27,6 +27,18 @@ internal sealed record TrainOptions
     /// <summary>This process's part in <c>status.json</c>. All copies of these options share it.</summary>
     public WorkerStatus Status { get; init; } = new();
 
+    /// <summary>The values that Skein has chosen so far. All copies of these options share them, except those of a fold.</summary>
+    public ResolvedValues Resolved { get; init; } = new();
+
+    /// <summary>The stored values of the run that the job resumes; null for a new run.</summary>
+    public ResumedRun? Resumed { get; init; }
+
+    /// <summary>The checksum of the <see cref="BaseModel"/>; null without one, and until the data are prepared.</summary>
+    public string? BaseChecksum { get; init; }
+
+    /// <summary>The files and the version of a lake table that the driver of a function has read; null in any other process.</summary>
+    public (byte[]? Listing, long? Version)? DriverData { get; init; }
+
     public required LearningTask Task { get; init; }
 
     /// <summary>The job's data in this process; null until they are prepared.</summary>
@@ -40,6 +52,9 @@ internal sealed record TrainOptions
 
     /// <summary>The name of one of the workload's models.</summary>
     public required string Model { get; init; }
+
+    /// <summary>The network's resolved defaults, before the options override them.</summary>
+    public Recipe? Recipe { get; init; }
 
     /// <summary>The settings that train the network well.</summary>
     public Hyperparameters? Defaults { get; init; }
@@ -124,6 +139,9 @@ internal sealed record TrainOptions
     /// <summary>Whether the job trains on the user's own data, from which Skein chooses the default hyperparameters.</summary>
     public bool HasOwnData => !Task.Traits.HasFixedDefaults;
 
+    /// <summary>Whether the batch size need not divide among the workers: they are elastic, or it was chosen for the data.</summary>
+    public bool AllowsUnevenShares => Elastic is not null || (Spec.BatchSize is null && HasOwnData);
+
     /// <summary>Whether the workers are threads of this process; see <see cref="ThreadWorkers"/>.</summary>
     public bool UsesThreads { get; init; }
 
@@ -141,6 +159,7 @@ internal sealed record TrainOptions
         Seed = Seed,
         DataRules = DataRules.Of(Spec),
         Set = WorkloadSettings.Format(Network),
+        Resolved = Resolved.Format(),
         // Resuming from the run's own checkpoint gives the result of an uninterrupted run.
         ResumeFrom = Checkpoints.ResumeFrom?.IsIn(Checkpoints.StorageOf(directory)) == true ? null : Spec.ResumeFrom,
     }).ToRepeatable();
@@ -150,9 +169,7 @@ internal sealed record TrainOptions
     public int ShareOf(int sharing)
     {
         (int share, int rest) = Math.DivRem(BatchSize, sharing);
-        // Elastic workers share it as evenly as possible, and so do any workers a batch size that was chosen for the user's data.
-        bool mayBeUneven = Elastic is not null || (Spec.BatchSize is null && HasOwnData);
-        if (rest == 0 || (mayBeUneven && share > 0)) return share;
+        if (rest == 0 || (AllowsUnevenShares && share > 0)) return share;
         string workers = sharing == WorldSize ? $"{sharing} workers" : $"{sharing} data-parallel workers";
         string nearest = share == 0 ? $"{sharing}" : $"{share * sharing} or {(share + 1) * sharing}";
         throw new UsageException(

@@ -183,6 +183,7 @@ public sealed class JobOption
         {
             case null: break;
             case bool isOn: json.WriteBoolean(Key, isOn); break;
+            case string text when ValueName == "NAME=VALUE": WritePairs(json, text); break;
             case string text: json.WriteString(Key, text); break;
             case int number: json.WriteNumber(Key, number); break;
             case long number: json.WriteNumber(Key, number); break;
@@ -194,6 +195,20 @@ public sealed class JobOption
                 json.WriteEndArray();
                 break;
         }
+    }
+
+    private void WritePairs(Utf8JsonWriter json, string text)
+    {
+        string[][] pairs = Array.ConvertAll(text.Split(','), static pair => pair.Split('=', 2));
+        if (pairs.Any(static pair => pair.Length != 2))
+        {
+            json.WriteString(Key, text);
+            return;
+        }
+
+        json.WriteStartObject(Key);
+        foreach (string[] pair in pairs) json.WriteString(pair[0], pair[1]);
+        json.WriteEndObject();
     }
 
     // Levenshtein distance, one row at a time.

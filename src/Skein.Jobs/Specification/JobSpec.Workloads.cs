@@ -1,6 +1,6 @@
 namespace Skein.Jobs;
 
-// The options of a custom workload.
+// The options of job files and custom workloads.
 public sealed partial record JobSpec
 {
     /// <summary>Precedes the name of a workload's setting in <see cref="With"/> and in a search space.</summary>
@@ -10,4 +10,13 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.JobFiles, "--set", "NAME=VALUE", "Change a setting that a custom workload declares; repeatable", For = Strategies.Train)]
     public IReadOnlyList<string>? Set { get; init; }
+
+    /// <summary>
+    /// The values that Skein chose for a run or a plan, as <c>NAME=VALUE</c> pairs between commas. They replace the defaults, so that the
+    /// job trains the same model with new data or a later version of Skein. Options override them.
+    /// </summary>
+    [JobOption(
+        HelpGroup.JobFiles, "--resolved", "NAME=VALUE", "Defaults to repeat, as job.json and skein plan write them; options override them",
+        JoinsValues = true, For = Strategies.Train)]
+    public string? Resolved { get; init; }
 }

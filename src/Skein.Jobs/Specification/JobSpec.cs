@@ -46,7 +46,9 @@ public sealed partial record JobSpec
 
         JobSpec copy = this with { };
         JobOption.Get(option).SetValue(copy, value);
-        // Changing one of the workload's settings keeps the others.
+        // Changing one of the resolved values or of the workload's settings keeps the others.
+        bool addsValues = Resolved is not null && copy.Resolved is not null && copy.Resolved != Resolved;
+        if (addsValues) return copy with { Resolved = $"{Resolved},{copy.Resolved}" };
         return Set is null || copy.Set is null || copy.Set == Set ? copy : copy with { Set = [.. Set, .. copy.Set] };
 
         string[]? Assign(IReadOnlyList<string>? assignments, string prefix) => ($"{option[prefix.Length..]}=", value) switch

@@ -2,6 +2,7 @@ using System.Globalization;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -55,10 +56,13 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
             throw new UsageException("--consensus-step needs --compression, which --gossip push does not support");
         }
 
+        ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, pushes ? Push : Average);
+        string topology = resolved.Choose("topology", pushes ? "exponential" : "ring");
+        double consensusStep = resolved.Choose("consensus-step", new GossipOptions().ConsensusStep);
         var options = new GossipOptions
         {
-            Topology = GossipTopology.Parse(spec.Topology ?? (pushes ? "exponential" : "ring")),
-            ConsensusStep = spec.ConsensusStep ?? new GossipOptions().ConsensusStep,
+            Topology = GossipTopology.Parse(spec.Topology ?? topology),
+            ConsensusStep = spec.ConsensusStep ?? consensusStep,
             Seed = asked.Seed,
             MeasureEvery = MeasureEvery,
         };

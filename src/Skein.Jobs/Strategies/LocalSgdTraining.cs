@@ -1,5 +1,6 @@
 using Skein.Jobs.Functions;
 using Skein.Training;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -30,9 +31,10 @@ internal sealed class LocalSgdTraining(LocalSgdOptions options) : TrainStrategy(
 
     private static TrainStrategy Read(JobSpec spec, TrainOptions asked)
     {
-        LocalSgdOptions chosen = ReadOuter(spec);
+        LocalSgdOptions chosen = ChooseDefaults(spec, ResolvedJob.OpenStrategy(asked, spec.Outer));
         LocalSgdOptions options = chosen with
         {
+            LocalSteps = spec.LocalSteps ?? chosen.LocalSteps,
             OuterLearningRate = spec.OuterLearningRate ?? chosen.OuterLearningRate,
             OuterMomentum = spec.OuterMomentum ?? chosen.OuterMomentum,
             SynchronousSteps = spec.SynchronousSteps ?? chosen.SynchronousSteps,
@@ -43,10 +45,23 @@ internal sealed class LocalSgdTraining(LocalSgdOptions options) : TrainStrategy(
         return FunctionSettings.Read(spec) is { } functions ? new FunctionTraining(functions, options) : new LocalSgdTraining(options);
     }
 
-    private static LocalSgdOptions ReadOuter(JobSpec spec)
+    private static LocalSgdOptions ChooseDefaults(JobSpec spec, ResolvedGroup resolved)
     {
-        int steps = spec.LocalSteps ?? new LocalSgdOptions().LocalSteps;
-        if (spec.Outer == "diloco") return LocalSgdOptions.DiLoCo(steps);
+        LocalSgdOptions usual = ReadOuter(spec, resolved);
+        return usual with
+        {
+            OuterLearningRate = resolved.Choose("outer-learning-rate", usual.OuterLearningRate),
+            OuterMomentum = resolved.Choose("outer-momentum", usual.OuterMomentum),
+            SynchronousSteps = resolved.Choose("synchronous-steps", usual.SynchronousSteps),
+            Fragments = resolved.Choose("fragments", usual.Fragments),
+        };
+    }
+
+    private static LocalSgdOptions ReadOuter(JobSpec spec, ResolvedGroup resolved)
+    {
+        int steps = resolved.Choose("local-steps", new LocalSgdOptions().LocalSteps);
+        string outer = resolved.Choose("outer", "average");
+        if ((spec.Outer ?? outer) == "diloco") return LocalSgdOptions.DiLoCo(steps);
         return ((string[])["--outer-learning-rate", "--outer-momentum"]).FirstOrDefault(spec.Has) is { } option
             ? throw new UsageException($"{option} needs --outer diloco")
             : new LocalSgdOptions { LocalSteps = steps };

@@ -4,6 +4,7 @@ using Skein.Hosting;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
 using Skein.Training;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -75,7 +76,7 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 
     private static TrainOptions Read(JobSpec spec, TrainOptions asked)
     {
-        ShardServerOptions server = ShardServerOptions.Of(spec);
+        ShardServerOptions server = ReadServers(spec, ResolvedJob.OpenStrategy(asked, spec.Consistency));
         if (asked.Redundancy is { } redundancy)
         {
             server = redundancy is { Losses: 1, UseParity: false }
@@ -105,6 +106,20 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
         JobSettings settings = server.ToSettings(
             asked.WorldSize, asked.Optimizer, asked.Defaults!.WeightDecay ?? 0, asked.Seed, ShardServerOptions.ReadTimeout());
         return asked with { Redundancy = null, Strategy = new ServerTraining(server, settings, asked) };
+    }
+
+    private static ShardServerOptions ReadServers(JobSpec spec, ResolvedGroup resolved)
+    {
+        var usual = new ShardServerOptions();
+        string consistency = resolved.Choose("consistency", usual.Consistency);
+        string weighting = resolved.Choose("staleness-weighting", usual.StalenessWeighting);
+        float compensation = resolved.Choose("delay-compensation", usual.DelayCompensation);
+        return ShardServerOptions.Of(spec) with
+        {
+            Consistency = spec.Consistency ?? consistency,
+            StalenessWeighting = spec.StalenessWeighting ?? weighting,
+            DelayCompensation = spec.DelayCompensation ?? compensation,
+        };
     }
 
     /// <param name="worker">The worker.</param>

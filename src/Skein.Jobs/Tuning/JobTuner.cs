@@ -118,9 +118,10 @@ public sealed record JobTuner
         study = study with { Directory = study.Directory ?? RunWriter.CreateDefaultDirectory($"tune-{first.Task.Name}") };
         // SSH hosts may have disks of their own, where a deleted study of the same path has left its trials.
         JobTuner tuner = Cluster?.Backend is SshBackend ? this with { TrialDirectory = TrialDirectory ?? study.Directory } : this;
-        TrialRunner trials = Cluster is null
+        JobTrials trials = Cluster is null
             ? new LocalTrials(tuner, study, spec, metric, data)
             : new ClusterTrials(tuner, study, spec, metric, data);
+        trials.Resolved = spec.Resolved ?? (jobs.All(static job => job.Network is not null) ? RecipeChoice.Format(first) : null);
         return await StudyLoop.RunAsync(study, trials, cancellationToken);
     }
 

@@ -10,6 +10,7 @@ namespace Skein.Jobs.Tuning;
 internal static class StudyHeader
 {
     public const string DataKey = "data_sha256", CheckpointDirectoryKey = "checkpoint_dir", DataRulesKey = "default_data_rules";
+    public const string ResolvedKey = "resolved";
 
     private const string JobKey = "job";
     private const int IdLength = 8;
@@ -40,7 +41,7 @@ internal static class StudyHeader
             .. (asked[DataKey]?.AsObject() ?? []).Where(input => input.Value is not null && stored[DataKey]?[input.Key] is not null)
                 .Select(static input => input.Key),
         ];
-        if (FindDifference(stored, asked, [StudyFiles.IdKey, DataKey, DataRulesKey, .. unknown, .. hashed]) is { } difference)
+        if (FindDifference(stored, asked, [StudyFiles.IdKey, DataKey, DataRulesKey, ResolvedKey, .. unknown, .. hashed]) is { } difference)
         {
             throw new UsageException(
                 $"the study in {directory} has {difference}: resume it with its own settings, or choose another --run-dir");

@@ -86,6 +86,7 @@ internal sealed record FoldFit(int Index, CheckpointOptions Saving, bool IsShown
     private static TrainOptions WithoutStrategy(TrainOptions job) => (job.Unsized ?? job) with
     {
         Runner = job.Runner,
+        BaseChecksum = job.BaseChecksum,
         StrategyKind = SingleTraining.Kind,
         WorldSize = 1,
         Compression = null,

@@ -28,7 +28,7 @@ internal sealed class FoldStore(TrainOptions job, string run, string key)
     private static readonly string[] Unrelated =
     [
         "--workers", FitWorkerSettings.Option, "--strategy", "--pause-at", "--chaos", "--chaos-seed", "--data-rules", "--elastic",
-        "--redundancy", "--redundancy-every",
+        "--redundancy", "--redundancy-every", "--resolved",
     ];
 
     private readonly CheckpointOptions saving = job.Checkpoints.ToOptions(run, job);
@@ -73,7 +73,7 @@ internal sealed class FoldStore(TrainOptions job, string run, string key)
         IsAutomatic = false,
         TakesLock = false,
         Job = null,
-        Completed = _ => Try("the list of the job's files could not be saved", () => DataListing.Record(saving.Storage)),
+        Completed = _ => Try("the job's files and resolved values could not be recorded", () => RecordJob(fold)),
         Resumed = result =>
         {
             if (result.Step is null) return;
@@ -105,7 +105,7 @@ internal sealed class FoldStore(TrainOptions job, string run, string key)
         string file = $"{NameOf(fold)}.json";
         if (saving.Storage.Files("").ContainsKey(file)) return;
         saving.Storage.Write("", file, new MemoryStream(JsonSerializer.SerializeToUtf8Bytes(result, RunWriter.Json)));
-        DataListing.Record(saving.Storage);
+        RecordJob(fold);
         DeleteFolder(NameOf(fold));
     });
 
@@ -119,6 +119,12 @@ internal sealed class FoldStore(TrainOptions job, string run, string key)
         bool IsChosen(string name) =>
             name.StartsWith(Prefix, StringComparison.Ordinal) && (ofAllJobs || name.Contains(key[..KeyLength], StringComparison.Ordinal));
     });
+
+    private void RecordJob(int fold)
+    {
+        DataListing.Record(saving.Storage);
+        ResumedRun.WriteBesideFolds(job, saving.Storage, NameOf(fold));
+    }
 
     // The same on any number of ranks. The rows' checksum covers the labels.
     private static ulong Hash(RowKeys local, int first)

@@ -22,6 +22,8 @@ internal sealed class GenerationData(TrainOptions options, bool isElastic) : IDi
     /// <exception cref="PeerLostException">A worker was lost, or has been turned away.</exception>
     public async Task EnterAsync(ProcessGroup? group, CancellationToken cancellationToken)
     {
+        bool mayResume = isElastic || Options.Checkpoints.Resume || Options.Checkpoints.ResumeFrom is not null;
+        if (mayResume && group is { WorldSize: > 1 }) AgreeOnResumedRun(group);
         if (isElastic) await DivideAgainAsync(group!, cancellationToken);
         else if (Options.Data is null) await LoadAsync(group!, cancellationToken);
     }
@@ -44,6 +46,14 @@ internal sealed class GenerationData(TrainOptions options, bool isElastic) : IDi
         // Workers that are threads share their data.
         if (!Options.UsesThreads) Options.Data?.Dispose();
         kept?.Dispose();
+    }
+
+    private void AgreeOnResumedRun(ProcessGroup group)
+    {
+        ResumedRun? agreed = ResumedRun.Agree(Options.Resumed, hasTrained: trained is not null, group);
+        if (agreed == Options.Resumed) return;
+        Options = Options with { Resumed = agreed };
+        if (!WorkerData.IsReadTogether(Options)) Options = JobResolver.FillDefaults(Options);
     }
 
     private async Task DivideAgainAsync(ProcessGroup group, CancellationToken cancellationToken)

@@ -134,6 +134,7 @@ internal sealed class NetworkFit : WorkerFit
         // After cross-validation no rows are held out.
         if (options.Data?.Options.ScoredFits is not null && data.Validation is null) return null;
         Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.CanValidate ? data.Validation : null;
+        if (validation is not null) validation = validation with { Patience = options.Recipe!.Patience };
         if (validation is { IncludesEnds: true }) validation = ValidationPace.Apply(validation, options, data.Train.Count);
         if (validation is not null && options.Strategy is ServerTraining) validation = validation with { KeepBest = false };
         // An earlier model has not reached the final sparsity.

@@ -25,6 +25,11 @@ internal static class WorkerData
         job = JobResolver.PrepareData(job, group, kept: kept);
         if (speaks) Print(job.Data!.Report);
         if (group is not { Rank: > 0 }) NoticeLog.Record(DataReport.NoticesIn(job.Data!.Report));
+        if (speaks && BaseModel.DescribeChange(job.Spec, job.BaseChecksum) is { } change)
+        {
+            NoticeLog.Raise(NoticeCode.ChangedSettings, $"{change}, so this job trains another model");
+        }
+
         if (isFirst) WorkerMemory.Check(job, speaks);
         return job;
     }

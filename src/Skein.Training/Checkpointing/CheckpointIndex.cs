@@ -95,6 +95,12 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal IReadOnlyDictionary<string, string>? Options { get; init; }
 
+    /// <summary>The <see cref="ICheckpointedJob.Resolved"/>; null for a program's trainer, and for earlier releases.</summary>
+    [JsonInclude]
+    [JsonPropertyName("resolved")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal string? Resolved { get; init; }
+
     /// <summary>Whether the default interval, a preemption or a failure caused the checkpoint, so that Skein may delete it.</summary>
     [JsonInclude]
     [JsonPropertyName("automatic")]

@@ -6,6 +6,9 @@ internal interface ICheckpointedJob
     /// <summary>The values of the options that shape the model, by flag.</summary>
     IReadOnlyDictionary<string, string> Options { get; }
 
+    /// <summary>The values that Skein has chosen for the job, which a resume repeats.</summary>
+    string Resolved { get; }
+
     /// <summary>Returns whether this job repeats the command that wrote a checkpoint, instead of extending or changing its run.</summary>
     bool Repeats(CheckpointIndex index);
 

@@ -234,6 +234,7 @@ public sealed class TrainingCheckpoints : IDisposable
         DataVersion = options.Note.DataVersion,
         Order = Order,
         Options = options.Job?.Options,
+        Resolved = options.Job?.Resolved,
     };
 
     /// <inheritdoc cref="Save(nn.Module, optim.Optimizer, TrainingPosition)"/>

@@ -26,7 +26,11 @@ public static class PlanCandidates
     /// ranks, whose layers compute both parts of a backward pass at once.
     /// </remarks>
     public static (IReadOnlyList<ParallelPlan> Possible, IReadOnlyList<ImpossiblePlan> Impossible) Of(
-        ModelProfile profile, int workers, int batchSize)
+        ModelProfile profile, int workers, int batchSize) => Of(profile, workers, batchSize, allowsUnevenShares: false);
+
+    /// <summary>Lists the plans of a job whose data-parallel ranks may take shares of the batch that differ by one sample.</summary>
+    internal static (IReadOnlyList<ParallelPlan> Possible, IReadOnlyList<ImpossiblePlan> Impossible) Of(
+        ModelProfile profile, int workers, int batchSize, bool allowsUnevenShares)
     {
         ArgumentNullException.ThrowIfNull(profile);
         ArgumentOutOfRangeException.ThrowIfLessThan(workers, 1);
@@ -35,7 +39,7 @@ public static class PlanCandidates
         var impossible = new List<ImpossiblePlan>();
         foreach (MeshShape mesh in Meshes(workers))
         {
-            if (Refuse(profile, mesh, batchSize) is { } reason)
+            if (Refuse(profile, mesh, batchSize, allowsUnevenShares) is { } reason)
             {
                 impossible.Add(new ImpossiblePlan(new ParallelPlan(mesh), reason));
                 continue;
@@ -77,10 +81,11 @@ public static class PlanCandidates
 
     private static IEnumerable<int> Divisors(int number) => Enumerable.Range(1, number).Where(divisor => number % divisor == 0).Reverse();
 
-    private static string? Refuse(ModelProfile profile, MeshShape mesh, int batchSize)
+    private static string? Refuse(ModelProfile profile, MeshShape mesh, int batchSize, bool allowsUnevenShares)
     {
         (int data, int stages, int tensor) = (mesh[MeshShape.Data], mesh[MeshShape.Pipeline], mesh[MeshShape.Tensor]);
-        if (batchSize % data != 0) return $"the batch size {batchSize} is not divisible by {data} data-parallel ranks";
+        bool canShare = allowsUnevenShares ? batchSize >= data : batchSize % data == 0;
+        if (!canShare) return $"the batch size {batchSize} is not divisible by {data} data-parallel ranks";
         if (stages * tensor > 1 && !profile.MayBeDivided) return "evaluation needs the whole model on one worker";
         if (stages > 1 && !profile.IsLayered) return "the model cannot be split into layers";
         if (stages > 1 && Chunks(profile, stages) is null)

@@ -111,6 +111,7 @@ internal sealed class DetectionTask : LearningTask
             EstimateHostMemory = use => footprint.Estimate(Detector.SizeOf(model, spec.Labels.Count, shape.Height * shape.Width), use),
         };
         string usual = options.Rules.MirrorsBoxesOnlyOnRequest ? "shift" : "flip";
+        usual = options.Resolved.Choose("augment", usual);
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? usual, ignoreCase: true);
         return new NetworkData(this, options, network.WithData(Report(images).With(Mirroring.Check(augmentation, spec.Labels)), _ =>
         {

@@ -238,7 +238,7 @@ public static class FineTuningWorkload
         Description = $"fine-tunes {model.Folder}",
         Models = [new(model.Folder, _ => create(), TensorPlan: _ => model.CreateTensorParallelPlan())],
         Defaults = defaults with { MaxGradientNorm = 1 },
-        LearningRateSchedule = static (step, steps) => Math.Max(0, 1 - ((double)step / steps)),
+        LearningRateSchedule = Recipe.DecayLinearly,
     };
 
     private static Workload Fit(Workload workload, DataReport report, TrainingData data)

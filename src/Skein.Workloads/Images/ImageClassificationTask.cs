@@ -69,7 +69,8 @@ internal sealed class ImageClassificationTask : LearningTask
                 : $"{option} does not apply to {options.Data}: {Traits.Summary}; for labels in a table, pass that table as DATA");
         }
 
-        var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? "shift", ignoreCase: true);
+        string usual = options.Resolved.Choose("augment", "shift");
+        var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? usual, ignoreCase: true);
         ResNetWeights? start = options is { Initial: null, Pretrained: { } weights } ? ResNetWeights.Open(weights) : null;
         return ImageWorkload.Deferred(() => ImageData.Open(options.Data, SettingsOf(options), augmentation), start, options.Initial);
     }

@@ -187,7 +187,8 @@ internal sealed class RecommendTask : LearningTask
 
     private static InteractionOutline CreateOutline(TaskOptions options, InteractionLog log, IReadOnlyList<Notice> fileNotices)
     {
-        int width = options.Factors ?? AlsSearch.FactorsOf(options, log.Summary);
+        int usualWidth = options.Resolved.Choose("factors", AlsSearch.FactorsOf(options, log.Summary));
+        int width = options.Factors ?? usualWidth;
         if (log.Rows == 0) throw new InvalidDataException($"{log.Data.Table.Name} has no interactions");
         string[] copied = [log.Data.Columns.User, log.Data.Columns.Item];
         if (copied.Intersect([RecommendPredictor.RankColumn, RecommendPredictor.ScoreColumn]).FirstOrDefault() is { } taken)

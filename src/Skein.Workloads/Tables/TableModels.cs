@@ -1,3 +1,4 @@
+using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Workloads.Models;
@@ -48,13 +49,16 @@ public static class TableModels
     }
 
     /// <summary>Returns the content of a table model's <c>model.json</c>.</summary>
-    public static ModelDescription Describe(TablePreprocessor preprocessor, string model = Mlp)
+    public static ModelDescription Describe(TablePreprocessor preprocessor, string model = Mlp) =>
+        Describe(preprocessor, model, ResolvedGroup.CreateEmpty());
+
+    /// <summary>Describes a model with the sizes that its job has resolved.</summary>
+    internal static ModelDescription Describe(TablePreprocessor preprocessor, string model, ResolvedGroup resolved)
     {
         ArgumentNullException.ThrowIfNull(preprocessor);
-        int blocks = CountBlocks(preprocessor);
         return new ModelDescription
         {
-            Architecture = new(WorkloadName, model, model == Mlp ? new() { ["width"] = Width, ["blocks"] = blocks } : null),
+            Architecture = new(WorkloadName, model, ChooseSizes(preprocessor, model, resolved)),
             Task = preprocessor.Target.IsClassification ? ModelTasks.Classification : ModelTasks.Regression,
             Preprocessing = preprocessor.ToJson(),
             Labels = preprocessor.Target.Labels,
@@ -89,6 +93,13 @@ public static class TableModels
     {
         int scoredRows = Math.Max(BatchScorer.NetworkBatch, LabeledRows.ChunkRows(preprocessor.Width));
         return new NetworkMemory(SizeOf(preprocessor, use.Model), rows, scoredRows).Estimate(use);
+    }
+
+    /// <summary>Resolves the options of a model's architecture; returns null if it has none.</summary>
+    internal static JsonObject? ChooseSizes(TablePreprocessor preprocessor, string model, ResolvedGroup resolved)
+    {
+        if (model != Mlp) return null;
+        return new() { ["width"] = resolved.Choose("width", Width), ["blocks"] = resolved.Choose("blocks", CountBlocks(preprocessor)) };
     }
 
     internal static NetworkSize SizeOf(TablePreprocessor preprocessor, string model) =>

@@ -12,6 +12,17 @@ namespace Skein.Workloads.Tables;
 /// </remarks>
 internal sealed class TableNetworkTask : RowTask
 {
+    private const string TextFeatures = "text-features";
+
+    // How the default model reads texts, by the names that runs store.
+    private static readonly Dictionary<string, NgramUse> TextChoices = new()
+    {
+        ["words"] = NgramUse.Never,
+        ["tf-idf"] = NgramUse.Leading,
+        ["tf-idf-products"] = NgramUse.Multiplied,
+        ["tf-idf-embedded"] = NgramUse.Embedded,
+    };
+
     // A linear model of text has no layers for these to work on.
     private static readonly string[] LayerOptions = ["--lora", "--sparsity", "--quantization-aware", "--activation-checkpointing"];
 
@@ -22,7 +33,7 @@ internal sealed class TableNetworkTask : RowTask
 
     public override TablePlan PlanTable(TaskOptions options) => options.PlanTable() with
     {
-        IsLinear = options.Model == TableModels.Linear && options.Rules.StandardizesLinearInputs,
+        IsLinear = options.Model == TableModels.Linear && FindStoredChoice(options) is null && options.Rules.StandardizesLinearInputs,
         Ngrams = options.Rules.CountsNgrams ? ChooseNgrams(options) : NgramUse.Never,
     };
 
@@ -35,8 +46,8 @@ internal sealed class TableNetworkTask : RowTask
     public override TaskData Prepare(TaskOptions options)
     {
         EncodedTable table = OpenTable(PlanTable(options), options);
-        TaskOptions chosen = options with { ChosenNgrams = FindChoice(table.Preprocessor) };
-        var data = new NetworkData(this, chosen, TableWorkload.Create(table, options));
+        RecordChoice(table.Preprocessor, options);
+        var data = new NetworkData(this, options, TableWorkload.Create(table, options));
         string? note = options is { Model: null, Rules.CountsNgrams: true } ? ExplainDefault(table.Preprocessor, options) : null;
         if (note is not null) data.Report = table.Report.With([new(NoticeCode.ModelChoice, note)]);
         return data;
@@ -89,10 +100,25 @@ internal sealed class TableNetworkTask : RowTask
     private static NgramUse ChooseNgrams(TaskOptions options)
     {
         bool probes = options.Rules.ProbesText;
+        if (FindStoredChoice(options) is { } stored) return stored;
         if (options.Model == TableModels.Linear) return probes ? NgramUse.Leading : NgramUse.Always;
         if (options.Model is not null || NeedsLayers(options)) return NgramUse.Never;
-        // A fold's fewer rows could tip the choice, but it must score the kind of model that is saved.
-        return probes ? options.ChosenNgrams ?? NgramUse.Probed : NgramUse.ForTextClassifiers;
+        return probes ? NgramUse.Probed : NgramUse.ForTextClassifiers;
+    }
+
+    // A job.json names the model even if Skein chose it, so this choice goes before the meaning of --model.
+    private static NgramUse? FindStoredChoice(TaskOptions options)
+    {
+        if (!options.Rules.ProbesText || options.Initial is not null || options.Resolved.Find(TextFeatures) is not { } name) return null;
+        if (TextChoices.TryGetValue(name, out NgramUse use)) return use;
+        throw new ArgumentException($"--resolved has {TextFeatures}={name}; choose one of: {string.Join(", ", TextChoices.Keys)}");
+    }
+
+    private static void RecordChoice(TablePreprocessor preprocessor, TaskOptions options)
+    {
+        bool hasChosen = options is { Model: null, Rules.ProbesText: true } && preprocessor.Columns.OfType<TextEncoder>().Any();
+        NgramUse? use = FindStoredChoice(options) ?? (hasChosen ? FindChoice(preprocessor) : null);
+        if (use is not null) options.Resolved.Record(TextFeatures, TextChoices.First(choice => choice.Value == use).Key);
     }
 
     private static NgramUse FindChoice(TablePreprocessor preprocessor)

@@ -34,6 +34,8 @@ public static class TableWorkload
         InitialModel? initial = job.Initial;
         TablePreprocessor preprocessor = table.Preprocessor;
         Workload outline = Outline(CreateModel, table, initial) with { DescribeModel = Describe, EstimateHostMemory = EstimateMemory };
+        // A plan builds no model in this process, but passes its sizes on.
+        if (initial is null) TableModels.ChooseSizes(preprocessor, job.Model ?? outline.Models[0].Name, job.Resolved);
         Hyperparameters defaults = TableBatchSize.Scale(outline.Defaults, preprocessor, table.TrainingRows, job.Rules, job.BatchSize);
         return (outline with { Defaults = defaults }).WithData(table.Report, table.Load);
 
@@ -42,7 +44,7 @@ public static class TableWorkload
             : null;
 
         ModelDescription Describe(string model) => initial is null
-            ? TableModels.Describe(preprocessor, model)
+            ? TableModels.Describe(preprocessor, model, job.Resolved)
             : TableModels.Describe(preprocessor, model) with { Architecture = initial.Description.Architecture };
 
         nn.Module<Tensor, Tensor> CreateModel(string model)

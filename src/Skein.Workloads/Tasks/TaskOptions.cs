@@ -96,9 +96,9 @@ internal sealed record TaskOptions
     /// <summary>The fold of <c>--folds</c> that is the test data, from 0. Null for the job itself.</summary>
     public int? Fold { get; init; }
 
-    /// <summary>How the default model reads a table's texts, once the job's data has decided it. A fold follows its job.</summary>
+    /// <summary>The task's choices for its model, which the run stores and repeats. A fold follows its job.</summary>
     [JsonIgnore]
-    public NgramUse? ChosenNgrams { get; init; }
+    public ResolvedGroup Resolved { get; init; } = ResolvedGroup.CreateEmpty();
 
     /// <summary>The version at which <see cref="Data"/> is pinned, if it is a Delta Lake table.</summary>
     public long? DataVersion { get; init; }

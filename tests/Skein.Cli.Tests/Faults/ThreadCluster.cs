@@ -123,7 +123,7 @@ internal sealed class ThreadCluster : IAsyncDisposable
         NoticeLog.Begin();
         JobHost.Enter(runner);
         PinnedFiles.BeginJob();
-        TrainOptions options = JobResolver.Validate(spec, place.WorldSize) with { Runner = runner };
+        TrainOptions options = JobResolver.ValidateToRun(spec, place.WorldSize) with { Runner = runner };
         if (process == 0) StrategyTable.ReportUnused(spec, options.StrategyKind);
         options.Phases.Entering = phase => Entering?.Invoke(process, phase);
         Interruption interruption = members[process].Interruption = new(cancellationToken: members[process].Stop.Token);

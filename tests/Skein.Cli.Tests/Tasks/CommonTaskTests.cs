@@ -89,6 +89,15 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     }
 
     [Theory]
+    [MemberData(nameof(Registered))]
+    public async Task The_planned_command_repeats_the_run(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        JsonElement planned = await NewTaskTests.JsonAsync([.. ResolvedJobTests.Plan(job), "--run-dir", runs.PathOf(task, "planned")]);
+        Assert.Equal(run.ParameterChecksum, planned.GetProperty("parameter_checksum").GetString());
+    }
+
+    [Theory]
     [MemberData(nameof(Subject), nameof(TaskCheck.FolderStandsAlone))]
     public async Task A_copy_of_the_model_folder_gives_the_same_output(string task)
     {

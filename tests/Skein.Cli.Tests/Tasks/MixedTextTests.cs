@@ -70,6 +70,39 @@ public sealed class MixedTextTests : IDisposable
         Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.9, 1);
     }
 
+    [Theory]
+    [InlineData("route")]
+    [InlineData("curve")]
+    [InlineData("number")]
+    [InlineData("skewed")]
+    public async Task The_job_file_the_plan_and_a_resume_keep_the_chosen_model(string signal)
+    {
+        var job = new JobSpec { Workload = Write(signal, seed: 0), Target = "label", Columns = ["message:text"], MaxSteps = 4 };
+        TrainSummary first = await NewTaskTests.TrainAsync(job with { RunDirectory = Run, CheckpointEvery = 2 });
+        JobSpec recorded = JobSpec.Load(Path.Combine(Run, "job.json"));
+        string checkpoint = Directory.GetDirectories(Path.Combine(Run, "checkpoints")).Min()!;
+
+        TrainSummary again = await NewTaskTests.TrainAsync(recorded with { RunDirectory = $"{Run}-again" });
+        TrainSummary resumed = await NewTaskTests.TrainAsync(job with { ResumeFrom = checkpoint, RunDirectory = $"{Run}-resumed" });
+        JsonElement planned = await NewTaskTests.JsonAsync([.. ResolvedJobTests.Plan(job), "--run-dir", $"{Run}-planned"]);
+
+        Assert.Equal(first.ParameterChecksum, again.ParameterChecksum);
+        Assert.Equal((2, first.ParameterChecksum), (resumed.ResumedFromStep, resumed.ParameterChecksum));
+        Assert.Equal(first.ParameterChecksum, planned.GetProperty("parameter_checksum").GetString());
+        Assert.Equal(recorded.Resolved, JobSpec.Load(Path.Combine(again.RunDirectory, "job.json")).Resolved);
+    }
+
+    [Fact]
+    public async Task The_job_file_keeps_its_model_on_data_that_would_choose_another()
+    {
+        string next = Path.Combine(folder, "next");
+        await TrainAsync("curve", "--max-steps", "1");
+
+        await NewTaskTests.JsonAsync("train", Write("topic", seed: 1), "--config", Path.Combine(Run, "job.json"), "--run-dir", next);
+
+        Assert.Equal("embedded_ngram_text", ReadTextType(next));
+    }
+
     [Fact]
     public async Task A_skewed_amount_gets_the_linear_model()
     {

@@ -120,7 +120,6 @@ public sealed class SpikeTaskTests(Detector files) : IClassFixture<Detector>
     [InlineData(100, "train --epochs 3", "--epochs does not apply")]
     [InlineData(9, "train", "has no series with more than 8 values")]
     [InlineData(100, "federated simulate", "only the model density in a federation")]
-    [InlineData(100, "plan", "only one way to use several workers")]
     public async Task What_it_cannot_use_is_refused(int rows, string command, string message)
     {
         string data = files.Write("refused.csv", Trend([]).Take(rows).Select(static one => Invariant($"{one:F3}")), "sales");

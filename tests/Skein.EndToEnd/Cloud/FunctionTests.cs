@@ -20,10 +20,12 @@ public sealed class FunctionTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
-    public async Task A_table_survives_lost_answers_late_duplicates_a_short_time_limit_and_a_killed_driver()
+    public async Task A_table_survives_a_new_file_lost_answers_late_duplicates_a_short_time_limit_and_a_killed_driver()
     {
+        Directory.CreateDirectory(PathOf("days"));
+        File.Copy(Repository.PathOf("data/penguins.csv"), PathOf("days/monday.csv"));
         // Three steps per epoch, so validations fall inside rounds.
-        string[] job = [Repository.PathOf("data/penguins.csv"), .. "--target species --epochs 4 --local-steps 4".Split(' ')];
+        string[] job = [PathOf("days"), .. "--target species --epochs 4 --local-steps 4".Split(' ')];
         JsonElement expected = await runs.OnceAsync([.. job, "--strategy", "local-sgd", "--workers", "2"]);
 
         await using var function = SkeinProcess.Start([Secret, ("PORT", "0")], "function");
@@ -31,10 +33,13 @@ public sealed class FunctionTests(TrainingRuns runs) : IDisposable
         await AssertRefusesStrangersAsync(address);
         using var client = new FunctionClient(address, JobSecret.FromHex(Secret.Item2!), null);
         var held = new ConcurrentQueue<Invocation>();
+        var arrival = new Lazy<FileInfo>(() => new FileInfo(PathOf("days/monday.csv")).CopyTo(PathOf("days/tuesday.csv")));
         var reached = new TaskCompletionSource();
         (int count, bool holds) = (0, true);
         await using LoopbackFunction platform = await LoopbackFunction.StartAsync(async (request, hungUp) =>
         {
+            // A file arrives after the driver has listed the folder, and before the function does.
+            _ = arrival.Value;
             if (Volatile.Read(ref holds) && request.From.Step >= 6)
             {
                 held.Enqueue(request);

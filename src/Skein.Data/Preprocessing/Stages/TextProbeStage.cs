@@ -41,6 +41,8 @@ internal sealed class TextProbeStage : StatisticStage<RowSample>
         NgramUse use = draft.Plan.Ngrams;
         bool needsProbe = hasOthers && use != NgramUse.Embedded;
         TextProbe? probe = needsProbe ? TextProbe.Measure(statistics[0], encoders, draft.Target) : null;
+        // A job may repeat its choice on new data with many more categories.
+        if (use == NgramUse.Multiplied && !AffordsProducts(encoders, draft.Target.Width)) use = NgramUse.Leading;
         if (use == NgramUse.Probed)
         {
             bool affordsProducts = AffordsProducts(encoders, draft.Target.Width);

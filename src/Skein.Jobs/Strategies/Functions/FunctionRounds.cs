@@ -28,6 +28,7 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
     private Trainer trainer = null!;
     private Invocation template = null!;
     private RoundFiles files = null!;
+    private byte[]? unsentListing;
     private long jobId, writerId, savedStep;
     private int savedWorkers, checkpoints;
     private double processSeconds;
@@ -71,10 +72,14 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
 
         if (savedStep == 0) jobId = ownId;
         files = new RoundFiles(settings.Storage, jobId);
+        unsentListing = DataListing.Serialize();
         template = new Invocation
         {
             Job = worker.Options.ToRecord(worker.Options.RunDirectory!).ToJson(),
             Data = LocalSgdDriver.Identify(worker.Data),
+            HasListing = unsentListing is not null,
+            DataVersion = worker.Options.Data!.Options.DataVersion,
+            BaseChecksum = worker.Options.BaseChecksum,
             Storage = settings.Storage.Name,
             S3Endpoint = worker.Options.Spec.S3Endpoint,
             JobId = jobId,
@@ -128,7 +133,7 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
         {
             try
             {
-                files.KeepOnly();
+                files.DeleteAll();
                 if (created is not null) Directory.Delete(created);
             }
             catch (Exception error) when (error is IOException or UnauthorizedAccessException)
@@ -143,6 +148,8 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
     private void RunRound(FitContext fit)
     {
         long start = Stopwatch.GetTimestamp(), step = fit.Position.TotalSteps;
+        if (unsentListing is not null) files.WriteListing(unsentListing);
+        unsentListing = null;
         bool isSynchronized = Strategy.Synchronized.Any();
         if (isSynchronized) files.Write(RoundFiles.Synchronized(new(step, ownId)), Strategy.Synchronized);
         Invocation round = template with

@@ -36,6 +36,15 @@ internal sealed record Invocation
     /// <summary>A description of the driver's training data, which the function's must match.</summary>
     public required string Data { get; init; }
 
+    /// <summary>Whether the storage has the list of the driver's files, which the function reads instead of all that it finds.</summary>
+    public bool HasListing { get; init; }
+
+    /// <summary>The version of the Delta Lake table that the driver has read; null for other data.</summary>
+    public long? DataVersion { get; init; }
+
+    /// <summary>The checksum of the driver's <see cref="BaseModel"/>, which the function's must match; null without one.</summary>
+    public string? BaseChecksum { get; init; }
+
     public required string Storage { get; init; }
 
     public string? S3Endpoint { get; init; }

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Collectives.Files;
 using Skein.Core;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
@@ -45,6 +46,20 @@ internal sealed class RoundFiles(CheckpointStorage storage, long jobId)
         Download(name, path);
         foreach ((string Name, Tensor Value) tensor in SafeTensors.Read(path)) yield return tensor;
     }
+
+    /// <summary>Stores the driver's <see cref="DataListing"/>, which can be too long for a request.</summary>
+    public void WriteListing(byte[] content) => storage.Write(folder, DataListing.FileName, new MemoryStream(content));
+
+    /// <exception cref="FileNotFoundException">The storage does not have the list.</exception>
+    public byte[] ReadListing()
+    {
+        using var temporary = new TemporaryDirectory("skein-round-");
+        string path = temporary.PathOf(DataListing.FileName);
+        Download(DataListing.FileName, path);
+        return BoundedFile.ReadAllBytes(path, DataListing.LargestFile);
+    }
+
+    public void DeleteAll() => storage.Delete(folder, [.. storage.Files(folder).Keys]);
 
     /// <summary>Deletes the files of all other steps.</summary>
     public void KeepOnly(params long[] steps)

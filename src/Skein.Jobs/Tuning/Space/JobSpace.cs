@@ -10,7 +10,7 @@ internal static class JobSpace
 
     // With other data or another target, the trials' values would not be comparable.
     private static readonly string[] Fixed =
-        ["--workload", "--target", "--task", "--test-data", "--validation-split", "--validation-metrics", "--weight-column"];
+        ["--workload", "--target", "--task", "--test-data", "--validation-split", "--validation-metrics", "--weight-column", "--resolved"];
 
     /// <summary>Returns the space with whole numbers for the options that need them, as in <c>batch-size=log(16,256)</c>.</summary>
     /// <exception cref="UsageException">A parameter is not an option that can be tuned.</exception>

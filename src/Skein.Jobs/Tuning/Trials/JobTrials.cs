@@ -3,6 +3,7 @@ using Skein.Collectives.Files;
 using Skein.Core;
 using Skein.Core.Runs;
 using Skein.Data;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs.Tuning;
 
@@ -19,6 +20,9 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
 
     public override JobSpec Job => spec;
 
+    /// <summary>The resolved values with which the study began. They keep a later version's trials comparable with the others.</summary>
+    public string? Resolved { get; set; }
+
     protected JobTuner Tuner => tuner;
 
     protected Study Study => study;
@@ -34,6 +38,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         header[StudyHeader.CheckpointDirectoryKey] = Movable(Absolute(spec.CheckpointDirectory));
         header[StudyHeader.DataKey] = data.ToJson();
         header[StudyHeader.DataRulesKey] = DataRuleSet.LatestVersion;
+        header[StudyHeader.ResolvedKey] = Resolved ?? "";
     }
 
     public override void Open(StudyJournal journal)
@@ -42,6 +47,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         // Release e6fa931b recorded none. An older study may have trials of either rules, which resume under their own.
         DataRuleSet rules = (int?)journal.Header[StudyHeader.DataRulesKey] is { } version ? new(version) : DataRuleSet.OfUnmarkedStudy;
         if (Id is not null && rules.IsOlderThanLatest && DataChoice.NamesData(spec)) earlierRules = rules.Version;
+        Resolved = (string?)journal.Header[StudyHeader.ResolvedKey] ?? ResolvedValues.OfEarlierRelease;
         if (journal.Trials.Count == 0) return;
         foreach (string path in data.Unverifiable(journal.Header[StudyHeader.DataKey] as JsonObject))
         {
@@ -69,6 +75,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
             job = trial.ApplyTo(spec with { DataRules = spec.DataRules ?? earlierRules }) with
             {
                 RunDirectory = trial.RunDirectory,
+                Resolved = Resolved is "" ? null : Resolved,
                 CheckpointDirectory = spec.CheckpointDirectory is { } root ? StudyFiles.TrialFolder(root, Id, trial.Number) : null,
                 Resume = isInterrupted || trial.Values.Count > 0,
                 PauseAt = trial.Budget < 1 ? trial.Budget : null,

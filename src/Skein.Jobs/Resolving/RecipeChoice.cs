@@ -1,0 +1,80 @@
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>Chooses a network's <see cref="Recipe"/>: that of the run which the job repeats, or else the workload's.</summary>
+internal static class RecipeChoice
+{
+    // A schedule in the user's code, which a run cannot store.
+    private const string CustomDecay = "custom";
+
+    // With other values of these, a stored recipe is that of another problem.
+    private static readonly string[] Problem =
+        ["--target", "--task", "--ignore", "--column", "--window", "--tokenizer", "--context", "--packing"];
+
+    // Of these, it only matters whether they are set.
+    private static readonly string[] Starts = ["--lora", "--init-from"];
+
+    /// <summary>Returns the recipe before any option overrides it, and records it in <paramref name="values"/>.</summary>
+    public static Recipe Choose(TrainOptions job, ResolvedValues values)
+    {
+        Recipe usual = FindDefault(job);
+        Hyperparameters settings = usual.Settings;
+        string?[] conditions = ListConditions(job);
+        ResolvedGroup recipe = values.Open("recipe", conditions);
+        // A task may adapt its learning rate to the batch size that the user has set.
+        ResolvedGroup rate = values.Open("rate", [.. conditions, job.HasOwnData ? $"{job.Spec.BatchSize}" : null]);
+        string optimizer = recipe.Choose("optimizer", settings.Optimizer);
+        settings = settings with
+        {
+            Epochs = recipe.Choose("epochs", settings.Epochs),
+            BatchSize = recipe.Choose("batch-size", settings.BatchSize),
+            Optimizer = optimizer,
+            LearningRate = rate.Choose("learning-rate", OptimizerChoice.LearningRateOf(optimizer, settings)),
+            WarmupSteps = recipe.Choose("warmup-steps", settings.WarmupSteps),
+            WeightDecay = recipe.Choose("weight-decay", settings.WeightDecay),
+            MaxGradientNorm = recipe.Choose("max-gradient-norm", settings.MaxGradientNorm),
+        };
+        int? patience = job.Data?.Splits?.Validation is null ? null : recipe.Choose("patience", usual.Patience);
+        return new(settings, ChooseDecay(recipe, usual.Decay), patience);
+    }
+
+    /// <summary>Returns the resolved values of a job's recipe alone, which bind no job with another model.</summary>
+    public static string Format(TrainOptions job)
+    {
+        var values = new ResolvedValues();
+        values.Follow(job.Resolved.Format());
+        Choose(job, values);
+        return values.Format();
+    }
+
+    private static Recipe FindDefault(TrainOptions job)
+    {
+        Workload workload = job.Workload;
+        if (job.Resolved.IsOfEarlierRelease && workload.ReleasedRecipe is { } released) return released(job.Model);
+        return new(workload.DefaultsOf(job.Model), workload.LearningRateSchedule, job.Data?.Splits?.Validation?.Patience);
+    }
+
+    private static string?[] ListConditions(TrainOptions job)
+    {
+        // Defaults that have not seen the data yet must not replace those that have.
+        string? stage = null;
+        if (job is { Data: null, HasOwnData: true }) stage = "unread";
+        if (job is { Task: NamedTask, Data.Splits.Fitted: not null }) stage = "loaded";
+        return
+        [
+            job.Task.Name, ResolvedJob.IdentifyModel(job), stage, $"{DataRules.Of(job.Spec)}",
+            .. Problem.SelectMany(name => JobOption.Get(name).ToArguments(job.Spec)),
+            .. Starts.Where(job.Spec.Has),
+            .. WorkloadSettings.Format(job.Network) ?? [],
+        ];
+    }
+
+    private static Func<long, long, double>? ChooseDecay(ResolvedGroup recipe, Func<long, long, double>? usual)
+    {
+        string usualName = Recipe.Decays.FirstOrDefault(known => known.Value == usual).Key ?? CustomDecay;
+        string name = recipe.Choose("lr-decay", usualName);
+        return name == CustomDecay ? usual : Recipe.Decays[Usage.OneOf("lr-decay of --resolved", name, Recipe.Decays.Keys)];
+    }
+}

@@ -1,0 +1,62 @@
+using System.Text.Json;
+using Skein.Collectives;
+using Skein.Core.Runs;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>The resolved values of the run that a job resumes.</summary>
+/// <param name="Values">The text of its <see cref="ResolvedValues"/>.</param>
+/// <param name="Step">The step of the checkpoint that has them.</param>
+/// <param name="RowChecksum">The run's training rows, if other rows would start a new run, which chooses for itself; or null.</param>
+internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
+{
+    private const string FoldSuffix = ".resolved";
+    private const int LargestFile = 1 << 16;
+
+    /// <summary>Reads them from this host's checkpoints; returns null if the job resumes nothing.</summary>
+    public static ResumedRun? Find(TrainOptions job)
+    {
+        CheckpointSettings checkpoints = job.Checkpoints;
+        if (checkpoints.FindResumed(job.RunDirectory) is not { } index) return checkpoints.Resume ? FindBesideFolds(job) : null;
+        bool yieldsToNewRows = job.HasOwnData && index.Order?.Preprocessing is not null && checkpoints.RepeatsFinishedRun(job, index);
+        return new(index.Resolved ?? ResolvedValues.OfEarlierRelease, index.Step, yieldsToNewRows ? index.Order!.Fingerprint : null);
+    }
+
+    /// <summary>Stores a job's values beside the work of its folds, which precedes its first checkpoint.</summary>
+    public static void WriteBesideFolds(TrainOptions job, CheckpointStorage storage, string name)
+    {
+        if (storage.Files("").ContainsKey(name + FoldSuffix)) return;
+        var run = new ResumedRun(job.Resolved.Format(), Step: 0, job.Data!.Splits!.Train.Fingerprint());
+        storage.Write("", name + FoldSuffix, new MemoryStream(JsonSerializer.SerializeToUtf8Bytes(run, RunWriter.Json)));
+    }
+
+    /// <summary>Returns the run of a rank that has trained, or else the latest, since hosts may share no disk. Collective.</summary>
+    public static ResumedRun? Agree(ResumedRun? local, bool hasTrained, ProcessGroup group)
+    {
+        Offer[] offers = group.GatherObjects(new Offer(local, hasTrained));
+        return offers.MaxBy(static offer => (offer.HasTrained, offer.Run?.Step ?? -1))!.Run;
+    }
+
+    public bool AppliesTo(TaskData? data) => RowChecksum is null || data?.Splits?.Train.Fingerprint() == RowChecksum;
+
+    private static ResumedRun? FindBesideFolds(TrainOptions job)
+    {
+        try
+        {
+            CheckpointStorage storage = job.Checkpoints.StorageOf(CheckpointSettings.RunOf(job.RunDirectory) ?? "");
+            (string name, long length) = storage.Files("").FirstOrDefault(static file => Path.GetExtension(file.Key) == FoldSuffix);
+            if (length is 0 or > LargestFile) return null;
+            return JsonSerializer.Deserialize<ResumedRun>(storage.ReadAll("", name, length), RunWriter.Json);
+        }
+        catch (Exception error) when (error is JsonException or IOException or UnauthorizedAccessException)
+        {
+            // Resuming reports a storage that cannot be read.
+            return null;
+        }
+    }
+
+    private sealed record Offer(ResumedRun? Run, bool HasTrained);
+}

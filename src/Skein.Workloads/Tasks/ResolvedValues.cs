@@ -1,0 +1,85 @@
+using System.Collections.Concurrent;
+using System.Security.Cryptography;
+using System.Text;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>
+/// The values that Skein chooses for a job, by name. It holds those of the run that the job repeats or resumes, and collects the job's own,
+/// which its run stores in turn. As text, they are <c>NAME=VALUE</c> pairs between commas. Thread-safe.
+/// </summary>
+internal sealed class ResolvedValues
+{
+    /// <summary>Stands for the values of a run from a release that stored none.</summary>
+    public const string OfEarlierRelease = $"{DefaultsName}={Released}";
+
+    private const string DefaultsName = "defaults", Released = "released", GroupSuffix = "-for";
+    private const int DigestBytes = 4;
+
+    private readonly ConcurrentDictionary<string, (string Text, bool BindsFolds)> own = [];
+    private volatile Dictionary<string, string> stored = [];
+
+    /// <summary>Whether the job has the defaults of the releases that stored none.</summary>
+    public bool IsOfEarlierRelease => FindStored(DefaultsName) == Released;
+
+    /// <summary>Splits the text form. A later value replaces an earlier one of the same name.</summary>
+    /// <exception cref="ArgumentException">A part is not a pair.</exception>
+    public static Dictionary<string, string> Parse(string? text)
+    {
+        Dictionary<string, string> values = [];
+        foreach (string pair in (text ?? "").Split(',', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries))
+        {
+            string[] parts = pair.Split('=', 2);
+            if (parts is not [not "", not ""]) throw new ArgumentException($"--resolved has '{pair}': expected NAME=VALUE");
+            values[parts[0]] = parts[1];
+        }
+
+        return values;
+    }
+
+    /// <summary>Sets the stored values, which later choices repeat.</summary>
+    public void Follow(string? text)
+    {
+        stored = Parse(text);
+        if (IsOfEarlierRelease) Record(DefaultsName, Released);
+    }
+
+    /// <summary>Opens a group of values. Its stored ones apply only if they were chosen under the same conditions.</summary>
+    /// <param name="name">The group's name.</param>
+    /// <param name="conditions">The options from which the group's defaults follow. Runs store their digest, so keep their form.</param>
+    public ResolvedGroup Open(string name, params IEnumerable<string?> conditions)
+    {
+        byte[] hash = SHA256.HashData(Encoding.UTF8.GetBytes(string.Join('\n', conditions.OfType<string>())));
+        string digest = Convert.ToHexStringLower(hash.AsSpan(0, DigestBytes));
+        string key = name + GroupSuffix;
+        Record(key, digest, bindsFolds: false);
+        return new(this, key, digest);
+    }
+
+    public string? FindStored(string name) => stored.GetValueOrDefault(name);
+
+    /// <summary>Returns the names of the values in a text that the job has not taken.</summary>
+    public string[] FindUnused(string? text) =>
+    [
+        .. from value in Parse(text)
+           where !value.Key.EndsWith(GroupSuffix, StringComparison.Ordinal) && own.GetValueOrDefault(value.Key).Text != value.Value
+           select value.Key,
+    ];
+
+    public void Record(string name, string text, bool bindsFolds = true) => own[name] = (text, bindsFolds);
+
+    /// <summary>Returns the values for a fold. It has the job's model, but where the job took a default, that of its own rows.</summary>
+    public ResolvedValues CreateForFold()
+    {
+        var fold = new ResolvedValues();
+        fold.Follow(Format(name => own[name].BindsFolds));
+        return fold;
+    }
+
+    /// <summary>Returns the job's own values as text: all, or those with some names.</summary>
+    public string Format(Func<string, bool>? includes = null)
+    {
+        IEnumerable<string> names = own.Keys.Where(name => includes?.Invoke(name) != false).Order(StringComparer.Ordinal);
+        return string.Join(',', names.Select(name => $"{name}={own[name].Text}"));
+    }
+}

@@ -1,0 +1,215 @@
+using System.CommandLine.Parsing;
+using System.Text.Json;
+using Skein.Cli.Plan;
+using Skein.Jobs.Functions;
+using Skein.TestKit;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using Skein.Training.Planning;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>A run keeps what Skein chose for it, whatever happens to the defaults and the files afterwards.</summary>
+[Trait("Tier", "Full")]
+public sealed class ResolvedJobTests : IDisposable
+{
+    private const string Name = "changing-defaults";
+
+    private static readonly Workload Before = Workload.Find("digits")! with
+    {
+        Name = Name,
+        Defaults = new(Epochs: 2, BatchSize: 480, "momentum", LearningRate: 0.05, WarmupSteps: 4),
+    };
+
+    private static readonly Workload After = Before with
+    {
+        Defaults = new(Epochs: 1, BatchSize: 360, "adamw", LearningRate: 0.01, WeightDecay: 0.1) { MaxGradientNorm = 0.01 },
+        LearningRateSchedule = Hyperparameters.CosineDecay,
+    };
+
+    private static readonly Workload Changing = Before with { InspectData = static () => new(current!, []) };
+
+    private static Workload? current;
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-resolved-").FullName;
+
+    public ResolvedJobTests()
+    {
+        current = Before;
+        Workload.Register(Changing);
+    }
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task A_run_resumes_and_repeats_with_the_same_bits_after_every_default_has_changed()
+    {
+        var job = new JobSpec { Workload = Name };
+        string whole = await TrainAsync(job, "whole");
+        await TrainAsync(job with { PauseAt = 0.3 }, "paused");
+        string[] planned = Plan(job);
+
+        current = After;
+
+        Assert.NotEqual(whole, await TrainAsync(job, "new"));
+        Assert.Equal(whole, await TrainAsync(job with { Resume = true }, "paused"));
+        Assert.Equal(whole, await TrainAsync(ReadJob("whole"), "again"));
+        await InProcess.SucceedsAsync([.. planned, "--run-dir", PathOf("planned")]);
+        Assert.Equal(whole, TrainSummary.Read(PathOf("planned"))!.ParameterChecksum);
+    }
+
+    [Fact]
+    public async Task A_run_that_stored_no_values_gets_the_released_recipe()
+    {
+        var job = new JobSpec { Workload = Name };
+        string whole = await TrainAsync(job, "whole");
+        await TrainAsync(job with { PauseAt = 0.3 }, "paused");
+        var checkpoints = new CheckpointFolder(new FolderStorage(PathOf("paused/checkpoints")));
+        checkpoints.Write(checkpoints.Latest(Assert.Fail)! with { Resolved = null });
+        (ReadJob("whole") with { Resolved = null }).Save(PathOf("whole/job.json"));
+
+        current = After with { ReleasedRecipe = static _ => new(Before.Defaults, Decay: null, Patience: null) };
+
+        Assert.NotEqual(whole, await TrainAsync(job, "new"));
+        Assert.Equal(whole, await TrainAsync(job with { Resume = true }, "paused"));
+        Assert.Equal(whole, await TrainAsync(ReadJob("whole"), "again"));
+    }
+
+    [Theory]
+    [InlineData("width=16,blocks=2,epochs=9,patience=1,lr-decay=linear", null)]
+    [InlineData("outer=diloco,local-steps=3,outer-momentum=0.5", "local-sgd")]
+    public async Task A_table_resumes_with_the_blocks_and_the_strategy_of_other_defaults(string defaults, string? strategy)
+    {
+        JobSpec job = CreateTableJob() with { Strategy = strategy, MaxSteps = 6, CheckpointEvery = 3, Resume = true };
+        string whole = await TrainAsync(job with { Resolved = defaults }, "whole");
+        await TrainAsync(job with { Resolved = defaults, PauseAt = 0.5 }, "paused");
+
+        Assert.NotEqual(whole, await TrainAsync(job, "new"));
+        Assert.Equal(whole, await TrainAsync(job, "paused"));
+        Assert.Equal(whole, await TrainAsync(job, "whole"));
+    }
+
+    [Fact]
+    public void A_choice_that_a_stored_run_lacks_has_its_earlier_value()
+    {
+        var run = new ResolvedValues();
+        run.Open("model", "gpt");
+
+        Assert.True(Choose(stored: null, "gpt"));
+        Assert.False(Choose(run.Format(), "gpt"));
+        Assert.True(Choose(run.Format(), "another"));
+        Assert.False(Choose(ResolvedValues.OfEarlierRelease, "gpt"));
+
+        static bool Choose(string? stored, string model)
+        {
+            var values = new ResolvedValues();
+            values.Follow(stored);
+            return values.Open("model", model).Choose("qk-norm", true, earlier: false);
+        }
+    }
+
+    // Stored runs would silently lose their values if a digest changed.
+    [Fact]
+    public void The_conditions_of_stored_values_keep_their_digests()
+    {
+        JobSpec job = CreateTableJob() with { DataRules = 5, Strategy = "local-sgd" };
+        Dictionary<string, string> values = ResolvedValues.Parse(new JobPlanner(job).Spec.Resolved);
+
+        Assert.Equal(
+            ("384cee53", "d068d2b3", "fe449850", "aa9e5512"),
+            (values["model-for"], values["recipe-for"], values["rate-for"], values["strategy-for"]));
+    }
+
+    [Theory]
+    [InlineData("--model", "linear")]
+    [InlineData("--model", "trees")]
+    [InlineData("--optimizer", "sgd")]
+    [InlineData("--target", "x")]
+    public async Task An_option_means_the_same_beside_a_job_file(string option, string value)
+    {
+        JobSpec job = CreateTableJob();
+        await TrainAsync(job, "first");
+
+        Assert.Equal(await TrainAsync(job.With(option, value), "direct"), await TrainAsync(ReadJob("first").With(option, value), "file"));
+    }
+
+    [Theory]
+    [InlineData("epochs", "--resolved has 'epochs'…")]
+    [InlineData("learning-rate=-1", "--resolved has learning-rate=-1…")]
+    [InlineData("epochs=none", "--resolved…epochs=none…")]
+    [InlineData("lr-decay=steep", "…'steep'…cosine…")]
+    public Task A_bad_value_is_refused(string value, string message) => InProcess.RefusesAsync(message, "train", "--resolved", value);
+
+    [Fact]
+    public void A_planned_default_batch_need_not_divide_among_the_workers()
+    {
+        JobSpec planned = new JobPlanner(CreateTableJob() with { Workers = 5 }).Apply(new ParallelPlan(new MeshShape(5, 1, 1)));
+        Assert.Equal(96, JobResolver.Validate(planned).BatchSize);
+    }
+
+    [Fact]
+    public async Task A_replay_reads_the_runs_files_and_its_job_file_reads_new_ones()
+    {
+        string table = TaskSamples.Table(Directory.CreateDirectory(PathOf("days")).FullName);
+        string first = await TrainAsync(CreateTableJob() with { Workload = Path.GetRelativePath(".", PathOf("days")) }, "run");
+        File.Copy(table, PathOf("days/later.csv"));
+
+        JobResult replay = await new JobReplay(PathOf("run")).RunAsync(NewTaskTests.Runner, TestContext.Current.CancellationToken);
+
+        Assert.Equal(first, replay.Summary!.ParameterChecksum);
+        Assert.NotEqual(first, await TrainAsync(ReadJob("run"), "next"));
+    }
+
+    [Fact]
+    public async Task Other_weights_at_the_base_models_path_are_noticed()
+    {
+        TaskSample sample = TaskSamples.All["LanguageFineTuningTask"];
+        string model = Directory.CreateDirectory(PathOf("base")).FullName;
+        foreach (string file in Directory.GetFiles(sample.Job.Model!)) File.Copy(file, Path.Combine(model, Path.GetFileName(file)));
+        await TrainAsync(sample.Job with { Workload = sample.Write(folder), Model = model, Lora = 2, MaxSteps = 1 }, "run");
+        var request = new Invocation
+        {
+            Job = (ReadJob("run") with { Strategy = "local-sgd" }).ToJson(),
+            BaseChecksum = BaseModel.ComputeChecksum(ReadJob("run")),
+            Data = "",
+            Storage = PathOf("rounds"),
+            JobId = 1,
+            Until = new(Step: 1, Driver: 1),
+            Seconds = 60,
+        };
+        string weights = Directory.GetFiles(model, "*.safetensors")[0];
+        byte[] bytes = await File.ReadAllBytesAsync(weights);
+        bytes[^4] ^= 1;
+        await File.WriteAllBytesAsync(weights, bytes);
+
+        using var function = new FunctionWorker();
+        InvocationResult answer = await function.RunAsync(JsonSerializer.SerializeToUtf8Bytes(request, Invocation.Json), null, default);
+        TrainSummary again = await NewTaskTests.TrainAsync(ReadJob("run") with { RunDirectory = PathOf("again") });
+
+        MessageAssert.Names($"{model}…{request.BaseChecksum}", answer.Error!);
+        MessageAssert.Names($"{model}…{request.BaseChecksum}", Assert.Throws<UsageException>(() => new JobReplay(PathOf("run"))).Message);
+        Assert.Single(again.Notices, static notice => notice.Code == "changed-settings");
+    }
+
+    /// <summary>Returns the arguments of the command that <c>skein plan</c> prints for one worker, without timing anything.</summary>
+    internal static string[] Plan(JobSpec job)
+    {
+        JobSpec flags = job with { Workload = null, RunDirectory = null };
+        var parsed = InProcess.Root.Parse(["plan", job.Workload!, .. JobOption.All.SelectMany(option => option.ToArguments(flags))]);
+        Assert.Empty(parsed.Errors);
+        PlanOptions options = PlanSyntax.Read(parsed);
+        string command = PlanReport.FormatCommand(options.Planner.Planned, options);
+        return [.. CommandLineParser.SplitCommandLine(command.Replace('\'', '"')).Skip(1)];
+    }
+
+    private JobSpec CreateTableJob() => new() { Workload = TaskSamples.Table(folder), Target = "label", MaxSteps = 3 };
+
+    private JobSpec ReadJob(string run) => JobSpec.Load(PathOf($"{run}/job.json"));
+
+    private async Task<string> TrainAsync(JobSpec job, string run) =>
+        (await NewTaskTests.TrainAsync(job with { RunDirectory = PathOf(run) })).ParameterChecksum;
+
+    private string PathOf(string name) => Path.GetFullPath(name, folder);
+}
