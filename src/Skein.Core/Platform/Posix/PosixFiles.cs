@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using System.Runtime.Versioning;
+using Microsoft.Win32.SafeHandles;
 
 namespace Skein.Core.Platform;
 
@@ -72,6 +73,20 @@ internal unsafe partial class PosixFiles : SystemFiles
     // File.Move without overwriting is no substitute: it checks the destination, and then renames over whatever has appeared there.
     public override bool TryLink(string source, string destination) => link(source, destination) == 0;
 
+    public override (long Whole, long Fraction) ChangeTime(SafeFileHandle file)
+    {
+        // The position of st_ctim in struct stat, in words of 64 bits. The structure has 18 words on both systems.
+        const int OnAppleSilicon = 8, OnLinux = 13, StatusLength = 32;
+        int? index = RuntimeInformation.ProcessArchitecture switch
+        {
+            Architecture.Arm64 when OperatingSystem.IsMacOS() => OnAppleSilicon,
+            Architecture.X64 when OperatingSystem.IsLinux() => OnLinux,
+            _ => null,
+        };
+        long* status = stackalloc long[StatusLength];
+        return index is { } at && fstat(file, status) == 0 ? (status[at], status[at + 1]) : base.ChangeTime(file);
+    }
+
     // A file system that cannot flush a directory says so, and does it later.
     public override void FlushDirectory(string path)
     {
@@ -95,6 +110,9 @@ internal unsafe partial class PosixFiles : SystemFiles
 
     [LibraryImport("libc")]
     private static partial int fsync(int descriptor);
+
+    [LibraryImport("libc")]
+    private static partial int fstat(SafeFileHandle file, long* status);
 
     [LibraryImport("libc", StringMarshalling = StringMarshalling.Utf8)]
     private static partial int link(string source, string destination);
