@@ -100,7 +100,7 @@ internal sealed record Patch(string Name, Action Probe)
         new("tree-messages", static () => RootMessage.Probe())
         {
             Purpose = "pools LightGBM's sums over a federation's sites",
-            Fallback = "federated trees are refused",
+            Fallback = "federated trees are refused, and outside Linux other trees too",
         },
     ];
 

@@ -9,6 +9,9 @@ internal abstract unsafe class SystemMemory
     /// <summary>The number of the core that this thread runs on, from 1; 0 where only the system knows.</summary>
     public virtual int CurrentCore => 0;
 
+    /// <summary>Whether four zero bytes precede every small block of the C heap, as the upper half of its size does in glibc.</summary>
+    public virtual bool HasZerosBeforeBlocks => false;
+
     /// <summary>Creates a segment of zeros that only this user can open. <paramref name="name"/> shows in diagnostics only.</summary>
     /// <exception cref="IOException">There is not enough memory.</exception>
     public abstract SharedSegment Create(string name, long length);

@@ -122,7 +122,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         string objective = loss is null ? "is_provide_training_metric=true" : "objective=custom metric=none";
         string layout = PrefersRowWise ? "force_col_wise=false force_row_wise=true" : "";
         string parameters =
-            plan.Parameters($"{first} {objective} {layout} tree_learner=data pre_partition=true num_machines={network.Size}");
+            plan.Parameters($"{first} {objective} {layout} tree_learner=data pre_partition=true num_machines={network.Machines}");
         network.Check(LightGbm.CreateBooster(training.Dataset, parameters, out handle));
         if (stopping.Dataset != 0) network.Check(LightGbm.AddValidation(handle, stopping.Dataset));
     }

@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Collectives.Memory;
+using Skein.Core.Platform;
 using Skein.Data;
 using Skein.Training.Data;
 using Skein.Workloads.Tasks;
@@ -11,6 +12,10 @@ namespace Skein.Workloads.Trees;
 /// <remarks>
 /// LightGBM's serial and data-parallel learners choose different splits now and then, above all of categories. So that the trees do not
 /// depend on the number of workers, a lone worker runs the data-parallel learner too, as two ranks that divide its threads.
+/// <para>
+/// When LightGBM splits a leaf of which a rank has no rows, its <c>ParallelPartitionRunner</c> takes the number of rows that go left from
+/// the four bytes before two arrays. They are zero with glibc. Elsewhere the process crashes, so there every booster holds all rows.
+/// </para>
 /// </remarks>
 internal sealed class LocalBoosters : IRoundSource
 {
@@ -24,6 +29,8 @@ internal sealed class LocalBoosters : IRoundSource
 
     /// <summary>The first booster's network, which counts its traffic.</summary>
     public TreeNetwork Network => boosters[0].Network;
+
+    private static bool CanDivideRows => SystemMemory.Current.HasZerosBeforeBlocks;
 
     /// <summary>Reads this rank's share of the rows into bins. Collective.</summary>
     /// <param name="plan">The rows and the options.</param>
@@ -60,9 +67,10 @@ internal sealed class LocalBoosters : IRoundSource
     {
         // A rank cannot be without rows, so each one fits a tiny table by itself.
         bool isShared = group is { WorldSize: > 1 } && plan.Training.Count >= group.WorldSize;
+        if (isShared) isShared = AgreeToDivideRows(group!);
         ReadingGroup peers = SharedReading.Of(group);
-        using InMemoryDataset? allTraining = CollectIfTiny(plan.Training);
-        using InMemoryDataset? allStopping = CollectIfTiny(plan.Stopping);
+        using InMemoryDataset? allTraining = CollectUnlessShared(plan.Training);
+        using InMemoryDataset? allStopping = CollectUnlessShared(plan.Stopping);
         plan = plan with { Peers = peers, Threads = plan.Settings.Threads ?? get_num_threads() };
         if (allTraining is not null) plan = plan with { Training = new(allTraining) };
         if (allStopping is not null) plan = plan with { Stopping = new(allStopping) };
@@ -80,7 +88,20 @@ internal sealed class LocalBoosters : IRoundSource
             if (plan.Bins is null) _ = LightGbm.FreeDataset(bins);
         }
 
-        InMemoryDataset? CollectIfTiny(TreeRows? rows) => isShared || rows?.Data.Division is null ? null : rows.Collect(peers);
+        InMemoryDataset? CollectUnlessShared(TreeRows? rows) => isShared || rows?.Data.Division is null ? null : rows.Collect(peers);
+    }
+
+    private static bool AgreeToDivideRows(ProcessGroup group)
+    {
+        Span<int> unable = [CanDivideRows ? 0 : 1];
+        group.AllReduce(unable);
+        if (unable[0] > 0 && group.Rank == 0)
+        {
+            NoticeLog.Raise(NoticeCode.OptionEffect,
+                "every worker grows the trees from all rows, because LightGBM can divide the rows only among workers on Linux");
+        }
+
+        return unable[0] == 0;
     }
 
     private void StartOne(BoosterPlan plan, GroupPeers? peers)
@@ -91,11 +112,14 @@ internal sealed class LocalBoosters : IRoundSource
 
     private void StartPair(BoosterPlan plan)
     {
+        if (!CanDivideRows) _ = RootMessage.Probe();
         pair = new(takesTurns: plan.Threads == 1);
         threads = new((plan.Threads + 1) / 2);
         BoosterPlan half = plan with { Threads = threads.Count };
-        boosters = Array.ConvertAll(
-            pair.Sides, side => new Booster(half, new(side, plan.Sites is { } sites ? new(side, sites) : null)));
+        boosters = Array.ConvertAll(pair.Sides, side => new Booster(half, Connect(side)));
+
+        TreeNetwork Connect(BoosterPair.Side side) =>
+            plan.Sites is { } sites ? new(side, new(side, sites)) : new(side) { IsReplicated = !CanDivideRows };
     }
 
     // Before any network is started, or LightGBM would derive other bins on each rank.

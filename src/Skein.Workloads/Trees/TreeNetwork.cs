@@ -15,9 +15,17 @@ internal sealed unsafe class TreeNetwork(IBoosterPeers? peers, SiteReduction? fe
     private byte[] buffer = [];
     private ExceptionDispatchInfo? failure;
 
-    public int Rank => peers?.Rank ?? 0;
+    /// <summary>Whether every booster has all rows. Nothing is then added up, and they divide only the search for splits.</summary>
+    public bool IsReplicated { get; init; }
 
-    public int Size => peers?.Size ?? 1;
+    /// <summary>The index of this booster's share of the rows.</summary>
+    public int Rank => IsReplicated ? 0 : Machine;
+
+    /// <summary>The number of shares of the rows.</summary>
+    public int Size => IsReplicated ? 1 : Machines;
+
+    /// <summary>The number of boosters.</summary>
+    public int Machines => peers?.Size ?? 1;
 
     /// <summary>The number of LightGBM's collectives so far.</summary>
     public long Calls { get; private set; }
@@ -26,6 +34,8 @@ internal sealed unsafe class TreeNetwork(IBoosterPeers? peers, SiteReduction? fe
     public long HistogramBytes { get; private set; }
 
     public SiteReduction? Federation => federation;
+
+    private int Machine => peers?.Rank ?? 0;
 
     /// <summary>Returns the start of a buffer, which is first replaced if it is too short.</summary>
     public static Span<byte> Reserve(ref byte[] memory, int bytes)
@@ -40,7 +50,7 @@ internal sealed unsafe class TreeNetwork(IBoosterPeers? peers, SiteReduction? fe
         current = this;
         LightGbm.Silence();
         LightGbm.Check(LightGbm.InitializeNetwork(
-            Size, Rank,
+            Machines, Machine,
             (delegate* unmanaged<byte*, int, int, int*, int*, int, byte*, int, delegate* unmanaged<byte*, byte*, int, int, void>*, void>)
                 &ReduceScatter,
             (delegate* unmanaged<byte*, int, int*, int*, int, byte*, int, void>)&AllGather));
@@ -65,6 +75,7 @@ internal sealed unsafe class TreeNetwork(IBoosterPeers? peers, SiteReduction? fe
     /// <summary>Adds up values over the ranks, in place. Call it within <see cref="Run"/>.</summary>
     public void Sum(Span<double> values)
     {
+        if (IsReplicated) return;
         if (Federation is null) peers?.Sum(values);
         else Federation.Sum(values);
     }
@@ -81,11 +92,11 @@ internal sealed unsafe class TreeNetwork(IBoosterPeers? peers, SiteReduction? fe
         delegate* unmanaged<byte*, byte*, int, int, void>* reduce)
     {
         TreeNetwork network = current!;
-        int own = lengths[network.Rank];
+        int own = lengths[network.Machine];
         if (network.Federation is not null && typeSize == sizeof(double))
         {
             network.PoolHistograms(new(input, size / sizeof(double)));
-            Buffer.MemoryCopy(input + starts[network.Rank], output, own, own);
+            Buffer.MemoryCopy(input + starts[network.Machine], output, own, own);
             return;
         }
 
@@ -93,7 +104,7 @@ internal sealed unsafe class TreeNetwork(IBoosterPeers? peers, SiteReduction? fe
         bool hasAll = network.AllToAll(new(input, starts[ranks - 1] + lengths[ranks - 1]), new(lengths, ranks));
         fixed (byte* blocks = network.buffer)
         {
-            Buffer.MemoryCopy(hasAll ? blocks : input + starts[network.Rank], output, own, own);
+            Buffer.MemoryCopy(hasAll ? blocks : input + starts[network.Machine], output, own, own);
             for (int rank = 1; hasAll && rank < ranks; rank++) (*reduce)(blocks + ((long)rank * own), output, typeSize, own);
         }
     }
@@ -103,6 +114,7 @@ internal sealed unsafe class TreeNetwork(IBoosterPeers? peers, SiteReduction? fe
         // The input may be a part of the output.
         Span<byte> own = Reserve(ref buffer, input.Length);
         input.CopyTo(own);
+        if (IsReplicated && Machine > 0 && own.Length == RootMessage.Bytes) own.Clear();
         Calls++;
         try
         {
@@ -122,6 +134,7 @@ internal sealed unsafe class TreeNetwork(IBoosterPeers? peers, SiteReduction? fe
         if (failure is not null) return false;
         Calls++;
         HistogramBytes += input.Length;
+        if (IsReplicated) return false;
         try
         {
             peers!.AllToAll(input, Reserve(ref buffer, checked(lengths[Rank] * Size)), lengths);

@@ -30,6 +30,8 @@ internal sealed unsafe partial class LinuxMemory : PosixMemory
 
     public override int CurrentCore => sched_getcpu() + 1;
 
+    public override bool HasZerosBeforeBlocks => true;
+
     public override SharedSegment Create(string name, long length)
     {
         const int CloseOnExec = 1;

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Core.Platform;
 using Skein.Core.Units;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -25,8 +26,11 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
 
     public int MostRounds(bool stopsEarly) => settings.MostRounds(stopsEarly);
 
+    // A site cannot hold all rows; see the remarks of LocalBoosters.
     public void Load()
     {
+        string? refusal = HostSystem.Refusal("growing federated trees", "run this on Linux, in WSL or in a container");
+        if (refusal is not null) throw new NotSupportedException(refusal);
         LightGbm.Load();
         _ = RootMessage.Probe();
     }

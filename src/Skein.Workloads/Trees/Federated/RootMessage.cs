@@ -28,7 +28,7 @@ internal sealed record RootMessage(int Hessian, int Gradient, int Rows)
         byte[][] brief = [.. messages.Where(static message => message.Length <= Bytes)];
         RootMessage? found = brief is [{ Length: Bytes } root] ? Array.Find(Layouts, layout => layout.HasKnownTotals(root)) : null;
         return found ?? throw new NotSupportedException(
-            $"this build of LightGBM sends unknown messages, so federated trees would be wrong: {LightGbmLibrary.Remedy}");
+            $"this build of LightGBM sends unknown messages, so the trees would be wrong: {LightGbmLibrary.Remedy}");
     }
 
     private bool HasKnownTotals(ReadOnlySpan<byte> message) =>
