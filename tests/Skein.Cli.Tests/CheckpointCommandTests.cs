@@ -1,6 +1,7 @@
 using System.Buffers.Binary;
 using System.Runtime.InteropServices;
 using System.Text.Json;
+using System.Text.RegularExpressions;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
@@ -98,12 +99,13 @@ public sealed class CheckpointCommandTests : IDisposable
         (int code, string[] output, string[] errors) = await InProcess.RunAsync("checkpoint", "verify", Here("run"));
         Assert.Equal(1, code);
         Assert.Empty(output);
-        Assert.Matches($"^skein: {part}: model\\.0\\.(weight|bias) is damaged: ", Assert.Single(errors));
+        string file = part.Replace('\\', '/');
+        Assert.Matches($"^skein: {Regex.Escape(file)}: model\\.0\\.(weight|bias) is damaged: ", Assert.Single(errors).Replace('\\', '/'));
 
         File.Delete(part);
         (code, _, errors) = await InProcess.RunAsync("checkpoint", "verify", Here("run"));
         Assert.Equal(1, code);
-        Assert.StartsWith($"skein: {part} is missing", Assert.Single(errors), StringComparison.Ordinal);
+        Assert.StartsWith($"skein: {file} is missing", Assert.Single(errors).Replace('\\', '/'), StringComparison.Ordinal);
         Assert.Contains("no: ", (await InProcess.RunAsync("checkpoint", "list", Here("run"))).Output[^1], StringComparison.Ordinal);
     }
 
@@ -145,5 +147,6 @@ public sealed class CheckpointCommandTests : IDisposable
     private string Placed(string word) =>
         word is "absent" or "new" or "text" or "zip" or "." || word.StartsWith("run", StringComparison.Ordinal) ? Here(word) : word;
 
-    private string Here(string path) => Path.Combine(directory, path);
+    // As in a bucket, a slash precedes the step in a checkpoint's name on every system.
+    private string Here(string path) => Path.GetFullPath(path, directory).Replace(@"\step-", "/step-", StringComparison.Ordinal);
 }

@@ -180,6 +180,7 @@ public sealed class CustomWorkloadTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task The_export_has_named_inputs_and_outputs_and_is_traced_on_valid_ids()
     {
         string run = (await TrainAsync("run", new() { Set = ["width=2"] })).RunDirectory, file = Path.Combine(folder, "shops.onnx");

@@ -54,6 +54,7 @@ public sealed class DeviceSchemaTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task Devices_refuse_a_job_beyond_their_schema_and_record_what_they_send()
     {
         Task server = await federation.StartAsync(JobOf("linear", 1) with { CreateTrainingPackage = TrainingGraph.CreatePackage });
@@ -83,6 +84,7 @@ public sealed class DeviceSchemaTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task An_edge_device_answers_no_query_about_a_column_that_the_published_schema_lacks()
     {
         var options = new FederatedServerOptions

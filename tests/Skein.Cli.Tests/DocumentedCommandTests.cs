@@ -20,7 +20,8 @@ public sealed class DocumentedCommandTests : IDisposable
     // Like a fresh checkout: the real one may hold the runs of a user who has followed the documents.
     public DocumentedCommandTests()
     {
-        Directory.CreateSymbolicLink(Path.Combine(folder.FullName, "data"), Repository.PathOf("data"));
+        string data = folder.CreateSubdirectory("data").FullName;
+        foreach (string file in Directory.GetFiles(Repository.PathOf("data"))) File.Copy(file, Path.Combine(data, Path.GetFileName(file)));
         File.Copy(Repository.PathOf("README.md"), Path.Combine(folder.FullName, "README.md"));
         Environment.CurrentDirectory = folder.FullName;
     }

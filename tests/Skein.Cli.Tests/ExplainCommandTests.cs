@@ -61,6 +61,7 @@ public sealed class ExplainCommandTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task The_threshold_of_training_is_stored_and_each_command_can_replace_it()
     {
         string onnx = Path.Combine(folder, "model.onnx");
@@ -95,6 +96,7 @@ public sealed class ExplainCommandTests : IDisposable
     [Theory]
     [InlineData("price", "is a number")]
     [InlineData("size", "has 3")]
+    [Trait("Platform", "x64")]
     public async Task A_threshold_without_two_classes_is_refused_and_writes_nothing(string target, string reason)
     {
         string message = $"--threshold chooses between two classes, but '{target}' {reason}: remove the option";

@@ -61,6 +61,7 @@ public sealed class FederatedBertTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task An_export_is_measured_on_the_rows_that_a_simulation_with_a_schema_held_out()
     {
         string file = federation.PathOf("schema.json"), run = federation.PathOf("run");

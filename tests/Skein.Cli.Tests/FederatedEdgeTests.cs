@@ -10,6 +10,7 @@ namespace Skein.Cli.Tests;
 
 /// <summary>Edge devices in the federations that the command coordinates.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class FederatedEdgeTests : IDisposable
 {
     private const string Schema = """

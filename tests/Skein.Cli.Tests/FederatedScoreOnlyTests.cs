@@ -17,7 +17,7 @@ public sealed class FederatedScoreOnlyTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData("trees", false)]
+    [InlineData("trees", false, Traits = ["Platform", "Linux"])]
     [InlineData("linear", true)]
     public async Task The_federations_model_is_scored_on_the_rows_that_its_training_has_not_used(string model, bool alsoOnTestData)
     {
@@ -82,6 +82,7 @@ public sealed class FederatedScoreOnlyTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task A_site_with_a_privacy_budget_and_an_edge_device_refuse_to_score()
     {
         DeviceJob site = federation.Site("own", ListVisits(0, 10));

@@ -99,6 +99,7 @@ public sealed class FederatedWorkloadTests : IDisposable
     [InlineData("momentum")]
     [InlineData("adamw")]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task An_edge_device_applies_the_workloads_weight_decay_and_clipping(string optimizer)
     {
         Workload workload = LinearProblem.Named("edge");

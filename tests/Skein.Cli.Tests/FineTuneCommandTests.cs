@@ -27,6 +27,7 @@ public sealed class FineTuneCommandTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task A_classifier_learns_with_adapters_and_its_export_carries_its_tokenizer()
     {
         (string data, string run, string onnx) = (Labeled(), folder.PathOf("run"), folder.PathOf("model.onnx"));
@@ -126,6 +127,7 @@ public sealed class FineTuneCommandTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task Alpacas_template_is_in_the_adapter_the_export_and_the_retrained_model()
     {
         (string data, string run, string next) = (folder.PathOf("rows.jsonl"), folder.PathOf("run"), folder.PathOf("next"));

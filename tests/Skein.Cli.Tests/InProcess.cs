@@ -17,7 +17,7 @@ internal static class InProcess
         foreach (string name in Environment.GetEnvironmentVariables().Keys.Cast<string>()
             .Where(static name => name.StartsWith("SKEIN_", StringComparison.Ordinal)))
         {
-            if (name != "SKEIN_DATA_DIR") Environment.SetEnvironmentVariable(name, null);
+            if (name is not ("SKEIN_DATA_DIR" or "SKEIN_PORTABLE")) Environment.SetEnvironmentVariable(name, null);
         }
     }
 
@@ -66,7 +66,7 @@ internal static class InProcess
 
     private static string[] Lines(StringWriter written)
     {
-        string text = written.ToString();
+        string text = written.ToString().Replace(Environment.NewLine, "\n");
         return text.Length == 0 ? [] : text.TrimEnd('\n').Split('\n');
     }
 }

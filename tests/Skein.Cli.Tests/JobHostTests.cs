@@ -58,9 +58,9 @@ public sealed class JobHostTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_host_can_ask_for_the_console_and_the_signals()
     {
-        Assert.SkipUnless(OperatingSystem.IsLinux(), "reads /proc");
         JobRunner runner = Runner with { UseConsole = true, HandleSignals = true };
         await runner.RunAsync(Job(workers: 1), TestContext.Current.CancellationToken);
         Assert.Contains("validation rows", console.ToString(), StringComparison.Ordinal);

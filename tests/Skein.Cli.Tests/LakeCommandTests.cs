@@ -9,6 +9,7 @@ namespace Skein.Cli.Tests;
 
 /// <summary>A Delta Lake table and a run directory in Azurite.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class LakeCommandTests : IDisposable
 {
     private const string Variable = "AZURE_STORAGE_CONNECTION_STRING";

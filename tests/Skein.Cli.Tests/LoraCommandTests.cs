@@ -14,6 +14,7 @@ public sealed class LoraCommandTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task A_run_checkpoints_adapters_resumes_and_leaves_a_merged_model_that_exports()
     {
         (string whole, string run, string onnx) = (folder.PathOf("whole"), folder.PathOf("run"), folder.PathOf("model.onnx"));

@@ -7,6 +7,7 @@ namespace Skein.Cli.Tests;
 
 /// <summary><c>skein predict</c> and <see cref="EdgePredictor"/> on data that is unlike the training data.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class NewDataTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-new-data-").FullName;

@@ -14,6 +14,7 @@ public sealed partial class PatchTests
     public PatchTests() => NativeLibTorch.Load();
 
     [Fact]
+    [Trait("Platform", "x64")]
     public void Every_probe_passes()
     {
         string[] unavailable = NativePlatform.Current.Abi is null ? ["native-casts", "tracer", "matmul-guard"] : [];

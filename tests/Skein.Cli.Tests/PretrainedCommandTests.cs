@@ -29,6 +29,7 @@ public sealed class PretrainedCommandTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task Run_with_adapters_exports_for_transformers_and_peft()
     {
         (string data, string run, string output) = ($"{scratch}/pairs.jsonl", $"{scratch}/run", $"{scratch}/output");
@@ -83,6 +84,7 @@ public sealed class PretrainedCommandTests : IDisposable
     [Trait("Tier", "Full")]
     [InlineData("mistral")]
     [InlineData("gpt2")]
+    [Trait("Platform", "x64")]
     public void Language_model_traces_to_ONNX_for_any_length(string name)
     {
         using var model = PretrainedModel.Open(Model(name)).CreateLanguageModel();

@@ -16,6 +16,7 @@ public sealed class RemedyTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Names))]
+    [Trait("Platform", "Unix")]
     public async Task A_leak_is_reported_once_and_its_remedy_removes_it(string name)
     {
         WriteTable(name, static row => row % 2 == 0 ? "open" : "paid");
@@ -33,6 +34,7 @@ public sealed class RemedyTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Names))]
+    [Trait("Platform", "Unix")]
     public async Task The_suggested_type_reads_a_refused_column(string name)
     {
         WriteTable(name, static row => row == 200 ? "many" : $"{row}.5");

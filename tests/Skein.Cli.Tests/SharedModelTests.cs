@@ -31,12 +31,13 @@ public sealed partial class SharedModelTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData("trees", "sick")]
-    [InlineData("trees", "cost")]
+    [InlineData("trees", "sick", Traits = ["Platform", "Linux"])]
+    [InlineData("trees", "cost", Traits = ["Platform", "Linux"])]
     [InlineData("mlp", "cost")]
     [InlineData("linear", "sick")]
     [InlineData(null, null)]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task No_shared_file_holds_a_value_of_one_patient(string? model, string? target)
     {
         var job = new CoordinatorJob { Schema = SchemaOf(target), Model = model, LogScales = true };
@@ -57,6 +58,7 @@ public sealed partial class SharedModelTests : IDisposable
     [InlineData("scans", true)]
     [InlineData("texts", false)]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task No_shared_file_of_scans_or_texts_names_a_patient_and_a_patients_class_is_rare(string kind, bool isPrivate)
     {
         var target = new SchemaColumn("label", ColumnType.Category) { Values = ["a", "b", "rare"] };
@@ -80,7 +82,7 @@ public sealed partial class SharedModelTests : IDisposable
     }
 
     [Theory]
-    [InlineData("trees")]
+    [InlineData("trees", Traits = ["Platform", "Linux"])]
     [InlineData("linear")]
     [Trait("Tier", "Full")]
     public async Task The_extremes_of_an_initial_model_are_not_shared(string model)
@@ -111,6 +113,7 @@ public sealed partial class SharedModelTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "Linux")]
     public async Task A_simulation_with_a_drafted_schema_holds_no_value_of_one_patient()
     {
         string run = federation.PathOf("run"), released = federation.PathOf("released"), schema = federation.PathOf("run/schema.json");

@@ -37,8 +37,8 @@ public sealed class SitePrivacyTests : IDisposable
     }
 
     [Theory]
-    [InlineData("trees", 300)]
-    [InlineData("trees", 40)]
+    [InlineData("trees", 300, Traits = ["Platform", "Linux"])]
+    [InlineData("trees", 40, Traits = ["Platform", "Linux"])]
     [InlineData("linear", 300)]
     [InlineData("linear", 40)]
     [Trait("Tier", "Full")]
@@ -153,6 +153,7 @@ public sealed class SitePrivacyTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "Linux")]
     public async Task Only_the_site_with_inverted_labels_is_warned()
     {
         IEnumerable<string> inverted =

@@ -38,7 +38,7 @@ public sealed class SubmitUsageTests
     [Theory]
     [InlineData("kubernetes --image i", "terminationGracePeriodSeconds: 210")]
     [InlineData("slurm", "#SBATCH --signal=B:USR1@200")]
-    [InlineData("ssh --hosts HOSTS", " --grace 200 --run-dir /runs/a --elastic 1:2 ")]
+    [InlineData("ssh --hosts HOSTS", " --grace 200 --run-dir /runs/a --elastic 1:2 ", Traits = ["Platform", "Linux"])]
     [Trait("Tier", "Full")]
     public async Task A_config_file_and_flags_submit_the_same_job(string backend, string expected)
     {

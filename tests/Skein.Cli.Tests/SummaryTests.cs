@@ -16,6 +16,7 @@ public sealed class SummaryTests : IDisposable
     [InlineData("--model trees")]
     [InlineData("--model trees --folds 2")]
     [InlineData("--strategy federated --clients 2 --rounds 3")]
+    [Trait("Platform", "Unix")]
     public async Task Notices_appear_once_and_the_next_command_works_when_pasted(string options)
     {
         string data = WriteTable("a.csv", 2, rows: 40);
@@ -33,6 +34,7 @@ public sealed class SummaryTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task Data_with_bad_rows_is_not_suggested_for_prediction()
     {
         string data = WriteTable("a.csv", 2, rows: 40);
@@ -128,8 +130,8 @@ public sealed class SummaryTests : IDisposable
 
         string[] lines = SummaryText.WriteForCommand(run, new JobSpec { Workload = data }).Split('\n');
 
-        Assert.Equal("The model is in runs/table-1/model", lines[^2]);
-        Assert.StartsWith("Next: skein predict runs/table-1 ", lines[^1], StringComparison.Ordinal);
+        Assert.Equal($"The model is in {Path.Join("runs", "table-1", "model")}", lines[^2]);
+        Assert.StartsWith($"Next: skein predict {Path.Join("runs", "table-1")} ", lines[^1], StringComparison.Ordinal);
     }
 
     [Fact]

@@ -55,6 +55,7 @@ public sealed class TrainOnDataTests : IDisposable
     [Trait("Tier", "Full")]
     [InlineData("digits", 360)]
     [InlineData("hospitals", 285)]
+    [Trait("Platform", "x64")]
     public async Task Workload_name_selects_its_test_split_for_a_model_and_its_export(string workload, int rows)
     {
         string onnx = Path.Combine(folder, "model.onnx"), output = Path.Combine(folder, "out.csv");

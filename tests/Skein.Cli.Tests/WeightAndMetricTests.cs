@@ -53,6 +53,7 @@ public sealed class WeightAndMetricTests : IDisposable
     [InlineData("y")]
     [InlineData("kind")]
     [InlineData("amount")]
+    [Trait("Platform", "x64")]
     public async Task Whole_weights_score_like_repeated_rows(string target)
     {
         JobSpec job = JobOn(target) with { Model = "linear", Epochs = 3 };

@@ -17,6 +17,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_job_of_which_one_worker_is_told_to_end_goes_on_to_the_same_bits()
     {
         string[] training = ["digits", "--workers", "2", "--batch-size", "48", "--epochs", "1000000"];
@@ -59,6 +60,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_job_that_cannot_save_within_its_grace_ends_all_the_same_and_claims_nothing()
     {
         const int Stop = 19;
@@ -73,6 +75,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Workers_of_asynchronous_servers_save_when_any_is_told_to_end()
     {
         await using SkeinProcess job = SkeinProcess.Start(
@@ -85,6 +88,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Workers_that_push_save_when_any_is_told_to_end_and_go_on_from_there()
     {
         string[] training = ["digits", "--strategy", "gossip", "--gossip", "push", "--workers", "2", "--run-dir", directory];

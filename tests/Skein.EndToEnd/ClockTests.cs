@@ -4,6 +4,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Two hosts, each a network namespace of this machine: one's clock is wrong, and its cable is slow in one direction.</summary>
 [Trait("Part", "clusters")]
+[Trait("Platform", "Linux")]
 public sealed class ClockTests : IDisposable
 {
     private const int Ahead = 60;

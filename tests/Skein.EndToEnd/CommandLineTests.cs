@@ -16,6 +16,7 @@ public sealed class CommandLineTests
     [InlineData("skein: no coordinator: give --coordinator HOST:PORT, or set SKEIN_COORDINATOR", "parameter-server", "serve")]
     [InlineData("skein: --workers is 0", "parameter-server", "coordinate", "--workers", "0")]
     [InlineData("skein: unknown workload 'mnist'", "parameter-server", "placement", "mnist")]
+    [Trait("Platform", "Unix")]
     public async Task Bad_usage_is_one_line_and_code_2(string message, params string[] arguments)
     {
         var (code, output, errors) = await SkeinProcess.RunAsync(arguments);
@@ -43,6 +44,7 @@ public sealed class CommandLineTests
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task A_programs_own_options_are_its_own()
     {
         var (code, output, _) = await SkeinProcess.RunAsync("launch", "-n", "1", "--", "echo", "--json", "-n", "@file", "--", "--nodes");

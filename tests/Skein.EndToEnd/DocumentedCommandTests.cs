@@ -9,6 +9,7 @@ namespace Skein.EndToEnd;
 /// </summary>
 [Trait("Tries", "Published")]
 [Trait("Part", "tasks")]
+[Trait("Platform", "Linux")]
 public sealed class DocumentedCommandTests : IDisposable
 {
     // These depend on the machine's speed, memory, load or rounding, so no page lists them.

@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>The launchers of elastic jobs, over workers that do next to nothing.</summary>
 [Trait("Part", "clusters")]
+[Trait("Platform", "Unix")]
 public sealed class ElasticLaunchTests(RedisServer redis) : IClassFixture<RedisServer>
 {
     private static readonly TimeSpan Soon = TimeSpan.FromSeconds(60);
@@ -13,6 +14,7 @@ public sealed class ElasticLaunchTests(RedisServer redis) : IClassFixture<RedisS
     private readonly string name = Guid.NewGuid().ToString("N");
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_node_that_lives_keeps_its_place()
     {
         await using SkeinProcess first = Node(0, "sleep 600"), second = Node(1, "echo ready; sleep 600");
@@ -24,6 +26,7 @@ public sealed class ElasticLaunchTests(RedisServer redis) : IClassFixture<RedisS
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task The_loss_of_node_0_ends_the_others_where_it_has_the_store()
     {
         await using SkeinProcess first = Node(0, "sleep 600"), second = Node(1, "echo ready; sleep 600");

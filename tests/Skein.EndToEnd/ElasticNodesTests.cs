@@ -11,6 +11,7 @@ namespace Skein.EndToEnd;
 /// by the replay: without any fault it ends with the same bits.
 /// </summary>
 [Trait("Part", "faults")]
+[Trait("Platform", "Linux")]
 public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisServer>, IAsyncDisposable
 {
     private const int Nodes = 3;

@@ -14,6 +14,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_job_that_lost_any_worker_ends_with_the_bits_of_its_replay()
     {
         // Two workers have two thirds of the batch of three, and need more steps.
@@ -62,6 +63,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_job_that_is_terminated_between_two_generations_saves_and_goes_on_to_the_same_bits()
     {
         string[] training = ["digits", "--workers", "2", "--max-steps", "200"];
@@ -80,6 +82,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     [Theory]
     [InlineData("pipeline", "--micro-batches", "2")]
     [InlineData("tensor")]
+    [Trait("Platform", "Linux")]
     public async Task A_lost_part_of_a_model_comes_back_from_the_memory_of_the_other_worker(params string[] strategy)
     {
         string[] training = ["digits", "--strategy", .. strategy, "--workers", "2", "--max-steps", "200"];
@@ -96,6 +99,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     [Theory]
     [InlineData("local-sgd")]
     [InlineData("gossip")]
+    [Trait("Platform", "Linux")]
     public async Task Where_workers_train_by_themselves_the_rest_go_on_and_a_replay_is_refused(string strategy)
     {
         await using SkeinProcess job = SkeinProcess.Start(

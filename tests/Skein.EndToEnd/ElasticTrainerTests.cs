@@ -20,7 +20,7 @@ public sealed partial class ElasticTrainerTests : IDisposable
         foreach (int lost in (int[])[1, 0])
         {
             ranks.WaitForAll("under way", Limit);
-            ranks.Signal(lost, 9);
+            ranks.Kill(lost);
             await ranks.RestartAsync(lost);
         }
 
@@ -41,7 +41,7 @@ public sealed partial class ElasticTrainerTests : IDisposable
     {
         await using RankProcesses ranks = Start("sharded", 2, TimeSpan.FromSeconds(10));
         ranks.WaitForAll("under way", Limit);
-        ranks.Signal(1, 9);
+        ranks.Kill(1);
         await ranks.RestartAsync(1);
         RankOutcome[] outcomes = await ranks.WaitForExitAsync(Limit);
         Assert.All(outcomes, static rank => Assert.Equal(1, rank.ExitCode));

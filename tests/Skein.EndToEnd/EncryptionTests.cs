@@ -52,6 +52,7 @@ public sealed class EncryptionTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task Nodes_and_ranks_of_which_one_does_not_encrypt_are_refused_with_the_setting()
     {
         await using var first = Node(0, "on", "sleep", "600");

@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>From a user's table to predictions of the exported file, and which native libraries each command loads.</summary>
 [Trait("Part", "tasks")]
+[Trait("Platform", "Linux")]
 public sealed class ExportTests : IDisposable
 {
     private const string LibTorch = "libtorch_cpu.so", OnnxRuntime = "libonnxruntime.so";

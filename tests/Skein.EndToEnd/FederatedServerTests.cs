@@ -7,6 +7,7 @@ namespace Skein.EndToEnd;
 
 /// <summary><c>skein federated server</c> and its clients as processes, which come and go.</summary>
 [Trait("Part", "clusters")]
+[Trait("Platform", "Linux")]
 public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) : IClassFixture<RedisServer>, IDisposable
 {
     private const int Clients = 2, Continue = 18, Stop = 19;

@@ -30,6 +30,7 @@ public sealed class FirstMinuteTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task A_run_without_a_workload_and_a_folder_is_named_after_digits()
     {
         await using var training = SkeinProcess.StartProgram(
@@ -40,6 +41,7 @@ public sealed class FirstMinuteTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task A_folder_of_weights_does_not_replace_the_built_in_model_of_its_name()
     {
         string weights = Path.Combine(Directory.CreateDirectory(Path.Combine(directory, "linear")).FullName, "model.safetensors");
@@ -64,6 +66,7 @@ public sealed class FirstMinuteTests : IDisposable
     [Theory]
     [InlineData(1)]
     [InlineData(2)]
+    [Trait("Platform", "Linux")]
     public async Task A_proxy_that_refuses_is_one_line_and_code_1(int workers)
     {
         string cache = Directory.CreateDirectory(Path.Combine(directory, "cache")).FullName;
@@ -80,6 +83,7 @@ public sealed class FirstMinuteTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Doctor_says_where_the_images_are_or_how_to_get_them()
     {
         JsonElement images = await ImagesAsync([("SKEIN_DATA_DIR", null), ("XDG_CACHE_HOME", directory)]);

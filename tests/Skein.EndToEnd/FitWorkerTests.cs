@@ -125,6 +125,7 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task SIGTERM_on_a_waiting_worker_saves_the_fit_and_the_run_resumes()
     {
         string[] job = ["train", WriteTable(600), "--target", "y", "--epochs", "100000", "--sparsity", "0.1", "--run-dir", Run];

@@ -47,8 +47,9 @@ public sealed class GarbageCollectionTests
     private static async Task<string[]> RunAsync(int ranks, string compilation, params string[] scenario)
     {
         string worker = Path.Combine(AppContext.BaseDirectory, "Skein.TrainingWorker.dll");
-        await using var job = SkeinProcess.Start(
-            ["launch", "-n", $"{ranks}", "--", "env", .. compilation.Split(' '), "MALLOC_PERTURB_=165", "dotnet", worker, .. scenario]);
+        IEnumerable<string[]> settings = compilation.Split(' ').Select(static setting => setting.Split('='));
+        (string, string?)[] environment = [("MALLOC_PERTURB_", "165"), .. settings.Select(static pair => (pair[0], (string?)pair[1]))];
+        await using var job = SkeinProcess.Start(environment, ["launch", "-n", $"{ranks}", "--", "dotnet", worker, .. scenario]);
         Assert.True(await job.ExitAsync() == 0, string.Join('\n', job.Errors));
         return [.. job.Output.Select(static line => line[(line.IndexOf(']') + 1)..].Trim()).Where(static line => line != "joined")];
     }

@@ -27,6 +27,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_killed_worker_is_left_behind()
     {
         await using var job = await StartAsync([.. Push, "--workers", "3", .. Slowly(3)]);
@@ -39,6 +40,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_worker_that_is_killed_twice_comes_back_and_training_is_as_good()
     {
         double undisturbed = (await runs.OnceAsync(FourWorkers)).GetProperty("test_loss").GetDouble();
@@ -72,6 +74,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
+    [Trait("Platform", "Linux")]
     public async Task Who_is_killed_twice_is_taken_back_twice_on_the_launchers_store_and_on_redis(bool onRedis)
     {
         if (onRedis) redis.SkipIfMissing();
@@ -97,6 +100,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_killed_rank_0_ends_the_job()
     {
         await using var job = await StartAsync([.. Push, "--workers", "2", "--epochs", "1000000"]);

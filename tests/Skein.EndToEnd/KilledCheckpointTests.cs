@@ -28,8 +28,8 @@ public sealed partial class KilledCheckpointTests : IDisposable
             await Task.Delay(random.Next(300));
             // Both, or one of them, whose loss the other notices in a save.
             int first = random.Next(3);
-            ranks.Signal(first % 2, 9);
-            if (first == 2) ranks.Signal(1, 9);
+            ranks.Kill(first % 2);
+            if (first == 2) ranks.Kill(1);
             RankOutcome[] outcomes = await ranks.WaitForExitAsync(Limit);
             Assert.All(outcomes, static outcome => Assert.DoesNotContain("a mixture", outcome.Output, StringComparison.Ordinal));
             long[] found = [.. outcomes.Select(static outcome => Number(Holds(), outcome))];

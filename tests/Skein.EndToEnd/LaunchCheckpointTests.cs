@@ -34,6 +34,7 @@ public sealed class LaunchCheckpointTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task A_program_that_never_saves_gets_a_warning()
     {
         var (code, _, errors) =
@@ -46,6 +47,7 @@ public sealed class LaunchCheckpointTests : IDisposable
     [InlineData("--resume")]
     [InlineData("--checkpoint-dir", "gs://bucket/prefix")]
     [InlineData("--checkpoint-dir", "unused", "--checkpoint-every", "0")]
+    [Trait("Platform", "Unix")]
     public async Task Unusable_options_are_refused(params string[] options) =>
         Assert.Equal(2, (await SkeinProcess.RunAsync(["launch", "-n", "1", .. options, "--", "true"])).ExitCode);
 

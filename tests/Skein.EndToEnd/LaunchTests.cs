@@ -3,6 +3,7 @@ using System.Text.RegularExpressions;
 namespace Skein.EndToEnd;
 
 [Trait("Part", "clusters")]
+[Trait("Platform", "Unix")]
 public sealed partial class LaunchTests
 {
     [Fact]
@@ -20,6 +21,7 @@ public sealed partial class LaunchTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task The_first_failing_rank_ends_the_job_with_its_code_and_last_lines()
     {
         await using var job = SkeinProcess.Start(
@@ -67,6 +69,7 @@ public sealed partial class LaunchTests
     [Theory]
     [InlineData(SkeinProcess.Interrupt)]
     [InlineData(SkeinProcess.Terminate)]
+    [Trait("Platform", "Linux")]
     public async Task An_interrupted_launcher_ends_even_workers_that_ignore_signals(int signal)
     {
         await using var job = SkeinProcess.Start(
@@ -91,6 +94,7 @@ public sealed partial class LaunchTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Workers_die_with_a_launcher_that_was_killed()
     {
         await using var job = SkeinProcess.Start("launch", "-n", "2", "--", "sh", "-c", "setsid sleep 600 & echo ready; sleep 600");
@@ -101,6 +105,7 @@ public sealed partial class LaunchTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task What_a_successful_rank_leaves_running_is_ended()
     {
         await using var job = SkeinProcess.Start("launch", "-n", "2", "--", "sh", "-c", "sleep 600 & setsid sleep 600 & echo done");
@@ -109,6 +114,7 @@ public sealed partial class LaunchTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Each_rank_gets_the_jobs_environment_and_its_secret_is_on_no_command_line()
     {
         await using var job =

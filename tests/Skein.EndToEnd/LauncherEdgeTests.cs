@@ -9,6 +9,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Launchers that are frozen, interrupted or late, and logs that cannot be written.</summary>
 [Trait("Part", "clusters")]
+[Trait("Platform", "Unix")]
 public sealed class LauncherEdgeTests : IDisposable
 {
     private const int Quit = 3;
@@ -25,6 +26,7 @@ public sealed class LauncherEdgeTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task An_interrupt_ends_a_node_without_waiting_for_its_timeout_while_the_launcher_of_node_0_is_frozen()
     {
         var (first, second) = await TwoNodesAsync(timeout: 300);
@@ -40,6 +42,7 @@ public sealed class LauncherEdgeTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_frozen_launcher_of_node_0_is_named_within_a_bound_that_follows_from_the_timeout()
     {
         var (first, second) = await TwoNodesAsync(timeout: 6);
@@ -55,6 +58,7 @@ public sealed class LauncherEdgeTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_launcher_that_is_frozen_for_a_moment_ends_nothing()
     {
         var (first, second) = await TwoNodesAsync(timeout: 30);
@@ -71,6 +75,7 @@ public sealed class LauncherEdgeTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_node_that_hears_late_of_the_end_of_a_successful_job_ends_well()
     {
         await using var first = Node("127.0.0.1", 0, 30, $"while [ ! -e {directory}/end ]; do sleep 0.05; done");
@@ -88,6 +93,7 @@ public sealed class LauncherEdgeTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_log_on_a_full_disk_costs_one_line_and_not_the_job()
     {
         // Of several nodes: a launcher of one clears the folder first.
@@ -107,6 +113,7 @@ public sealed class LauncherEdgeTests : IDisposable
     [Theory]
     [InlineData("::1", "[::1]")]
     [InlineData("localhost", "localhost")]
+    [Trait("Platform", "Linux")]
     public async Task Nodes_meet_at_an_address_of_either_version_and_at_a_name(string host, string written)
     {
         Assert.SkipUnless(host != "::1" || Socket.OSSupportsIPv6, "needs IPv6");
@@ -120,6 +127,7 @@ public sealed class LauncherEdgeTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task The_store_of_several_nodes_listens_at_one_address_only()
     {
         var here = OwnAddress();
@@ -131,6 +139,7 @@ public sealed class LauncherEdgeTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_host_name_that_means_loopback_on_its_own_host_is_not_published_to_the_others()
     {
         Namespaces.SkipUnlessAllowed();
@@ -176,6 +185,7 @@ public sealed class LauncherEdgeTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task SIGQUIT_ends_neither_a_coordinator_nor_a_server()
     {
         (string, string?)[] environment = Variables(30);

@@ -3,6 +3,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>A single worker draws the live view itself, and must not erase its own messages.</summary>
+[Trait("Platform", "Unix")]
 public sealed class LiveViewTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-view-").FullName;

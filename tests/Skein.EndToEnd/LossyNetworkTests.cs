@@ -7,6 +7,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Two hosts, each a network namespace of this machine, and a cable between them that loses packets.</summary>
 [Trait("Part", "faults")]
+[Trait("Platform", "Linux")]
 public sealed partial class LossyNetworkTests(TrainingRuns runs) : IDisposable
 {
     private static readonly (string, string?)[] Variables =

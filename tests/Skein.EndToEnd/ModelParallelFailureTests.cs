@@ -6,6 +6,7 @@ namespace Skein.EndToEnd;
 /// Workers that hold a part of the model each and are lost, interrupted or fail: all others end at once, saying who it was.
 /// </summary>
 [Trait("Part", "faults")]
+[Trait("Platform", "Linux")]
 public sealed class ModelParallelFailureTests : IDisposable
 {
     private const string Language = "language-model --context 8 --batch-size 12";

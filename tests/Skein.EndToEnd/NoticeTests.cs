@@ -36,6 +36,7 @@ public sealed class NoticeTests : IDisposable
         "unused-option", "target-leakage", "few-held-out");
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task Rank_0_lists_the_notices_of_other_ranks()
     {
         string script = $"[ $RANK = 0 ] || export TMPDIR='{folder}' XDG_CACHE_HOME='{Data}'; exec \"$@\"";

@@ -11,6 +11,7 @@ public sealed class OneDnnTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task OneDnn_trains_on_AMD_with_AVX512_only_and_gives_the_losses_of_MKL()
     {
         string processor = await File.ReadAllTextAsync("/proc/cpuinfo", TestContext.Current.CancellationToken);

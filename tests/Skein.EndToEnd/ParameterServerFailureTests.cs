@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Processes of jobs with parameter servers that die: the job ends naming them, or goes on as if nothing had been.</summary>
 [Trait("Part", "faults")]
+[Trait("Platform", "Linux")]
 public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
 {
     private const string Died = @"its connection closed \(the process died or was killed\)";

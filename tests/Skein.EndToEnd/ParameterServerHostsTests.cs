@@ -49,6 +49,7 @@ public sealed class ParameterServerHostsTests(TrainingRuns runs) : IDisposable
     [Theory]
     [InlineData("coordinate")]
     [InlineData("serve")]
+    [Trait("Platform", "Linux")]
     public async Task An_interrupted_part_ends_with_130(string part)
     {
         await using var coordinator = SkeinProcess.Start([Secret], "parameter-server", "coordinate");

@@ -30,6 +30,7 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task Two_launchers_share_the_servers_between_them_and_equal_one_process()
     {
         Result alone = Parse(await SampleTests.AloneAsync("ParameterServers"));
@@ -86,6 +87,7 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task A_rank_that_ends_before_it_joins_is_named_and_the_others_do_not_wait()
     {
         await using SkeinProcess job = SkeinProcess.Start(
@@ -96,6 +98,7 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task A_balanced_job_goes_on_without_a_rank_that_died_before_it_joined()
     {
         await using SkeinProcess job = SkeinProcess.Start(
@@ -123,6 +126,7 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
         "--servers", "1", "--server-optimizer", "sgd,beta1=0.5")]
     [InlineData(
         "beta1…'2'…0…1", "--servers", "1", "--server-optimizer", "adam,beta1=2")]
+    [Trait("Platform", "Unix")]
     public async Task What_does_not_fit_is_one_line(string message, params string[] options)
     {
         var (code, _, errors) = await SkeinProcess.RunAsync(["launch", "-n", "1", .. options, "--", "true"]);

@@ -6,6 +6,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>After every way to end, <c>skein recorder</c> tells what each rank did, and who was missing where.</summary>
 [Trait("Part", "faults")]
+[Trait("Platform", "Linux")]
 public sealed class RecorderTests : IDisposable
 {
     private static readonly string Worker = Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll");

@@ -35,6 +35,7 @@ public sealed class RunDirectoryTests : IDisposable
     [Theory]
     [InlineData("1")]
     [InlineData("2")]
+    [Trait("Platform", "Linux")]
     public async Task A_run_directory_is_one_jobs_until_that_is_dead(string workers)
     {
         await using SkeinProcess first = SkeinProcess.Start(

@@ -6,6 +6,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Two launchers on this machine, as if on two.</summary>
 [Trait("Part", "clusters")]
+[Trait("Platform", "Unix")]
 public sealed class SeveralNodesTests
 {
     private static readonly (string, string?)[] Secret = [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1)), ("SKEIN_TIMEOUT_SECONDS", "30")];
@@ -27,6 +28,7 @@ public sealed class SeveralNodesTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_rank_that_fails_on_one_node_ends_the_other()
     {
         await using var first = Node(0, 1, "sleep 600");
@@ -38,6 +40,7 @@ public sealed class SeveralNodesTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task The_loss_of_node_0_ends_the_others()
     {
         await using var first = Node(0, 1, "echo ready; sleep 600");

@@ -6,6 +6,7 @@ namespace Skein.EndToEnd;
 /// <summary>Quantization and pruning through the commands.</summary>
 [Trait("Part", "tasks")]
 [Trait("Workers", "Warm")]
+[Trait("Platform", "x64")]
 public sealed class ShrinkingTests(TrainingRuns runs) : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-shrinking-").FullName;

@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Jobs that get several signals, as when their machine shuts down.</summary>
 [Trait("Part", "faults")]
+[Trait("Platform", "Unix")]
 public sealed class ShutdownTests(TrainingRuns runs) : IDisposable
 {
     private const int HangUp = 1;
@@ -16,6 +17,7 @@ public sealed class ShutdownTests(TrainingRuns runs) : IDisposable
     [Theory]
     [InlineData("--model mlp --epochs 1000000 --sparsity 0.1")]
     [InlineData("--model trees --trees 1000000 --tree-option early_stopping_round=0 --tree-option learning_rate=1e-5 --elastic 1:1")]
+    [Trait("Platform", "Linux")]
     public async Task A_shutdown_saves_a_checkpoint_that_the_finished_run_removes(string options)
     {
         string[] train = [Repository.PathOf("data/penguins.csv"), "--target", "species", "--run-dir", run, .. options.Split(' ')];

@@ -2,6 +2,7 @@ using System.Collections.Concurrent;
 using System.Diagnostics;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
+using Skein.Core.Platform;
 
 namespace Skein.EndToEnd;
 
@@ -50,6 +51,7 @@ internal sealed class SkeinProcess : IAsyncDisposable
     public string[] Errors => [.. errors];
 
     /// <summary>The processes that this one started, however many steps removed, as long as they keep their environment.</summary>
+    /// <remarks>They are found in <c>/proc</c>, so a test that needs them has the trait <c>Platform=Linux</c>.</remarks>
     public int[] Descendants => [.. Processes().Where(id => id != process.Id && Environ(id).Contains($"{Mark}={mark}"))];
 
     /// <summary>The worker process of that rank, which this one started.</summary>
@@ -82,7 +84,7 @@ internal sealed class SkeinProcess : IAsyncDisposable
         // The tests may themselves run under a launcher.
         foreach (var name in start.Environment.Keys.Where(name => name.StartsWith("SKEIN_", StringComparison.Ordinal)).ToList())
         {
-            if (name is not ("SKEIN_DATA_DIR" or "SKEIN_LIBTORCH" or Mark)) start.Environment.Remove(name);
+            if (name is not ("SKEIN_DATA_DIR" or "SKEIN_LIBTORCH" or "SKEIN_PORTABLE" or Mark)) start.Environment.Remove(name);
         }
 
         start.Environment[StandInServer.Variable] = WarmWorkers.Shared.StandIns.Address;
@@ -116,6 +118,7 @@ internal sealed class SkeinProcess : IAsyncDisposable
         Directory.EnumerateDirectories("/proc").Select(Path.GetFileName).Where(name => int.TryParse(name, out _)).Select(
             name => int.Parse(name!));
 
+    /// <summary>Sends a signal by its number. Only this class's constants have the same meaning on every system.</summary>
     public static void Signal(int id, int signal) => Assert.Equal(0, SendSignal(id, signal));
 
     /// <summary>Signals a process that may have exited.</summary>
@@ -180,7 +183,8 @@ internal sealed class SkeinProcess : IAsyncDisposable
     {
         if (!process.HasExited) process.Kill(entireProcessTree: true);
         await process.WaitForExitAsync();
-        foreach (var id in Descendants) _ = SendSignal(id, Kill);
+        int[] orphans = OperatingSystem.IsLinux() ? Descendants : [];
+        foreach (int id in orphans) TrySignal(id, Kill);
         await WarmWorkers.Shared.StandIns.WaitForCommandsAsync(Mark, mark);
         process.Dispose();
     }
@@ -204,6 +208,13 @@ internal sealed class SkeinProcess : IAsyncDisposable
         }
     }
 
+    private static int SendSignal(int id, int signal)
+    {
+        if (!OperatingSystem.IsWindows()) return SendPosixSignal(id, signal);
+        SystemProcesses.Current.Send(id, (ProcessSignal)signal);
+        return 0;
+    }
+
     [DllImport("libc", EntryPoint = "kill", SetLastError = true)]
-    private static extern int SendSignal(int pid, int signal);
+    private static extern int SendPosixSignal(int pid, int signal);
 }

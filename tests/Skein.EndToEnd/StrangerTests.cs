@@ -7,6 +7,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Clients that do not belong to a running job, at every port that its processes listen at.</summary>
 [Trait("Part", "faults")]
+[Trait("Platform", "Linux")]
 public sealed class StrangerTests : IDisposable
 {
     private const long Mebibyte = 1 << 20;

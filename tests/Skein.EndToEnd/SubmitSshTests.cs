@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 
 /// <summary><c>skein submit ssh</c> and <c>skein jobs</c> with real OpenSSH servers on two hosts.</summary>
 [Trait("Part", "clusters")]
+[Trait("Platform", "Linux")]
 public sealed class SubmitSshTests
 {
     private const string Waits = "trap ': >terminated-$HOST_NAME; exit 75' TERM; echo waiting; sleep 3600 & wait";

@@ -136,6 +136,7 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task On_a_terminal_the_ranks_are_shown_while_they_train()
     {
         string command =
@@ -148,6 +149,7 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task On_a_terminal_the_summary_holds_no_remains_of_the_live_view()
     {
         Assert.SkipUnless(Python.OnPath("tmux").Any(), "tmux is not installed (Debian: apt-get install tmux)");

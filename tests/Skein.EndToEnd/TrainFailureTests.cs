@@ -33,6 +33,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     [Theory]
     [InlineData(0, "shm")]
     [InlineData(1, "tcp")]
+    [Trait("Platform", "Linux")]
     public async Task A_killed_rank_ends_all_with_an_error_that_names_it(int rank, string transport)
     {
         await using var job = await EndlessAsync("--workers", "3", "--transport", transport);
@@ -55,6 +56,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task An_interrupt_of_one_rank_ends_the_job_with_a_line_that_names_it()
     {
         await using var job = await EndlessAsync("--workers", "2");
@@ -65,6 +67,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_frozen_rank_is_named_by_those_too_that_wait_for_others()
     {
         const int Frozen = 2;
@@ -83,6 +86,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_rank_that_is_frozen_for_three_seconds_changes_nothing_but_the_time()
     {
         // The job is endless, so the freeze cannot come too late.
@@ -116,6 +120,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Ranks_with_different_models_each_name_both_and_end()
     {
         Assert.SkipUnless(Directory.Exists("/usr/share/datasets/fashion-mnist"), "needs Debian's package dataset-fashion-mnist");
@@ -144,6 +149,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     [Theory]
     [InlineData(1, SkeinProcess.Interrupt, 130)]
     [InlineData(2, SkeinProcess.Terminate, 75)]
+    [Trait("Platform", "Linux")]
     public async Task An_interrupted_training_ends_with_130_and_one_that_is_told_to_end_is_saved(int workers, int signal, int code)
     {
         await using var job = await EndlessAsync("--workers", $"{workers}");

@@ -95,6 +95,7 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Mpirun_runs_the_same()
     {
         Assert.SkipUnless(File.Exists("/usr/bin/mpirun"), "needs Open MPI (Debian: apt-get install openmpi-bin libopenmpi-dev)");

@@ -17,6 +17,7 @@ public sealed class TuneTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_killed_tuner_leaves_no_trial_running_and_resumes_without_repeating_finished_ones()
     {
         // The second trial never ends by itself.
@@ -44,6 +45,7 @@ public sealed class TuneTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task A_local_trial_outlasts_signals_and_a_full_disk()
     {
         const string Faults = """

@@ -36,6 +36,7 @@ public sealed class HugeFileTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public void An_endless_device_is_refused()
     {
         Assert.Throws<InvalidDataException>(() => BoundedFile.ReadAllBytes("/dev/zero", 100_000));

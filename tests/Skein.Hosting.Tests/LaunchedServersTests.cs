@@ -4,6 +4,7 @@ using Skein.ParameterServer;
 
 namespace Skein.Hosting.Tests;
 
+[Trait("Platform", "Unix")]
 public sealed class LaunchedServersTests
 {
     private static readonly TimeSpan Soon = TimeSpan.FromSeconds(60);

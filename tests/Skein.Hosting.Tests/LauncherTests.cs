@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.Hosting.Tests;
 
 [Collection(nameof(RunsAlone))]
+[Trait("Platform", "Unix")]
 public sealed class LauncherTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-launcher-").FullName;
@@ -129,6 +130,7 @@ public sealed class LauncherTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Restarts_leave_no_descriptors_behind()
     {
         // The first job opens what stays open anyway.
@@ -157,6 +159,7 @@ public sealed class LauncherTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_plan_kills_one_rank_and_stops_the_other_for_a_while()
     {
         // Rank 0 notes the time until it is continued. The stop repeats, because the first may come before its trap.

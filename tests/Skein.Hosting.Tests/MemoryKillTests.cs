@@ -33,13 +33,14 @@ public sealed class MemoryKillTests : IDisposable
 
         string? found = new ControlGroups(Path.Combine(folder, "membership"), folder).FindMemoryKillCounter();
 
-        Assert.Equal(expected, found is null ? null : Path.GetRelativePath(folder, found));
+        Assert.Equal(expected, found is null ? null : Path.GetRelativePath(folder, found).Replace('\\', '/'));
     }
 
     [Theory]
     [InlineData(5, "kill -9 $$", true)]
     [InlineData(4, "kill -9 $$", false)]
     [InlineData(5, "exit 3", false)]
+    [Trait("Platform", "Unix")]
     public async Task The_launcher_names_memory_only_for_a_kill_that_the_kernel_has_counted(int kills, string end, bool namesMemory)
     {
         LaunchOutcome outcome = await Launcher.RunAsync(new()

@@ -24,6 +24,7 @@ public sealed class NodeDepartureTests : IDisposable
     [InlineData(2, new[] { 2 })]
     [InlineData(2, new[] { 0 })]
     [InlineData(1, new[] { 0, 1 })]
+    [Trait("Platform", "Unix")]
     public async Task Any_node_leaves_alone_unless_too_few_would_remain(int least, int[] leaving)
     {
         Task<LaunchOutcome>[] nodes = Start(least);
@@ -44,6 +45,7 @@ public sealed class NodeDepartureTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task A_first_node_that_returns_to_a_finished_run_does_not_train_again()
     {
         await File.WriteAllTextAsync(Path.Combine(directory, "summary.json"), "{}");

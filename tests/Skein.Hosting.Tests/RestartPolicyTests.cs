@@ -2,6 +2,7 @@ using Skein.Collectives;
 
 namespace Skein.Hosting.Tests;
 
+[Trait("Platform", "Unix")]
 public sealed class RestartPolicyTests
 {
     private const int Killed = 137;

@@ -7,6 +7,7 @@ namespace Skein.Hosting.Tests;
 
 /// <summary>What launchers report after a SIGTERM, for which a cancelled token stands.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "Unix")]
 public sealed class SaveAgreementTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-agreement-").FullName;

@@ -40,7 +40,7 @@ public sealed partial class Document
 
     private static IEnumerable<string> Pages(string folder) =>
         Directory.GetFiles(Repository.PathOf(folder), "*.md", SearchOption.AllDirectories)
-            .Select(static file => System.IO.Path.GetRelativePath(Repository.Root, file)).Order(StringComparer.Ordinal);
+            .Select(static file => System.IO.Path.GetRelativePath(Repository.Root, file).Replace('\\', '/')).Order(StringComparer.Ordinal);
 
     private static Document Read(string path) => new(path, File.ReadAllText(Repository.PathOf(path)));
 

@@ -1,10 +1,10 @@
 using System.Diagnostics;
 using System.Globalization;
 using System.Net;
-using System.Runtime.InteropServices;
 using System.Text;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 
 namespace Skein.TestKit;
 
@@ -78,7 +78,7 @@ public sealed class RankProcesses : IAsyncDisposable
         });
     }
 
-    /// <summary>Returns the words that start a program that lies beside this one. Wine has no <c>dotnet</c>.</summary>
+    /// <summary>Returns the words that start a program that lies beside this one.</summary>
     public static string[] CommandOf(string program) => OperatingSystem.IsWindows()
         ? [Path.Combine(AppContext.BaseDirectory, $"{program}.exe")]
         : ["dotnet", Path.Combine(AppContext.BaseDirectory, $"{program}.dll")];
@@ -106,8 +106,11 @@ public sealed class RankProcesses : IAsyncDisposable
         }
     }
 
-    /// <summary>Sends a signal to a rank: 9 kills it, 19 stops it, 18 lets it go on.</summary>
-    public void Signal(int rank, int signal) => _ = kill(processes[rank].Id, signal);
+    /// <summary>Kills a rank, as SIGKILL does.</summary>
+    public void Kill(int rank) => SystemProcesses.Current.Send(processes[rank].Id, ProcessSignal.Kill);
+
+    /// <summary>Suspends a rank, as SIGSTOP does.</summary>
+    public void Freeze(int rank) => SystemProcesses.Current.Send(processes[rank].Id, ProcessSignal.Stop);
 
     /// <summary>Starts a rank again that has ended, or is about to; its output begins anew.</summary>
     public async Task RestartAsync(int rank)
@@ -174,7 +177,4 @@ public sealed class RankProcesses : IAsyncDisposable
             Monitor.PulseAll(output);
         }
     }
-
-    [DllImport("libc")]
-    private static extern int kill(int process, int signal);
 }

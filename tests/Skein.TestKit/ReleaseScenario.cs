@@ -39,7 +39,8 @@ public sealed partial class ReleaseScenario : IDisposable
     public static IEnumerable<string> With(string host) => Directory.GetDirectories(Root)
         .SelectMany(static release => Directory.GetFiles(release, "*.jsonl"))
         .Where(path => Transcript(path).Any(command => command.Host == host))
-        .Select(static path => Path.ChangeExtension(Path.GetRelativePath(Root, path), null)).Order(StringComparer.Ordinal);
+        .Select(static path => Path.ChangeExtension(Path.GetRelativePath(Root, path), null).Replace('\\', '/'))
+        .Order(StringComparer.Ordinal);
 
     /// <summary>Returns the commands for one <see cref="RecordedCommand.Host"/>.</summary>
     public IEnumerable<RecordedCommand> For(string host) => Commands.Where(command => command.Host == host);

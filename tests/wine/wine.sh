@@ -3,6 +3,8 @@
 # compiled: the tool is packed as for a release and installed by the Windows SDK, and test projects are copied beside Windows libraries.
 #   wine.sh prepare [PROJECT...]    creates the prefix if necessary, installs the tool, and lays out the projects' programs
 #   wine.sh run PROGRAM ARGUMENT... runs skein or one of the projects, as in: wine.sh run skein doctor
+#   wine.sh test [PROJECT...] [XUNIT OPTION...]
+#                                   runs the quick tests that Windows would run; logs go to artifacts/test-results/wine
 #   wine.sh stop                    ends the prefix's processes
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/../..")
@@ -37,7 +39,7 @@ exec_windows() {
     # On a busy machine, Wine 8 sometimes breaks a thread that .NET suspends. With these settings, short programs are not suspended.
     export DOTNET_GCgen0size=20000000 DOTNET_GCgen0MaxBudget=20000000 DOTNET_GCLOHThreshold=1000000 DOTNET_gcConcurrent=0 \
         DOTNET_TC_DeleteCallCountingStubsAfter=0
-    exec wine "$@"
+    WINEPATH=$DOTNET_ROOT_X64 exec wine "$@"
 }
 
 install_tool() (
@@ -54,6 +56,9 @@ copy_project() {
     tar -c -C "$built" --exclude='*.so' . | tar -x -C "$folder"
     # The runtime takes the folders of native libraries from this file.
     sed -i 's/linux-x64/win-x64/g' "$folder"/*.deps.json
+    # Wine 8 keeps a stale handler when .NET catches an exception that has crossed native frames, and the thread dies at its next one.
+    # Reflection has such frames unless it emits code, so a test that fails or skips would hang the suite.
+    sed -i 's/"configProperties": {/& "Switch.System.Reflection.ForceEmitInvoke": true,/' "$folder/$1.runtimeconfig.json"
     while read -r package; do
         # The command's project takes Skia's library for its own system only.
         for library in "$cache/${package/#skiasharp\//skiasharp.nativeassets.win32/}"/runtimes/win-x64/native/*.dll; do
@@ -68,31 +73,70 @@ copy_project() {
     done
 }
 
+# Creates the prefix if necessary, copies the projects, and starts Wine's server.
+lay_out() {
+    mkdir -p "$work"
+    # Wine's background processes would keep the caller's pipes open.
+    if [ ! -f "$WINEPREFIX/complete" ]; then create_prefix </dev/null >"$work/prefix.log" 2>&1 & fi
+    cache=$(dotnet nuget locals global-packages --list | sed -n 's/^global-packages: //p')
+    ln -sfn "$cache" "$work/packages"
+    for project; do copy_project "$project"; done
+    wait
+    [ -f "$WINEPREFIX/complete" ] || { cat "$work/prefix.log" >&2 && exit 1; }
+    # Started here, the server stays for ten minutes after the last program instead of three seconds.
+    { wineserver -p600 || true; wine cmd /c exit; } </dev/null >/dev/null 2>&1
+}
+
+# Runs one project's quick tests with empty caches, and prints its counts.
+run_suite() (
+    local project=$1 results=artifacts/test-results/wine quick=(--filter-not-trait Tier=Full) home code=0
+    [ "$project" != Skein.EndToEnd ] || quick=(--filter-trait Tier=Quick)
+    cd "$root"
+    mkdir -p "$results"
+    home=$(mktemp -d)
+    export XDG_CACHE_HOME="Z:${home//\//\\}\\cache" XDG_STATE_HOME="Z:${home//\//\\}\\state"
+    export OMP_NUM_THREADS=1 DOTNET_TieredPGO=0 TESTINGPLATFORM_TELEMETRY_OPTOUT=1 AWS_EC2_METADATA_DISABLED=true ORT_DISABLE_TELEMETRY=1
+    # Exit code 8 means that the filters left this project no test.
+    timeout --foreground 30m tests/wine/wine.sh run "$project" --no-ansi --progress off --ignore-exit-code 8 "${quick[@]}" \
+        --filter-not-trait Platform=Linux Platform=Unix Needs=Gpu \
+        --results-directory "$results" --report-xunit-xml --report-xunit-xml-filename "$project.xml" "${@:2}" \
+        </dev/null >"$results/$project.log" 2>&1 || code=$?
+    rm -rf "$home"
+    echo "$project: exit code $code$(grep -aE '^  (succeeded|failed|skipped):' "$results/$project.log" | tr -d '\r\n')"
+    return "$code"
+)
+
 case ${1-} in
     prepare)
-        mkdir -p "$work"
-        # Wine's background processes would keep the caller's pipes open.
-        if [ ! -f "$WINEPREFIX/complete" ]; then create_prefix </dev/null >"$work/prefix.log" 2>&1 & fi
+        lay_out "${@:2}" &
         rm -rf "$work/feed" "$work/skein"
         "$root/eng/quick-dotnet" pack "$root/src/Skein.Cli" --no-build -m:1 -p:PacksEverySystem=true -o "$work/feed" >&2
-        cache=$(dotnet nuget locals global-packages --list | sed -n 's/^global-packages: //p')
-        ln -sfn "$cache" "$work/packages"
-        for project in "${@:2}"; do copy_project "$project"; done
-        wait
-        [ -f "$WINEPREFIX/complete" ] || { cat "$work/prefix.log" >&2 && exit 1; }
-        # Started here, the server stays for ten minutes after the last program instead of three seconds.
-        { wineserver -p600 || true; wine cmd /c exit; } </dev/null >/dev/null 2>&1
+        wait $!
         install_tool </dev/null >&2
         ;;
     run)
         exec_windows "$work/$2/$2.exe" "${@:3}"
+        ;;
+    test)
+        shift
+        projects=()
+        while [[ $# -gt 0 && $1 != -* ]]; do
+            projects+=("$1")
+            shift
+        done
+        [ ${#projects[@]} -gt 0 ] || mapfile -t projects < <(basename -a "$root"/tests/*.Tests Skein.EndToEnd)
+        lay_out "${projects[@]}"
+        status=0
+        for project in "${projects[@]}"; do run_suite "$project" "$@" || status=1; done
+        "$0" stop
+        exit "$status"
         ;;
     stop)
         wineserver -k || true
         wineserver -w
         ;;
     *)
-        sed -n '2,6s/^# //p' "$0" >&2
+        sed -n '2,8s/^# //p' "$0" >&2
         exit 2
         ;;
 esac

@@ -34,11 +34,11 @@ internal sealed class ClusterSandbox : IDisposable
         return PathOf(name);
     }
 
-    /// <summary>Writes a Bash script, in which <c>$box</c> is <see cref="Folder"/>. Skips the test on Windows.</summary>
+    /// <summary>Writes a Bash script, in which <c>$box</c> is <see cref="Folder"/>.</summary>
     public void Script(string name, string body)
     {
-        if (OperatingSystem.IsWindows()) Assert.Skip("the stand-ins are shell scripts");
-        else File.SetUnixFileMode(Write(name, $"#!/bin/bash\nbox='{Folder}'\n{body}\n"), (UnixFileMode)0b111_000_000);
+        if (OperatingSystem.IsWindows()) throw new PlatformNotSupportedException("a test with scripts needs the trait Platform=Unix");
+        File.SetUnixFileMode(Write(name, $"#!/bin/bash\nbox='{Folder}'\n{body}\n"), (UnixFileMode)0b111_000_000);
     }
 
     public static void Register(string backend, string name, params (string Key, string Value)[] details) =>

@@ -25,6 +25,7 @@ public sealed class KubernetesClientTests : IDisposable
     [InlineData("""{exec: {apiVersion: v, command: ./login, args: ['a b', '', 'c\"d\']}}""", "Authorization", "Bearer 3-3-0-5")]
     [InlineData("{token: t, exec: {apiVersion: v, command: ./login}}", "Authorization", "Bearer t")]
     [InlineData("{}", "Authorization", null)]
+    [Trait("Platform", "Unix")]
     public async Task A_user_has_the_identity_that_kubectl_sends(string user, string header, string? expected)
     {
         await using LoopbackService api = await StartAsync(user);
@@ -55,6 +56,7 @@ public sealed class KubernetesClientTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task Cancel_without_a_name_spares_a_colleagues_job()
     {
         await using LoopbackService api = await StartAsync("{token: t}");

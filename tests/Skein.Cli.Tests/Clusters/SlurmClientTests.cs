@@ -3,6 +3,7 @@ using Skein.Hosting.Clusters;
 namespace Skein.Cli.Tests.Clusters;
 
 /// <summary>The Slurm back end against stand-ins for its commands.</summary>
+[Trait("Platform", "Linux")]
 public sealed class SlurmClientTests : IDisposable
 {
     private readonly ClusterSandbox box = new();

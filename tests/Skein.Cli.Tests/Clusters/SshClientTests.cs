@@ -3,6 +3,7 @@ using Skein.Hosting.Clusters;
 namespace Skein.Cli.Tests.Clusters;
 
 /// <summary>The SSH back end against a stand-in for <c>ssh</c>, which runs commands here with a home folder for each host.</summary>
+[Trait("Platform", "Linux")]
 public sealed class SshClientTests : IDisposable
 {
     private readonly ClusterSandbox box = new();

@@ -75,7 +75,7 @@ public sealed class CheckpointOptionTests : IDisposable
 
     [Theory]
     [InlineData("slurm --preemptible -- skein train digits")]
-    [InlineData("ssh --hosts HOSTS -- skein train digits --preemptible")]
+    [InlineData("ssh --hosts HOSTS -- skein train digits --preemptible", Traits = ["Platform", "Linux"])]
     [InlineData("kubernetes --image skein --preemptible -- program")]
     public async Task Every_submission_makes_its_launchers_preemptible(string words)
     {

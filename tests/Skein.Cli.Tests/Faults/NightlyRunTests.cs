@@ -99,6 +99,7 @@ public sealed class NightlyRunTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task The_systemd_units_are_valid()
     {
         Assert.SkipUnless(File.Exists("/usr/bin/systemd-analyze"), "needs systemd-analyze; see .ci/install");

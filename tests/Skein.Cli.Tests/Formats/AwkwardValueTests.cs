@@ -66,6 +66,7 @@ public sealed class AwkwardValueTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task A_padded_catalog_knows_trimmed_items_and_counts_each_once()
     {
         string[] items = ["I0  ", "I1  ", "I2  ", "I3  ", "I0", "I5"];
@@ -163,6 +164,7 @@ public sealed class AwkwardValueTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task An_infinite_cell_counts_as_missing_in_a_linear_regression()
     {
         IEnumerable<string> rows =

@@ -14,6 +14,7 @@ namespace Skein.Cli.Tests.Formats;
 /// types. <c>FORMAT_TEST_SEED</c> draws another table.
 /// </summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class EveryFormatTests : IDisposable
 {
     private const int Rows = 120;

@@ -27,6 +27,7 @@ public sealed class DeclaredTypeTests : IDisposable
     [Theory]
     [InlineData("category")]
     [InlineData("number")]
+    [Trait("Platform", "x64")]
     public async Task Enums_and_decimals_match_a_file_of_integers_and_padded_rates(string type)
     {
         Parcel[] rows = [.. Enumerable.Range(0, 1600).Select(static at => new Parcel((Route)(at % 4), Rates[at / 4 % 4] * 1.0m))];

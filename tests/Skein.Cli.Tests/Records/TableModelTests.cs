@@ -26,6 +26,7 @@ public sealed class TableModelTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task Strings_and_floats_give_the_predictions_of_the_exported_model()
     {
         using TableModel model = await new JobRunner().TrainAsync(Readings, Job, Token);

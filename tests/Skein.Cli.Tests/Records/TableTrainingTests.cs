@@ -106,6 +106,7 @@ public sealed class TableTrainingTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task A_model_predicts_is_exported_and_loads_again_and_its_rows_are_private_until_it_is_disposed()
     {
         string rows;

@@ -76,6 +76,7 @@ public sealed class ServedImageTests
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task A_served_classifier_answers_like_predict_and_may_change_its_size_until_it_is_run_on_tensors()
     {
         using var exports = new Exports();

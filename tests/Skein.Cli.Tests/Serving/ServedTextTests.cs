@@ -10,6 +10,7 @@ namespace Skein.Cli.Tests.Serving;
 
 /// <summary>Skein.Edge takes text for an exported BERT model. make_token_ids.py writes the tokenizers and transformers' ids.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class ServedTextTests : IDisposable
 {
     private static readonly JsonElement Python =

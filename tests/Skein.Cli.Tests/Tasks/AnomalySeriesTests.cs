@@ -19,6 +19,7 @@ public sealed class AnomalySeriesTests(Detector files) : IClassFixture<Detector>
     [Theory]
     [InlineData(true, "--precision bf16")]
     [InlineData(false, "--window 6")]
+    [Trait("Platform", "x64")]
     public async Task A_value_is_judged_by_its_machine_and_time_of_week(bool isUnix, string options)
     {
         string run = files.PathOf($"fleet-{isUnix}"), onnx = run + ".onnx";

@@ -105,6 +105,7 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
         ["evaluate", await detector.RunAsync(), detector.Write("leak.csv", [Typical]), "--target", "valve"]);
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task An_edge_device_scores_like_the_model()
     {
         string onnx = detector.PathOf("detector.onnx");

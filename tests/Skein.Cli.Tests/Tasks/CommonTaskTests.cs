@@ -114,6 +114,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
 
     [Theory]
     [MemberData(nameof(Subject), nameof(TaskCheck.ExportPredictsAlike))]
+    [Trait("Platform", "x64")]
     public async Task The_export_predicts_like_the_model_and_is_measured_on_the_runs_test_rows(string task)
     {
         (JobSpec job, TrainSummary run) = await runs.OfAsync(task);

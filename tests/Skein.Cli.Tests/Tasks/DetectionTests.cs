@@ -33,6 +33,7 @@ public sealed class DetectionTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task A_detector_learns_and_finds_a_box_in_pixels_of_a_larger_image_also_on_the_edge()
     {
         string run = Path.Combine(folder, "run"), onnx = $"{run}.onnx", photo = Path.Combine(folder, "photo.png");

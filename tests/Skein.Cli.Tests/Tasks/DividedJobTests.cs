@@ -89,6 +89,7 @@ public sealed class DividedJobTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
     public async Task An_export_does_not_take_a_split_of_one_hosts_files_for_the_held_out_rows()
     {
         (string data, string run) = (TaskSamples.Table(folder), Path.Combine(folder, "run"));

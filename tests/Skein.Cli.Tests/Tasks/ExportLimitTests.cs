@@ -5,6 +5,7 @@ namespace Skein.Cli.Tests;
 
 /// <summary>The note on ONNX's limit, which the tests lower to a share of a real export.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class ExportLimitTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-export-limit-").FullName;

@@ -37,6 +37,7 @@ public sealed class MixedTextTests : IDisposable
     [InlineData("topic plus number", "leading_ngram_text")]
     [InlineData("topic plus curve", "embedded_ngram_text")]
     [InlineData("topic times number", "leading_ngram_text")]
+    [Trait("Platform", "x64")]
     public async Task The_model_learns_both_parts_and_keeps_them_in_retraining_and_export(string signal, string type)
     {
         string next = Path.Combine(folder, "next"), exported = Path.Combine(folder, "model.onnx");

@@ -1,6 +1,6 @@
-using System.Diagnostics;
 using System.Runtime.InteropServices;
 using System.Text.Json;
+using Skein.Core.Platform;
 using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
@@ -211,7 +211,7 @@ public sealed class NewTaskTests : IDisposable
             Publish();
             if (Known == 2 && File.Exists(context.Options.Data + StopMark))
             {
-                using Process signal = Process.Start("sh", ["-c", $"kill -TERM {Environment.ProcessId}"]);
+                SystemProcesses.Current.Send(Environment.ProcessId, ProcessSignal.Terminate);
                 Assert.True(context.Stopping.WaitHandle.WaitOne(TimeSpan.FromMinutes(1)));
             }
 

@@ -22,6 +22,7 @@ public sealed class RegressionTests : IDisposable
     [Theory]
     [InlineData("linear --epochs 40")]
     [InlineData("auto --max-steps 2")]
+    [Trait("Platform", "x64")]
     public async Task Linear_models_follow_the_line_and_export_it_with_their_intervals(string model)
     {
         await TrainAsync(model);
@@ -53,6 +54,7 @@ public sealed class RegressionTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_federation_calibrates_its_intervals_from_sums()
     {
         await NewTaskTests.JsonAsync(

@@ -42,17 +42,20 @@ public sealed class ServedTaskTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "x64")]
     public Task An_object_detector_is_served() => CheckAsync(
         "DetectionTask", "--task detection --image-size 32 --epochs 1 --seed", EdgeDetector.Open,
         static own => own.Detect(Pixels(20, 30), 20, 30), static served => served.Detect(Pixels(20, 30), 20, 30),
         export: ["--threshold", "0.001"]);
 
     [Fact]
+    [Trait("Platform", "x64")]
     public Task An_image_classifier_is_served() => CheckAsync(
         "ImageClassificationTask", "--image-size 8 --epochs 1 --seed", EdgePredictor.Open,
         static own => own.Predict(Pixels(8, 8), 8, 8), static served => served.Predict(Pixels(8, 8), 8, 8));
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task Windows_of_records_and_of_dictionaries_continue_across_a_reload()
     {
         const string Job = "--target sales --time-column day --group-column shop";

@@ -17,6 +17,7 @@ public sealed class SignalTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task A_skewed_amount_is_predicted_with_a_small_relative_error_by_the_model_and_its_export()
     {
         double[] amounts = [.. Enumerable.Range(0, 600).Select(_ => Math.Exp(3 + (1.5 * Normal())))];
@@ -31,6 +32,7 @@ public sealed class SignalTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task Large_numbers_in_a_narrow_range_keep_their_digits_in_the_model_and_its_export()
     {
         string[] rows = [.. Enumerable.Range(0, 300).Select(_ => 50 * random.NextDouble()).Select(y => $"{1.7e12 + y},{y}")];

@@ -14,6 +14,7 @@ public sealed class TfIdfTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task The_default_model_and_its_export_know_a_new_form_of_the_last_word()
     {
         JsonElement result = await TrainAsync();
@@ -41,6 +42,7 @@ public sealed class TfIdfTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task Retraining_learns_the_ngrams_of_a_new_class()
     {
         await TrainAsync();

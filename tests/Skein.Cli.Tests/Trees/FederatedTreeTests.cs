@@ -12,6 +12,7 @@ namespace Skein.Cli.Tests.Trees;
 
 /// <summary><c>--model trees</c> in simulations, and with a coordinator and devices in this process.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "Linux")]
 public sealed class FederatedTreeTests : IDisposable
 {
     private const int Rounds = 6;

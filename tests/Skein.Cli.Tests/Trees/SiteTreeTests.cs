@@ -8,6 +8,7 @@ namespace Skein.Cli.Tests.Trees;
 
 /// <summary>Sites as threads. The table is sorted by its target, so most sites have one class, and one has two rows.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "Linux")]
 public sealed class SiteTreeTests : IDisposable
 {
     private static readonly Range[] Skewed = [0..2, 2..100, 100..330, 330..];

@@ -86,7 +86,7 @@ public sealed class TreeOptionTests : IDisposable
     [Theory]
     [InlineData("poisson", -1.5, 2.5, "below 0")]
     [InlineData("gamma", 0, 2.5, "of 0 or less")]
-    [InlineData("tweedie", 2.5, 0, "is 0 in all rows of")]
+    [InlineData("tweedie", 2.5, 0, "is 0 in all rows of", Traits = ["Platform", "Linux"])]
     public async Task All_ranks_name_a_target_that_the_objective_cannot_fit(string objective, double first, double rest, string problem)
     {
         // The first of every 20 rows differs, and the ranks outnumber those rows.

@@ -279,6 +279,7 @@ public sealed class StudyIntegrityTests : IDisposable
     [Theory]
     [InlineData("loss", null)]
     [InlineData("r2", "trials")]
+    [Trait("Platform", "x64")]
     public async Task A_study_stands_for_its_best_trial(string metric, string? trials)
     {
         JobTuner tuner = cluster.Tuner with { Metric = metric, TrialDirectory = trials is null ? null : PathOf(trials) };
@@ -304,6 +305,7 @@ public sealed class StudyIntegrityTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "x64")]
     public async Task A_study_of_release_a0b70537_stands_for_its_best_trial_once_one_has_completed()
     {
         using var released = new ReleaseScenario("a0b70537/study");

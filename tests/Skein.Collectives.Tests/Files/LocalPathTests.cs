@@ -4,7 +4,7 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Tests.Files;
 
-[Trait("Platform", "Any")]
+[Trait("Kind", "System")]
 public sealed class LocalPathTests
 {
     [Theory]

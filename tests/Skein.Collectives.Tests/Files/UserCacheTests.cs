@@ -7,16 +7,18 @@ namespace Skein.Collectives.Tests;
 [Collection(nameof(RunsAlone))]
 public sealed class UserCacheTests : IDisposable
 {
+    private static readonly string TemporaryVariable = OperatingSystem.IsWindows() ? "TMP" : "TMPDIR";
+
     private readonly string directory = Directory.CreateTempSubdirectory("skein-test-").FullName;
     private readonly string? cacheBefore = Environment.GetEnvironmentVariable("XDG_CACHE_HOME");
-    private readonly string? temporaryBefore = Environment.GetEnvironmentVariable("TMPDIR");
+    private readonly string? temporaryBefore = Environment.GetEnvironmentVariable(TemporaryVariable);
 
-    public UserCacheTests() => Environment.SetEnvironmentVariable("TMPDIR", directory);
+    public UserCacheTests() => Environment.SetEnvironmentVariable(TemporaryVariable, directory);
 
     public void Dispose()
     {
         Environment.SetEnvironmentVariable("XDG_CACHE_HOME", cacheBefore);
-        Environment.SetEnvironmentVariable("TMPDIR", temporaryBefore);
+        Environment.SetEnvironmentVariable(TemporaryVariable, temporaryBefore);
         Directory.Delete(directory, recursive: true);
     }
 
@@ -42,10 +44,10 @@ public sealed class UserCacheTests : IDisposable
         File.WriteAllText(file, "");
         Environment.SetEnvironmentVariable("XDG_CACHE_HOME", file);
         string path = UserCache.PathOf("native", "one");
-        Assert.StartsWith(Path.Combine(directory, "skein-"), path, StringComparison.Ordinal);
+        Assert.StartsWith(Path.Combine(directory, OperatingSystem.IsWindows() ? "skein" : "skein-"), path, StringComparison.Ordinal);
         DurableFile.Write(path, static file => file.Write([1]));
         Assert.Equal(path, UserCache.Find("native", "one"));
-        string root = path[..path.IndexOf("/native", StringComparison.Ordinal)];
+        string root = Path.GetFullPath("../..", path);
         if (!OperatingSystem.IsWindows())
         {
             Assert.Equal(UnixFileMode.UserRead | UnixFileMode.UserWrite | UnixFileMode.UserExecute, File.GetUnixFileMode(root));
@@ -53,6 +55,7 @@ public sealed class UserCacheTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public void A_planted_folder_is_refused()
     {
         string file = Path.Combine(directory, "file");

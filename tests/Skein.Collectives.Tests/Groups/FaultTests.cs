@@ -25,7 +25,7 @@ public sealed class FaultTests
         await using RankProcesses ranks = RankProcesses.Start(worldSize, transport, LongTimeout, "all-reduce-forever", "3000000");
         ranks.WaitForAll("running", StartLimit);
         string[] shared = SharedFiles.MappedBy(ranks.Ids);
-        ranks.Signal(victim, 9);
+        ranks.Kill(victim);
         RankOutcome[] outcomes = await ranks.WaitForExitAsync(SoonLimit);
         Assert.Equal(128 + 9, outcomes[victim].ExitCode);
         foreach (RankOutcome outcome in outcomes[..victim])
@@ -43,7 +43,7 @@ public sealed class FaultTests
     {
         await using RankProcesses ranks = RankProcesses.Start(3, TransportKind.SharedMemory, LongTimeout, "all-reduce-forever", "100000");
         ranks.WaitForAll("running", StartLimit);
-        ranks.Signal(0, 9);
+        ranks.Kill(0);
         RankOutcome[] outcomes = await ranks.WaitForExitAsync(SoonLimit);
         foreach (RankOutcome outcome in outcomes[1..])
         {
@@ -60,7 +60,7 @@ public sealed class FaultTests
     {
         await using RankProcesses ranks = RankProcesses.Start(3, transport, TimeSpan.FromSeconds(8), "all-reduce-forever", "1000000");
         ranks.WaitForAll("running", StartLimit);
-        ranks.Signal(2, 19);
+        ranks.Freeze(2);
         RankOutcome[] outcomes = await ranks.WaitForExitAsync(StartLimit, except: 2);
         foreach (int rank in new[] { 0, 1 })
         {

@@ -5,6 +5,7 @@ namespace Skein.Collectives.Tests.Groups;
 
 /// <summary>Jobs that mpirun starts, with nothing else arranged.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "Linux")]
 public sealed class MpiTests
 {
     private static readonly string Worker = Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll");

@@ -239,7 +239,7 @@ public sealed class GenerationTests(RedisServer redis) : IClassFixture<RedisServ
         string file = Path.Combine(Path.GetTempPath(), $"skein-test-{job}");
         await using RankProcesses ranks = RankProcesses.Start(3, TransportKind.Auto, Patience, "meet-again-until", file);
         ranks.WaitForAll("running", Patience);
-        foreach (int rank in killed) ranks.Signal(rank, 9);
+        foreach (int rank in killed) ranks.Kill(rank);
         foreach (int rank in killed) await ranks.RestartAsync(rank);
         ranks.WaitForAll("running", Patience);
         await File.WriteAllTextAsync(file, "");

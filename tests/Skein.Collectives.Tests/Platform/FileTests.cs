@@ -6,7 +6,7 @@ using Skein.Hosting;
 
 namespace Skein.Collectives.Tests.Platform;
 
-[Trait("Platform", "Any")]
+[Trait("Kind", "System")]
 public sealed class FileTests : IDisposable
 {
     private const FileShare ShareAll = FileShare.ReadWrite | FileShare.Delete;

@@ -5,7 +5,7 @@ using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Platform;
 
-[Trait("Platform", "Any")]
+[Trait("Kind", "System")]
 public sealed class ProcessTests
 {
     private static readonly TimeSpan Limit = TimeSpan.FromSeconds(60);

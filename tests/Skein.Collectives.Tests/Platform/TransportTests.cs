@@ -3,7 +3,7 @@ using Skein.Core.Platform;
 
 namespace Skein.Collectives.Tests.Platform;
 
-[Trait("Platform", "Any")]
+[Trait("Kind", "System")]
 public sealed class TransportTests
 {
     [Theory]

@@ -2,6 +2,7 @@ using System.Buffers.Binary;
 using System.Text;
 using System.Text.Json;
 using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
 
 namespace Skein.Collectives.Tests.Recording;
@@ -57,7 +58,7 @@ public sealed class FlightRecorderTests : IDisposable
             for (int i = 1; i <= Calls; i++) group.Broadcast(new long[i].AsSpan());
         }
 
-        byte[] bytes = await File.ReadAllBytesAsync(First, TestContext.Current.CancellationToken);
+        byte[] bytes = ReadFirst();
         using JsonDocument description = JsonDocument.Parse(bytes.AsMemory(0, Array.IndexOf(bytes, (byte)'\n')));
         JsonElement root = description.RootElement;
         Assert.Equal(Calls, Read("rank_record", 0)["calls"]);
@@ -130,6 +131,7 @@ public sealed class FlightRecorderTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public void A_planted_link_is_replaced_and_not_followed_and_only_the_user_reads_the_file()
     {
         string victim = Path.Combine(directory, "victim");
@@ -158,13 +160,17 @@ public sealed class FlightRecorderTests : IDisposable
     public void What_is_cut_or_foreign_is_named(int length, string error)
     {
         Open(isSuccessor: false).Leave();
-        byte[] bytes = File.ReadAllBytes(First);
-        File.WriteAllBytes(First, bytes[..length]);
-        Assert.Contains(error, Assert.Throws<InvalidDataException>(() => FlightRecording.Read(First)).Message, StringComparison.Ordinal);
+        string folder = Directory.CreateDirectory(Path.Combine(directory, "cut")).FullName;
+        string cut = Path.Combine(folder, Path.GetFileName(First));
+        File.WriteAllBytes(cut, ReadFirst()[..length]);
+        Assert.Contains(error, Assert.Throws<InvalidDataException>(() => FlightRecording.Read(cut)).Message, StringComparison.Ordinal);
         string? told = null;
-        Assert.Empty(FlightRecording.ReadAll(directory, message => told = message));
-        Assert.Contains(First, told, StringComparison.Ordinal);
+        Assert.Empty(FlightRecording.ReadAll(folder, message => told = message));
+        Assert.Contains(cut, told, StringComparison.Ordinal);
     }
+
+    // The file is still mapped, so Windows admits only a reader that shares writing.
+    private byte[] ReadFirst() => BoundedFile.ReadAllBytes(First, RecordLayout.Length);
 
     private RecorderFile Open(bool isSuccessor) =>
         RecorderFile.Open(directory, 0, 2, Environment.MachineName, isSuccessor, NullLogger.Instance);

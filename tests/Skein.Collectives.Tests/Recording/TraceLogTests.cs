@@ -55,10 +55,16 @@ public sealed class TraceLogTests : IDisposable
         long length = new FileInfo(First).Length;
         Write("two");
         Assert.Equal(["one", "two"], RankTrace.Read(First).Select(static process => Assert.Single(process.Events).Name));
-        using (var file = new FileStream(First, FileMode.Open)) file.SetLength(file.Length - 1);
+        Cut(new FileInfo(First).Length - 1);
         Assert.Equal([1, 0], RankTrace.Read(First).Select(static process => process.Events.Count));
-        using (var file = new FileStream(First, FileMode.Open)) file.SetLength(length);
+        Cut(length);
         Assert.Single(RankTrace.Read(First));
+
+        void Cut(long bytes)
+        {
+            using var file = new FileStream(First, FileMode.Open, FileAccess.Write, FileShare.ReadWrite);
+            file.SetLength(bytes);
+        }
 
         void Write(string name)
         {

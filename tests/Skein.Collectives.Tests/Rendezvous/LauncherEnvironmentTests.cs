@@ -136,6 +136,7 @@ public sealed class LauncherEnvironmentTests
     [Theory]
     [InlineData(UnixFileMode.UserRead | UnixFileMode.UserWrite | UnixFileMode.OtherRead)]
     [InlineData(UnixFileMode.UserRead | UnixFileMode.UserWrite | UnixFileMode.GroupRead)]
+    [Trait("Platform", "Unix")]
     public void A_secret_file_that_others_can_read_is_refused(UnixFileMode mode)
     {
         if (OperatingSystem.IsWindows()) return;

@@ -5,7 +5,7 @@ using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 
-[Trait("Platform", "Any")]
+[Trait("Kind", "System")]
 [Collection(nameof(RunsAlone))]
 public sealed class TcpStoreTests : StoreContract
 {

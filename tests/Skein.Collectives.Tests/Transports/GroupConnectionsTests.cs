@@ -23,9 +23,9 @@ public sealed class GroupConnectionsTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task The_runtime_stops_watching_a_socket_that_a_transport_has_taken()
     {
-        Assert.SkipUnless(OperatingSystem.IsLinux(), "epoll is Linux's");
         using var listener = new TcpListener(IPAddress.Loopback, 0);
         listener.Start();
         using var sender = new Socket(SocketType.Stream, ProtocolType.Tcp);

@@ -2,6 +2,7 @@ using Skein.Core.Platform;
 
 namespace Skein.Collectives.Tests.Transports;
 
+[Trait("Platform", "Linux")]
 public sealed class LeaveCoreTests
 {
     [Fact]

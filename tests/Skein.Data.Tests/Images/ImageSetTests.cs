@@ -18,7 +18,7 @@ public sealed class ImageSetTests : IDisposable
         Assert.True(ImageSet.Holds(root));
         Assert.Equal(
             [("_other/1.png", "_other"), ("dog/2.PNG", "dog"), ("dog/10.png", "dog"), ("dog/old/1.png", "dog")],
-            ImageSet.Open(root).Select(image => (Path.GetRelativePath(root, image.Path), image.Label!)));
+            ImageSet.Open(root).Select(image => (Path.GetRelativePath(root, image.Path).Replace('\\', '/'), image.Label!)));
     }
 
     [Fact]
@@ -26,7 +26,8 @@ public sealed class ImageSetTests : IDisposable
     {
         Save("splits/train/cat/1.png", "splits/test/dog/1.png", "vehicles/train/1.png", "vehicles/test/1.png");
         Assert.Equal(["dog", "cat"], ImageSet.Open($"{root}/splits").Select(static image => image.Label));
-        Assert.Equal(($"{root}/splits/train", null, $"{root}/splits/test"), ImageSet.FindSplits($"{root}/splits"));
+        string splits = Path.Join(root, "splits");
+        Assert.Equal((Path.Join(splits, "train"), null, Path.Join(splits, "test")), ImageSet.FindSplits(splits));
         Assert.Equal(["test", "train"], ImageSet.Open($"{root}/vehicles").Select(static image => image.Label));
     }
 
@@ -104,7 +105,8 @@ public sealed class ImageSetTests : IDisposable
     public void An_undecodable_image_is_listed_and_then_named()
     {
         TestImages.Save($"{root}/cat/scan.tif", "II*\0"u8.ToArray());
-        Assert.Contains("cat/scan.tif", Assert.Throws<InvalidDataException>(() => Shade(Assert.Single(ImageSet.Open(root)))).Message);
+        var error = Assert.Throws<InvalidDataException>(() => Shade(Assert.Single(ImageSet.Open(root))));
+        Assert.Contains(Path.Join("cat", "scan.tif"), error.Message);
     }
 
     private static byte[] Image(int shade) => TestImages.Encode(2, 2, (_, _) => TestImages.Gray(shade));

@@ -50,6 +50,7 @@ public sealed class PredictorTests : TableTest
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public void The_input_is_never_overwritten_even_through_a_link()
     {
         File.WriteAllLines(Input, ["x,z", "0.5,a"]);
@@ -62,7 +63,7 @@ public sealed class PredictorTests : TableTest
     }
 
     [Fact]
-    [Trait("Platform", "Any")]
+    [Trait("Kind", "System")]
     public void The_input_is_never_overwritten_under_a_name_that_differs_in_case()
     {
         File.WriteAllLines(Input, ["x,z", "0.5,a"]);

@@ -155,6 +155,7 @@ public sealed class DeltaProtocolTests : DeltaTableTest
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public void An_absolute_path_through_a_link_is_the_tables_own_file()
     {
         for (int part = 1; part <= 3; part++) WritePart($"{part}.parquet", ("x", Numbers(10 * part)));

@@ -82,6 +82,7 @@ public sealed class LakeTableTests : TableTest
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public void A_parent_a_removed_file_and_a_missing_file_are_refused()
     {
         IReadOnlyList<string> live = Table.Open($"{Local}table").Files;

@@ -125,7 +125,7 @@ public sealed class ObjectStoreTests : TableTest
 
         public override IEnumerable<StoredObject> List(string prefix) =>
             from file in Directory.GetFiles(folder, "*", SearchOption.AllDirectories).Order(StringComparer.Ordinal)
-            let url = root + file[folder.Length..]
+            let url = root + file[folder.Length..].Replace('\\', '/')
             where url.StartsWith(prefix, StringComparison.Ordinal)
             select new StoredObject(url, new FileInfo(file).Length, Convert.ToHexString(SHA256.HashData(File.ReadAllBytes(file))));
 

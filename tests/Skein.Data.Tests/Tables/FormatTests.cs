@@ -57,7 +57,7 @@ public sealed class FormatTests : TableTest
         Assert.Equal("x:number|y:number|k:category / 1|2|a b / 3|4|a b / |6|c", Dump(Folder));
         Assert.Equal("x:number|y:number|k:category / 1|2|a b / 3|4|a b", Dump(Folder + "/**/*.csv"));
         Write("x,z\n1,2\n", "k=d/part-0.csv");
-        AssertRefused(Folder, "k=d/part-0.csv", "'y'", "'z'");
+        AssertRefused(Folder, Path.Join("k=d", "part-0.csv"), "'y'", "'z'");
     }
 
     [Fact]

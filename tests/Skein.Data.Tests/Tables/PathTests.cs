@@ -3,7 +3,7 @@ using Skein.Data.Images;
 namespace Skein.Data.Tests;
 
 /// <summary>Paths as each system writes them, in a folder whose name has spaces and letters beyond ASCII.</summary>
-[Trait("Platform", "Any")]
+[Trait("Kind", "System")]
 public sealed class PathTests : TableTest
 {
     private const string Data = "größe 文 data";

@@ -40,7 +40,7 @@ public abstract class TableTest : IDisposable
 
     protected string Write(byte[] bytes, string name = "t.csv")
     {
-        string path = Path.Join(Folder, name);
+        string path = Path.GetFullPath(name, Folder);
         Directory.CreateDirectory(Path.GetDirectoryName(path)!);
         File.WriteAllBytes(path, bytes);
         return path;

@@ -11,6 +11,7 @@ namespace Skein.EndToEnd;
 /// <summary>Jobs that run under the real scheduler and Job controller.</summary>
 [Collection(nameof(KubernetesTestCluster))]
 [Trait("Part", "clusters")]
+[Trait("Platform", "Linux")]
 public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLifetime
 {
     private static readonly TimeSpan Patience = TimeSpan.FromMinutes(5);

@@ -11,6 +11,7 @@ namespace Skein.EndToEnd;
 /// <summary>What the real API server and scheduler make of a job before it runs.</summary>
 [Collection(nameof(KubernetesTestCluster))]
 [Trait("Part", "clusters")]
+[Trait("Platform", "Linux")]
 public sealed class KubernetesSubmissionTests(KubernetesTestCluster cluster)
 {
     private static readonly ClusterJob Job = new() { Name = "job", Program = "true" };

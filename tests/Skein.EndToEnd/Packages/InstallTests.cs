@@ -5,6 +5,7 @@ namespace Skein.EndToEnd.Packages;
 
 /// <summary><c>./skein install</c> after the first installation, which <see cref="PackageFeed"/> makes for all package tests.</summary>
 [Trait("Tries", "Published")]
+[Trait("Platform", "Unix")]
 public sealed class InstallTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     [Fact]

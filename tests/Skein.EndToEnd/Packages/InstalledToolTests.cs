@@ -6,6 +6,7 @@ namespace Skein.EndToEnd.Packages;
 
 /// <summary>The tool as installed from its package, outside the checkout.</summary>
 [Trait("Tries", "Published")]
+[Trait("Platform", "Linux")]
 public sealed class InstalledToolTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     private const string Downloading = "LibTorch (first use only)";

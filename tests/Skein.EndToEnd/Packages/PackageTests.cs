@@ -6,6 +6,7 @@ namespace Skein.EndToEnd.Packages;
 
 /// <summary>What is in the packages, and what they say of themselves.</summary>
 [Trait("Tries", "Published")]
+[Trait("Platform", "Unix")]
 public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     [Fact]
@@ -88,6 +89,7 @@ public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed
     [InlineData("Skein.Cli", "Spectre.Console.dll", true)]
     [InlineData("Skein.Cli", "TorchSharp.dll", false)]
     [InlineData("Skein.Training", "Skein.Training.dll", false)]
+    [Trait("Platform", "Linux")]
     public void The_tool_is_precompiled_but_TorchSharp_and_the_libraries_are_not(string id, string assembly, bool expected)
     {
         string compiler = Path.Combine(PackageFeed.LibTorchCache, "microsoft.netcore.app.crossgen2.linux-x64");

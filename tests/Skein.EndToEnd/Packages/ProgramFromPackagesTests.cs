@@ -6,6 +6,7 @@ namespace Skein.EndToEnd.Packages;
 
 /// <summary>Programs of users in repositories of their own.</summary>
 [Trait("Tries", "Published")]
+[Trait("Platform", "Unix")]
 public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     [Fact]

@@ -6,6 +6,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd.Platforms;
 
 /// <summary><c>Skein.Edge</c> on linux-arm64, under qemu's emulation of a Cortex-A72.</summary>
+[Trait("Platform", "Linux")]
 public sealed class ArmTests(TrainingRuns runs) : IDisposable
 {
     private const string Emulator = "/usr/bin/qemu-aarch64", SystemLibraries = "/usr/aarch64-linux-gnu/lib";

@@ -11,6 +11,7 @@ public sealed class GivenLibTorchTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task Libraries_are_loaded_from_the_lib_folder_of_an_unpacked_archive()
     {
         string libraries = Path.Combine(folder, "lib");
@@ -43,6 +44,7 @@ public sealed class GivenLibTorchTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Library_that_does_not_report_the_required_version_is_refused()
     {
         // Any shared library stands in for a LibTorch that is too old to report its version.

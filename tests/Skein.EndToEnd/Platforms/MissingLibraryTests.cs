@@ -5,6 +5,7 @@ using Skein.Training.LibTorch;
 namespace Skein.EndToEnd.Platforms;
 
 /// <summary>The command without LightGBM's native library, as on macOS.</summary>
+[Trait("Platform", "Linux")]
 public sealed class MissingLibraryTests : IDisposable
 {
     private const string Train = "train line.csv --target y --run-dir run --json", Lacking = "rank1/Skein.Cli.dll";

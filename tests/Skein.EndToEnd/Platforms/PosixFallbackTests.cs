@@ -3,6 +3,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd.Platforms;
 
 /// <summary>The implementations that macOS takes, on Linux.</summary>
+[Trait("Platform", "Linux")]
 public sealed class PosixFallbackTests : IDisposable
 {
     private const int User1 = 10;
@@ -16,7 +17,7 @@ public sealed class PosixFallbackTests : IDisposable
     public async Task Portable_unit_tests_pass()
     {
         string tests = Repository.PathOf("artifacts/bin/Skein.Collectives.Tests/release/Skein.Collectives.Tests.dll");
-        await using var process = SkeinProcess.StartIn(run, "dotnet", Portable, tests, "--filter-trait", "Platform=Any", "--no-ansi");
+        await using var process = SkeinProcess.StartIn(run, "dotnet", Portable, tests, "--filter-trait", "Kind=System", "--no-ansi");
 
         Assert.True(await process.ExitAsync() == 0, string.Join('\n', process.Output));
     }

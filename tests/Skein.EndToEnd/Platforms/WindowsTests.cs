@@ -6,6 +6,7 @@ namespace Skein.EndToEnd.Platforms;
 
 /// <summary>The installed Windows tool under Wine, in a folder whose name has spaces and letters beyond ASCII.</summary>
 [Trait("Platform", "Wine")]
+[Trait("Platform", "Linux")]
 public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
 {
     private const string Prefix = "skein größe 文 ";
@@ -20,7 +21,7 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     [Theory]
     [MemberData(nameof(PortableTests))]
     public Task Portable_unit_tests_pass(string project) =>
-        SucceedAsync(wine.StartAsync(folder, project, "--filter-trait", "Platform=Any", "--no-ansi", "--progress", "off"));
+        SucceedAsync(wine.StartAsync(folder, project, "--filter-trait", "Kind=System", "--no-ansi", "--progress", "off"));
 
     [Theory]
     [InlineData("linux-x64", "libSkiaSharp.so", "libLibTorchSharp.so libonnxruntime.so ParquetSharpNative.so lib_lightgbm.so")]
@@ -104,11 +105,12 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
         TrainingResult.AssertSameLosses(runs[0].Losses(), runs[1].Losses());
     }
 
+    // Leaves this small would lie on one booster only if the rows were divided, and LightGBM would crash.
     [Fact]
     public async Task Trees_are_the_same_on_Linux_and_Windows()
     {
         File.Copy(Repository.PathOf("data/penguins.csv"), PathOf("penguins.csv"));
-        const string Train = "train penguins.csv --target species --model trees --trees 3 --tree-option num_leaves=4 --json";
+        const string Train = "train penguins.csv --target species --model trees --trees 3 --tree-option min_data_in_leaf=2 --json";
 
         JsonElement[] runs = await BothAsync($"{Train} --run-dir linux", $"{Train} --run-dir windows");
 

@@ -6,7 +6,7 @@ namespace Skein.EndToEnd.Platforms;
 /// <summary>The packed tool and the portable tests under Wine, which <c>tests/wine/wine.sh</c> prepares on first use.</summary>
 public sealed class Wine : IAsyncDisposable
 {
-    /// <summary>The test projects that have classes with the trait <c>Platform=Any</c>.</summary>
+    /// <summary>The test projects that have classes with the trait <c>Kind=System</c>.</summary>
     public static readonly string[] PortableTests = ["Skein.Collectives.Tests", "Skein.Data.Tests"];
 
     private static readonly string Script = Repository.PathOf("tests/wine/wine.sh");

@@ -3,6 +3,7 @@ using Skein.Collectives.Recording;
 namespace Skein.EndToEnd;
 
 /// <summary>Warm workers behave like new processes. If they fell out of use, no other test would fail, and CI would only slow.</summary>
+[Trait("Platform", "Linux")]
 public sealed class WarmWorkerTests : IDisposable
 {
     private static readonly TimeSpan Limit = TimeSpan.FromMinutes(2);

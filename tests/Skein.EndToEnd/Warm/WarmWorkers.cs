@@ -92,5 +92,5 @@ internal sealed class WarmWorkers : IDisposable
     }
 
     private static string[] ReadLines(MemoryStream text) =>
-        Encoding.UTF8.GetString(text.ToArray()).Split('\n', StringSplitOptions.RemoveEmptyEntries);
+        Encoding.UTF8.GetString(text.ToArray()).Split([Environment.NewLine, "\n"], StringSplitOptions.RemoveEmptyEntries);
 }

@@ -10,6 +10,7 @@ namespace Skein.Export.Tests.Edge;
 
 /// <summary>A device whose file does not fit a table federation fails alone.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class BadFileTests : IDisposable
 {
     private static readonly DataSchema Schema = new()

@@ -13,6 +13,7 @@ using Skein.Training.Compression;
 namespace Skein.Export.Tests.Edge;
 
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class EdgeClientTests : IDisposable
 {
     private static readonly Dictionary<string, Func<FederatedServerOptions, FederatedServerOptions>> Settings = new()

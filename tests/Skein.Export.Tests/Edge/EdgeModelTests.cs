@@ -11,6 +11,7 @@ namespace Skein.Export.Tests.Edge;
 
 /// <summary>One full-batch round on an edge device equals one step of LibTorch's gradient descent.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class EdgeModelTests : IDisposable
 {
     private const double LearningRate = 0.1;

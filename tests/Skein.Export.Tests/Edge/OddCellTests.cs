@@ -9,6 +9,7 @@ using Skein.Workloads;
 namespace Skein.Export.Tests.Edge;
 
 /// <summary>Training, prediction, records and devices read the same value from a cell, or all refuse it.</summary>
+[Trait("Platform", "x64")]
 public sealed class OddCellTests : IDisposable
 {
     private const double Missing = double.NaN, Day = 86_400;

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using System.Text;
 using Google.Protobuf;
 using Onnx;
 using Skein.Edge;
@@ -23,7 +24,7 @@ public sealed class OnnxModelTests : IDisposable
         Assert.Equal(["größe", ""], outputs["echo"].As<string>());
         Assert.Equal([-1L, 2], model.Inputs[0].Shape);
         Assert.Equal("value", model.Metadata["key"]);
-        Assert.Equal("1", Marshal.PtrToStringUTF8(GetNativeVariable("ORT_DISABLE_TELEMETRY\0"u8.ToArray())));
+        Assert.Equal("1", ReadNativeVariable("ORT_DISABLE_TELEMETRY"));
     }
 
     [Fact]
@@ -55,6 +56,7 @@ public sealed class OnnxModelTests : IDisposable
         Assert.Contains("'scale'", Assert.Throws<InvalidDataException>(() => OnnxModel.Open(Save(Scaling(Weights(2, float.NaN))))).Message);
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public void External_data_is_read_only_from_the_models_folder()
     {
         string path = Save(Scaling(External("weights.bin")));
@@ -118,6 +120,11 @@ public sealed class OnnxModelTests : IDisposable
         File.WriteAllBytes(path, model.ToByteArray());
         return path;
     }
+
+    // Except on Windows, .NET reads a copy of the environment.
+    private static string? ReadNativeVariable(string name) => OperatingSystem.IsWindows()
+        ? Environment.GetEnvironmentVariable(name)
+        : Marshal.PtrToStringUTF8(GetNativeVariable(Encoding.UTF8.GetBytes(name + '\0')));
 
     [DllImport("libc", EntryPoint = "getenv")]
     private static extern nint GetNativeVariable(byte[] name);

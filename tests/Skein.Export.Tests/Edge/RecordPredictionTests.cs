@@ -9,6 +9,7 @@ using Skein.Workloads;
 namespace Skein.Export.Tests.Edge;
 
 /// <summary><see cref="EdgePredictor"/> gives records and dictionaries the results that the model folder gives a CSV file.</summary>
+[Trait("Platform", "x64")]
 public sealed class RecordPredictionTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-records-").FullName;

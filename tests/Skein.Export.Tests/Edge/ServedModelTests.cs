@@ -16,6 +16,7 @@ using Skein.TestKit;
 namespace Skein.Export.Tests.Edge;
 
 /// <summary>The checks of the file run when a test advances the clock, on the test's thread.</summary>
+[Trait("Platform", "x64")]
 public sealed class ServedModelTests : IDisposable
 {
     private static readonly TimeSpan Patience = TimeSpan.FromMinutes(1);
@@ -118,7 +119,7 @@ public sealed class ServedModelTests : IDisposable
     [InlineData("overwrite")]
     [InlineData("rename")]
     [InlineData("recreate")]
-    [InlineData("link")]
+    [InlineData("link", Traits = ["Platform", "Unix"])]
     [InlineData("keep the time")]
     [InlineData("no checksum")]
     public async Task A_changed_file_takes_over(string way)

@@ -11,6 +11,7 @@ namespace Skein.Export.Tests.Gradients;
 
 /// <summary>Derived gradients equal LibTorch's autograd, on other parameters, inputs and batch sizes than they were derived with.</summary>
 [Trait("Kind", "Numeric")]
+[Trait("Platform", "x64")]
 public sealed class GradientTests
 {
     private static readonly Dictionary<string, (long[] Shape, Func<Module<Tensor, Tensor>> Create)> Models = new()

@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Export.Tests.Models;
 
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class BuiltInExportTests : ExportTest
 {
     private string Run => Path.Combine(Folder, "run");

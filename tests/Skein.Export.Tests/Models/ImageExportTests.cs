@@ -8,6 +8,7 @@ using SkiaSharp;
 
 namespace Skein.Export.Tests.Models;
 
+[Trait("Platform", "x64")]
 public sealed class ImageExportTests : ExportTest
 {
     [Fact]

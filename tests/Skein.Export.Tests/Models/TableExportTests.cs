@@ -13,6 +13,7 @@ using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export.Tests.Models;
 
+[Trait("Platform", "x64")]
 public sealed class TableExportTests : ExportTest
 {
     private string Run => Path.Combine(Folder, "run");

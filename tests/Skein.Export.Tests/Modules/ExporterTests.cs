@@ -6,6 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Export.Tests.Modules;
 
+[Trait("Platform", "x64")]
 public sealed class ExporterTests : ExportTest
 {
     [Theory]

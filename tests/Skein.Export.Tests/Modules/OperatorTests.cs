@@ -3,6 +3,7 @@ using static TorchSharp.torch;
 namespace Skein.Export.Tests.Modules;
 
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class OperatorTests : ExportTest
 {
     public static TheoryData<string> Cases => [.. OperatorCases.All.Keys];

@@ -8,6 +8,7 @@ namespace Skein.Export.Tests.Modules;
 
 /// <summary>At every size, a file equals its module or fails.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class SizeTests : ExportTest
 {
     private static readonly Dictionary<string, (long Maximum, Func<Tensor, Tensor> Forward)> Formulas = new()

@@ -5,6 +5,7 @@ namespace Skein.Export.Tests.Modules;
 
 /// <summary>A file never keeps a value of its example in place of its input's.</summary>
 [Trait("Kind", "Numeric")]
+[Trait("Platform", "x64")]
 public sealed class ValueTests : ExportTest
 {
     [Theory]

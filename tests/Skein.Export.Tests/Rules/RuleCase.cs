@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using Skein.Export.Capture;
 using Skein.TestKit;
+using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Tests.Rules;
@@ -101,13 +102,18 @@ internal sealed class RuleCase : IDisposable
         script.Dispose();
     }
 
+    private delegate void SetFlag(byte isOn);
+
     // The executor would otherwise rewrite the operators after its first runs. The setting belongs to the thread.
-    [DllImport("libtorch_cpu.so", EntryPoint = "_ZN5torch3jit24setGraphExecutorOptimizeEb")]
-    private static extern void SetOptimization(byte isOn);
+    private static void DisableOptimization()
+    {
+        var symbol = new NativeSymbol("_ZN5torch3jit24setGraphExecutorOptimizeEb", "?setGraphExecutorOptimize@jit@torch@@YAX_N@Z");
+        Marshal.GetDelegateForFunctionPointer<SetFlag>(NativeLibTorch.FindExport(symbol))(0);
+    }
 
     private Tensor[] Run(Tensor[] inputs)
     {
-        SetOptimization(0);
+        DisableOptimization();
         object results = script.invoke("run", [.. inputs.Cast<object>()]);
         return results as Tensor[] ?? [.. ((object[])results).Cast<Tensor>()];
     }

@@ -9,6 +9,7 @@ namespace Skein.Export.Tests.Rules;
 
 /// <summary>Every operator rule equals LibTorch on seeded values that include zeros, infinities, and tiny and large numbers.</summary>
 [Trait("Kind", "Numeric")]
+[Trait("Platform", "x64")]
 public sealed class RuleTests
 {
     private const int Seeds = 24;

@@ -5,6 +5,7 @@ namespace Skein.Export.Tests.Runtimes;
 
 /// <summary>The exported files in the onnx checker, in Python's onnxruntime and in a browser.</summary>
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class OtherRuntimeTests(ExportedModels models) : IClassFixture<ExportedModels>
 {
     private static readonly TimeSpan Patience = TimeSpan.FromMinutes(8);

@@ -3,6 +3,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Export.Tests.Shrinking;
 
+[Trait("Platform", "x64")]
 public sealed class ChannelPrunerTests : ExportTest
 {
     [Fact]

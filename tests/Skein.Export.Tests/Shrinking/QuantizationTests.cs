@@ -9,6 +9,7 @@ using static TorchSharp.torch;
 namespace Skein.Export.Tests.Shrinking;
 
 [Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
 public sealed class QuantizationTests : ExportTest
 {
     [Fact]

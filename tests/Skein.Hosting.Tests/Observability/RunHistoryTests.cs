@@ -110,7 +110,7 @@ public sealed class RunHistoryTests : IDisposable
         taken.Start();
         var options = new LaunchOptions
         {
-            Program = "true",
+            Program = "dotnet",
             ProcessesPerNode = 2,
             RunDirectory = directory,
             RendezvousHost = "127.0.0.1",

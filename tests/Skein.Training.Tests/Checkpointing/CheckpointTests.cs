@@ -266,6 +266,7 @@ public sealed class CheckpointTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_folder_that_nobody_may_write_to_is_named_before_the_first_step()
     {
         var error = await Assert.ThrowsAsync<IOException>(() => Train(new CheckpointOptions("/sys/skein") { EverySteps = 4 }, maxSteps: 4));

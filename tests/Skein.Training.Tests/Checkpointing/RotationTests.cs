@@ -43,6 +43,7 @@ public sealed class RotationTests : IDisposable
     [InlineData(true, 40L)]
     [InlineData(false, 50L)]
     [InlineData(false, 40L)]
+    [Trait("Platform", "Unix")]
     public void A_linked_checkpoint_resumes_and_its_target_survives_rotation_and_overwriting(bool linksFolder, long next)
     {
         Save(Other, null, 40);
@@ -64,6 +65,7 @@ public sealed class RotationTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public void A_checkpoint_with_broken_links_is_skipped_and_rotated()
     {
         Save(Own, null, 10);

@@ -10,6 +10,7 @@ namespace Skein.Training.Tests.Devices;
 [Trait("Tier", "Full")]
 [Trait("Device", "Gpu")]
 [Trait("Needs", "Gpu")]
+[Trait("Platform", "Linux")]
 public sealed partial class NvidiaBindingTests
 {
     // Reduces a C function's type to what the calling convention sees, in the words of C#.

@@ -5,7 +5,6 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>The changes to the loaded TorchSharp assembly. GarbageCollectionTests shows their effect in processes of their own.</summary>
-[Trait("Platform", "Any")]
 public sealed class HandleLifetimeTests
 {
     [Fact]

@@ -7,7 +7,6 @@ namespace Skein.Training.Tests;
 public sealed class IntraOpThreadsTests
 {
     [Fact]
-    [Trait("Platform", "Any")]
     public void Each_thread_of_the_team_does_one_share()
     {
         using IntraOpThreads.Limit limit = IntraOpThreads.Use(3);
@@ -18,6 +17,7 @@ public sealed class IntraOpThreadsTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Starting_a_training_thread_ends_the_callers_team()
     {
         var body = new Recorder();
@@ -34,7 +34,6 @@ public sealed class IntraOpThreadsTests
     }
 
     [Fact]
-    [Trait("Platform", "Any")]
     public void A_limit_applies_until_it_is_disposed()
     {
         int seen;

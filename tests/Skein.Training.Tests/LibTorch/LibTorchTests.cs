@@ -7,12 +7,13 @@ namespace Skein.Training.Tests;
 public sealed class LibTorchTests
 {
     // As the package ships it: the folder that the program's own native libraries are looked up in.
-    private static readonly string ShippedBinding = ((string)AppContext.GetData("NATIVE_DLL_SEARCH_DIRECTORIES")!)
+    private static string ShippedBinding => ((string)AppContext.GetData("NATIVE_DLL_SEARCH_DIRECTORIES")!)
         .Split(Path.PathSeparator)
         .Select(folder => Path.Combine(folder, "libLibTorchSharp.so"))
         .First(File.Exists);
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public void Loads_from_one_shared_folder()
     {
         LibTorchStatus status = NativeLibTorch.Status;
@@ -52,6 +53,7 @@ public sealed class LibTorchTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public void Rewritten_library_asks_for_nothing_newer_and_still_loads()
     {
         byte[] shipped = File.ReadAllBytes(ShippedBinding);
@@ -71,6 +73,7 @@ public sealed class LibTorchTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public void Another_symbol_of_the_missing_version_is_refused()
     {
         byte[] rewritten = GlibcxxRewrite.Apply(File.ReadAllBytes(ShippedBinding));
@@ -81,6 +84,7 @@ public sealed class LibTorchTests
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Platform", "Linux")]
     public void Malformed_files_are_refused()
     {
         byte[] shipped = File.ReadAllBytes(ShippedBinding);

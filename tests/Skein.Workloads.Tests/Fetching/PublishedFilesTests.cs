@@ -35,6 +35,7 @@ public sealed class PublishedFilesTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task Debians_package_is_taken_apart_into_the_cache_without_the_publisher()
     {
         place.HaveDebian(locate: Located, update: "exit 100");
@@ -48,6 +49,7 @@ public sealed class PublishedFilesTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task A_finished_file_in_the_cache_is_not_replaced_by_the_packages()
     {
         place.HaveDebian(locate: Located, update: "exit 100");
@@ -61,6 +63,7 @@ public sealed class PublishedFilesTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task Package_lists_that_do_not_know_the_package_are_made_anew_in_a_folder_of_their_own()
     {
         place.HaveDebian(
@@ -81,6 +84,7 @@ public sealed class PublishedFilesTests : IDisposable
     [InlineData("no package")]
     [InlineData("other content")]
     [InlineData("other files")]
+    [Trait("Platform", "Unix")]
     public async Task Where_Debian_fails_the_publisher_is_asked(string fault)
     {
         place.HaveDebian(locate: fault == "no network" ? "exit 100" : Located, update: "exit 100");
@@ -141,6 +145,7 @@ public sealed class PublishedFilesTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public async Task Without_a_network_one_line_says_who_was_asked_and_what_to_do()
     {
         place.HaveDebian(locate: "echo 'E: Unable to locate package' >&2; exit 100", update: "echo 'W: Could not resolve host' >&2");

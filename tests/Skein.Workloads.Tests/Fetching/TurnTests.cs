@@ -44,6 +44,7 @@ public sealed class TurnTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task A_killed_holder_loses_its_turn()
     {
         var start = new ProcessStartInfo("sh", ["-c", "exec 9>.lock && flock 9 && echo held && exec sleep 1000"])

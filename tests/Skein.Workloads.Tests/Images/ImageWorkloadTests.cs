@@ -42,7 +42,7 @@ public sealed class ImageWorkloadTests : IDisposable
             foreach (ImageEntry image in ImageSet.Open(folder)
                 .OrderBy(static image => Path.GetFileName(image.Path), StringComparer.Ordinal))
             {
-                tar.WriteEntry(image.Path, Path.GetRelativePath(folder, image.Path));
+                tar.WriteEntry(image.Path, Path.GetRelativePath(folder, image.Path).Replace('\\', '/'));
             }
         }
 

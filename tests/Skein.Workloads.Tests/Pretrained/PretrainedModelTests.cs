@@ -147,6 +147,7 @@ public sealed class PretrainedModelTests : IDisposable
         Fixtures.AssertLogitsOf(name, fixtures.Copy(name, tensors => tensors.Append(new(weight, zeros(3)))));
 
     [Fact]
+    [Trait("Platform", "Unix")]
     public void Symbolic_links_of_a_hub_cache_are_followed()
     {
         string snapshot = Directory.CreateDirectory(Path.Combine(fixtures.Scratch, "snapshot")).FullName;

@@ -28,6 +28,7 @@ public sealed class DividedTableTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public void A_job_keeps_the_cache_entry_that_another_job_has_finished_meanwhile()
     {
         var streaming = new TableStreaming { MemoryBytes = 0, Cache = new(Cache), Identify = static () => "" };

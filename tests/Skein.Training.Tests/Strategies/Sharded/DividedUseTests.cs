@@ -9,6 +9,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests.Sharding;
 
 /// <summary>A sharded or pipelined model that is used outside its strategy throws, and names the remedy.</summary>
+[Trait("Platform", "x64")]
 public sealed class DividedUseTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-divided-").FullName;
