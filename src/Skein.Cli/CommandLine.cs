@@ -26,7 +26,7 @@ internal static class CommandLine
         var parsed = root.Parse(args, new ParserConfiguration { ResponseFileTokenReplacer = null });
         if (parsed.Action is ParseErrorAction)
         {
-            Messages.Report($"{Describe(parsed)}; see {SuggestHelp(parsed)}");
+            Messages.Report($"{Describe(parsed)}; see {SuggestHelp(parsed)}", Core.FailureCause.Job);
             return ExitCodes.BadUsage;
         }
 
@@ -48,7 +48,8 @@ internal static class CommandLine
         }
         catch (Exception error)
         {
-            Messages.Report(Advice.For(parsed, Messages.Describe(error is ExternalException ? Restate(error) : error)));
+            string message = Messages.Describe(error is ExternalException ? Restate(error) : error);
+            Messages.Report(Advice.For(parsed, message), FailureCauses.Classify(error));
             if (parsed.GetValue(CommonOptions.Verbose)) Console.Error.WriteLine(LocalPath.HidePasswords(error.ToString()));
             bool isBadInput = Readers.Contains(parsed.TopCommand()) && error
                 is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or FormatException or ArgumentException;

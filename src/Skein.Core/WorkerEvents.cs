@@ -14,8 +14,8 @@ internal enum WorkerEventKind
     /// <summary>The worker has printed which step of a failed job is saved, or how many steps are lost.</summary>
     LastSave,
 
-    /// <summary>The job has ended with a <see cref="DivergenceException"/>.</summary>
-    Diverged,
+    /// <summary>The job has failed. The text is the name of a <see cref="FailureCause"/>.</summary>
+    Failed,
 
     /// <summary>The process does not have the job's workload.</summary>
     UnknownWorkload,
@@ -36,6 +36,9 @@ internal sealed class WorkerEvents
 
     /// <summary>No events.</summary>
     public static WorkerEvents None { get; } = new();
+
+    /// <summary>The cause of the process's failure; null if it has reported none.</summary>
+    public FailureCause? Cause => Enum.TryParse(FindText(WorkerEventKind.Failed), out FailureCause cause) ? cause : null;
 
     /// <summary>Returns the path for a new process. The file is created with its first event, so most processes have none.</summary>
     public static string CreatePath() => Path.Combine(Path.GetTempPath(), $"skein-events-{Guid.NewGuid():N}.txt");
@@ -58,6 +61,9 @@ internal sealed class WorkerEvents
             // The exit code and the log still tell how the process ended.
         }
     }
+
+    /// <summary>Reports why this process fails.</summary>
+    public static void Report(FailureCause cause) => Report(WorkerEventKind.Failed, cause.ToString());
 
     /// <summary>Reads the events so far.</summary>
     public static WorkerEvents Read(string path)

@@ -244,7 +244,7 @@ public sealed record JobRunner
         }
         catch (DivergenceException)
         {
-            WorkerEvents.Report(WorkerEventKind.Diverged);
+            WorkerEvents.Report(FailureCause.Divergence);
             throw;
         }
         catch (OperationCanceledException error) when (SavedStep(error, interruption) is { } step)

@@ -139,7 +139,8 @@ internal sealed partial record JobSnapshot(V1Job? Job, IReadOnlyList<V1Pod> Pods
             : Sentence(failure.Reason, failure.Message);
         if (end is { Reason: not (null or "Error") }) reason += $" ({Sentence(end.Reason, end.Message)})";
         int? code = match.Success ? int.Parse(match.Groups["code"].Value, CultureInfo.InvariantCulture) : end?.ExitCode;
-        return new JobStatus(JobState.Failed, reason) { ExitCode = code };
+        bool exceededLimit = end?.Reason == "OOMKilled" || failure.Reason == "DeadlineExceeded";
+        return new JobStatus(JobState.Failed, reason) { ExitCode = code, Cause = exceededLimit ? Core.FailureCause.Limit : null };
     }
 
     private string? ExplainMissingPods(V1Job job)

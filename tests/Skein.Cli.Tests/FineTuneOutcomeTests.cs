@@ -244,7 +244,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
         string[] lines = await InProcess.SucceedsAsync(
             "train", job.Workload!, "--test-data", job.TestData!, "--model", Base, "--max-steps", "1", "--verbose", "--run-dir", run);
 
-        Assert.Matches(@"validation loss [\d.]+  \d+ tokens/s$", Assert.Single(lines, TrainProgress.IsLine));
+        Assert.Matches(@"validation loss [\d.]+  \d+ tokens/s$", Assert.Single(lines, ProgressLine.Matches));
         Assert.Equal(TrainSummary.Read(run)!.TokensPerSecond, Hosting.Observability.RunState.Read(run).TokensPerSecond);
     }
 

@@ -112,7 +112,7 @@ public sealed class JobHostTests : IDisposable
         Assert.Equal("", console.ToString());
         Assert.False(listener.SawSignalHandler);
         Assert.Single(listener.Lines, static line => line.Text.Contains("validation rows", StringComparison.Ordinal));
-        Assert.Contains(listener.Lines, static line => line.Level == LogLevel.Information && TrainProgress.IsLine(line.Text));
+        Assert.Contains(listener.Lines, static line => line.Level == LogLevel.Information && ProgressLine.Matches(line.Text));
         // There was no checkpoint to resume from.
         Assert.Contains(listener.Lines, static line => line.Level == LogLevel.Warning);
         Assert.Equal(result.Summary!.Notices.Select(Describe).Order(), listener.Notices.Order());

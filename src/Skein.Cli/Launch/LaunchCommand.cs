@@ -82,7 +82,7 @@ internal static class LaunchCommand
         if (outcome.ExitCode == 0 && options.NodeRank == 0 && !trains) LaunchCheckpointSyntax.WarnIfUnused(options.Environment);
         if (outcome.IsInterrupted || outcome.ExitCode == ExitCodes.Saved || outcome.Failure is not { } failure) return outcome.ExitCode;
         IReadOnlyList<string> lines = outcome.FailedRank is { } rank ? outcome.LastLines[rank] : [];
-        Messages.Report(lines.Count == 0 ? failure : $"{failure}; its last lines of output:");
+        Messages.Report(lines.Count == 0 ? failure : $"{failure}; its last lines of output:", FailureCauses.Classify(outcome));
         foreach (var line in lines) await Console.Error.WriteLineAsync($"[{outcome.FailedRank}] {line}");
         return outcome.ExitCode;
     }

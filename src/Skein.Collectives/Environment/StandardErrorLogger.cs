@@ -11,6 +11,7 @@ public sealed class StandardErrorLogger(LogLevel lowest) : ILogger
 {
     private readonly Action<string> writeLine = HostProcess.WriteLine;
     private readonly Action<Notice> writeNotice = HostProcess.WriteNotice;
+    private readonly bool isTagged = OutputLine.IsTagged;
     private readonly NoticeLog? notices = NoticeLog.Current;
 
     /// <inheritdoc/>
@@ -28,7 +29,9 @@ public sealed class StandardErrorLogger(LogLevel lowest) : ILogger
         string text = formatter(state, exception);
         if (logLevel != LogLevel.Warning)
         {
-            writeLine($"skein: {logLevel.ToString().ToLowerInvariant()}: {text}");
+            string level = logLevel.ToString();
+            var line = new OutputLine(Enum.Parse<LineKind>(level), text) { Prefix = $"skein: {level.ToLowerInvariant()}: " };
+            writeLine(line.Format(isTagged));
             return;
         }
 

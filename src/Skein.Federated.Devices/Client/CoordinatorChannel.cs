@@ -94,7 +94,7 @@ internal sealed class CoordinatorChannel : IDisposable
         {
             if (failure is not RpcException error) return false;
             cancellationToken.ThrowIfCancellationRequested();
-            bool isNewRun = error.Status.Detail.StartsWith(RunFollower.NewRun, StringComparison.Ordinal);
+            bool isNewRun = RunRefusals.Find(error) is not null;
             if (Refusal(error) is { } refusal) throw new FederatedException(refusal, error) { IsNewRun = isNewRun };
             if (sinceAnswer.Elapsed > options.Patience)
             {

@@ -1,4 +1,3 @@
-using Grpc.Core;
 using Microsoft.Extensions.Logging;
 
 namespace Skein.Federated.Devices;
@@ -13,9 +12,6 @@ internal sealed class RunFollower(
     /// <summary>The start of every refusal that is due to a later run.</summary>
     public const string NewRun = "another training has begun";
 
-    /// <summary>The refusal of a call that names an earlier run, as release d7e8ddf9 words it too.</summary>
-    public const string MissedRun = $"{NewRun}: start this site again to join it";
-
     /// <summary>The latest run that <see cref="FollowAsync"/> has entered; null for none.</summary>
     public int? Entered { get; private set; }
 
@@ -28,7 +24,7 @@ internal sealed class RunFollower(
             {
                 return await takePart().ConfigureAwait(false);
             }
-            catch (FederatedException error) when (error.InnerException is RpcException { Status.Detail: MissedRun })
+            catch (FederatedException error) when (RunRefusals.Find(error.InnerException) == RunRefusal.MissedRun)
             {
                 logger.LogWarning("the coordinator has begun another training, so this device leaves the earlier one and joins it");
             }

@@ -12,10 +12,6 @@ namespace Skein.Federated.Server.FrontEnd;
 /// </summary>
 internal sealed class RunGuard(IGrainFactory grains, ModelSlot model, FederatedServerOptions options)
 {
-    private const string EarlierPreprocessing =
-        $"{RunFollower.NewRun}, and this device has the preprocessing of an earlier one: start it again. A program must fetch the "
-        + "preprocessing with DeviceStatistics.ContributeAsync, and prepare its model and samples anew";
-
     private readonly ConcurrentDictionary<int, bool> named = new();
 
     /// <summary>Returns the caller's revision of the protocol; 0 for release 331e1596 and earlier.</summary>
@@ -25,7 +21,7 @@ internal sealed class RunGuard(IGrainFactory grains, ModelSlot model, FederatedS
     public async Task CheckCallAsync(int client, ServerCallContext context)
     {
         if (RunOf(context) is not { } run || run == options.Run) return;
-        await RefuseAsync(client, context, RunFollower.MissedRun).ConfigureAwait(false);
+        await RefuseAsync(client, context, RunRefusal.MissedRun).ConfigureAwait(false);
     }
 
     /// <summary>Checks a call that begins a session.</summary>
@@ -34,7 +30,8 @@ internal sealed class RunGuard(IGrainFactory grains, ModelSlot model, FederatedS
     {
         if (options.Run == 0 || await FindAsync(client).ConfigureAwait(false) is not { HasEarlierPreprocessing: true } device) return;
         bool mayUsePackage = device.HasPackage && RunOf(context) is null;
-        if (model.Plan is not null || mayUsePackage) await RefuseAsync(client, context, EarlierPreprocessing).ConfigureAwait(false);
+        if (model.Plan is null && !mayUsePackage) return;
+        await RefuseAsync(client, context, RunRefusal.EarlierPreprocessing).ConfigureAwait(false);
     }
 
     /// <summary>Checks a call that continues a session.</summary>
@@ -44,7 +41,7 @@ internal sealed class RunGuard(IGrainFactory grains, ModelSlot model, FederatedS
         // The oldest release has no sessions, and no preprocessing either.
         if (options.Run == 0 || RunOf(context) is not null || context.RequestHeaders.Get(DeviceSessions.SessionHeader) is null) return;
         if (await FindAsync(client).ConfigureAwait(false) is not { HasEarlierSession: true }) return;
-        await RefuseAsync(client, context, RunFollower.MissedRun).ConfigureAwait(false);
+        await RefuseAsync(client, context, RunRefusal.MissedRun).ConfigureAwait(false);
     }
 
     private static int? RunOf(ServerCallContext context) => ReadNumber(context, CoordinatorConnection.RunHeader);
@@ -54,9 +51,9 @@ internal sealed class RunGuard(IGrainFactory grains, ModelSlot model, FederatedS
 
     private Task<DeviceRecord?> FindAsync(int client) => grains.GetGrain<IDeviceGrain>(client).DescribeAsync();
 
-    private async Task RefuseAsync(int client, ServerCallContext context, string reason)
+    private async Task RefuseAsync(int client, ServerCallContext context, RunRefusal reason)
     {
-        bool joinsByItself = reason == RunFollower.MissedRun && RevisionOf(context) >= CoordinatorConnection.Revision;
+        bool joinsByItself = reason == RunRefusal.MissedRun && RevisionOf(context) >= CoordinatorConnection.Revision;
         if (!joinsByItself && named.TryAdd(client, true))
         {
             options.Logger.LogWarning(
@@ -64,6 +61,6 @@ internal sealed class RunGuard(IGrainFactory grains, ModelSlot model, FederatedS
                 await grains.LabelAsync(client).ConfigureAwait(false));
         }
 
-        throw new RpcException(new Status(StatusCode.FailedPrecondition, reason));
+        throw RunRefusals.CreateError(reason);
     }
 }

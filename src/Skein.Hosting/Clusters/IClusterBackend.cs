@@ -93,6 +93,12 @@ public sealed record JobStatus(JobState State, string? Reason = null)
     /// <summary>Whether the job has ended or cannot be found, so that there is nothing to wait for.</summary>
     public bool IsFinal => State is not (JobState.Pending or JobState.Running);
 
+    /// <summary>The cause of a failure that the cluster itself has seen; null if only the program knows it.</summary>
+    internal Core.FailureCause? Cause { get; init; }
+
+    /// <summary>Returns the status of a job that the cluster has ended or lost.</summary>
+    internal static JobStatus Failed(Core.FailureCause cause, string reason) => new(JobState.Failed, reason) { Cause = cause };
+
     /// <summary>Returns the status in words, such as <c>failed with exit code 2</c>.</summary>
     public override string ToString() => State.ToString().ToLowerInvariant()
         + (State is JobState.Failed ? $" with exit code {ExitCode}" : "")

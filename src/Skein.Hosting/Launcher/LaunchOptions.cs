@@ -188,6 +188,9 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
     /// <summary>The events of the <see cref="FailedRank"/>.</summary>
     internal Core.WorkerEvents FailureEvents => Events.GetValueOrDefault(FailedRank ?? -1, Core.WorkerEvents.None);
 
+    /// <summary>The cause as far as a launcher knows it; null if only the ranks' events and the exit code tell.</summary>
+    internal Core.FailureCause? Cause { get; init; }
+
     /// <summary>Whether the attempt ended because another node was preempted or lost, and is to be repeated.</summary>
     internal bool HasLostNode { get; init; }
 
@@ -198,9 +201,11 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
     internal bool? EndsJob { get; init; }
 
     /// <summary>A SIGTERM has stopped a node that will be replaced.</summary>
-    internal static LaunchOutcome Preempted { get; } = new(Signals.TryAgain, null, "preempted") { IsInterrupted = true };
+    internal static LaunchOutcome Preempted { get; } =
+        new(Signals.TryAgain, null, "preempted") { IsInterrupted = true, Cause = Core.FailureCause.Preemption };
 
-    internal static LaunchOutcome Interrupted { get; } = new(130, null, "interrupted") { IsInterrupted = true };
+    internal static LaunchOutcome Interrupted { get; } =
+        new(130, null, "interrupted") { IsInterrupted = true, Cause = Core.FailureCause.Interruption };
 
     /// <summary>All ranks have heeded a SIGTERM and say that they can go on later (EX_TEMPFAIL of sysexits.h).</summary>
     internal static LaunchOutcome Saved { get; } = new(Signals.TryAgain, null, "stopped after saving") { IsInterrupted = true };

@@ -3,6 +3,7 @@ using System.Net;
 using System.Text;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 
 namespace Skein.Hosting;
 
@@ -188,8 +189,8 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         if (!failure.Task.IsCompleted)
         {
             bool isTermination = IsTerminated && ReferenceEquals(outcome, LaunchOutcome.Interrupted);
-            string? cause = isTermination ? "interrupted by SIGTERM" : outcome.Failure;
-            byte[] text = Encoding.UTF8.GetBytes($"{outcome.ExitCode} {isTermination} node {options.NodeRank}: {cause}");
+            string? reason = isTermination ? "interrupted by SIGTERM" : outcome.Failure;
+            byte[] text = Encoding.UTF8.GetBytes($"{outcome.ExitCode} {isTermination} {outcome.Cause} node {options.NodeRank}: {reason}");
             await AttemptAsync(Store.CompareAndSetAsync(FailureKey, null, text, limit.Token)).ConfigureAwait(false);
         }
 
@@ -307,9 +308,10 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         try
         {
             byte[] record = await Store.GetAsync(FailureKey, Beat, cancellationToken).ConfigureAwait(false);
-            string[] fields = Encoding.UTF8.GetString(record).Split(' ', 3);
+            string[] fields = Encoding.UTF8.GetString(record).Split(' ', 4);
             int exitCode = int.Parse(fields[0], CultureInfo.InvariantCulture);
-            return new LaunchOutcome(exitCode, null, fields[2]) { IsPeerTerminated = bool.Parse(fields[1]) };
+            FailureCause? cause = Enum.TryParse(fields[2], out FailureCause known) ? known : null;
+            return new LaunchOutcome(exitCode, null, fields[3]) { Cause = cause, IsPeerTerminated = bool.Parse(fields[1]) };
         }
         catch (CollectiveTimeoutException)
         {

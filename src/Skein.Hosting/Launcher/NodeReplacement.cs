@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 using Skein.Core.Platform;
 
 namespace Skein.Hosting;
@@ -93,7 +94,7 @@ internal sealed class NodeReplacement(LaunchOptions options, Interruption interr
     {
         if (outcome.ExitCode == 0 || interruption.First.IsCompleted) return outcome;
         LaunchOutcome? first = nodes.Failure.IsCompleted ? await nodes.Failure.ConfigureAwait(false) : null;
-        if (first?.Failure?.EndsWith($": {LaunchOutcome.Interrupted.Failure}", StringComparison.Ordinal) is true) return first;
+        if (first is { Cause: FailureCause.Interruption, IsPeerTerminated: false }) return first;
         if (IsPreemption(first)) return first! with { HasLostNode = true };
         using var limit = CancellationTokenSource.CreateLinkedTokenSource(interruption.Token);
         limit.CancelAfter(RollCall);
@@ -116,9 +117,7 @@ internal sealed class NodeReplacement(LaunchOptions options, Interruption interr
         return outcome with { ExitCode = first?.ExitCode ?? outcome.ExitCode };
     }
 
-    private static bool IsPreemption(LaunchOutcome? outcome) =>
-        outcome is { ExitCode: Signals.TryAgain, Failure: { } text }
-        && text.EndsWith(LaunchOutcome.Preempted.Failure!, StringComparison.Ordinal);
+    private static bool IsPreemption(LaunchOutcome? outcome) => outcome?.Cause == FailureCause.Preemption;
 
     private static int NodesNeeded(LaunchOptions options) =>
         options.Elastic is { } size ? Math.Min(options.Nodes, ((size.Least - 1) / options.ProcessesPerNode) + 1) : options.Nodes;

@@ -38,7 +38,7 @@ internal sealed partial class WorkerGroup
 
                 if (policy.Decide(worker.Rank.Value, code, worker.Lifetime) is not { } restart)
                 {
-                    return new LaunchOutcome(code, worker.Rank, Describe(worker));
+                    return worker.Outcome;
                 }
 
                 options.LossSurvived($"{Describe(worker)}, {restart}");

@@ -165,7 +165,7 @@ internal sealed partial class WorkerGroup(TimeProvider clock) : IDisposable
             if (Ended(nodes, interruption) is { } outcome) return outcome;
             var ended = running.Where(worker => worker.Exited.IsCompleted).ToList();
             var failed = ended.Where(worker => worker.Exited is { IsCompletedSuccessfully: true, Result: not 0 }).ToList();
-            if (failed.Find(IsIndispensable) is { } fatal) return new LaunchOutcome(fatal.Exited.Result, fatal.Rank, Describe(fatal));
+            if (failed.Find(IsIndispensable) is { } fatal) return fatal.Outcome;
             if (serversFailure.IsCompleted) return await serversFailure.ConfigureAwait(false);
             running.RemoveAll(ended.Contains);
             foreach (var worker in ended)

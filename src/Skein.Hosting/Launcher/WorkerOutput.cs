@@ -92,11 +92,14 @@ internal sealed class WorkerOutput : IDisposable
 
     private void Keep(ReadOnlyMemory<byte> line, Stream destination)
     {
+        string text = Encoding.UTF8.GetString(line.Span);
+        // Logs are for people.
+        string? untagged = Core.OutputLine.Parse(text)?.ToString();
         lock (gate)
         {
-            lastLines.Enqueue(Encoding.UTF8.GetString(line.Span));
+            lastLines.Enqueue(untagged ?? text);
             if (lastLines.Count > RememberedLines) lastLines.Dequeue();
-            Log(line.Span);
+            Log(untagged is null ? line.Span : Encoding.UTF8.GetBytes(untagged));
         }
 
         if (showLines) ShowLine(destination, [.. prefix, .. line.Span]);

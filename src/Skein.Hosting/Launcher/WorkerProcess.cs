@@ -49,6 +49,9 @@ internal sealed class WorkerProcess : IDisposable
     /// <summary>Says how the process ended, to follow its name in a sentence. It must have exited.</summary>
     public string Ending => Signals.Describe(Exited.Result) + (lackedMemory ? $" because it {HostMemory.Shortage}" : "");
 
+    /// <summary>The outcome of a job that fails with this process, which must have exited.</summary>
+    public LaunchOutcome Outcome => new(Exited.Result, Rank, $"{Name} {Ending}") { Cause = lackedMemory ? FailureCause.Limit : null };
+
     public IReadOnlyList<string> LastLines => output.LastLines;
 
     /// <summary>Returns the events that the process has reported so far.</summary>

@@ -1,4 +1,5 @@
 using Microsoft.Extensions.Logging;
+using Skein.Core;
 
 namespace Skein.Jobs;
 
@@ -9,7 +10,7 @@ internal sealed class JobLog(ILogger logger, Func<string, string> explain)
 {
     private readonly NoticeLog logged = new();
 
-    /// <summary>Logs a line. One with the command's prefix is a warning, unless it names another level.</summary>
+    /// <summary>Logs a line at the level of its kind.</summary>
     public void Write(string line)
     {
         if (NoticeTag.Parse(line) is { } notice)
@@ -19,14 +20,8 @@ internal sealed class JobLog(ILogger logger, Func<string, string> explain)
             return;
         }
 
-        string text = line.StartsWith(Messages.Prefix, StringComparison.Ordinal) ? line[Messages.Prefix.Length..] : line;
-        LogLevel level = text.Length < line.Length ? LogLevel.Warning : LogLevel.Information;
-        if (text.Split(": ", 2) is [var name and ("trace" or "debug" or "information" or "warning" or "error"), var rest])
-        {
-            level = Enum.Parse<LogLevel>(name, ignoreCase: true);
-            text = rest;
-        }
-
+        (LineKind kind, string text) = Messages.Read(line);
+        LogLevel level = kind == LineKind.Progress ? LogLevel.Information : Enum.Parse<LogLevel>(kind.ToString());
         if (logger.IsEnabled(level)) logger.Log(level, "{Text}", explain(text));
     }
 

@@ -14,13 +14,17 @@ public static class Messages
     public const string Prefix = "skein: ";
 
     /// <summary>Writes a message as one line, with passwords hidden.</summary>
-    public static void Report(string message)
+    public static void Report(string message) => Report(message, cause: null);
+
+    /// <summary>Writes a message. With a <paramref name="cause"/>, it is the error that ends this process.</summary>
+    internal static void Report(string message, FailureCause? cause)
     {
         ArgumentNullException.ThrowIfNull(message);
         string[] lines = message.Split('\n', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries);
         string text = LocalPath.HidePasswords(RunUrl.Show(string.Join(' ', lines)));
-        Inform($"{Prefix}{text}");
+        new OutputLine(LineKind.Warning, text) { Prefix = Prefix, Cause = cause }.Write();
         WorkerEvents.Report(WorkerEventKind.Error, text);
+        if (cause is not null) WorkerEvents.Report(cause.Value);
     }
 
     /// <summary>Returns an exception's message without the parameter name that .NET appends, which means nothing to a user.</summary>
@@ -42,6 +46,17 @@ public static class Messages
         return error is ArgumentException { ParamName: { } name }
             ? error.Message.Replace($" (Parameter '{name}')", "", StringComparison.Ordinal)
             : error.Message;
+    }
+
+    /// <summary>Reads a line of a job. Scripts and earlier releases tag none, so only the prefix marks their errors.</summary>
+    internal static OutputLine Read(string line)
+    {
+        if (OutputLine.Parse(line) is { } tagged) return tagged;
+        int start = line.IndexOf(Prefix, StringComparison.Ordinal);
+        bool isWord = start == 0 || (start > 0 && line[start - 1] == ' ');
+        if (!isWord) return new(LineKind.Information, line);
+        start += Prefix.Length;
+        return new(LineKind.Warning, line[start..]) { Prefix = line[..start] };
     }
 
     /// <summary>Raises a notice whose text may name a staged run directory, or a URL with a password.</summary>

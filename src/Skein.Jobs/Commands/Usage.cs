@@ -2,12 +2,17 @@ using System.ComponentModel;
 using System.Globalization;
 using System.Numerics;
 using Skein.Collectives;
+using Skein.Core;
 
 namespace Skein.Jobs;
 
 /// <summary>An option or input is invalid, so the job was refused. <c>skein</c> prints the message and exits with 2.</summary>
 /// <param name="message">Names the value and the remedy.</param>
-public sealed class UsageException(string message) : Exception(message);
+public sealed class UsageException(string message) : Exception(message)
+{
+    /// <summary>The cause of the error that this refusal restates, such as a file that a node lacks.</summary>
+    internal FailureCause Cause { get; init; } = FailureCause.Job;
+}
 
 /// <summary>Validates option values. A failed check throws a <see cref="UsageException"/>.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
@@ -30,7 +35,7 @@ public static class Usage
         }
         catch (Exception error) when (IsBadData(error))
         {
-            throw new UsageException(error.Message);
+            throw new UsageException(error.Message) { Cause = FailureCauses.Classify(error) };
         }
     }
 
@@ -80,7 +85,8 @@ public static class Usage
         }
         catch (Exception error) when (isOfInput(error))
         {
-            throw new UsageException(reword?.Invoke(Messages.Describe(error)) ?? Messages.Describe(error));
+            string message = Messages.Describe(error);
+            throw new UsageException(reword?.Invoke(message) ?? message) { Cause = FailureCauses.Classify(error) };
         }
     }
 

@@ -36,6 +36,7 @@ internal static class JobLaunch
                 [RunUrl.Variable] = options.RunUrl ?? "",
                 [LauncherNotices.Variable] = notices.FilePath,
                 [NoticeTag.Variable] = HostProcess.TagsNotices ? "1" : "",
+                [OutputLine.Variable] = OutputLine.IsTagged || view is not null ? "1" : "",
             },
             ProcessesPerNode = options.WorldSize,
             RunDirectory = directory,
@@ -68,11 +69,11 @@ internal static class JobLaunch
         string failure = ReportFailure(outcome, isRefused ? null : directory, launch.Servers is not null);
         // The process that started this one cannot see the workers' events.
         WorkerEvents.Report(WorkerEventKind.Error, failure);
-        if (outcome.Events.Values.Any(static events => events.Has(WorkerEventKind.Diverged))) WorkerEvents.Report(WorkerEventKind.Diverged);
+        WorkerEvents.Report(FailureCauses.Classify(outcome));
         // Callers catch bad data, whichever process has read it.
         if (isRefused && outcome.ExitCode == ExitCodes.BadUsage && options.Data is null && !runner.ReturnsRefusals)
         {
-            throw new UsageException(failure);
+            throw new UsageException(failure) { Cause = FailureCauses.Classify(outcome) };
         }
 
         return result with
@@ -93,7 +94,7 @@ internal static class JobLaunch
         void Show(string line)
         {
             if (view is null) Messages.Inform(line);
-            else if (!TrainProgress.IsLine(line)) view.Write(line);
+            else if (Messages.Read(line) is { Kind: not LineKind.Progress } shown) view.Write(shown.ToString());
         }
     }
 
@@ -123,7 +124,7 @@ internal static class JobLaunch
             if (logs is not null) message += $"; its output is in {Path.Combine(logs, RunFiles.RankLog(failed))}";
         }
 
-        Messages.Report(message);
+        Messages.Report(message, FailureCauses.Classify(outcome));
         return message;
     }
 }

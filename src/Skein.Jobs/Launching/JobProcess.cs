@@ -40,7 +40,7 @@ internal static class JobProcess
         };
         foreach ((string name, string value) in environment ?? new Dictionary<string, string>()) start.Environment[name] = value;
         start.Environment[JobSpec.Variable] = (spec with { RunDirectory = spec.RunDirectory ?? directory }).ToJson();
-        if (start.RedirectStandardError) start.Environment[NoticeTag.Variable] = "1";
+        if (start.RedirectStandardError) start.Environment[NoticeTag.Variable] = start.Environment[OutputLine.Variable] = "1";
         string eventsFile = start.Environment[WorkerEvents.Variable] = WorkerEvents.CreatePath();
         // Nobody would see the output of a job that outlived this process.
         string? mark = output == JobOutput.None ? Guid.NewGuid().ToString("N") : null;
@@ -50,12 +50,11 @@ internal static class JobProcess
         using ProcessTree? tree = mark is null ? null : Start(start, SystemProcesses.Current.Start);
         using Process process = tree?.Process ?? Start(start, Process.Start)!;
         var log = new JobLog(runner.Logger, runner.Explain);
-        string? lastMessage = null;
+        var printed = new ReportedFailure();
         process.ErrorDataReceived += (_, line) =>
         {
             if (line.Data is not { } text) return;
-            string untagged = NoticeTag.Parse(text)?.ToString() ?? text;
-            if (untagged.StartsWith(Messages.Prefix, StringComparison.Ordinal)) lastMessage = untagged[Messages.Prefix.Length..];
+            printed.Add(text);
             log.Write(text);
         };
         WorkerEvents events;
@@ -81,16 +80,17 @@ internal static class JobProcess
         }
 
         int exitCode = SystemProcesses.Current.ExitCodeOf(process);
-        var result = new JobResult(exitCode, directory) { HasDiverged = events.Has(WorkerEventKind.Diverged) };
         // A process whose disk is full cannot write its events, and an earlier release of the tool writes none.
-        string error = events.FindText(WorkerEventKind.Error) ?? lastMessage ?? $"skein train exited with code {exitCode}";
+        var result = new JobResult(exitCode, directory) { Cause = events.Cause ?? printed.Cause };
+        string error = events.FindText(WorkerEventKind.Error) ?? printed.Message ?? $"skein train exited with code {exitCode}";
         TrainSummary? summary = exitCode == ExitCodes.Done ? ReadSummary(directory, spec) : null;
         if (start.RedirectStandardError) log.WriteRemaining(summary?.Notices);
         return exitCode switch
         {
             ExitCodes.Done => result with { Summary = summary },
             ExitCodes.Saved or ExitCodes.Interrupted => result,
-            _ when memoryKills.Explains(exitCode) => result with { Failure = $"skein train was killed because it {HostMemory.Shortage}" },
+            _ when memoryKills.Explains(exitCode) =>
+                result with { Failure = $"skein train was killed because it {HostMemory.Shortage}", Cause = FailureCause.Limit },
             // The last message of a killed process is an earlier warning, not the cause.
             > SignalExit => result with { Failure = $"skein train was killed by signal {exitCode - SignalExit}" },
             _ => result with { Failure = ThreadWorkers.Explain(error, events, runner, spec) },

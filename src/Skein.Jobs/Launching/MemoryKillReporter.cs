@@ -27,7 +27,9 @@ internal sealed class MemoryKillReporter : IDisposable
         if (isLaunched || SystemCounters.Current.FindMemoryKillCounter() is not { } counter) return null;
         try
         {
-            string message = $"{Messages.Prefix}the process was killed by the system because it {HostMemory.Shortage}";
+            string text = $"the process was killed by the system because it {HostMemory.Shortage}";
+            var line = new OutputLine(LineKind.Warning, text) { Prefix = Messages.Prefix, Cause = FailureCause.Limit };
+            string message = line.Format(HostProcess.UsesConsole && OutputLine.IsTagged);
             return SystemProcesses.Current.StartMemoryKillReporter(counter, message) is { } shell ? new(shell, counter) : null;
         }
         catch (Win32Exception)

@@ -54,7 +54,7 @@ internal static class ProgramWorker
         }
         catch (Exception error)
         {
-            Messages.Report(Messages.Describe(error));
+            Messages.Report(Messages.Describe(error), FailureCauses.Classify(error));
             return error is UsageException ? ExitCodes.BadUsage : ExitCodes.Failed;
         }
     }

@@ -14,8 +14,8 @@ public sealed record JobResult(int ExitCode, string? RunDirectory)
     /// <summary>Why the job failed; null if it finished or was interrupted.</summary>
     public string? Failure { get; init; }
 
-    /// <summary>Whether a job in another process has failed because its training diverged.</summary>
-    internal bool HasDiverged { get; init; }
+    /// <summary>The cause that a failed job in another process has reported, or null.</summary>
+    internal Core.FailureCause? Cause { get; init; }
 
     /// <summary>A federated job's figures. Under differential privacy, only they are set, and <see cref="Summary"/> is null.</summary>
     public FederatedResult? Federated { get; init; }

@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Skein.Core;
 using Skein.Training;
 using Skein.Training.Data;
 
@@ -10,7 +11,6 @@ namespace Skein.Jobs;
 /// <param name="choice">See <see cref="JoinedStrategy.Choice"/>.</param>
 internal sealed class TrainProgress(JobRunner runner, string? directory, Func<string?> choice) : ITrainerCallback, IAsyncDisposable
 {
-    private const string Beginning = "epoch ", LearnerBeginning = "round ";
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);
     private IJobView? view;
     private TimeSpan due = Interval;
@@ -20,10 +20,6 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, Func<st
 
     /// <summary>For a language model, the factor that turns its samples into tokens.</summary>
     public double? TokensPerSample { get; init; }
-
-    /// <summary>Returns whether a line is a progress line, which a launcher with a live view omits.</summary>
-    public static bool IsLine(string line) =>
-        line.StartsWith(Beginning, StringComparison.Ordinal) || line.StartsWith(LearnerBeginning, StringComparison.Ordinal);
 
     public void OnFitStart(FitContext fit) => Start();
 
@@ -43,15 +39,15 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, Func<st
         samples += info.Samples;
         if (!IsDue(elapsed)) return;
         double speed = samples / elapsed.TotalSeconds;
-        string line = $"{Beginning}{info.Epoch + 1}/{fit.Epochs}  step {info.Step}  loss {info.Loss:0.0000}";
+        string line = $"epoch {info.Epoch + 1}/{fit.Epochs}  step {info.Step}  loss {info.Loss:0.0000}";
         if (TokensPerSample is not { } tokens)
         {
-            Messages.Inform($"{line}  {speed:0} samples/s");
+            Write($"{line}  {speed:0} samples/s");
             return;
         }
 
         string validation = ((FitState)fit).Evaluations?.All is [.., var last] ? $"  validation loss {last.Report.Loss:0.0000}" : "";
-        Messages.Inform($"{line}{validation}  {speed * tokens:0} tokens/s");
+        Write($"{line}{validation}  {speed * tokens:0} tokens/s");
     }
 
     /// <summary>Shows a step of a learner without gradients.</summary>
@@ -59,13 +55,16 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, Func<st
     {
         if (directory is not null) JobHost.Report(new(info.Step, info.Loss));
         if (view is not null || !IsDue(Stopwatch.GetElapsedTime(start))) return;
-        Messages.Inform(
-            $"{LearnerBeginning}{info.Step}{(planned is null ? "" : $"/{planned}")}  loss {info.Loss:0.0000}"
+        Write(
+            $"round {info.Step}{(planned is null ? "" : $"/{planned}")}  loss {info.Loss:0.0000}"
             + (validationLoss is null ? "" : $"  validation loss {validationLoss:0.0000}"));
     }
 
     /// <summary>Removes the view from the terminal.</summary>
     public ValueTask DisposeAsync() => view?.DisposeAsync() ?? ValueTask.CompletedTask;
+
+    // A launcher with a live view omits these lines.
+    private static void Write(string line) => new OutputLine(LineKind.Progress, line).Write();
 
     private void ShowShares(BatchShares? current, long step)
     {

@@ -44,7 +44,7 @@ public sealed class SupervisedFitTests : IDisposable
         {
             cluster.Logged = (_, line) =>
             {
-                if (TrainProgress.IsLine(line) && Interlocked.Increment(ref reached) == EventStep) cluster.Terminate();
+                if (ProgressLine.Matches(line) && Interlocked.Increment(ref reached) == EventStep) cluster.Terminate();
             };
             Exception?[] ends = await cluster.RunAsync();
             Assert.All(ends, static end => Assert.True(IsSaved(end), $"{end}"));
@@ -57,7 +57,7 @@ public sealed class SupervisedFitTests : IDisposable
         await AssertUndisturbedAsync(job, resumed);
         Assert.DoesNotContain(resumed.Notices, static notice => notice.Kind == NoticeCode.NothingToResume);
         int fits = 1 + (job.Folds ?? (job.Refit ? 1 : 0));
-        Assert.InRange(lines.Count(TrainProgress.IsLine), 0, (fits * Steps) - EventStep);
+        Assert.InRange(lines.Count(ProgressLine.Matches), 0, (fits * Steps) - EventStep);
         string checkpoints = Path.Combine(job.RunDirectory!, "checkpoints");
         Assert.Empty(Directory.Exists(checkpoints) ? Directory.GetFileSystemEntries(checkpoints, "fold-*") : []);
     }
@@ -157,13 +157,13 @@ public sealed class SupervisedFitTests : IDisposable
         var watch = new LineWatch(line =>
         {
             lines.Enqueue(line);
-            if (lines.Count(TrainProgress.IsLine) == EventStep) stop.Cancel();
+            if (lines.Count(ProgressLine.Matches) == EventStep) stop.Cancel();
         });
 
         await new JobRunner { Logger = watch, Verbose = true }.RunAsync(CreateJob(model, kind, SmallRows), stop.Token);
 
         string loss = Assert.Single(lines, static line => line.Contains(" lost", StringComparison.Ordinal));
-        Assert.Contains($"{lines.Count(TrainProgress.IsLine)} steps are lost", loss, StringComparison.Ordinal);
+        Assert.Contains($"{lines.Count(ProgressLine.Matches)} steps are lost", loss, StringComparison.Ordinal);
     }
 
     [Fact]
@@ -201,7 +201,7 @@ public sealed class SupervisedFitTests : IDisposable
         {
             cluster.Logged = (process, line) =>
             {
-                if (TrainProgress.IsLine(line) && Interlocked.Increment(ref steps) == EventStep) cluster.Kill(process);
+                if (ProgressLine.Matches(line) && Interlocked.Increment(ref steps) == EventStep) cluster.Kill(process);
             };
             Exception?[] ends = await cluster.RunAsync();
             Assert.IsType<ThreadCluster.KilledException>(ends[0]);

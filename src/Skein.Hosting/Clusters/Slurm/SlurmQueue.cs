@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Core;
 
 namespace Skein.Hosting.Clusters;
 
@@ -48,12 +49,14 @@ internal sealed record SlurmQueue(SubmittedJob Job, JobStatus Status, string Com
     {
         "COMPLETED" => new(JobState.Succeeded),
         "CANCELLED" => new(JobState.Cancelled),
-        "FAILED" when reason is "JobLaunchFailure" => new(JobState.Failed, "it could not start; do the nodes share this directory?"),
+        "FAILED" when reason is "JobLaunchFailure" =>
+                JobStatus.Failed(FailureCause.Environment, "it could not start; do the nodes share this directory?"),
         "FAILED" when code != 0 => new(JobState.Failed) { ExitCode = code },
         "FAILED" => new(JobState.Failed, $"Slurm reports {reason}"),
-        "TIMEOUT" => new(JobState.Failed, "it reached its time limit; raise --time"),
-        "OUT_OF_MEMORY" => new(JobState.Failed, "it ran out of memory; raise --memory"),
-        "NODE_FAIL" or "BOOT_FAIL" or "DEADLINE" or "PREEMPTED" or "REVOKED" => new(JobState.Failed, $"Slurm reports {state}"),
+        "TIMEOUT" => JobStatus.Failed(FailureCause.Limit, "it reached its time limit; raise --time"),
+        "OUT_OF_MEMORY" => JobStatus.Failed(FailureCause.Limit, "it ran out of memory; raise --memory"),
+        "DEADLINE" => JobStatus.Failed(FailureCause.Limit, $"Slurm reports {state}"),
+            "NODE_FAIL" or "BOOT_FAIL" or "PREEMPTED" or "REVOKED" => JobStatus.Failed(FailureCause.Environment, $"Slurm reports {state}"),
         "RUNNING" or "COMPLETING" or "SIGNALING" or "STAGE_OUT" or "RESIZING" => new(JobState.Running),
         "PENDING" => new(JobState.Pending, Explain(reason)),
         _ => new(JobState.Pending, $"Slurm reports {state}"),

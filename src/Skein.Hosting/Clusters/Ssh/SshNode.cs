@@ -32,12 +32,14 @@ internal sealed record NodeEnd(string Host, int? ExitCode, string? StopReason)
         if (ends.Any(static end => end.StopReason == SshScripts.Cancelled)) return new JobStatus(JobState.Cancelled);
         if (ends.FirstOrDefault(static end => end.StopReason == SshScripts.Disconnected) is { } lost)
         {
-            return new JobStatus(JobState.Failed, $"the connection to {lost.Host} was lost, which stops a job without --detach");
+            return JobStatus.Failed(
+                FailureCause.Environment, $"the connection to {lost.Host} was lost, which stops a job without --detach");
         }
 
         if (ends.FirstOrDefault(static end => end.ExitCode is null) is { } gone)
         {
-            return new JobStatus(JobState.Failed, $"the launcher on {gone.Host} is gone without an exit code; was the host restarted?");
+            return JobStatus.Failed(
+                FailureCause.Environment, $"the launcher on {gone.Host} is gone without an exit code; was the host restarted?");
         }
 
         // The highest code, as with srun: ranks that only lost a peer exit with 1.

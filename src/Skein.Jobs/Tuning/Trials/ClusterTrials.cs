@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Security.Cryptography;
 using System.Text;
+using Skein.Core;
 using Skein.Hosting.Clusters;
 
 namespace Skein.Jobs.Tuning;
@@ -38,7 +39,9 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
         if (earlier is not null && await FollowAsync(earlier, job, cancellationToken) is { Summary: not null } end) return end;
 
         ClusterJob request = (template with { Name = name, WorkersPerNode = workers / template.Nodes, Detach = false }).WithTraining(job);
-        request = request with { Arguments = [.. request.Arguments, "--json"] };
+        // A cluster passes on only the output of a job, and not its events.
+        var environment = new Dictionary<string, string>(request.Environment) { [OutputLine.Variable] = "1" };
+        request = request with { Arguments = [.. request.Arguments, "--json"], Environment = environment };
         return await WhenAvailableAsync(
             () => hosts is null ? SubmitAsync(request, job, cancellationToken) : PlaceAsync(trial, request, job, cancellationToken),
             submits: true, cancellationToken);
@@ -57,7 +60,7 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
         }
         finally
         {
-            hosts.Release(group, hasFailed: end?.Cause is null or EndCause.Environment);
+            hosts.Release(group, hasFailed: end?.Cause is null or FailureCause.Environment);
         }
     }
 
@@ -79,7 +82,7 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
         {
             // An SSH host stops a job that has lost its connection. Any other may still run, so it must not be submitted again.
             if (hosts is null) throw new ClusterException($"{error.Message}; continue the study with --resume", error);
-            return new(null, error.Message, EndCause.Environment);
+            return new(null, error.Message, FailureCause.Environment);
         }
         finally
         {
@@ -90,14 +93,13 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
         // A job that the cluster has forgotten may have finished.
         if ((FindSummary(job) ?? output.Summary) is { } summary) return new(summary);
         cancellationToken.ThrowIfCancellationRequested();
-        string failure = $"job {submitted.Name}: " + (output.Error is null ? $"{status}"
-            : status.Reason is null ? output.Error
-            : $"{output.Error} ({status.Reason})");
-        // A cluster passes on only the output of a job, and not its events.
-        bool hasDiverged = failure.Contains(Core.DivergenceException.Prefix, StringComparison.Ordinal);
+        string? message = output.Failure.Message;
+        string failure = $"job {submitted.Name}: " + (message is null ? $"{status}"
+            : status.Reason is null ? message
+            : $"{message} ({status.Reason})");
         return status.State == JobState.Failed
-            ? JobEnd.Failed(job, status.ExitCode!.Value, failure, hasDiverged)
-            : new(null, status.State == JobState.Succeeded ? $"{failure}, but its result was lost" : failure, EndCause.Environment);
+            ? new(null, failure, status.Cause ?? FailureCauses.Classify(status.ExitCode!.Value, output.Failure.Cause))
+            : new(null, status.State == JobState.Succeeded ? $"{failure}, but its result was lost" : failure, FailureCause.Environment);
 
         Task<JobStatus> Follow() => cluster.FollowAsync(submitted, cancellationToken);
     }
@@ -140,7 +142,7 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
     {
         private byte[]? json;
 
-        public string? Error { get; private set; }
+        public ReportedFailure Failure { get; } = new();
 
         public TrainSummary? Summary => json is null ? null : ForeignJson.ParseOrNull<TrainSummary>(json, TrainSummary.Json);
 
@@ -151,12 +153,9 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
             {
                 json = Encoding.UTF8.GetBytes(line[start..]);
             }
-            else if (line.IndexOf(Messages.Prefix, StringComparison.Ordinal) is >= 0 and var prefix)
+            else
             {
-                // A rank's error is followed by its launcher's, which names only the exit code.
-                string message = line[(prefix + Messages.Prefix.Length)..];
-                bool isLaunchers = message.Contains(" exited with code ", StringComparison.Ordinal);
-                if (Error is null || !isLaunchers) Error = message;
+                Failure.Add(line);
             }
         }
     }

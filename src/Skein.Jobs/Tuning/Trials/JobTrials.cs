@@ -87,13 +87,13 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
             return trial with { State = TrialState.Failed, Failure = error.Message };
         }
 
-        (TrainSummary? summary, string? failure, EndCause cause) =
+        (TrainSummary? summary, string? failure, FailureCause cause) =
             await TrainDespiteLossesAsync(trial, job, isInterrupted, cancellationToken);
         if (summary is not null) return Measured(trial with { Steps = summary.Steps }, metric.ValueIn(summary), summary.PausedAt is null);
         failure ??= $"the job ended without writing {RunFiles.Summary}";
         return trial with
         {
-            State = cause == EndCause.Divergence ? TrialState.Diverged : TrialState.Failed,
+            State = cause == FailureCause.Divergence ? TrialState.Diverged : TrialState.Failed,
             Failure = failure,
             Steps = Math.Max(trial.Steps, LastStep(trial.RunDirectory!)),
         };
@@ -127,9 +127,9 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
             if (end.Summary is null) cancellationToken.ThrowIfCancellationRequested();
             // A job may wait in a queue for hours before it reads its data.
             if (data.FindChange() is { } read) throw StudyData.Changed(read, trial);
-            if (end.Cause is EndCause.Trial or EndCause.Divergence) return end;
-            if (end.Cause == EndCause.Unclear && ++unclear == MostUnclear) return end;
-            if (end.Cause == EndCause.Preemption && ++preemptions < MostPreemptions) losses--;
+            if (end.IsFinal) return end;
+            if (end.Cause == FailureCause.Unclear && ++unclear == MostUnclear) return end;
+            if (end.Cause == FailureCause.Preemption && ++preemptions < MostPreemptions) losses--;
             throw new IOException(end.Failure);
         }
 

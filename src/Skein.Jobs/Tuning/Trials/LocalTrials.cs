@@ -24,7 +24,7 @@ internal sealed class LocalTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         JobResult result = await Tuner.Runner.RunIsolatedAsync(job, ThreadsOf(job), cancellationToken);
         return result.ExitCode == ExitCodes.Done
             ? new(result.Summary)
-            : JobEnd.Failed(job, result.ExitCode, result.Failure ?? "skein train was stopped by a signal", result.HasDiverged);
+            : new(null, result.Failure ?? "skein train was stopped by a signal", FailureCauses.Classify(result.ExitCode, result.Cause));
     }
 
     private Dictionary<string, string> ThreadsOf(JobSpec job)

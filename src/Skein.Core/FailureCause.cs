@@ -1,0 +1,29 @@
+namespace Skein.Core;
+
+/// <summary>
+/// Why a job did not finish, so that no decision depends on the wording of its error. Of the causes that a job's processes report, the
+/// greatest explains the others. The names pass between processes.
+/// </summary>
+internal enum FailureCause
+{
+    /// <summary>A process was killed, lost a peer, or gave no reason.</summary>
+    Unclear,
+
+    /// <summary>The job's options, data or code, with which it would fail again.</summary>
+    Job,
+
+    /// <summary>A node, a disk, the storage service or an outside signal.</summary>
+    Environment,
+
+    /// <summary>A user interrupted a launcher.</summary>
+    Interruption,
+
+    /// <summary>SIGTERM stopped a job that is to be resumed.</summary>
+    Preemption,
+
+    /// <summary>The job exceeded its memory or its time limit.</summary>
+    Limit,
+
+    /// <summary>The loss or the weights became NaN or infinite.</summary>
+    Divergence,
+}
