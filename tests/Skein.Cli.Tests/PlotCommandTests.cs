@@ -36,6 +36,22 @@ public sealed class PlotCommandTests : IDisposable
     }
 
     [Theory]
+    [InlineData("loss_unit", "loss", 720)]
+    [InlineData("workload", "loss", 720)]
+    [InlineData("model", "loss", 560)]
+    [InlineData("loss_unit", "samples", 560)]
+    public async Task Only_losses_of_different_units_get_a_panel_each(string differing, string field, int height)
+    {
+        foreach (string run in (string[])["slow", "fast"])
+        {
+            File.WriteAllText(Path.Combine(directory, run, "config.json"), $$"""{"{{differing}}":"{{run}}"}""");
+        }
+
+        byte[] png = File.ReadAllBytes(await PlotAsync("loss.png", "slow", "fast", $"--field={field}"));
+        Assert.Equal(height, BinaryPrimitives.ReadInt32BigEndian(png.AsSpan(20)));
+    }
+
+    [Theory]
     [InlineData("metrics.jsonl", "round")]
     [InlineData("rank-0.metrics.jsonl", "step")]
     public async Task A_federation_and_a_program_of_ones_own_are_drawn_too(string file, string axis)

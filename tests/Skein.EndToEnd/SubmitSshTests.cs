@@ -51,7 +51,7 @@ public sealed class SubmitSshTests
     {
         (string[] output, _) = await cluster.SkeinAsync(
             0, "tune", "digits", "--space", "seed=int(0,1)", "--max-steps", "2", "--scheduler", "none", "--parallel", "2", "--json",
-            "--run-dir", "study", "--submit", "ssh --hosts hosts --nodes 1 --connection-timeout 200");
+            "--skip-defaults", "--run-dir", "study", "--submit", "ssh --hosts hosts --nodes 1 --connection-timeout 200");
         Assert.Equal(4, TrainingResult.Parse(output[^1]).GetProperty("steps").GetInt32());
         Assert.All(["h1", "h2"], host => Assert.Single(
             Directory.GetFiles(cluster.PathOf($"{host}/.local/state/skein/ssh"), "job.json", SearchOption.AllDirectories),

@@ -51,11 +51,11 @@ public sealed class TuneTests : IDisposable
         const string Faults = """
             mkdir "$0/killed" 2>/dev/null && kill -KILL $$
             mkdir "$0/terminated" 2>/dev/null && kill -TERM $$
-            mkdir "$0/full" 2>/dev/null && echo 'skein: No space left on device' >&2 && exit 1
+            mkdir "$0/full" 2>/dev/null && echo 'skein: No space left on device [skein Warning Environment 23]' >&2 && exit 1
             exec dotnet "$@"
             """;
         var tuner = new JobTuner { Runner = new() { Command = ["sh", "-c", Faults, folder, SkeinProcess.Program] }, FirstPause = default };
-        StudyResult result = await tuner.RunAsync(
+        StudyResult result = await (tuner with { SkipDefaults = true }).RunAsync(
             new(SearchSpace.Parse("max-steps=choice(3)")), new JobSpec { RunDirectory = Study }, TestContext.Current.CancellationToken);
 
         Assert.Equal((TrialState.Completed, 3), (Assert.Single(result.Trials).State, result.Steps));
@@ -70,7 +70,7 @@ public sealed class TuneTests : IDisposable
 
         (int code, _, string[] errors) = await SkeinProcess.RunAsync(
             "tune", data, "--target", "y", "--model", "trees", "--space", "trees=choice(2,3)", "--sampler", "grid", "--scheduler", "none",
-            "--run-dir", Study);
+            "--skip-defaults", "--run-dir", Study);
 
         Assert.Equal(0, code);
         Assert.Single(errors, static line => line.EndsWith("--ignore leak", StringComparison.Ordinal));
@@ -82,7 +82,7 @@ public sealed class TuneTests : IDisposable
     {
         await using var tuner = SkeinProcess.Start(
             "tune", "digits", "--space", "learning-rate=log(0.01,0.1)", "--trials", "1", "--rungs", "2", "--workers", "2", "--epochs", "1",
-            "--lr-schedule", "cosine", "--run-dir", Study, "--json");
+            "--lr-schedule", "cosine", "--skip-defaults", "--run-dir", Study, "--json");
         JsonElement best = (await TrainingResult.OfAsync(tuner)).GetProperty("best");
 
         JsonElement promoted = TrainingResult.Parse(File.ReadAllText(Path.Combine(best.RunDirectory(), "summary.json")));

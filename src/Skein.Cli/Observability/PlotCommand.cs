@@ -1,6 +1,7 @@
 using System.CommandLine;
 using ScottPlot;
 using Skein.Cli.Checkpoints;
+using Skein.Core;
 using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 
@@ -35,8 +36,28 @@ internal static class PlotCommand
         double smoothing = parsed.GetValue(Smoothing);
         if (smoothing is not (>= 0 and < 1)) throw new UsageException($"--smoothing is {smoothing}: it must be at least 0 and less than 1");
         string[] directories = [.. parsed.GetValue(Directories)!.Select(run => RunArgument.Open(parsed, run))];
-        (string field, bool isLogarithmic) = (parsed.GetValue(Field)!, parsed.GetValue(Logarithmic));
-        using var plot = new Plot();
+        string field = parsed.GetValue(Field)!;
+        bool isLoss = RunMeasures.LossFields.Contains(field);
+        ILookup<string?, string> byUnit = directories.ToLookup(directory => isLoss ? RunMeasures.Read(directory).LossUnit : null);
+        List<Plot> panels = [];
+        using var cleanup = new OnDispose(() => panels.ForEach(static panel => panel.Dispose()));
+        foreach (IGrouping<string?, string> runs in byUnit)
+        {
+            var panel = new Plot();
+            panels.Add(panel);
+            AddCurves(panel, runs, field, smoothing, parsed.GetValue(Logarithmic));
+            if (runs.Key is { } unit) panel.Title(Notice.Printable(unit));
+            if (directories.Length > 1) panel.ShowLegend(Alignment.UpperRight);
+        }
+
+        Picture.Save(panels, output);
+        if (panels.Count > 1) Console.Error.WriteLine($"{Notice.NotePrefix}the losses have different units, so each unit has a panel");
+        Console.WriteLine(output);
+        return 0;
+    }
+
+    private static void AddCurves(Plot plot, IEnumerable<string> directories, string field, double smoothing, bool isLogarithmic)
+    {
         var axes = new SortedSet<string>(StringComparer.Ordinal);
         foreach (string directory in directories)
         {
@@ -72,10 +93,6 @@ internal static class PlotCommand
 
         plot.XLabel(string.Join(" or ", axes));
         plot.YLabel(field.Replace('_', ' '));
-        if (directories.Length > 1) plot.ShowLegend(Alignment.UpperRight);
-        Picture.Save(plot, output);
-        Console.WriteLine(output);
-        return 0;
 
         double Scaled(double value) => !isLogarithmic ? value : value > 0 ? Math.Log10(value) : double.NaN;
     }

@@ -26,9 +26,10 @@ internal static class StudyReport
         string counts = string.Join(", ", result.Trials.CountBy(StateOf).Select(static state => $"{state.Value} {state.Key}"));
         string total = $"trials: {counts}; {result.Steps} steps in all; the study is in {result.RunDirectory}";
         if (result.Best is not { } best) return total;
+        string measure = result.Unit is null ? result.Metric : Notice.Printable($"{result.Metric} ({result.Unit})");
         string[][] rows =
         [
-            ["trial", "state", result.Metric, "steps", "parameters"],
+            ["trial", "state", measure, "steps", "parameters"],
             .. result.Rank().Take(MostRows).Select(static trial =>
                 (string[])[$"{trial.Number}", StateOf(trial), $"{trial.Value:G5}", $"{trial.Steps}", trial.DescribeParameters()]),
         ];
@@ -36,8 +37,20 @@ internal static class StudyReport
         return string.Join('\n',
         [
             .. table, total, $"best: trial {best.Number}, validation {result.Metric} {best.Value:G5}, with {best.DescribeParameters()}",
-            $"its model is in {best.RunDirectory}",
+            $"its model is in {best.RunDirectory}", .. CompareWithDefaults(result),
         ]);
+    }
+
+    private static string[] CompareWithDefaults(StudyResult result)
+    {
+        if (result.Defaults is not { } defaults) return [];
+        string figures = $"{result.Metric} {result.Best!.Value:G5} against {defaults.Value:G5}";
+        return result.BeatsDefaults switch
+        {
+            true => [$"the search beat the default options: {figures}"],
+            false => [$"the search did not beat the default options: {figures}; their model is in {defaults.RunDirectory}"],
+            null => [$"the default options have no score: {defaults.Failure}"],
+        };
     }
 
     private static string StateOf(Trial trial) => trial.State.ToString().ToLowerInvariant();

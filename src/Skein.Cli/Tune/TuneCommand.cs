@@ -35,7 +35,10 @@ internal static class TuneCommand
     private static readonly Option<string?> Metric = NewOption.Text(
         "--metric", "NAME",
         "Validation metric: loss, accuracy, auc, average_precision, f1, rmse, mae, r2, perplexity, one of the task's own, or NAME:min or "
-        + "NAME:max [default: the task's main metric, or loss]");
+        + "NAME:max [default: the task's main metric, rmse for a regression over several models, or loss]");
+
+    private static readonly Option<bool> SkipDefaults = NewOption.Flag(
+        "--skip-defaults", "Do not train once more with the default options, which shows whether the search beat them");
 
     private static readonly Option<string?> Submit = NewOption.Text(
         "--submit", "OPTIONS", "Run the trials on a cluster, with the options of skein submit, as in \"slurm --partition gpu --nodes 2\"");
@@ -46,7 +49,10 @@ internal static class TuneCommand
 
     /// <summary>The options that the help lists.</summary>
     public static IReadOnlyList<Option> Options { get; } =
-        [Space, Trials, Parallel, SamplerName, Scheduler, Rungs, Factor, Metric, Submit, TrialDirectory, JobFlags.Get("--resume")];
+    [
+        Space, Trials, Parallel, SamplerName, Scheduler, Rungs, Factor, Metric, SkipDefaults, Submit, TrialDirectory,
+        JobFlags.Get("--resume"),
+    ];
 
     public static Command Create() => NewCommand.Of(
         "tune", "Search for the best hyperparameters; also takes the options of skein train",
@@ -68,6 +74,7 @@ internal static class TuneCommand
         {
             Runner = TrainCommand.CreateRunner(parsed),
             ChosenMetric = parsed.GetValue(Metric),
+            SkipDefaults = parsed.GetValue(SkipDefaults),
             TrialDirectory = parsed.GetValue(TrialDirectory),
         };
         if (parsed.GetValue(Submit) is { } submit) tuner = WithCluster(tuner, submit, parsed);
@@ -115,7 +122,7 @@ internal static class TuneCommand
         {
             result = await asked.Tuner.RunAsync(asked.Study with { TrialChanged = Show }, asked.Spec, interruption.Token);
         }
-        catch (OperationCanceledException) when (hasBegun)
+        catch (OperationCanceledException) when (hasBegun || asked.Spec.Resume)
         {
             Messages.Report("the study was stopped: continue it with --resume and its --run-dir");
             return isTerminated ? ExitCodes.Saved : ExitCodes.Interrupted;

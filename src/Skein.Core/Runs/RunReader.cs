@@ -143,6 +143,10 @@ public static class RunReader
     internal static string? Text(this JsonElement json, string name) =>
         json.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.String ? value.GetString() : null;
 
+    /// <summary>Returns a field of an object if it is an object, and otherwise an empty one.</summary>
+    internal static JsonElement Object(this JsonElement json, string name) =>
+        json.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.Object ? value : EmptyObject;
+
     /// <summary>Returns a field of an object if it is a number.</summary>
     internal static double? Number(this JsonElement json, string name) =>
         json.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.Number ? value.GetDouble() : null;

@@ -3,17 +3,30 @@ using Skein.Collectives.Files;
 
 namespace Skein.Core.Runs;
 
+/// <summary>The first line of a study's journal, and the latest line of each trial by number.</summary>
+internal sealed record StoredStudy(JsonElement Header, SortedDictionary<int, JsonElement> Trials)
+{
+    /// <summary>Whether <see cref="MixedLossStudy"/> has replaced its values.</summary>
+    public bool IsRescored => Header.Text(MixedLossStudy.Key) is not null;
+}
+
 /// <summary>Locates the trials of a hyperparameter study, and reads its journal for programs other than the tuner.</summary>
 internal static class StudyFiles
 {
     /// <summary>Keys of the journal's first line. Studies of release a0b70537 have neither.</summary>
     public const string IdKey = "id", TrialDirectoryKey = "trial_dir";
 
+    /// <summary>The file that records the run with the default options, in the form of a trial.</summary>
+    public const string Defaults = "study-defaults.json";
+
+    /// <summary>The number of that run, which is none of the study's trials.</summary>
+    public const int DefaultsNumber = -1;
+
     public static bool IsStudy(string directory) => File.Exists(Path.Combine(directory, RunFiles.Study));
 
-    /// <summary>Returns the journal's first line, and the latest line of each trial by number. A torn last line is skipped.</summary>
+    /// <summary>Reads the journal. A torn last line is skipped.</summary>
     /// <exception cref="InvalidDataException">The journal is unreadable or has a newer format.</exception>
-    public static (JsonElement Header, SortedDictionary<int, JsonElement> Trials) Read(string directory)
+    public static StoredStudy Read(string directory)
     {
         string path = Path.Combine(directory, RunFiles.Study);
         JsonElement[] lines =
@@ -33,7 +46,21 @@ internal static class StudyFiles
             if (line.Number("number") is { } number) trials[int.CreateSaturating(number)] = line;
         }
 
-        return (header, trials);
+        var study = new StoredStudy(header, trials);
+        return MixedLossStudy.Rescore(directory, study) ?? study;
+    }
+
+    /// <summary>Reads the journal; null if there is none or it is damaged, which the tuner reports when it opens it.</summary>
+    public static StoredStudy? Find(string directory)
+    {
+        try
+        {
+            return IsStudy(directory) ? Read(directory) : null;
+        }
+        catch (InvalidDataException)
+        {
+            return null;
+        }
     }
 
     /// <summary>Returns a trial's folder below a path or URL.</summary>
@@ -42,7 +69,8 @@ internal static class StudyFiles
     /// <param name="number">The trial's number.</param>
     public static string TrialFolder(string root, string? id, int number)
     {
-        string name = id is null ? RunFiles.Trial(number) : $"study-{id}/{RunFiles.Trial(number)}";
+        string name = number == DefaultsNumber ? "defaults" : RunFiles.Trial(number);
+        if (id is not null) name = $"study-{id}/{name}";
         return LocalPath.SchemeOf(root) is null ? Path.GetFullPath(Path.Combine(root, name)) : $"{root.TrimEnd('/')}/{name}";
     }
 

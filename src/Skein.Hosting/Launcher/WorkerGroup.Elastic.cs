@@ -36,10 +36,7 @@ internal sealed partial class WorkerGroup
                     continue;
                 }
 
-                if (policy.Decide(worker.Rank.Value, code, worker.Lifetime) is not { } restart)
-                {
-                    return worker.Outcome;
-                }
+                if (policy.Decide(worker.Rank.Value, code, worker.Lifetime) is not { } restart) return worker.Outcome;
 
                 options.LossSurvived($"{Describe(worker)}, {restart}");
                 backingOff.Add((worker, Task.Delay(restart.Delay, clock)));

@@ -67,6 +67,9 @@ public sealed class RunState
     /// <summary>The test accuracy, from 0 to 1.</summary>
     public double? Accuracy { get; private init; }
 
+    /// <summary>The score that stands for the run in a list; null before its first step.</summary>
+    internal Score? Score { get; private init; }
+
     /// <summary>The recent throughput, or the overall throughput of a finished run.</summary>
     public double? SamplesPerSecond { get; private init; }
 
@@ -112,6 +115,9 @@ public sealed class RunState
         long done = last?.Step ?? last?.Round ?? 0;
         RunPhase phase = PhaseOf(directory, result, changed);
         bool goesOn = phase == RunPhase.Running;
+        double? loss = result.Number("test_loss") ?? last?.Loss;
+        double? accuracy = result.Number("test_accuracy") ?? last?.TestAccuracy;
+        var measures = new RunMeasures(asked, result, RunReader.ReadObject(directory, RunFiles.Job));
         return new RunState
         {
             Phase = phase,
@@ -123,8 +129,9 @@ public sealed class RunState
             Steps = steps,
             Epoch = last?.Step is null ? null : last.Epoch + 1,
             Epochs = (int?)asked.Number("epochs"),
-            Loss = result.Number("test_loss") ?? last?.Loss,
-            Accuracy = result.Number("test_accuracy") ?? last?.TestAccuracy,
+            Loss = loss,
+            Accuracy = accuracy,
+            Score = measures.FindMainScore(accuracy, loss),
             // A task without batches, such as trees, has no such throughput.
             SamplesPerSecond = asked.Number("batch_size") == 0 ? null : result.Number("samples_per_second")
                 ?? (step > 0 ? Mean(static line => line.Samples) / step : null),

@@ -23,6 +23,7 @@ internal sealed record TrainConfiguration
     public int BatchSize => asked.BatchSize;
     public int? TrainSamples { get; init; }
     public double? TokensPerSample => LanguageUsage.CountTokensPerSample(asked.Network);
+    public string? LossUnit => asked.Data is { } data ? asked.Task.GetTrainingLossUnit(data) : null;
     public string Optimizer => asked.Optimizer;
     public double LearningRate => asked.LearningRate;
     public int WarmupSteps => asked.Defaults?.WarmupSteps ?? 0;

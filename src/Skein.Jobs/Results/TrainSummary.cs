@@ -426,6 +426,12 @@ public sealed record TrainSummary
     /// <summary>With <see cref="JobSpec.ValidationMetrics"/>, the loss and the other metrics on the validation split.</summary>
     public IReadOnlyDictionary<string, double>? ValidationMetrics { get; init; }
 
+    /// <summary>
+    /// The unit of each test and validation metric that has one, such as <c>squared error of price</c> for <c>loss</c>. Compare two runs
+    /// only by a metric whose units are equal. Null for a federation, and in earlier releases.
+    /// </summary>
+    public IReadOnlyDictionary<string, string>? Units { get; init; }
+
     /// <summary>The <see cref="JobSpec.PauseAt"/> that ended the run; null if training is complete.</summary>
     public double? PausedAt { get; init; }
 

@@ -24,7 +24,7 @@ public sealed record Asha
     internal double BudgetOf(int rung) => 1 / Math.Pow(ReductionFactor, Rungs - 1 - rung);
 
     /// <summary>Returns the paused trial to promote, or null.</summary>
-    /// <param name="trials">All trials.</param>
+    /// <param name="trials">The trials that compete with each other.</param>
     /// <param name="cost">Maps a value to a number of which less is better.</param>
     /// <param name="isEnding">
     /// Whether nothing else is left to do. The best of a rung is then promoted however few have reached it, so that one trial completes.

@@ -18,12 +18,16 @@ public sealed record JobTuner
     /// The metric: <c>loss</c> (the default), <c>accuracy</c>, <c>auc</c>, <c>average_precision</c>, <c>f1</c>, <c>rmse</c>, <c>mae</c>,
     /// <c>r2</c>, <c>perplexity</c> or <c>recall_at_10</c>. A workload's own metric needs its direction: <c>NAME:min</c> or
     /// <c>NAME:max</c>. A task with metrics of its own, such as <c>ndcg_at_10</c>, takes those, and by default its main one.
-    /// A job's <see cref="JobSpec.Metric"/> replaces the default.
+    /// A job's <see cref="JobSpec.Metric"/> replaces the default. A regression over several models defaults to <c>rmse</c>, because
+    /// their losses have different units.
     /// </summary>
     public string Metric { get => ChosenMetric ?? "loss"; init => ChosenMetric = value; }
 
     /// <summary>The <see cref="Metric"/> if it was set.</summary>
     internal string? ChosenMetric { get; init; }
+
+    /// <summary>Whether to leave out the run for <see cref="StudyResult.Defaults"/>, which costs one full training.</summary>
+    public bool SkipDefaults { get; init; }
 
     /// <summary>Submits the trials to a cluster. Null, the default, runs them on this machine, where they share the cores.</summary>
     public ClusterRunner? Cluster { get; init; }
@@ -77,10 +81,9 @@ public sealed record JobTuner
             Resume = study.Resume || spec.Resume,
         };
         study.Validate();
-        TuningMetric metric = TuningMetric.Parse(ChosenMetric ?? spec.Metric ?? Metric);
+        TuningMetric? asked = (ChosenMetric ?? spec.Metric) is { } name ? TuningMetric.Parse(name) : null;
         spec = Shared(spec);
         IReadOnlyList<TrainOptions> jobs = JobSpace.Check(study.Space, spec);
-        if ((ChosenMetric ?? spec.Metric) is null) metric = TuningMetric.DefaultFor(jobs[0]);
         if (study.Scheduler is not null && !jobs.All(static job => job.Strategy.CanValidate))
         {
             throw new UsageException("--scheduler asha needs workers that synchronize during training: use --scheduler none");
@@ -96,17 +99,18 @@ public sealed record JobTuner
             throw new UsageException("a directory's name is empty: pass a directory");
         }
 
-        if ((Comparability.FindProblem(jobs) ?? FindLostStorage(study, spec)) is { } problem)
-        {
-            // Release a0b70537 accepted such studies, and they must still resume.
-            if (!study.Resume || !StudyFiles.IsStudy(study.Directory!)) throw new UsageException(problem);
-            NoticeLog.Raise(NoticeCode.ResumedStudy, problem);
-        }
+        StoredStudy? stored = study.Resume ? StudyFiles.Find(study.Directory!) : null;
+        string? problem = Comparability.FindProblem(jobs) ?? FindLostStorage(study, spec);
+        RefuseNewStudy(problem, stored);
 
         // A cluster's nodes may see data that this machine does not.
         TrainOptions first = jobs[0];
         if (Cluster is null || Path.Exists(spec.Workload)) first = JobResolver.PrepareData(first);
+        var defaults = DefaultOptions.Resolve(spec, jobs[0], stored);
+        var metric = TuningMetric.Choose(asked, first, jobs.Append(defaults.Job ?? first), stored);
         metric.CheckAvailable(first);
+        string? mixedUnits = metric.FindProblem(first, jobs);
+        RefuseNewStudy(mixedUnits, stored);
         if (Cluster is null)
         {
             await Runner.InstallLibTorch();
@@ -122,7 +126,17 @@ public sealed record JobTuner
             ? new LocalTrials(tuner, study, spec, metric, data)
             : new ClusterTrials(tuner, study, spec, metric, data);
         trials.Resolved = spec.Resolved ?? (jobs.All(static job => job.Network is not null) ? RecipeChoice.Format(first) : null);
+        trials.Defaults = SkipDefaults ? null : defaults.CreateTrial();
+        trials.AllowsMixedUnits = (problem ?? mixedUnits) is not null;
         return await StudyLoop.RunAsync(study, trials, cancellationToken);
+    }
+
+    // Earlier releases accepted such studies, and they must still resume.
+    private static void RefuseNewStudy(string? problem, StoredStudy? stored)
+    {
+        if (problem is null) return;
+        if (stored is null) throw new UsageException(problem);
+        NoticeLog.Raise(NoticeCode.ResumedStudy, problem);
     }
 
     // The trials' output is not shown, and a search is pointless if a column gives away the target.

@@ -15,6 +15,8 @@ internal static class StudyHeader
     private const string JobKey = "job";
     private const int IdLength = 8;
 
+    private static readonly string[] OfFormat = ["format", "version", MixedLossStudy.Key];
+
     /// <summary>Returns the header of a new study, with a new identity.</summary>
     public static JsonObject Of(Study study, TrialRunner runner)
     {
@@ -82,7 +84,7 @@ internal static class StudyHeader
     /// <summary>Describes the first setting that differs, such as <c>sampler "tpe", not "grid"</c>; null if none does.</summary>
     private static string? FindDifference(JsonObject stored, JsonObject asked, string[] ignored)
     {
-        foreach (string key in asked.Concat(stored).Select(static entry => entry.Key).Except(["format", "version", .. ignored]))
+        foreach (string key in asked.Concat(stored).Select(static entry => entry.Key).Except([.. OfFormat, .. ignored]))
         {
             if (stored[key] is JsonObject before && asked[key] is JsonObject now)
             {

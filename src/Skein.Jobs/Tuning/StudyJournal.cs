@@ -1,3 +1,4 @@
+using System.Text;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
@@ -25,6 +26,7 @@ internal sealed class StudyJournal : IDisposable
     private RunDirectoryLock? held;
     private FileStream? file;
     private bool isUnused;
+    private byte[]? rescored;
 
     private StudyJournal(string directory, JsonObject header) =>
         (Directory, Header) = (Path.TrimEndingDirectorySeparator(Path.GetFullPath(directory)), header);
@@ -39,6 +41,8 @@ internal sealed class StudyJournal : IDisposable
     public IReadOnlyList<Trial> Trials => trials;
 
     private string FilePath => Path.Combine(Directory, RunFiles.Study);
+
+    private string DefaultsPath => Path.Combine(Directory, StudyFiles.Defaults);
 
     /// <summary>Creates a study's journal, or opens it to resume.</summary>
     /// <exception cref="UsageException">The directory is in use or has something else. No file has changed.</exception>
@@ -78,6 +82,25 @@ internal sealed class StudyJournal : IDisposable
         if (trial.State != TrialState.Running) isUnused = false;
     }
 
+    /// <summary>Returns the record of the run with the default options; null if it has not begun.</summary>
+    /// <exception cref="UsageException">It is damaged.</exception>
+    public Trial? ReadDefaults()
+    {
+        if (!File.Exists(DefaultsPath)) return null;
+        try
+        {
+            Trial? trial = JsonSerializer.Deserialize<Trial>(BoundedFile.ReadAllBytes(DefaultsPath), Json);
+            return trial is { IsDefaults: true } ? trial : throw new JsonException();
+        }
+        catch (JsonException)
+        {
+            throw new UsageException($"{DefaultsPath} is damaged: restore the file, or pass --skip-defaults");
+        }
+    }
+
+    public void WriteDefaults(Trial trial) =>
+        DurableFile.Write(DefaultsPath, stream => JsonSerializer.Serialize(stream, trial with { RunDirectory = null }, Json));
+
     /// <summary>Removes a study that this instance has created, if no trial has ended or written anything.</summary>
     public void DiscardIfUnused()
     {
@@ -107,6 +130,13 @@ internal sealed class StudyJournal : IDisposable
     private void Begin(int? length, JsonObject header)
     {
         isUnused = length is null;
+        if (isUnused) File.Delete(DefaultsPath);
+        if (rescored is not null)
+        {
+            DurableFile.Write(FilePath, stream => stream.Write(rescored));
+            NoticeLog.Raise(NoticeCode.ResumedStudy, "this study compared losses of different units; its trials are now ranked by rmse");
+        }
+
         if (isUnused) DurableFile.Write(FilePath, stream => stream.Write([.. JsonSerializer.SerializeToUtf8Bytes(header), (byte)'\n']));
         file = new FileStream(FilePath, FileMode.Open, FileAccess.Write, FileShare.ReadWrite | FileShare.Delete, bufferSize: 0);
         if (length < file.Length) file.SetLength(length.Value);
@@ -132,6 +162,8 @@ internal sealed class StudyJournal : IDisposable
             throw new UsageException($"{study.Directory} has a study: continue it with --resume, or choose another --run-dir");
         }
 
+        rescored = Rescore(bytes);
+        if (rescored is not null) bytes = rescored;
         bytes = bytes[..(bytes.LastIndexOf((byte)'\n') + 1)];
         int number = 0;
         foreach (Range line in bytes[..Math.Max(0, bytes.Length - 1)].Split((byte)'\n'))
@@ -149,6 +181,15 @@ internal sealed class StudyJournal : IDisposable
         }
 
         return bytes.Length;
+    }
+
+    /// <summary>Returns the journal as <see cref="MixedLossStudy"/> corrects it; null if it needs no change.</summary>
+    private byte[]? Rescore(ReadOnlySpan<byte> journal)
+    {
+        if (StudyFiles.Find(Directory) is not { IsRescored: true } study) return null;
+        if (journal.StartsWith(Encoding.UTF8.GetBytes(study.Header.GetRawText()))) return null;
+        IEnumerable<string> lines = study.Trials.Values.Prepend(study.Header).Select(static line => $"{line.GetRawText()}\n");
+        return Encoding.UTF8.GetBytes(string.Concat(lines));
     }
 
     private void CheckHeader(JsonNode? line, Study study, JsonObject header)

@@ -82,7 +82,21 @@ internal sealed class StudyLoop(Study study, TrialRunner runner, StudyJournal? j
             foreach (Task<Trial> ended in running.Values.Where(static task => task.IsCompletedSuccessfully).ToArray()) End(await ended);
         }
 
-        return Result;
+        return Result.Best is null ? Result : Result with { Defaults = await ScoreDefaultsAsync(cancellationToken) };
+    }
+
+    private async Task<Trial?> ScoreDefaultsAsync(CancellationToken cancellationToken)
+    {
+        if (runner.Defaults is not { State: TrialState.Running } planned) return runner.Defaults;
+        Trial? earlier = journal!.ReadDefaults();
+        Trial trial = runner.Locate(earlier ?? planned);
+        if (HasEnded(trial)) return trial;
+        if (earlier is null) runner.CheckUnused(trial);
+        Messages.Inform("training with the default options, for comparison");
+        journal.WriteDefaults(trial);
+        trial = await runner.RunAsync(trial, isInterrupted: earlier is not null, cancellationToken);
+        journal.WriteDefaults(trial);
+        return trial;
     }
 
     /// <summary>Returns the trial to run next, or null if there is none until a running one ends.</summary>
@@ -96,9 +110,14 @@ internal sealed class StudyLoop(Study study, TrialRunner runner, StudyJournal? j
         return Promote(isEnding: false) ?? Sample() ?? (running.Count == 0 ? Promote(isEnding: true) : null);
     }
 
-    private Trial? Promote(bool isEnding) => study.Scheduler?.FindPromotion(trials, Cost, isEnding) is { } promoted
-        ? promoted with { State = TrialState.Running, Budget = study.Scheduler.BudgetOf(promoted.Values.Count) }
-        : null;
+    private Trial? Promote(bool isEnding)
+    {
+        if (study.Scheduler is not { } scheduler) return null;
+        Trial? promoted = trials.GroupBy(runner.GetBracket)
+            .Select(bracket => scheduler.FindPromotion([.. bracket], Cost, isEnding))
+            .FirstOrDefault(static trial => trial is not null);
+        return promoted is null ? null : promoted with { State = TrialState.Running, Budget = scheduler.BudgetOf(promoted.Values.Count) };
+    }
 
     private Trial? Sample()
     {

@@ -10,7 +10,26 @@ public sealed record StudyResult(string Metric, string Direction, IReadOnlyList<
     /// <summary>The completed trial with the best value; null if every trial diverged or failed.</summary>
     public Trial? Best => Rank().FirstOrDefault(static trial => trial.State == TrialState.Completed);
 
-    /// <summary>The optimizer steps of all trials together.</summary>
+    /// <summary>The unit of the metric, such as the target's name for <c>rmse</c>; null for a plain ratio, or if it is unknown.</summary>
+    public string? Unit => Best?.Unit;
+
+    /// <summary>
+    /// The job without the searched options, trained fully and scored like the trials, or else with a <see cref="Trial.Failure"/>. Null for
+    /// a function, with <see cref="JobTuner.SkipDefaults"/>, and if no trial completed.
+    /// </summary>
+    public Trial? Defaults { get; init; }
+
+    /// <summary>Whether <see cref="Best"/> is strictly better than <see cref="Defaults"/>; null unless both have a value.</summary>
+    public bool? BeatsDefaults
+    {
+        get
+        {
+            if (Best?.Value is not { } best || Defaults?.Value is not { } defaults) return null;
+            return Direction == TrialRunner.Maximize ? best > defaults : best < defaults;
+        }
+    }
+
+    /// <summary>The optimizer steps of all <see cref="Trials"/> together.</summary>
     public long Steps => Trials.Sum(static trial => trial.Steps);
 
     /// <summary>Why no trial completed, with the most frequent cause; null if one did.</summary>

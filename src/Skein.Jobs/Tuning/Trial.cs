@@ -29,7 +29,7 @@ public enum TrialState
 }
 
 /// <summary>One choice of parameters, and its result so far. Immutable.</summary>
-/// <param name="Number">Its place in the study, from 0.</param>
+/// <param name="Number">Its place in the study, from 0; -1 for <see cref="StudyResult.Defaults"/>.</param>
 /// <param name="Parameters">The values by name; each is a double, a long, a bool or a string.</param>
 public sealed record Trial(int Number, IReadOnlyDictionary<string, object> Parameters)
 {
@@ -42,6 +42,9 @@ public sealed record Trial(int Number, IReadOnlyDictionary<string, object> Param
     /// <summary>The metric at each rung that the trial has reached. Without a scheduler, there is one rung.</summary>
     public IReadOnlyList<double> Values { get; init; } = [];
 
+    /// <summary>The unit of the values, from <see cref="TrainSummary.Units"/>; null if they have none.</summary>
+    public string? Unit { get; init; }
+
     /// <summary>The fraction of the whole budget that the trial has been given, above 0 and at most 1.</summary>
     public double Budget { get; init; } = 1;
 
@@ -53,6 +56,11 @@ public sealed record Trial(int Number, IReadOnlyDictionary<string, object> Param
 
     /// <summary>Why the trial diverged or failed; otherwise null.</summary>
     public string? Failure { get; init; }
+
+    internal bool IsDefaults => Number == Core.Runs.StudyFiles.DefaultsNumber;
+
+    /// <summary>Its name in a message.</summary>
+    internal string Title => IsDefaults ? "the run with the default options" : $"trial {Number}";
 
     /// <summary>Returns a parameter as a number.</summary>
     /// <exception cref="KeyNotFoundException">The space has no such parameter.</exception>

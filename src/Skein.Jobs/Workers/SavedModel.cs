@@ -117,6 +117,8 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
             summary = summary with { ValidationMetrics = metrics };
         }
 
+        IEnumerable<string> measured = (summary.TestMetrics ?? summary.ValidationMetrics)?.Keys ?? [];
+        summary = summary with { Units = MetricUnits.List(data, measured) };
         summary = summary with { BaselineLoss = FineTune?.Before.All, Improved = FineTune?.IsImproved, BestStep = FineTune?.BestStep };
         if (Initial is null) return summary;
         foreach (Notice notice in Overlap) NoticeLog.Raise(notice);

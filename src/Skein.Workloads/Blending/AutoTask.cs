@@ -54,6 +54,8 @@ internal sealed class AutoTask : TableLearnerTask
         }
     }
 
+    public override string GetTrainingLossUnit(TaskData data) => $"a blend's error for {MetricUnits.Describe(data.Splits!.Target!)}";
+
     public override ILearner Fit(LearnerContext context) => new BlendLearner(context);
 
     public override FitCost? MeasureFit(TaskData data)

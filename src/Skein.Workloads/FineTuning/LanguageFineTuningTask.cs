@@ -1,3 +1,5 @@
+using Skein.Core.Runs;
+using Skein.Training.Checkpointing;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.FineTuning;
@@ -19,6 +21,13 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
     };
 
     public override bool Claims(TaskOptions options) => options.Pretrained is not null;
+
+    public override string GetLossUnit(TaskData data)
+    {
+        string folder = data.Options.Pretrained!;
+        string tokenizer = Path.Combine(folder, "tokenizer.json");
+        return RunMeasures.FormatTokenUnit(File.Exists(tokenizer) ? ModelFiles.Sha256(tokenizer)[..8] : $"of {Path.GetFileName(folder)}");
+    }
 
     // An adapter continues on its base model. Any other model folder is a Hugging Face folder with merged weights.
     public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial)

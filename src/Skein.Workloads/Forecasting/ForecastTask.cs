@@ -127,6 +127,15 @@ internal sealed class ForecastTask : LearningTask
     public override ILearner Fit(LearnerContext context) =>
         Trees.Fit(context with { Options = context.Options with { TreeOption = [.. TreeDefaults, .. context.Options.TreeOption] } });
 
+    public override string GetLossUnit(TaskData data) => $"absolute error of {DescribeQuestion(data.Options)}";
+
+    public override string GetTrainingLossUnit(TaskData data)
+    {
+        TaskOptions options = data.Options;
+        string objective = TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed).LossOptions;
+        return $"{(objective is "" ? "squared error" : objective)} of scaled {DescribeQuestion(options)}";
+    }
+
     public override FitCost? MeasureFit(TaskData data) => Trees.MeasureFit(data);
 
     public override ModelDescription Calibrate(ScoreContext context)
@@ -167,4 +176,7 @@ internal sealed class ForecastTask : LearningTask
         // A forecast is scored on the later rows of the same series.
         public override HeldOutRows HeldOut => HeldOutRows.Of(Options, Options.TestData is not null) with { GroupColumn = null };
     }
+
+    private static string DescribeQuestion(TaskOptions options) =>
+        $"{options.Target ?? "the count"}, up to {Plural.Count(options.Horizon ?? 1, options.Frequency ?? "step")} ahead";
 }

@@ -49,6 +49,12 @@ internal abstract class LearningTask
     /// <summary>Measures a calibrated model beside a baseline. By default, it is a classifier or a regression model.</summary>
     public virtual TaskScore Score(ScoreContext context) => TargetScore.Of(context);
 
+    /// <summary>Returns the unit of a scored model's loss. Losses of different units are never compared.</summary>
+    public virtual string GetLossUnit(TaskData data) => MetricUnits.InferLossUnit(data);
+
+    /// <summary>Returns the unit of the losses that the steps of its fit record.</summary>
+    public virtual string GetTrainingLossUnit(TaskData data) => GetLossUnit(data);
+
     /// <summary>
     /// Returns the options that one of its models fixes for retraining, such as <c>--target</c>; null if it cannot start from that model.
     /// <see cref="Prepare"/> then gets them with <see cref="TaskOptions.Initial"/>, whose weights and preprocessing it must keep.

@@ -75,6 +75,12 @@ internal sealed class TreeSettings
     /// <summary>Whether LightGBM computes the gradients, because the objective is not one of <see cref="TreeLoss"/>.</summary>
     public bool UsesOwnObjective => Changed.Any(static option => option.Effect == OptionEffect.Objective);
 
+    /// <summary>The given options that change the loss, such as <c>objective=huber alpha=2</c>; empty if there are none.</summary>
+    public string LossOptions => string.Join(' ', Changed
+        .Where(static option => option.Name == "objective" || option.Objectives is not null)
+        .Select(option => $"{option.Name}={given[option]}")
+        .Order(StringComparer.Ordinal));
+
     /// <summary>Whether the trees are the same on any number of ranks.</summary>
     public bool IsInvariant => !Changed.Any(static option => option.Effect is OptionEffect.Objective or OptionEffect.PerRank);
 

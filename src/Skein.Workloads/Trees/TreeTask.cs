@@ -87,6 +87,10 @@ internal sealed class TreeTask : TableLearnerTask
         }
     }
 
+    public override string GetTrainingLossUnit(TaskData data) => SettingsOf(data.Options).LossOptions is [_, ..] options
+        ? $"LightGBM's {options} for {MetricUnits.Describe(data.Splits!.Target!)}"
+        : MetricUnits.InferLossUnit(data);
+
     public override bool? IsWholeNumber(string parameter) => TreeOption.Get(parameter).IsWhole;
 
     public override long CountValues(nn.Module model) => ((TreeModel)model).ValueCount;

@@ -1,3 +1,4 @@
+using Skein.Core;
 using Skein.Hosting.Clusters;
 using Skein.Jobs.Tuning;
 
@@ -19,7 +20,7 @@ internal sealed class InProcessCluster : IClusterBackend
     /// <summary>Returns the error with which a submission is refused, or null.</summary>
     public Func<ClusterJob, ClusterException?> Refuses { get; set; } = static _ => null;
 
-    /// <summary>Returns the status and the last message of a job that ends without training, or null.</summary>
+    /// <summary>Returns the status and the last line of a job that ends without training, or null.</summary>
     public Func<ClusterJob, (JobStatus Status, string? Error)?> Ends { get; set; } = static _ => null;
 
     /// <summary>Called when a job's status is asked for; it may throw.</summary>
@@ -29,6 +30,7 @@ internal sealed class InProcessCluster : IClusterBackend
     {
         Cluster = new ClusterRunner(this) { Registry = null, Progress = static _ => { } },
         FirstPause = TimeSpan.Zero,
+        SkipDefaults = true,
     };
 
     public string Describe(ClusterJob job) => job.Name;
@@ -39,12 +41,14 @@ internal sealed class InProcessCluster : IClusterBackend
         Submitted.Add(job);
         if (Ends(job) is var (status, error))
         {
-            results[job.Name] = (status, error is null ? [] : [$"node-0: skein: {error}"]);
+            results[job.Name] = (status, error is null ? [] : [$"node-0: {error}"]);
         }
         else
         {
             // The node shares this process, but its messages belong in its log and not in the tuner's.
             JobHost.Enter(new JobRunner { UseConsole = true });
+            Environment.SetEnvironmentVariable(OutputLine.Variable, job.Environment[OutputLine.Variable]);
+            using var reset = new OnDispose(static () => Environment.SetEnvironmentVariable(OutputLine.Variable, null));
             string[] resume = job.Resume ? ["--resume"] : [];
             (int code, string[] output, string[] errors) = await InProcess.RunAsync([.. job.Arguments.Select(OnNode), .. resume]);
             results[job.Name] = (

@@ -1,3 +1,4 @@
+using Skein.Core;
 using Skein.Hosting.Clusters;
 using Skein.Jobs.Tuning;
 using Skein.Kubernetes;
@@ -73,6 +74,17 @@ public sealed class StudyIntegrityTests : IDisposable
     [InlineData("skip-bad-rows=choice(true,false)", "--skip-bad-rows", "DATA --target y")]
     [InlineData("decimal=choice('.',',')", "--decimal", "DATA --target y")]
     [InlineData("column=choice('y:number','y:category')", "--column", "DATA --target y")]
+    [InlineData("folds=int(2,3)", "--folds", "DATA --target y")]
+    [InlineData("group-column=choice(a,b)", "--group-column", "DATA --target y")]
+    [InlineData("time-column=choice(a,b)", "--time-column", "DATA --target y")]
+    [InlineData("positive=choice(a,b)", "--positive", "DATA --target y")]
+    [InlineData("data-rules=int(3,4)", "--data-rules", "DATA --target y")]
+    [InlineData("horizon=int(1,7)", "--horizon", "DATA --task forecast --target y --time-column x")]
+    [InlineData("frequency=choice(day,week)", "--frequency", "DATA --task forecast --target y --time-column x --horizon 2")]
+    [InlineData("item-column=choice(a,b)", "--item-column", "DATA --task recommend --user-column x")]
+    [InlineData("ignore=choice(x,y)", "--ignore", "DATA --task anomaly")]
+    [InlineData("false-alarm-rate=uniform(0.01,0.1)", "--false-alarm-rate", "DATA --task anomaly")]
+    [InlineData("tokenizer=choice(bytes,gpt2)", "--tokenizer", "DATA --task language-model")]
     [InlineData("context=choice(8,16)", "--context", "DATA --task language-model")]
     [InlineData("model=choice(gpt-tiny,gpt-small)", "--context", "DATA --task language-model")]
     [InlineData("context=choice(8,16)", "--context", "DATA --model MODELS/gpt2")]
@@ -182,14 +194,14 @@ public sealed class StudyIntegrityTests : IDisposable
     [Theory]
     [InlineData(JobState.Unknown, null, null, null, 4)]
     [InlineData(JobState.Cancelled, null, null, null, 4)]
-    [InlineData(JobState.Failed, 1, "Slurm reports NODE_FAIL", "rank 1 closed the connection", 4)]
-    [InlineData(JobState.Failed, 1, null, "No space left on device : '/runs/metrics.jsonl'", 4)]
+    [InlineData(JobState.Failed, 1, "Environment", "Unclear", 4)]
+    [InlineData(JobState.Failed, 1, null, "Environment", 4)]
     [InlineData(JobState.Failed, 127, null, null, 4)]
     [InlineData(JobState.Failed, 75, null, null, 12)]
     [InlineData(JobState.Failed, 137, null, null, 2)]
-    public async Task A_lost_job_is_resumed_and_uses_up_no_trial(JobState state, int? code, string? reason, string? error, int times)
+    public async Task A_lost_job_is_resumed_and_uses_up_no_trial(JobState state, int? code, string? seen, string? printed, int times)
     {
-        cluster.Ends = _ => cluster.Submitted.Count <= times ? (new JobStatus(state, reason) { ExitCode = code }, error) : null;
+        cluster.Ends = _ => cluster.Submitted.Count <= times ? End(state, code, seen, printed) : null;
         Trial trial = Assert.Single((await cluster.Tuner.RunAsync(Grid("0.1"), Job, Token)).Trials);
 
         Assert.Equal((TrialState.Completed, 9), (trial.State, trial.Steps));
@@ -197,12 +209,14 @@ public sealed class StudyIntegrityTests : IDisposable
     }
 
     [Theory]
-    [InlineData(1, null, "shapes cannot be multiplied", 1)]
-    [InlineData(1, "it ran out of memory; raise --memory", null, 1)]
+    [InlineData(1, null, "Job", 1)]
+    [InlineData(1, "Limit", "Environment", 1)]
+    [InlineData(137, null, "Limit", 1)]
+    [InlineData(1, null, null, 3)]
     [InlineData(137, null, null, 3)]
-    public async Task A_failure_of_the_trial_itself_is_recorded(int code, string? reason, string? error, int jobs)
+    public async Task A_failure_of_the_trial_itself_is_recorded(int code, string? seen, string? printed, int jobs)
     {
-        cluster.Ends = _ => (new JobStatus(JobState.Failed, reason) { ExitCode = code }, error);
+        cluster.Ends = _ => End(JobState.Failed, code, seen, printed);
         StudyResult result = await cluster.Tuner.RunAsync(Grid("0.1"), Job, Token);
         Assert.Equal((TrialState.Failed, jobs), (result.Trials[0].State, cluster.Submitted.Count));
     }
@@ -210,7 +224,7 @@ public sealed class StudyIntegrityTests : IDisposable
     [Fact]
     public async Task An_environment_that_keeps_failing_stops_the_study_with_all_its_trials_left()
     {
-        cluster.Ends = static _ => (new JobStatus(JobState.Failed), "Disk quota exceeded");
+        cluster.Ends = static _ => End(JobState.Failed, 1, seen: null, printed: "Environment");
         await Assert.ThrowsAsync<IOException>(() => cluster.Tuner.RunAsync(Grid("0.1,0.2"), Job, Token));
 
         cluster.Ends = static _ => null;
@@ -315,6 +329,16 @@ public sealed class StudyIntegrityTests : IDisposable
 
         await File.WriteAllLinesAsync(journal, (await File.ReadAllLinesAsync(journal, Token))[..3], Token);
         await InProcess.RefusesAsync("…no completed trial…", "export", study, "--output", PathOf("model.onnx"));
+    }
+
+    /// <summary>Returns the end of a job, given the causes that its cluster has seen and that it has printed.</summary>
+    private static (JobStatus, string?) End(JobState state, int? code, string? seen, string? printed)
+    {
+        var status = new JobStatus(state) { ExitCode = code, Cause = seen is null ? null : Enum.Parse<FailureCause>(seen) };
+        if (printed is null) return (status, null);
+        const string Misleading = "the column 'training diverged' has the value 'No space left on device'";
+        var line = new OutputLine(LineKind.Warning, Misleading) { Prefix = Messages.Prefix, Cause = Enum.Parse<FailureCause>(printed) };
+        return (status, line.Format(isTagged: true));
     }
 
     private Study Grid(string rates) =>

@@ -107,6 +107,19 @@ public sealed class DashboardTests : IDisposable
         Assert.Equal(401, (await AskAsync(dashboard, "curves?run=digits&name=loss")).GetProperty("last").GetInt32());
     }
 
+    [Theory]
+    [InlineData("{}", "loss", "squared error of price")]
+    [InlineData("""{"test_loss":9,"test_metrics":{"rmse":3,"r2":0.5},"units":{"rmse":"price"}}""", "rmse", "price")]
+    [InlineData("""{"test_loss":9,"test_metrics":{"rmse":3,"r2":0.5}}""", "rmse", null)]
+    public async Task A_listed_score_has_its_name_and_unit(string summary, string name, string? unit)
+    {
+        run.Write("config.json", """{"workload":"trees","loss_unit":"squared error of price"}""");
+        run.Write("summary.json", summary);
+        await using Dashboard dashboard = await Dashboard.StartAsync([run.Root], Anywhere, TestContext.Current.CancellationToken);
+        JsonElement score = (await AskAsync(dashboard, "runs")).GetProperty("runs")[0].GetProperty("score");
+        Assert.Equal((name, unit), (score.GetProperty("name").GetString(), score.GetProperty("unit").GetString()));
+    }
+
     [Fact]
     public async Task A_port_that_is_in_use_is_named()
     {

@@ -76,6 +76,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
                 state.Epochs,
                 state.Loss,
                 state.Accuracy,
+                state.Score,
                 state.SamplesPerSecond,
                 state.TokensPerSecond,
                 ElapsedSeconds = state.Elapsed.TotalSeconds,
@@ -100,6 +101,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
         result?.Remove("loss_history");
         // The summaries of earlier versions name neither the target nor the origin of the test rows.
         JsonObject? job = JsonObject.Create(RunReader.ReadObject(run.Directory, RunFiles.Job));
+        string? lossUnit = RunMeasures.Read(run.Directory).LossUnit;
         return new
         {
             run.Name,
@@ -108,6 +110,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
             Axis = leader?.Axis ?? "step",
             Configuration = RunReader.ReadObject(run.Directory, RunFiles.Configuration),
             Result = result,
+            Units = RunMeasures.LossFields.ToDictionary(static field => field, _ => lossUnit),
             Target = job?["target"]?.ToString(),
             HasTestData = job?["test_data"] is not null,
             Generations = generations,

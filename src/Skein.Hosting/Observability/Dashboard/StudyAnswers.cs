@@ -46,6 +46,7 @@ internal static class StudyAnswers
             Settings = header,
             IsRunning = RunDirectoryLock.IsHeld(study.Directory),
             Trials = trials.Values,
+            Defaults = RunReader.ReadObject(study.Directory, StudyFiles.Defaults),
             Runs = trials.Keys.ToDictionary(
                 static number => number, number => names[StudyFiles.TrialFolder(study.Directory, header, number)].FirstOrDefault()),
         };

@@ -55,7 +55,7 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
         {
             request = request with { FirstHost = group * request.Nodes };
             SshHost? first = ((SshBackend)Tuner.Cluster!.Backend).Listed.ElementAtOrDefault(request.FirstHost);
-            Tuner.Cluster.Progress($"trial {trial.Number} runs on {first?.Destination}");
+            Tuner.Cluster.Progress($"{trial.Title} runs on {first?.Destination}");
             return end = await SubmitAsync(request, job, cancellationToken);
         }
         finally
@@ -134,7 +134,8 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
     private string NameOf(Trial trial)
     {
         byte[] path = Encoding.UTF8.GetBytes(Path.TrimEndingDirectorySeparator(Path.GetFullPath(Study.Directory!)));
-        return $"tune-{Id ?? Convert.ToHexStringLower(SHA256.HashData(path), 0, 4)}-{trial.Number}-{trial.Values.Count}";
+        string number = trial.IsDefaults ? "defaults" : $"{trial.Number}";
+        return $"tune-{Id ?? Convert.ToHexStringLower(SHA256.HashData(path), 0, 4)}-{number}-{trial.Values.Count}";
     }
 
     /// <summary>Finds a job's summary and error in its output, since the tuner may not see its run directory.</summary>

@@ -18,6 +18,9 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
     // The rules with which the study began, if they are no longer the default. Others would score its new trials on other rows.
     private int? earlierRules;
 
+    // That of the first value, which all others must have too.
+    private string? unit;
+
     public override JobSpec Job => spec;
 
     /// <summary>The resolved values with which the study began. They keep a later version's trials comparable with the others.</summary>
@@ -29,6 +32,9 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
 
     /// <summary>The study's identity; null for one of release a0b70537, whose folders and jobs keep their names.</summary>
     protected string? Id { get; private set; }
+
+    /// <summary>Whether the user has been warned that this resumed study's values cannot be compared.</summary>
+    public bool AllowsMixedUnits { get; set; }
 
     protected Retry Backoff { get; } = new(tuner.FirstPause, tuner.FirstPause * 30);
 
@@ -43,6 +49,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
 
     public override void Open(StudyJournal journal)
     {
+        unit = journal.Trials.FirstOrDefault(static trial => trial.Unit is not null)?.Unit;
         Id = StudyHeader.IdOf(journal.Header);
         // Release e6fa931b recorded none. An older study may have trials of either rules, which resume under their own.
         DataRuleSet rules = (int?)journal.Header[StudyHeader.DataRulesKey] is { } version ? new(version) : DataRuleSet.OfUnmarkedStudy;
@@ -55,6 +62,10 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
                 $"this study has no checksum of {path} to compare with; if the data has changed, start a new study");
         }
     }
+
+    // After a ninth of their rounds, trees are nearly done, whereas a network that will beat them has hardly begun.
+    public override object? GetBracket(Trial trial) =>
+        trial.Parameters.FirstOrDefault(static parameter => JobOption.Find(parameter.Key)?.Name == "--model").Value;
 
     public override Trial Locate(Trial trial) =>
         trial with { RunDirectory = StudyFiles.TrialFolder(shared ?? study.Directory!, shared is null ? null : Id, trial.Number) };
@@ -89,7 +100,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
 
         (TrainSummary? summary, string? failure, FailureCause cause) =
             await TrainDespiteLossesAsync(trial, job, isInterrupted, cancellationToken);
-        if (summary is not null) return Measured(trial with { Steps = summary.Steps }, metric.ValueIn(summary), summary.PausedAt is null);
+        if (summary is not null) return Score(trial with { Steps = summary.Steps }, summary);
         failure ??= $"the job ended without writing {RunFiles.Summary}";
         return trial with
         {
@@ -110,6 +121,21 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
             : null;
 
     protected static bool IsLocal(string path) => LocalPath.SchemeOf(path) is null;
+
+    // The check before the study cannot know the units of data that only the nodes read.
+    private Trial Score(Trial trial, TrainSummary summary)
+    {
+        string? own = summary.Units?.GetValueOrDefault(metric.Name);
+        string? first = Interlocked.CompareExchange(ref unit, own, null);
+        if (own is null || first is null || own == first || AllowsMixedUnits)
+        {
+            return Measured(trial with { Unit = own }, metric.ValueIn(summary), summary.PausedAt is null);
+        }
+
+        string problem = $"the {metric.Name} of {trial.Title} ({own}) is not comparable with that of the earlier trials ({first}): start a "
+            + "study with a --metric that they share";
+        return trial.IsDefaults ? trial with { State = TrialState.Failed, Failure = problem } : throw new UsageException(problem);
+    }
 
     /// <summary>Resumes a job until it ends for a reason of its own.</summary>
     private Task<JobEnd> TrainDespiteLossesAsync(Trial trial, JobSpec job, bool isInterrupted, CancellationToken cancellationToken)
@@ -139,11 +165,11 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
             if (++losses == MostLosses)
             {
                 throw new IOException(
-                    $"the study was stopped, because trial {trial.Number} was interrupted {attempts} times: {error.Message}. It does not "
+                    $"the study was stopped, because {trial.Title} was interrupted {attempts} times: {error.Message}. It does not "
                     + "count as failed: fix the cause, and continue with --resume", error);
             }
 
-            Messages.Report($"trial {trial.Number} was interrupted, and will resume: {error.Message}");
+            Messages.Report($"{trial.Title} was interrupted, and will resume: {error.Message}");
             (job, isInterrupted) = (job with { Resume = true }, false);
             return true;
         }

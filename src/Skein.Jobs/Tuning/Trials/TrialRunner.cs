@@ -21,6 +21,12 @@ internal abstract class TrialRunner(string metric, bool maximizes)
     /// <summary>Whether a job may exist outside the study's folder, so that the journal must outlive an error.</summary>
     public virtual bool HasSubmitted => false;
 
+    /// <summary>The new trial for <see cref="StudyResult.Defaults"/>; null if they are not to be scored.</summary>
+    public Trial? Defaults { get; set; }
+
+    /// <summary>Returns a key that trials share if their values can be compared before they have completed.</summary>
+    public virtual object? GetBracket(Trial trial) => null;
+
     /// <summary>Adds the runner's settings to the first line of a journal.</summary>
     public virtual void AddTo(JsonObject header) { }
 

@@ -1,3 +1,4 @@
+using Skein.Core.Runs;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
@@ -10,6 +11,8 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
         [TaskMetric.Loss, .. TaskRegistry.Goals.SelectMany(TaskMetric.Of), .. TaskRegistry.All.SelectMany(static t => t.Traits.Metrics)];
     private static readonly string[] Minimized = [.. from one in Known where !one.Maximizes select one.Name];
     private static readonly string[] Maximized = [.. from one in Known where one.Maximizes select one.Name];
+    private static readonly TuningMetric Loss = new(TaskMetric.Loss.Name, Maximizes: false);
+    private static readonly TuningMetric Rmse = new("rmse", Maximizes: false);
 
     /// <summary>Reads <see cref="JobTuner.Metric"/>. A prefix that names a split, as in val_loss, is ignored.</summary>
     /// <exception cref="UsageException">The direction is unknown.</exception>
@@ -29,9 +32,32 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
         };
     }
 
-    /// <summary>Returns the metric of a study that names none: its task's main one, or else the loss.</summary>
-    public static TuningMetric DefaultFor(TrainOptions job) =>
-        job.Task.Traits.Metrics is [var main, ..] ? new(main.Name, main.Maximizes) : Parse("loss");
+    /// <summary>Returns the metric of a study: the one that it asks for or began with, or else one that all its jobs share.</summary>
+    /// <param name="asked">The user's choice, or null.</param>
+    /// <param name="prepared">One of the jobs, with its data if this machine can read it.</param>
+    /// <param name="jobs">Jobs that span the search.</param>
+    /// <param name="stored">The study that is resumed, or null.</param>
+    public static TuningMetric Choose(TuningMetric? asked, TrainOptions prepared, IEnumerable<TrainOptions> jobs, StoredStudy? stored)
+    {
+        if (stored is { IsRescored: true } && (asked ?? Loss) == Loss) return Rmse;
+        if (asked is not null) return asked;
+        if (prepared.Task.Traits.Metrics is [var main, ..]) return new(main.Name, main.Maximizes);
+        if (stored?.Header.Text("metric") == Loss.Name) return Loss;
+        bool variesModel = jobs.DistinctBy(static job => (job.Model, job.Spec.InitFrom)).Count() > 1;
+        return variesModel && PredictsNumber(prepared) ? Rmse : Loss;
+    }
+
+    /// <summary>Returns a message if the jobs are known to report this metric in different units; otherwise null.</summary>
+    public string? FindProblem(TrainOptions prepared, IEnumerable<TrainOptions> jobs)
+    {
+        if (Name != Loss.Name || !PredictsNumber(prepared)) return null;
+        string[] models = [.. jobs.DistinctBy(static job => (job.Task.Name, job.Spec.InitFrom)).Select(NameModel)];
+        if (models.Length == 1) return null;
+        return $"{string.Join(" and ", models)} scale the target differently, so their losses are not comparable: start a study with "
+            + "--metric rmse, mae or r2";
+
+        static string NameModel(TrainOptions job) => job.Spec.InitFrom ?? job.Model;
+    }
 
     /// <summary>Refuses a metric that the job is known not to report. That of a custom workload is checked after its first trial.</summary>
     public void CheckAvailable(TrainOptions job)
@@ -53,6 +79,14 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
             "this kind of job reports no validation metrics, so its trials cannot be compared: tune it with another strategy");
         if (!double.IsFinite(metrics.GetValueOrDefault("loss"))) return double.NaN;
         return metrics.TryGetValue(Name, out double value) ? value : throw Missing(metrics.Keys);
+    }
+
+    // Each kind of model scales a numeric target in its own way, whereas the RMSE is in the target's unit.
+    private static bool PredictsNumber(TrainOptions job)
+    {
+        if (job.Spec.Target is null) return false;
+        string? goal = job.Data?.Describe(job.Model).Task ?? job.Spec.Task;
+        return TaskMetric.Of(goal).Any(static metric => metric.Name == Rmse.Name);
     }
 
     private UsageException Missing(IEnumerable<string> available) =>

@@ -2,7 +2,7 @@ import { ask, followChanges, forgetEarly, isReport } from './api.js';
 import { curvesView } from './curves.js';
 import { lineColor, make, oneAtATime } from './dom.js';
 import { eventsView } from './events.js';
-import { ago, duration, format } from './format.js';
+import { ago, duration, format, unitOf } from './format.js';
 import { logsView } from './logs.js';
 import { ranksView } from './ranks.js';
 import { resultView } from './result.js';
@@ -97,14 +97,15 @@ function listRuns() {
   const found = withTrials(app.runs).filter(run => words.every(word => textOf(run).includes(word)));
   list.replaceChildren(...found.map(run => {
     const at = app.state.runs.indexOf(run.name);
-    const score = run.trial ? `${run.metric} ${format(run.trial.value)}`
-      : run.accuracy != null ? format(run.accuracy, 'share') : run.loss != null ? format(run.loss) : '';
+    const measured = run.trial ? { name: run.metric, unit: run.trial.unit, value: run.trial.value } : run.score;
+    const score = measured ? `${measured.name} ${format(measured.value, unitOf(measured.name))}` : '';
     return make('li', { '--own': at < 0 ? null : `var(${lineColor(at)})`, class: `${at < 0 ? '' : 'chosen'} ${run.trial ? 'trial' : ''}` },
       make('button.run', { onclick: () => choose(run.name), 'aria-current': at === 0 ? 'true' : null },
         make('strong', run.trial ? `Trial ${run.trial.number}` : run.name),
         make('span', make(`i.phase.${run.phase}`, { title: run.phase }),
           run.trial?.state ?? ([run.strategy, run.workers].filter(Boolean).join(' × ') || run.phase), make('b', score)),
-        make('small', run.phase === 'running' ? `step ${format(run.step)}` : ago(run.changed))),
+        make('small', run.phase === 'running' ? `step ${format(run.step)}` : ago(run.changed),
+          measured?.unit && make('em', { title: measured.unit }, measured.unit))),
       make('button.compare', {
         'aria-pressed': String(at >= 0), 'aria-label': `Compare ${run.name}`, title: 'Compare', onclick: () => compare(run.name),
       }, make('i.dot')));

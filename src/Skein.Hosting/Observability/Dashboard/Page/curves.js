@@ -68,10 +68,13 @@ export function curvesView(app) {
         await new Promise(done => setTimeout(done));
         since = performance.now();
       }
-      const lines = app.selected.flatMap((run, at) => {
+      const all = app.selected.flatMap((run, at) => {
         const points = answers[at].points, curve = points?.curves[name];
-        return curve ? [{ label: run.name, color: run.color, x: isTime ? points.seconds : points.steps, ...curve }] : [];
+        const unit = run.detail.units[name];
+        return curve ? [{ label: run.name, unit, color: run.color, x: isTime ? points.seconds : points.steps, ...curve }] : [];
       });
+      const lines = all.filter(line => line.unit === all[0].unit);
+      charts.get(name)?.element.querySelector('.unit').replaceChildren(describeUnits(all));
       if (name === 'epsilon') charts.get(name)?.element.querySelector('h2').replaceChildren(epsilonTitle(app.selected));
       charts.get(name)?.draw(lines, { smoothing: keep, isLogarithmic: log, isTime, marks });
     }
@@ -97,7 +100,7 @@ export function curvesView(app) {
         zoom: (from, to) => app.zoom(from, to, app.state.axis === 'time' && app.scale?.seconds ? app.scale : null),
       });
       chart.element = make(`article.card.curve.${name === 'loss' ? 'wide' : 'usual'}`, { 'data-name': name },
-        make('header', make('h2', { title: name }, titleOf(name)), chart.legend), chart.place);
+        make('header', make('h2', { title: name }, titleOf(name)), chart.legend), make('p.hint.unit'), chart.place);
       charts.set(name, chart);
       observer.observe(chart.element);
     }
@@ -131,6 +134,16 @@ export function curvesView(app) {
       for (const chart of charts.values()) chart.close();
     },
   };
+}
+
+/**
+ * Names the unit of a chart, which is that of its first line, and the lines that it leaves out for having another.
+ * @param {{ label: string, unit?: string | null }[]} lines
+ */
+function describeUnits(lines) {
+  const unit = lines[0]?.unit;
+  const others = lines.filter(line => line.unit !== unit).map(line => `${line.label} (${line.unit ?? 'unknown unit'})`);
+  return [unit && `Unit: ${unit}.`, others.length > 0 && `Not comparable, and not drawn: ${others.join(', ')}.`].filter(Boolean).join(' ');
 }
 
 /** When a step was done, between two that are known. */

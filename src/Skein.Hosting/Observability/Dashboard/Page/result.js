@@ -15,6 +15,7 @@ import { sentCards, unitOfEpsilon } from './sent.js';
  *   test_metrics?: Metrics, baseline_metrics?: Metrics, initial_metrics?: Metrics, test_intervals?: Record<string, number[]>,
  *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
  *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
+ *   units?: Record<string, string>,
  *   own_metrics?: Metrics | Metrics[], refitted?: boolean, privacy_unit?: string, sent?: import('./sent.js').Sent,
  *   unseen_test_metrics?: Metrics, test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
  *   mistakes?: import('./mistakes.js').Mistakes, forecast?: import('./quality.js').ForecastChart },
@@ -232,6 +233,11 @@ function candidatesCard(candidates, main) {
 /** @param {ShownRun[]} runs */
 function resultComparison(runs) {
   const all = runs.map(run => metricsOf(run.detail.result ?? {})), names = [...new Set(all.flatMap(Object.keys))];
+  /** @type {(at: number, name: string) => string} */
+  const cell = (at, name) => {
+    const units = runs.map(run => run.detail.result?.units?.[name]), text = numberText(all[at][name]);
+    return new Set(units).size > 1 && units[at] && name in all[at] ? `${text} (${units[at]})` : text;
+  };
   return cardNode('Test metrics', 'They are comparable only if the runs held out the same rows.', tableNode(
-    ['Run', ...names.map(metricTitle)], runs.map((run, at) => [run.name, ...names.map(name => numberText(all[at][name]))])));
+    ['Run', ...names.map(metricTitle)], runs.map((run, at) => [run.name, ...names.map(name => cell(at, name))])));
 }

@@ -20,7 +20,7 @@ export function settingsView(app) {
       const histogram = isOne && runs[0].detail.result?.staleness_histogram;
       const distances = runs.filter(run => run.detail.result?.consensus_history);
       element.replaceChildren(make(isOne ? 'div.columns' : 'div.view',
-        make('div.view', comparison('Results', runs, runs.map(run => resultsOf(run.detail.result))), histogram && staleness(histogram),
+        make('div.view', comparison('Results', runs, runs.map(run => resultsOf(run.detail))), histogram && staleness(histogram),
           distances.length > 0 && consensus.card('Distance of the ranks’ models from their mean')),
         comparison(isOne ? 'Settings' : 'Settings that differ', runs, runs.map(run => settingsOf(run.detail.configuration)))));
       if (distances.length === 0) return;
@@ -33,8 +33,13 @@ export function settingsView(app) {
   };
 }
 
-const resultsOf = result => new Map(results.filter(name => result?.clients == null || !resultsOfRanks.includes(name))
-  .map(name => [name, textOf(name, result?.[name])]));
+function resultsOf({ result, units }) {
+  const lossUnits = { train_loss: units.loss, test_loss: result?.units?.loss ?? units.loss };
+  return new Map(results.filter(name => result?.clients == null || !resultsOfRanks.includes(name)).map(name => {
+    const text = textOf(name, result?.[name]);
+    return [name, text && lossUnits[name] ? `${text} (${lossUnits[name]})` : text];
+  }));
+}
 
 /** Those within others have the names of both. */
 function settingsOf(configuration, within = '') {

@@ -4,9 +4,10 @@ import { htmlNode, scrollNode, svgNode } from './nodes.js';
  * A hyperparameter study, as a sortable table and parallel coordinates.
  * @typedef {number | string | boolean} ParameterValue
  * @typedef {{ number: number, parameters: Record<string, ParameterValue>, state: string, value?: number, values: number[], steps: number,
- *   failure?: string }} Trial
+ *   unit?: string, failure?: string }} Trial
  * @typedef {{ metric: string, direction: string, sampler: string, scheduler: string, log_scales: string[] }} StudySettings
- * @typedef {{ settings: StudySettings, is_running: boolean, trials: Trial[], runs: Record<string, string | null> }} Study
+ * @typedef {{ settings: StudySettings, is_running: boolean, trials: Trial[], defaults: Partial<Trial>,
+ *   runs: Record<string, string | null> }} Study
  * @typedef {{ title: string, read: (trial: Trial) => ParameterValue | undefined, isLog?: boolean }} StudyColumn
  */
 
@@ -132,14 +133,19 @@ function valueText(value, digits = 5) {
  * @param {Study} study
  * @param {Trial | undefined} best
  */
-function studyFacts({ settings, trials }, best) {
+function studyFacts({ settings, trials, defaults }, best) {
   /** @param {string[]} states */
   const count = (...states) => trials.filter(trial => states.includes(trial.state)).length;
   /** @type {[string, ParameterValue | undefined][]} */
   const facts = [
-    [`Best ${settings.metric}`, best?.value], ['Best trial', best?.number], ['Trials', trials.length], ['Completed', count('completed')],
+    [`Best ${settings.metric}${best?.unit ? ` (${best.unit})` : ''}`, best?.value],
+    ['Best trial', best?.number], ['Trials', trials.length], ['Completed', count('completed')],
     ['Diverged or failed', count('diverged', 'failed')], ['Sampler', settings.sampler], ['Scheduler', settings.scheduler],
   ];
+  if (best && defaults.value != null) {
+    const isBeaten = compareValues(best.value, defaults.value, settings.direction === 'maximize') < 0;
+    facts.splice(1, 0, [`Default options, ${isBeaten ? 'beaten' : 'not beaten'}`, defaults.value]);
+  }
   return htmlNode('dl', 'facts', ...facts.map(([name, value]) =>
     htmlNode('div', '', htmlNode('dt', '', name), htmlNode('dd', '', valueText(value)))));
 }

@@ -1,0 +1,48 @@
+using Grpc.Core;
+using Skein.Core;
+using Skein.Federated.Devices;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>A failure's cause reaches other processes, whatever its message says.</summary>
+public sealed class FailureCauseTests
+{
+    [Fact]
+    public void An_error_is_classified_by_its_type_even_after_it_became_a_refusal()
+    {
+        Assert.Equal(FailureCause.Job, FailureCauses.Classify(new InvalidDataException("training diverged: No space left on device")));
+        Assert.Equal(FailureCause.Environment, FailureCauses.Classify(new IOException("Auf dem Gerät ist kein Speicherplatz")));
+        Assert.Equal(FailureCause.Divergence, FailureCauses.Classify(new AggregateException(new DivergenceException("NaN"))));
+        var refusal = Assert.Throws<UsageException>(static () => Usage.OfData<int>(static () => throw new FileNotFoundException()));
+        Assert.Equal(FailureCause.Environment, FailureCauses.Classify(refusal));
+    }
+
+    [Fact]
+    public void The_rank_that_failed_explains_its_peers_and_its_launcher()
+    {
+        const string Error = "skein: Größe [skein Progress 3]";
+        var failure = new ReportedFailure();
+        Add("a peer is gone", FailureCause.Unclear);
+        Add(Error, FailureCause.Job);
+        Add("rank 1 has ended", FailureCause.Job);
+        Add("3 steps are lost", null);
+        failure.Add("skein: batch script exits with code 1");
+
+        Assert.Equal((Error, FailureCause.Job), (failure.Message, failure.Cause));
+
+        void Add(string text, FailureCause? cause) =>
+            failure.Add($"node-1: [1] {new OutputLine(LineKind.Warning, text) { Prefix = Messages.Prefix, Cause = cause }.Format(true)}");
+    }
+
+    [Fact]
+    public void A_new_run_is_recognized_by_its_trailer_or_by_the_words_of_a_released_coordinator()
+    {
+        var reworded = new Status(StatusCode.FailedPrecondition, "other words");
+        var released = new Status(StatusCode.FailedPrecondition, "another training has begun: start this site again to join it");
+        Metadata trailers = RunRefusals.CreateError(RunRefusal.MissedRun).Trailers;
+
+        Assert.Equal(RunRefusal.MissedRun, RunRefusals.Find(new RpcException(reworded, trailers)));
+        Assert.Equal(RunRefusal.MissedRun, RunRefusals.Find(new RpcException(released)));
+        Assert.Null(RunRefusals.Find(new RpcException(reworded)));
+    }
+}
