@@ -37,6 +37,7 @@ internal sealed record Invocation
     public required string Data { get; init; }
 
     /// <summary>Whether the storage has the list of the driver's files, which the function reads instead of all that it finds.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     public bool HasListing { get; init; }
 
     /// <summary>The version of the Delta Lake table that the driver has read; null for other data.</summary>
