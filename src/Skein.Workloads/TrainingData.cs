@@ -31,8 +31,14 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
     /// </summary>
     public Target? Target { get; init; }
 
-    /// <summary>The classes, groups and times of a table's rows or of grouped images; null for other data.</summary>
-    internal SplitKeys? Split { get; init; }
+    /// <summary>The audit of the split; null only for a task that <see cref="Tasks.TaskTraits.HasOwnSplit"/>.</summary>
+    internal SplitAudit? Audit { get; init; }
+
+    /// <summary>The classes, groups and times of a table's rows or of related images; null for other data.</summary>
+    internal SplitKeys? Split => Audit?.Keys;
+
+    /// <summary>A language model's test samples without those that repeat the training data; null if all or none do.</summary>
+    internal Dataset<(Tensor Features, Tensor Labels)>? UnseenTest { get; init; }
 
     /// <summary>Whether the validation split came from files of its own, instead of being drawn at random.</summary>
     internal bool HasValidationFiles { get; init; }

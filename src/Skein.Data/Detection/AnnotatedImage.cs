@@ -18,6 +18,15 @@ internal sealed record AnnotatedImage(ImageEntry Entry, (int Height, int Width) 
 
     public static bool HasObjects(AnnotatedImage[] images) => images.Any(static image => image.Boxes.Any(static box => !box.IsCrowd));
 
+    /// <summary>Returns the rules that sort annotated images into splits.</summary>
+    public static SplitSources<AnnotatedImage> CreateSources(Action<Notice> notify) => new(
+        static image => image.Split ?? RowRole.Training,
+        static images => SplitNames.Describe(images[0].Entry.Path, images.Length, "image"),
+        notify)
+    {
+        FindDefect = static images => HasObjects(images) ? null : "its split has no boxes",
+    };
+
     /// <summary>Describes the annotations, for ranks to compare.</summary>
     public static string Describe(AnnotatedImage[] images)
     {

@@ -17,7 +17,9 @@ internal sealed class AveragePrecision(int mostPerClass = AveragePrecision.Usual
     private const int Overlaps = 10, Recalls = 101, Blocks = 20;
 
     private readonly SortedDictionary<string, Matches> classes = new(StringComparer.Ordinal);
-    private int images;
+
+    // The block of each group, in the order of their first images.
+    private readonly Dictionary<int, int> blocks = [];
 
     /// <summary>The classes that have objects, with their number and the average precision at 0.5.</summary>
     public IEnumerable<(string Label, int Objects, double Precision)> ByClass =>
@@ -26,9 +28,11 @@ internal sealed class AveragePrecision(int mostPerClass = AveragePrecision.Usual
         select (one.Key, one.Value.Objects.Sum(), one.Value.Precision(overlap: 0, leftOut: -1));
 
     /// <summary>Adds an image's true boxes, and the boxes that were found in it.</summary>
-    public void Add(Box[] truth, Box[] found)
+    /// <remarks>The intervals treat the images of one <paramref name="group"/> as dependent. Pass one for all images, or none.</remarks>
+    public void Add(Box[] truth, Box[] found, int? group = null)
     {
-        int block = images++ % Blocks;
+        int key = group ?? blocks.Count;
+        if (!blocks.TryGetValue(key, out int block)) blocks[key] = block = blocks.Count % Blocks;
         ILookup<string, Box> objects = truth.ToLookup(static box => box.Label), guesses = found.ToLookup(static box => box.Label);
         foreach (string label in objects.Concat(guesses).Select(static group => group.Key).Distinct())
         {
@@ -42,7 +46,7 @@ internal sealed class AveragePrecision(int mostPerClass = AveragePrecision.Usual
 
     /// <summary>Returns the metrics' 95 % intervals, by a jackknife over blocks of images; null for a single image.</summary>
     public IReadOnlyDictionary<string, double[]>? Intervals() =>
-        MetricIntervals.Jackknife(Metrics(), [.. Enumerable.Range(0, Math.Min(images, Blocks)).Select(Metrics)], Map50, Map50To95);
+        MetricIntervals.Jackknife(Metrics(), [.. Enumerable.Range(0, Math.Min(blocks.Count, Blocks)).Select(Metrics)], Map50, Map50To95);
 
     private OrderedDictionary<string, double> Metrics(int leftOut)
     {

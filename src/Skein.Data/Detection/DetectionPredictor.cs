@@ -42,7 +42,9 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     /// <param name="options">The threshold, the limit and the number of threads.</param>
     /// <param name="withCharts">Whether to add the report's charts.</param>
     /// <param name="peers">The processes that divide the images; null for this one alone.</param>
-    public TaskScore Score(AnnotatedImage[] images, PredictionOptions options, bool withCharts = false, ReadingGroup? peers = null)
+    /// <param name="groups">The group of each image, for the intervals; null if the images are independent.</param>
+    public TaskScore Score(
+        AnnotatedImage[] images, PredictionOptions options, bool withCharts = false, ReadingGroup? peers = null, int[]? groups = null)
     {
         (int most, int perClass) = (LimitOf(options), options.MaxBoxes ?? AveragePrecision.UsualPerClass);
         // Whole chunks, so that an image is in the same batch on any number of processes.
@@ -50,9 +52,11 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         IEnumerable<Box[][]> chunks = Run(share, options, chunk => detect(Pixels(chunk), options.Threshold, most));
         Box[][] found = Merge(peers.Together(() => chunks.SelectMany(static boxes => boxes).ToArray()), peers);
         AveragePrecision own = new(perClass), baseline = new(perClass);
-        foreach ((AnnotatedImage image, Box[] boxes) in images.Zip(found))
+        // One group says nothing about the next, but its images still give a lower bound of the uncertainty.
+        if (groups?.Distinct().Count() == 1) groups = null;
+        foreach ((int at, AnnotatedImage image) in images.Index())
         {
-            own.Add(image.Boxes, boxes);
+            own.Add(image.Boxes, found[at], groups?[at]);
             baseline.Add(image.Boxes, spec.Baseline);
         }
 

@@ -36,17 +36,17 @@ internal sealed class PreparedDetection
         AnnotatedImage[][] parts = Array.ConvertAll(listed, images => Scan(images, scan, notices));
 
         (HasValidationFiles, Test) = (HasObjects(parts[1]), parts[2]);
-        AnnotatedImage[] training = WithoutCopies(parts[0], HasValidationFiles ? [.. parts[1], .. Test] : Test);
-        (Training, Validation) = HasValidationFiles ? (training, parts[1])
-            : task.GroupColumn is null ? Draw(training, task)
-            : DrawGroups(training, task);
+        var sides = new SplitSides<AnnotatedImage>(parts[0], HasValidationFiles ? parts[1] : [], Test);
+        (Training, Validation) = task.Rules.SharesHoldOut
+            ? ImageKeys.Split(sides, images => CollectKeys(Name, images), task.PlanSplit(notices))
+            : ReleasedDetectionSplit.Split(sides, Name, task.PlanSplit(notices));
         if (!HasObjects(Training) || !HasObjects(Validation))
         {
             throw new InvalidDataException(
                 $"{path} has too few different images with boxes to train on some and hold out others: add images");
         }
 
-        Keys = CheckSplit(task);
+        Audit = RunAudit(task);
         Box[] boxes = [.. Training.SelectMany(static image => image.Boxes).Where(static box => !box.IsCrowd)];
         string[] labels = [.. (initial?.Labels ?? []).Union(LocalFiles.InNaturalOrder(boxes.Select(static box => box.Label).Distinct()))];
         if (initial is not null && labels.Length > initial.Labels.Count)
@@ -79,10 +79,20 @@ internal sealed class PreparedDetection
     /// <summary>Whether the data came with its own validation split.</summary>
     public bool HasValidationFiles { get; }
 
-    /// <summary>The groups of the images; null without <see cref="ImageTask.GroupColumn"/>.</summary>
-    public SplitKeys? Keys { get; }
+    public SplitAudit Audit { get; }
 
     public IReadOnlyList<Notice> Notices => notices;
+
+    /// <summary>Returns the keys of decoded images, whose class is the rarest one of their boxes.</summary>
+    public static SampleKeys CollectKeys(string name, AnnotatedImage[] images)
+    {
+        var rarity = images.SelectMany(static image => image.Boxes).CountBy(static box => box.Label).OrderBy(static one => one.Value)
+            .Index().ToDictionary(static one => one.Item.Key, static one => one.Index);
+        SampleKeys keys = ImageKeys.Collect(name, Array.ConvertAll(images, static image => image.Scanned!), FindRarest);
+        return keys with { Origins = Array.ConvertAll(images, static image => CellKeys.Hash(SourceOf(image))) };
+
+        int FindRarest(int at) => images[at].Boxes.Select(box => rarity[box.Label]).Append(rarity.Count).Min();
+    }
 
     private static double Median(IEnumerable<double> values)
     {
@@ -94,107 +104,48 @@ internal sealed class PreparedDetection
     private static string? SourceOf(AnnotatedImage image) =>
         Path.GetFileName(image.Entry.Path).Split(".rf.") is [var photo, _] ? photo : null;
 
-    /// <summary>Returns a function that ranks an image by its rarest class, and the number of its values.</summary>
-    private static (Func<AnnotatedImage, int> StratumOf, int Strata) Stratify(AnnotatedImage[] images)
-    {
-        var rarity = images.SelectMany(static image => image.Boxes).CountBy(static box => box.Label).OrderBy(static one => one.Value)
-            .Index().ToDictionary(static one => one.Item.Key, static one => one.Index);
-        return (image => image.Boxes.Select(box => rarity[box.Label]).Append(rarity.Count).Min(), rarity.Count + 1);
-    }
-
-    private static GroupedSamples CollectGroups(string name, AnnotatedImage[] images) =>
-        new(name, new short[images.Length], Array.ConvertAll(images, static image => image.Entry.Group));
-
     /// <summary>Returns the training, the validation and the test images.</summary>
     private AnnotatedImage[][] List(ImageTask task)
     {
         AnnotatedImage[] all = AnnotatedImages.Open(Name, task.SkipBadImages, notices.Add, task.Group, task.OrientsBoxesBySize);
-        ILookup<RowRole, AnnotatedImage> parts = all.ToLookup(static image => image.Split ?? RowRole.Training);
-        AnnotatedImage[] test = HeldOut(RowRole.Test, task.TestData is null ? null : "--test-data was given");
-        if (task.TestData is { } other)
-        {
-            test = AnnotatedImages.OpenHeldOut(other, task.SkipBadImages, notices.Add, task.Group, task.OrientsBoxesBySize);
-        }
-
-        return
-        [
-            [.. parts.Count == 1 ? parts.Single() : parts[RowRole.Training]],
-            HeldOut(RowRole.Validation, task.ValidationSplit is null ? null : "--validation-split was given"), test,
-        ];
-
-        AnnotatedImage[] HeldOut(RowRole split, string? replaced)
-        {
-            AnnotatedImage[] images = parts.Count == 1 ? [] : [.. parts[split]];
-            string? reason = replaced ?? (HasObjects(images) ? null : "their split has no boxes");
-            if (images.Length == 0 || reason is null) return images;
-            notices.Add(NoticeCode.UnusedRows,
-                $"{Plural.Count(images.Length, "image")}, such as {images[0].Entry.Path}, "
-                + $"{Plural.Choose(images.Length, "is", "are")} not used: {reason}");
-            return [];
-        }
+        AnnotatedImage[]? testData = task.TestData is { } other
+            ? AnnotatedImages.OpenHeldOut(other, task.SkipBadImages, notices.Add, task.Group, task.OrientsBoxesBySize)
+            : null;
+        SplitSources<AnnotatedImage> sources = CreateSources(notices.Add);
+        if (task.Rules.SharesHoldOut) sources = sources with { PlaceOf = static image => ImageSplits.FullPath(image.Entry.Path) };
+        SplitSides<AnnotatedImage> sides = sources.Choose(all, testData, task.ValidationSplit);
+        return [sides.Training, sides.Validation, sides.Test];
     }
 
-    private AnnotatedImage[] WithoutCopies(AnnotatedImage[] training, AnnotatedImage[] heldOut)
+    /// <summary>Audits the split, and warns of near-copies that cross it. Collective.</summary>
+    private SplitAudit RunAudit(ImageTask task)
     {
-        HashSet<long> held = [.. heldOut.Select(static image => image.Scanned!.Hash)];
-        ILookup<bool, AnnotatedImage> isCopy = training.ToLookup(image => held.Contains(image.Scanned!.Hash));
-        if (isCopy[true].FirstOrDefault() is { Entry.Path: var first })
-        {
-            notices.Add(NoticeCode.Duplicates,
-                $"{Plural.Count(isCopy[true].Count(), "image")}, such as {first}, "
-                + $"{Plural.Choose(isCopy[true].Count(), "is", "are")} not trained on: the held-out images include copies");
-        }
-
-        // Different photos may have had the same name, so these images are kept.
-        HashSet<string> sources = [.. heldOut.Select(SourceOf).OfType<string>()];
-        AnnotatedImage[] versions = [.. isCopy[false].Where(image => SourceOf(image) is { } source && sources.Contains(source))];
-        if (versions.Length > 0)
-        {
-            notices.Add(NoticeCode.DuplicateLeakage,
-                $"{Plural.Count(versions.Length, "training image")}, such as {versions[0].Entry.Path}, "
-                + $"{Plural.Choose(versions.Length, "has", "have")} the name of a held-out image before '.rf.': "
-                + "if they are versions of the same photos, the score is too high, so remove them");
-        }
-
-        return [.. isCopy[false]];
-    }
-
-    /// <summary>Holds out random images. Copies stay together, and the split is stratified by each image's rarest class.</summary>
-    private (AnnotatedImage[] Training, AnnotatedImage[] Validation) Draw(AnnotatedImage[] images, ImageTask task)
-    {
-        (Func<AnnotatedImage, int> stratumOf, int strata) = Stratify(images);
-        AnnotatedImage[][] groups =
-        [
-            .. images.GroupBy(static image => image.Scanned!.Hash).GroupBy(static copies => SourceOf(copies.First()) ?? (object)copies.Key)
-                .Select(static group => group.SelectMany(static copies => copies).ToArray()),
-        ];
-        (AnnotatedImage[][] training, AnnotatedImage[][] validation) =
-            HoldOut.Of(task.ValidationSplit, task.Seed, Test.Length > 0).Stratified(groups, group => stratumOf(group[0]), strata);
-        return ([.. training.SelectMany(static group => group)], [.. validation.SelectMany(static group => group)]);
-    }
-
-    /// <summary>Holds out whole groups, and leaves the copies of their images out of training.</summary>
-    private (AnnotatedImage[] Training, AnnotatedImage[] Validation) DrawGroups(AnnotatedImage[] images, ImageTask task)
-    {
-        Func<AnnotatedImage, int> stratumOf = Stratify(images).StratumOf;
-        short[] strata = Array.ConvertAll(images, image => GroupedSamples.ToLabel(stratumOf(image)));
-        var holdOut = HoldOut.Of(task.ValidationSplit, task.Seed, Test.Length > 0);
-        DeclaredGroups groups = ImageGroups.Declare(task.GroupColumn, ReadingGroup.Alone, notices)!;
-        RowRole[] roles = groups.Split(CollectGroups(Name, images) with { Labels = strata }, holdOut, isScored: Test.Length == 0);
-        (AnnotatedImage[] training, AnnotatedImage[] validation) = HoldOut.Divide(images, roles);
-        return (WithoutCopies(training, validation), validation);
-    }
-
-    /// <summary>Warns of groups and near-copies that cross the split, and returns the keys of declared groups. Collective.</summary>
-    private SplitKeys? CheckSplit(ImageTask task)
-    {
-        GroupedSamples? test = Test.Length == 0 ? null : CollectGroups(task.TestData ?? "the test split", Test);
-        GroupedSamples validation = CollectGroups("the validation split", Validation);
-        var splits = new GroupedSplits(CollectGroups(Name, Training), validation, test, IsDrawn: !HasValidationFiles);
-        SplitKeys? keys = ImageGroups.Check(splits, task.GroupColumn, ReadingGroup.Alone, notices);
+        SplitRequest request = task.PlanSplit(notices);
+        SampleKeys training = CollectUnlabeled(Name, Training);
+        SampleKeys validation = CollectUnlabeled(ImageKeys.ValidationName, Validation);
+        SampleKeys? test = Test is [] ? null : CollectUnlabeled(task.TestData ?? ImageKeys.TestName, Test);
+        if (test is null && !HasValidationFiles) ImageGroups.WarnOfSubfolders(training, validation, request);
+        var audit = SplitAudit.Run(training, validation, test, request);
+        WarnOfVersions();
         ScannedImage[] scored = Array.ConvertAll(Test.Length > 0 ? Test : Validation, static image => image.Scanned!);
         NearCopies.Warn(Array.ConvertAll(Training, static image => image.Scanned!), scored, task.GroupColumn, task.Group, notices);
-        return keys;
+        return audit;
+
+        // A subfolder holds images of any class.
+        static SampleKeys CollectUnlabeled(string name, AnnotatedImage[] images) =>
+            CollectKeys(name, images) with { Labels = new short[images.Length] };
+    }
+
+    // Different photos may have had the same name, so these images do not count as seen.
+    private void WarnOfVersions()
+    {
+        HashSet<string> sources = [.. Validation.Concat(Test).Select(SourceOf).OfType<string>()];
+        AnnotatedImage[] versions = Array.FindAll(Training, image => SourceOf(image) is { } source && sources.Contains(source));
+        if (versions is []) return;
+        notices.Add(NoticeCode.DuplicateLeakage,
+            $"{Plural.Count(versions.Length, "training image")}, such as {versions[0].Entry.Path}, "
+            + $"{Plural.Choose(versions.Length, "has", "have")} the name of a held-out image before '.rf.': "
+            + "if they are versions of the same photos, the score is too high, so remove them");
     }
 
     private ImageShape ChooseShape(AnnotatedImage[] images, int? requested, ReadingGroup group)

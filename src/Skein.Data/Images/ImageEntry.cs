@@ -37,6 +37,9 @@ public sealed class ImageEntry
     /// <summary>The hash of its <see cref="ImageGroups">group</see>, or <see cref="CellKeys.Missing"/>.</summary>
     internal ulong Group { get; set; }
 
+    /// <summary>A hash that the views of one sample of a shard share, or <see cref="CellKeys.Missing"/>.</summary>
+    internal ulong Origin { get; init; }
+
     /// <summary>The name of the image's class folder, or its label in a shard; null if it has none.</summary>
     public string? Label { get; }
 

@@ -2,13 +2,6 @@ using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
-/// <summary>The groups of this rank's images.</summary>
-/// <param name="Training">The training images.</param>
-/// <param name="Validation">The validation images.</param>
-/// <param name="Test">The test images, or null.</param>
-/// <param name="IsDrawn">Whether Skein has chosen the validation images.</param>
-internal sealed record GroupedSplits(GroupedSamples Training, GroupedSamples Validation, GroupedSamples? Test, bool IsDrawn);
-
 /// <summary>
 /// Says what <c>--group-column</c> means for images: a column of their table, a field of a shard's <c>.json</c> members, or
 /// <see cref="Subfolder"/>. Without the option, subfolders are taken as groups only to warn of them.
@@ -25,14 +18,6 @@ internal static class ImageGroups
     public static ulong HashSubfolder(string? subfolder, string? column) =>
         column is null or Subfolder ? CellKeys.Hash(subfolder) : CellKeys.Missing;
 
-    /// <summary>Returns the checks and the splitter of a job's groups; null if it declares none.</summary>
-    public static DeclaredGroups? Declare(string? column, ReadingGroup ranks, List<Notice> notices) =>
-        column is null ? null : new(column, "image", ranks, notices);
-
-    /// <summary>Returns the classes and groups of some images.</summary>
-    public static GroupedSamples Collect(string name, IEnumerable<ImageEntry> images, Func<string, int> classOf) => new(
-        name, [.. images.Select(image => GroupedSamples.ToLabel(classOf(image.Label!)))], [.. images.Select(static image => image.Group)]);
-
     /// <summary>Returns the error for folders or shards in which no image has a group.</summary>
     /// <param name="column">The option's value.</param>
     /// <param name="name">The images.</param>
@@ -45,23 +30,11 @@ internal static class ImageGroups
             + $"--group-column {Subfolder}, or name a field of the .json members of shards");
     }
 
-    /// <summary>Checks finished splits, and returns their keys; null without declared groups. Collective.</summary>
-    /// <exception cref="InvalidDataException">No training image has a declared group.</exception>
-    public static SplitKeys? Check(GroupedSplits splits, string? column, ReadingGroup ranks, List<Notice> notices)
-    {
-        if (Declare(column, ranks, notices) is not { } groups)
-        {
-            if (splits is { IsDrawn: true, Test: null }) WarnOfSubfolders(splits.Training, splits.Validation, ranks, notices);
-            return null;
-        }
-
-        if (!splits.IsDrawn) groups.CheckMissing(splits.Training.Groups, splits.Training.Name);
-        return groups.CreateSplitKeys(splits.Training, splits.Validation, splits.Test);
-    }
-
     /// <summary>Warns if a random split has cut through the subfolders of classes that have several. Collective.</summary>
-    public static void WarnOfSubfolders(GroupedSamples training, GroupedSamples heldOut, ReadingGroup ranks, List<Notice> notices)
+    public static void WarnOfSubfolders(SampleKeys training, SampleKeys heldOut, SplitRequest request)
     {
+        if (request.GroupColumn is not null) return;
+        ReadingGroup ranks = request.Ranks;
         if (ranks.Total(heldOut.Groups.Count(static group => group != CellKeys.Missing)) == 0) return;
         int count = heldOut.Groups.Length;
         ulong[] classes = [.. heldOut.Labels.Concat(training.Labels).Select(static label => (ulong)label)];
@@ -71,7 +44,7 @@ internal static class ImageGroups
         long divided = ranks.Total(Enumerable.Range(0, count).Count(IsDivided));
         long all = ranks.Total(count);
         if (divided < NotableShare * all) return;
-        notices.Add(NoticeCode.GroupLeakage,
+        request.Notices.Add(NoticeCode.GroupLeakage,
             $"{divided:N0} of {Plural.Count(all, "held-out image")} {Plural.Choose(divided, "shares", "share")} a subfolder with training "
             + "images; if a subfolder is one clip, patient or object, the metrics are too good for a new one: pass "
             + $"--group-column {Subfolder}");

@@ -49,7 +49,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         IReadOnlyList<ImageEntry> listed = group.Together(() => ImageTable.IsOne(data)
             ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, trained, options.Notify).Images
             : ImageSet.Open(data));
-        if (withTarget) listed = ImageSet.Of(listed, RowRole.Test, options.Notify);
+        if (withTarget) listed = ImageSplits.ChooseScored(listed, options.Notify);
         ImageEntry[] share = ImageShares.ShareOf(listed, chunkImages, data, group), images = options.Table.SkipBadRows
             ? ImageShares.SkipBad(share, withTarget, group, options.Notify)
             : group.Together(() => Array.Find(share, one => withTarget && one.Label is null) is { } bare ? throw bare.Unlabeled() : share);

@@ -89,22 +89,6 @@ public static partial class ImageSet
         string? Find(RowRole split) => layout.FolderOf(split) is { } folder ? Join(remote, root, folder) : null;
     }
 
-    /// <summary>Returns the images of one split, so that splits are never pooled; all of them if there is no such split.</summary>
-    /// <param name="images">A set of images.</param>
-    /// <param name="split">The split. Labeled validation images stand in for test images.</param>
-    /// <param name="notice">Is told which images were chosen.</param>
-    internal static IReadOnlyList<ImageEntry> Of(IReadOnlyList<ImageEntry> images, RowRole split, Action<Notice>? notice)
-    {
-        ILookup<RowRole?, ImageEntry> parts = images.ToLookup(static image => image.Split);
-        bool IsLabeled(RowRole one) => parts[one].Any(static image => image.Label is not null);
-        if (split == RowRole.Test && !IsLabeled(split)) split = RowRole.Validation;
-        if (parts.Count == 1 || !IsLabeled(split)) return images;
-        ImageEntry[] chosen = [.. parts[split]];
-        notice?.Invoke(NoticeCode.UnusedRows,
-            $"of {images.Count:N0} images in several splits, only {chosen.Length:N0} are used, such as {chosen[0].Path}");
-        return chosen;
-    }
-
     /// <summary>Lists the files of a path in order, with their splits. A shard is one entry, and is not opened.</summary>
     internal static IEnumerable<ImageEntry> ListFiles(string path, string? groupColumn = null) =>
         Expand(path).Select(List).SelectMany(part => ListFiles(part.Remote, part.Root, part.Names, groupColumn));

@@ -132,13 +132,14 @@ internal static class ImageShares
             $"{image.Label}/{image.Group}/".Aggregate(sum, static (next, letter) => BitOperations.Crc32C(next, letter));
     }
 
-    private sealed record Host(int Ranks, string[] Paths, string?[] Labels, ulong[] Groups)
+    private sealed record Host(int Ranks, string[] Paths, string?[] Labels, ulong[] Groups, ulong[] Origins)
     {
         public static Host Describe(int ranks, ImageEntry[] images) => new(
             ranks, Array.ConvertAll(images, static image => image.Path), Array.ConvertAll(images, static image => image.Label),
-            Array.ConvertAll(images, static image => image.Group));
+            Array.ConvertAll(images, static image => image.Group), Array.ConvertAll(images, static image => image.Origin));
 
-        public ImageEntry[] ToEntries() => [.. Paths.Select((path, at) => new ImageEntry(path, Labels[at], Refuse) { Group = Groups[at] })];
+        public ImageEntry[] ToEntries() =>
+            [.. Paths.Select((path, at) => new ImageEntry(path, Labels[at], Refuse) { Group = Groups[at], Origin = Origins[at] })];
 
         private static byte[] Refuse() => throw new InvalidOperationException("the image is on another host");
     }

@@ -7,38 +7,33 @@ namespace Skein.Data.Images;
 /// <summary>The listed images of a job, by split. Nothing is decoded.</summary>
 internal sealed partial class ImageSplits
 {
+    public const string Unlabeled = "it has no labels; skein predict classifies such images";
+
     /// <exception cref="InvalidDataException">There is nothing to train on, or the images are for segmentation.</exception>
     public ImageSplits(string path, ImageTask task, List<Notice> notices)
     {
         TableReading? reading = task.Initial?.Preprocessing.Reading;
-        ILookup<RowRole?, ImageEntry> parts = Open(path, isTest: false).ToLookup(static image => image.Split);
-        Training = parts.Count == 1 ? [.. parts.Single()] : [.. parts[RowRole.Training], .. parts[null]];
+        IReadOnlyList<ImageEntry> listed = Open(path, isTest: false);
+        Reading = reading;
+        SplitSources<ImageEntry> sources = CreateSources(notices.Add);
+        ImageEntry[]? testData = task.TestData is null ? null : sources.ChooseScored(Open(task.TestData, isTest: true));
+        sources = sources with
+        {
+            PlaceOf = task.Rules.ChecksImageSplits ? static image => FullPath(image.Path) : null,
+            FindDefect = images => IsForPrediction(images, listed) ? Unlabeled : null,
+        };
+        (Training, Validation, Test) = sources.Choose(listed, testData, task.ValidationSplit);
         if (Training.Length == 0)
         {
             throw new InvalidDataException($"{path} has validation and test images, but no training split: name the folder to train on");
         }
 
-        (Name, Reading) = (Training[0].SplitFolder ?? path, reading);
+        Name = Training[0].SplitFolder ?? path;
+        if (task.Rules.ChecksImageSplits) RemoveMasks(task, notices.Add);
         if (task is { GroupColumn: { } column, Table: null } && Array.TrueForAll(Training, static image => image.Group == CellKeys.Missing))
         {
             throw ImageGroups.RefuseAbsent(column, Name, mayBeInherited: task.Initial is not null);
         }
-
-        NoteUnused([.. parts[RowRole.LeftOut]], "they lie beside the splits");
-        Validation = HeldOut(RowRole.Validation, task.ValidationSplit is null ? null : "--validation-split was given");
-        Test = HeldOut(RowRole.Test, task.TestData is null ? null : "--test-data was given");
-        if (task.TestData is not null) Test = [.. ImageSet.Of(Open(task.TestData, isTest: true), RowRole.Test, notices.Add)];
-        if (!task.Rules.ChecksImageSplits) return;
-
-        HashSet<string> tested = [.. Test.Select(static image => FullPath(image.Path))];
-        if (task.TestData is not null) Validation = [.. Validation.Where(image => !tested.Contains(FullPath(image.Path)))];
-        Training = Without(Training, image => tested.Contains(FullPath(image.Path)), "they are the test data");
-        if (Training.Length == 0) throw new InvalidDataException($"every image of {Name} is also test data: pass other --test-data");
-        if (task.Table is null) RefuseFolders(Name, [.. Training.Select(static image => image.Label).OfType<string>().Distinct()]);
-        HashSet<string> stems = [.. Training.Select(static image => Path.ChangeExtension(image.Path, null))];
-        Training = Without(
-            Training, image => MaskSuffix().Match(image.Path) is { Success: true } mask && stems.Contains(image.Path[..mask.Index]),
-            "they are the masks of other images");
 
         IReadOnlyList<ImageEntry> Open(string data, bool isTest)
         {
@@ -46,30 +41,6 @@ internal sealed partial class ImageSplits
             ImageTable listing = table with { MayLackGroups = isTest };
             (List<ImageEntry> images, reading) = listing.Read(data, reading, notices.Add);
             return images;
-        }
-
-        ImageEntry[] HeldOut(RowRole split, string? replaced)
-        {
-            ImageEntry[] images = parts.Count == 1 ? [] : [.. parts[split]];
-            HashSet<string?> classes = new(Training.Select(static image => image.Label), StringComparer.OrdinalIgnoreCase);
-            // Competitions ship their test images in a flat folder, or in a single one such as "unknown".
-            bool isUnlabeled = images.DistinctBy(static image => image.Label).ToArray() is [{ Label: var label }]
-                && (label is null || !classes.Contains(label));
-            if ((replaced ?? (isUnlabeled ? "they have no labels; skein predict classifies them" : null)) is not { } reason) return images;
-            NoteUnused(images, reason);
-            return [];
-        }
-
-        ImageEntry[] Without(ImageEntry[] images, Func<ImageEntry, bool> isLeftOut, string reason)
-        {
-            ILookup<bool, ImageEntry> sides = images.ToLookup(isLeftOut);
-            if (sides[true].Any()) notices.Add(NoticeCode.UnusedRows, $"{Some([.. sides[true]])} not trained on: {reason}");
-            return [.. sides[false]];
-        }
-
-        void NoteUnused(ImageEntry[] images, string reason)
-        {
-            if (images.Length > 0) notices.Add(NoticeCode.UnusedRows, $"{Some(images)} not used: {reason}");
         }
     }
 
@@ -106,8 +77,15 @@ internal sealed partial class ImageSplits
             : null;
     }
 
-    /// <summary>Returns whether an image is a mask if another one has its name without the suffix.</summary>
-    public static bool IsNamedLikeMask(string name) => MaskSuffix().IsMatch(name);
+    /// <summary>Returns the images to score of a set that may have splits and masks.</summary>
+    public static ImageEntry[] ChooseScored(IReadOnlyList<ImageEntry> listed, Action<Notice> notify) =>
+        ImageMasks.Remove(CreateSources(notify).ChooseScored(listed), notify);
+
+    /// <summary>Returns a text that is the same for the relative and the absolute path of a file.</summary>
+    public static string FullPath(string path) => ObjectStore.Of(path) is null ? Path.GetFullPath(path) : path;
+
+    /// <summary>Returns whether a name is a word for images, such as <c>scans</c>.</summary>
+    public static bool NamesPictures(string name) => Pictures().IsMatch(name);
 
     /// <summary>Returns whether a folder's name, such as <c>images</c> or <c>train</c>, only says what kind of files it holds.</summary>
     public static bool IsGenericFolder(string name) => Pictures().IsMatch(name) || SplitNames.Parse(name) is (not null, "");
@@ -132,10 +110,33 @@ internal sealed partial class ImageSplits
         }
     }
 
-    private static string Some(ImageEntry[] images) =>
-        $"{Plural.Count(images.Length, "image")}, such as {images[0].Path}, {Plural.Choose(images.Length, "is", "are")}";
+    private static SplitSources<ImageEntry> CreateSources(Action<Notice> notify) =>
+        new(static image => image.Split, static images => SplitNames.Describe(images[0].Path, images.Length, "image"), notify)
+        {
+            FindDefect = static images => images.Any(static image => image.Label is not null) ? null : Unlabeled,
+        };
 
-    private static string FullPath(string path) => ObjectStore.Of(path) is null ? Path.GetFullPath(path) : path;
+    // Competitions ship their test images in a flat folder, or in a single one such as "unknown".
+    private static bool IsForPrediction(ImageEntry[] heldOut, IReadOnlyList<ImageEntry> all)
+    {
+        if (heldOut.DistinctBy(static image => image.Label).ToArray() is not [{ Label: var label }]) return false;
+        IEnumerable<string?> classes = all.Where(static image => image.Split is null or RowRole.Training).Select(static one => one.Label);
+        return label is null || !classes.Contains(label, StringComparer.OrdinalIgnoreCase);
+    }
+
+    private void RemoveMasks(ImageTask task, Action<Notice> notify)
+    {
+        if (task.Table is null) RefuseFolders(Name, [.. Training.Select(static image => image.Label).OfType<string>().Distinct()]);
+        if (!task.Rules.SharesHoldOut)
+        {
+            Training = ImageMasks.RemoveSuffixed(Training, notify);
+            return;
+        }
+
+        Training = ImageMasks.Remove(Training, notify);
+        Validation = ImageMasks.Remove(Validation, notify);
+        Test = ImageMasks.Remove(Test, notify);
+    }
 
     [GeneratedRegex("mask|label|annot|ground.?truth|segment|trimap|^gt$|^segs?$", RegexOptions.IgnoreCase)]
     private static partial Regex Masks();
@@ -144,7 +145,4 @@ internal sealed partial class ImageSplits
         @"^((train|training|jpeg|png|original|raw|rgb|input)[ _-]?)?(image|img|frame|photo|scan|input|original)s?(tr)?$",
         RegexOptions.IgnoreCase)]
     private static partial Regex Pictures();
-
-    [GeneratedRegex(@"[ _.-](mask|seg|segmentation|gt)(_[0-9]+)?\.\w+$", RegexOptions.IgnoreCase)]
-    private static partial Regex MaskSuffix();
 }

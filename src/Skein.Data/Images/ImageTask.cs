@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
@@ -35,7 +36,7 @@ public sealed record ImageTask
     /// <summary>Whether to skip and count images that cannot be decoded or have no label. By default they are errors.</summary>
     public bool SkipBadImages { get; init; }
 
-    /// <inheritdoc cref="Preprocessing.TableTask.PositiveLabel"/>
+    /// <inheritdoc cref="TableTask.PositiveLabel"/>
     public string? PositiveLabel { get; init; }
 
     /// <summary>The input and the classes of the model that training starts from, which are kept; or null.</summary>
@@ -79,10 +80,14 @@ public sealed record ImageTask
     internal ImageTable? Table { get; init; }
 
     /// <summary>The rules that the run began with.</summary>
-    internal DataRuleSet Rules { get; init; } = DataRuleSet.Latest;
+    internal DataRuleSet Rules { get; init; } = DataRuleSet.OfPrograms;
 
     /// <summary>Whether boxes refer to a photo's stored pixels only if it is sideways and its annotation states their size.</summary>
     internal bool OrientsBoxesBySize { get; init; }
+
+    /// <summary>Returns the options of the split, for a process that has the keys of all images.</summary>
+    internal SplitRequest PlanSplit(List<Notice> notices) =>
+        new("image", notices) { Share = ValidationSplit, Seed = Seed, GroupColumn = GroupColumn, Rules = Rules };
 
     /// <exception cref="ArgumentException">The <see cref="Size"/> is out of range.</exception>
     internal int? CheckSize() => Size is < 1 or > ImagePreprocessing.MaxSide

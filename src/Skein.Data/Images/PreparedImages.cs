@@ -47,15 +47,13 @@ public sealed class PreparedImages
         Func<string, int> classOf = new TargetReader(target).ClassOf;
         all = [.. all.OrderBy(image => classOf(image.Entry.Label!))];
         HasValidationFiles = splits.Validation.Length > 0;
-        (ScannedImage[] training, ScannedImage[] validation) = HasValidationFiles ? (all, HeldOut(splits.Validation)) : Draw();
-        if (validation.Length == 0) throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
+        ScannedImage[] given = HasValidationFiles ? HeldOut(splits.Validation) : [];
         ScannedImage[] test = splits.Test.Length == 0 ? [] : HeldOut(splits.Test);
-        if (task.Rules.SeparatesImageCopies)
-        {
-            // A copy that followed the first one would leave its group.
-            bool movesCopies = !HasValidationFiles && task.GroupColumn is null;
-            (training, validation) = Separate(training, validation, test, movesCopies ? all : null);
-        }
+        var sides = new SplitSides<ScannedImage>(all, given, test);
+        (ScannedImage[] training, ScannedImage[] validation) = task.Rules.SharesHoldOut
+            ? ImageKeys.Split(sides, images => CollectKeys(Name, images, classOf), task.PlanSplit(notices))
+            : ReleasedImageSplit.Split(sides, CollectKeys(Name, all, classOf), classOf, task.PlanSplit(notices));
+        if (validation.Length == 0) throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
 
         ImageStatistics[] statistics = Array.ConvertAll(training, static image => image.Statistics);
         Preprocessing = ImageInput.Fit(statistics, shape, task) with { Reading = splits.Reading };
@@ -64,17 +62,8 @@ public sealed class PreparedImages
         Test = test.Length == 0 ? null : Labeled(test);
         long[] counts = ValidationSplit.CountClasses(Training.Classes.Select(static label => (double)label), target.Width);
         Target = target with { Shares = [.. counts.Select(count => (double)count / training.Length)] };
-        Keys = CheckGroups(task, classOf);
+        Audit = RunAudit(task, classOf);
         NearCopies.Warn(training, test.Length > 0 ? test : validation, task.GroupColumn, group, notices);
-
-        (ScannedImage[] Training, ScannedImage[] HeldOut) Draw()
-        {
-            var holdOut = HoldOut.Of(task.ValidationSplit, task.Seed, splits.Test.Length > 0);
-            DeclaredGroups? groups = ImageGroups.Declare(task.GroupColumn, ReadingGroup.Alone, notices);
-            if (groups is null) return holdOut.Stratified(all, image => classOf(image.Entry.Label!), target.Width);
-            GroupedSamples samples = ImageGroups.Collect(Name, all.Select(static image => image.Entry), classOf);
-            return HoldOut.Divide(all, groups.Split(samples, holdOut, isScored: splits.Test.Length == 0));
-        }
 
         LabeledImages Labeled(ScannedImage[] images) => new(
             IsLarge ? [.. images.OrderBy(static image => (image.Entry.Owner, image.Entry.Place))] : images, Preprocessing.Shape, classOf);
@@ -119,24 +108,25 @@ public sealed class PreparedImages
     /// <summary>The ranks, if each is to use only the images that it owns; otherwise null.</summary>
     internal ReadingGroup? Owners { get; }
 
-    /// <summary>The groups of the images that this rank uses; null without <see cref="ImageTask.GroupColumn"/>.</summary>
-    internal SplitKeys? Keys { get; }
+    /// <summary>The audit of the images that this rank uses.</summary>
+    internal SplitAudit Audit { get; }
 
     internal IReadOnlyList<Notice> Findings => notices;
 
-    private SplitKeys? CheckGroups(ImageTask task, Func<string, int> classOf)
-    {
-        GroupedSamples training = Collect(Training, Name);
-        GroupedSamples validation = Collect(Validation, "the validation split");
-        GroupedSamples? test = Test is null ? null : Collect(Test, task.TestData ?? "the test split");
-        var splits = new GroupedSplits(training, validation, test, IsDrawn: !HasValidationFiles);
-        return ImageGroups.Check(splits, task.GroupColumn, Owners ?? ReadingGroup.Alone, notices);
+    private static SampleKeys CollectKeys(string name, ScannedImage[] images, Func<string, int> classOf) =>
+        ImageKeys.Collect(name, images, at => classOf(images[at].Entry.Label!));
 
-        GroupedSamples Collect(LabeledImages images, string name)
-        {
-            IEnumerable<ImageEntry> entries = images.Scanned.Select(static image => image.Entry);
-            return ImageGroups.Collect(name, entries.Where(image => Owners is null || image.Owner == Owners.Rank), classOf);
-        }
+    private SplitAudit RunAudit(ImageTask task, Func<string, int> classOf)
+    {
+        SplitRequest request = task.PlanSplit(notices) with { Ranks = Owners ?? ReadingGroup.Alone };
+        SampleKeys training = CollectOwned(Training, Name);
+        SampleKeys validation = CollectOwned(Validation, ImageKeys.ValidationName);
+        SampleKeys? test = Test is null ? null : CollectOwned(Test, task.TestData ?? ImageKeys.TestName);
+        if (test is null && !HasValidationFiles) ImageGroups.WarnOfSubfolders(training, validation, request);
+        return SplitAudit.Run(training, validation, test, request);
+
+        SampleKeys CollectOwned(LabeledImages images, string name) =>
+            CollectKeys(name, [.. images.Scanned.Where(image => Owners is null || image.Entry.Owner == Owners.Rank)], classOf);
     }
 
     private ImageScan ScanOf(ImageEntry[] images, ImageShape shape, ImageTask task)
@@ -150,36 +140,5 @@ public sealed class PreparedImages
         }
 
         return new(shape, bytes <= task.CacheBytes, task.SkipBadImages, task.Group, isDivided: Owners is not null) { Earlier = task.Kept };
-    }
-
-    /// <summary>
-    /// Leaves no image on both sides. Where the validation images were drawn from <paramref name="drawnFrom"/>, the copies of an image
-    /// follow the first one; otherwise they leave the training split.
-    /// </summary>
-    private (ScannedImage[] Training, ScannedImage[] Validation) Separate(
-        ScannedImage[] training, ScannedImage[] validation, ScannedImage[] test, ScannedImage[]? drawnFrom)
-    {
-        HashSet<long> tested = [.. test.Select(static image => image.Hash)], trained = [.. training.Select(static image => image.Hash)];
-        ScannedImage[] leaked = [.. validation.Concat(test).Where(image => trained.Contains(image.Hash))];
-        if (leaked.Length == 0) return (training, validation);
-
-        HashSet<long> held =
-            [.. (drawnFrom?.DistinctBy(static image => image.Hash).Intersect(validation) ?? validation).Select(static image => image.Hash)];
-        ScannedImage[] kept = [.. (drawnFrom ?? training).Where(image => !held.Contains(image.Hash) && !tested.Contains(image.Hash))];
-        ScannedImage[] apart = drawnFrom is null ? validation : [.. drawnFrom.Where(image => held.Contains(image.Hash))];
-        string found = $"{Plural.Count(leaked.Length, "held-out image")}, such as {leaked[0].Entry.Path}, "
-            + $"{Plural.Choose(leaked.Length, "has", "have")} copies among the training images";
-        if (apart.Length > 0 && Labels(kept) == Labels(training))
-        {
-            notices.Add(NoticeCode.Duplicates,
-                $"{found}; the copies {(drawnFrom is null ? "are not trained on" : "are kept on one side of the split")}");
-            return (kept, apart);
-        }
-
-        notices.Add(NoticeCode.DuplicateLeakage,
-            $"{found}, and too few images differ to keep them apart, so the score is too good: add other images");
-        return (training, validation);
-
-        static int Labels(ScannedImage[] images) => images.DistinctBy(static image => image.Entry.Label).Count();
     }
 }

@@ -1,3 +1,5 @@
+using Skein.Data.Preprocessing;
+
 namespace Skein.Data.Images;
 
 /// <summary>
@@ -49,6 +51,19 @@ internal sealed class ShardLabels
         string? FindByKey(ulong key) => FindByStem(key) ?? byKey.GetValueOrDefault(key);
     }
 
+    /// <summary>Returns the <see cref="ImageEntry.Origin"/> of each image in order.</summary>
+    public ulong[] FindOrigins()
+    {
+        ulong[] samples = [.. images.Select(image => IsOwnSample(image.Names) ? image.Names.Stem : image.Names.Key)];
+        ulong[] sorted = [.. samples];
+        Array.Sort(sorted);
+        HashSet<ulong> shared = [.. sorted.Where((sample, at) => at > 0 && sample == sorted[at - 1])];
+        return Array.ConvertAll(samples, sample => shared.Contains(sample) ? sample : CellKeys.Missing);
+
+        // cat.1.jpg and cat.2.jpg are two samples, unless one label serves both.
+        bool IsOwnSample(Names names) => names.IsNumbered && (byStem.Count == 0 || byStem.ContainsKey(names.Stem));
+    }
+
     private string? FindByStem(ulong stem) => byStem.GetValueOrDefault(stem).Label;
 
     // A label with the stem of an image is that image's alone.
@@ -70,12 +85,13 @@ internal sealed class ShardLabels
         throw new InvalidDataException($"several samples have a member {repeated}, with different labels: give each sample its own key");
     }
 
-    private readonly record struct Names(ulong Stem, ulong Key)
+    private readonly record struct Names(ulong Stem, ulong Key, bool IsNumbered)
     {
         public static Names Of(string name)
         {
             int keyLength = name.IndexOf('.', name.LastIndexOf('/') + 1);
-            return new(Identifier.Of(name.AsSpan(0, name.LastIndexOf('.'))).Hash, Identifier.Of(name.AsSpan(0, keyLength)).Hash);
+            ReadOnlySpan<char> stem = name.AsSpan(0, name.LastIndexOf('.'));
+            return new(Identifier.Of(stem).Hash, Identifier.Of(stem[..keyLength]).Hash, stem[keyLength..].ContainsAnyInRange('0', '9'));
         }
     }
 }

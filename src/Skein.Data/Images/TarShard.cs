@@ -44,17 +44,18 @@ internal static class TarShard
             Split = shard.Split,
             SplitFolder = shard.SplitFolder,
             Group = member.Group,
+            Origin = member.Origin,
         });
     }
 
-    /// <summary>Visits the images of a shard in order, and returns the results with their labels and groups.</summary>
+    /// <summary>Visits the images of a shard in order, and returns the results with their labels, groups and origins.</summary>
     /// <param name="path">The shard's name.</param>
     /// <param name="file">Its content.</param>
     /// <param name="unpacked">The bytes that compressed shards have unpacked to, to which several threads may add.</param>
     /// <param name="groupColumn">The fields of the <c>.json</c> members that name a group, between commas; or null.</param>
     /// <param name="visit">Receives the name and the member of an image, whose content it may read.</param>
     /// <exception cref="InvalidDataException">The shard is truncated or damaged.</exception>
-    public static List<(T Image, string? Label, ulong Group)> Walk<T>(
+    public static List<(T Image, string? Label, ulong Group, ulong Origin)> Walk<T>(
         string path, Stream file, StrongBox<long> unpacked, string? groupColumn, Func<string, TarEntry, T> visit)
     {
         List<T> images = [];
@@ -92,7 +93,9 @@ internal static class TarShard
             CheckEnd(stream);
             name = "";
             IEnumerable<ulong> hashes = groups?.Pair().Select(CellKeys.Hash) ?? Enumerable.Repeat(CellKeys.Missing, images.Count);
-            return [.. images.Zip(labels.Pair(), hashes)];
+            string?[] paired = labels.Pair();
+            ulong[] origins = labels.FindOrigins();
+            return [.. hashes.Select((group, at) => (images[at], paired[at], group, origins[at]))];
         }
         catch (Exception error) when (error is InvalidDataException or EndOfStreamException or JsonException or FormatException
             or OverflowException or NotSupportedException)

@@ -7,7 +7,7 @@ namespace Skein.Data;
 /// <param name="Version">From 1 to <see cref="LatestVersion"/>.</param>
 internal sealed record DataRuleSet(int Version)
 {
-    public const int LatestVersion = 5;
+    public const int LatestVersion = 6;
 
     /// <summary>The rules of new runs.</summary>
     public static DataRuleSet Latest { get; } = new(LatestVersion);
@@ -23,6 +23,12 @@ internal sealed record DataRuleSet(int Version)
 
     /// <summary>The rules from which a coordinator takes its defaults, if its stored training records none.</summary>
     public static DataRuleSet OfUnmarkedDefaults { get; } = new(4);
+
+    /// <summary>The rules by which a site has split its data, if its history records none.</summary>
+    public static DataRuleSet OfUnmarkedSite { get; } = new(5);
+
+    /// <summary>The rules by which a named workload splits its text. Its runs record no rules, so these stay.</summary>
+    public static DataRuleSet OfNamedWorkloads { get; } = new(5);
 
     /// <summary>The rules of a program that prepares data itself and names none. Its checkpoints record no rules, so these stay.</summary>
     public static DataRuleSet OfPrograms { get; } = new(2) { TrainsOnTestedRows = true };
@@ -43,6 +49,9 @@ internal sealed record DataRuleSet(int Version)
     public bool DetectsCsvDialect => Since(4);
     public bool ReadsFormatsAlike => Since(5);
     public bool InfersTimeSpellings => Since(5);
+
+    // The split of images and texts. The earlier draws are in the Compatibility folders.
+    public bool SharesHoldOut => Since(6);
 
     // The split of a table
     public bool KeepsDuplicatesTogether => Since(2);

@@ -1,5 +1,6 @@
 using Skein.Collectives.Files;
 using Skein.Data;
+using Skein.Data.Images;
 using Skein.Data.Schemas;
 using Skein.Hosting.Observability;
 using Skein.Training.LibTorch;
@@ -96,8 +97,13 @@ internal static class FederatedTraining
             + "does not read; --column NAME:TYPE overrides the type");
     }
 
-    // The column that names the clients is no feature.
-    private static DataSchema DraftSchema(SimulationJob job) => SchemaFiles.Draft(
-        ClientSplit.ColumnOf(job.Partition) is { } column ? job.Spec with { Ignore = [.. job.Spec.Ignore ?? [], column] } : job.Spec,
-        OwnFiles.Find(job.Data!, null).Train);
+    private static DataSchema DraftSchema(SimulationJob job)
+    {
+        string data = OwnFiles.Find(job.Data!, null).Train;
+        // The groups of images have no part in their schema, but they do split the simulation's data.
+        JobSpec spec = Usage.OfData(() => ImageSet.Holds(data)) ? job.Spec with { GroupColumn = null } : job.Spec;
+        // The column that names the clients is no feature.
+        if (ClientSplit.ColumnOf(job.Partition) is { } column) spec = spec with { Ignore = [.. spec.Ignore ?? [], column] };
+        return SchemaFiles.Draft(spec, data);
+    }
 }

@@ -42,7 +42,7 @@ internal static class SchemaFiles
         {
             bool isPretrained = PretrainedChoice.PathOf(spec.Model) is not null;
             var images = new ImageTask { Size = spec.ImageSize, SkipBadImages = spec.SkipBadRows, MatchesImageNet = isPretrained };
-            return DataSchema.Infer(data, images);
+            return DataSchema.Infer(data, images with { Rules = options.Rules });
         }
 
         TablePlan plan = TaskRegistry.PlanTable(options);

@@ -41,12 +41,13 @@ internal static class QualityText
         { } best => $"saved: step {best:N0} of {run.Steps:N0}, which had the lowest validation loss",
     };
 
-    private static string? DescribeUnseen(TrainSummary run)
+    public static string? DescribeUnseen(TrainSummary run)
     {
         if (run.UnseenTestMetrics is not { } metrics) return null;
         IEnumerable<string> values = OmitLoss(metrics).Select(static metric => $"{metric.Key} {metric.Value:0.0000}");
+        string unit = run.TestUnit ?? (run.Perplexity is null ? "rows" : "passages");
         string repeated = run.Validation?.GroupColumn is null ? "inputs" : "inputs or groups";
-        return $"without the {run.TestUnit ?? "rows"} that repeat training {repeated}: {string.Join(", ", values)}";
+        return $"without the {unit} that repeat training {repeated}: {string.Join(", ", values)}";
     }
 
     private static string? DescribeDecisions(TrainSummary run)

@@ -78,7 +78,7 @@ internal static class SummaryText
         run.Invocations is null ? null
             : $"{run.Invocations} invocations ({run.Retries} retries): {run.FunctionSeconds:0.0} function-seconds{Cost(run.FunctionCost)}; "
                 + $"on processes about {run.ProcessSeconds:0.0} process-seconds{Cost(run.ProcessCost)}",
-        .. QualityText.IsMeasured(run) ? QualityText.Describe(run) : [],
+        .. QualityText.IsMeasured(run) ? QualityText.Describe(run) : [QualityText.DescribeUnseen(run)],
         ComparedClients(run) ?? ScoredClients(run),
         run.TestMetrics is null && run.InitialMetrics?.TryGetValue("loss", out double loss) == true
             ? $"initial model: test loss {loss:0.0000}, perplexity {Math.Exp(loss):0.00}"

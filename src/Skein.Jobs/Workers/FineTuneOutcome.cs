@@ -7,7 +7,7 @@ namespace Skein.Jobs;
 
 /// <summary>A language model's losses on the test split.</summary>
 /// <param name="All">The loss on all of its examples.</param>
-/// <param name="Unseen">The loss on <see cref="BaseComparison.UnseenTest"/>, or null.</param>
+/// <param name="Unseen">The loss on <see cref="Workloads.TrainingData.UnseenTest"/>, or null.</param>
 internal sealed record TestLosses(double All, double? Unseen);
 
 /// <summary>Says whether fine-tuning has improved a language model, and what to do if it has not.</summary>
@@ -20,7 +20,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     // Another number of workers rounds differently, which must not count as progress.
     private const double Rounding = 1e-5;
 
-    /// <inheritdoc cref="BaseComparison.TestsOnTrainingRows"/>
+    /// <summary>Whether the user's test data repeats training examples, so that its loss cannot show an improvement.</summary>
     public bool TestsOnTrainingRows { get; init; }
 
     /// <summary>The validations during the fit.</summary>

@@ -180,7 +180,7 @@ internal sealed class NetworkFit : WorkerFit
             if (Splits.Target is not { IsWeighted: true }) Recording.Add(test, Trainer.Position.TotalSteps);
         }
 
-        if (Splits.BaseComparison?.UnseenTest is { } unseen) unseenTest = await Trainer.EvaluateAsync(unseen, cancellationToken);
+        if (Splits.UnseenTest is { } unseen) unseenTest = await Trainer.EvaluateAsync(unseen, cancellationToken);
         // Before the next collective, so that the other ranks are still there.
         IReadOnlyDictionary<string, double>? own = Evaluate(Splits), ownHeldOut = heldOut is null ? null : Evaluate(heldOut);
         double peak = LanguageUsage.MeasurePeak(Job.Strategy, Options.Workload, Worker.Device);
@@ -196,6 +196,7 @@ internal sealed class NetworkFit : WorkerFit
                 CheckpointPauseSeconds = Trainer.CheckpointPause.TotalSeconds,
                 SkippedSteps = summary.SkippedSteps ?? (Trainer.MixedPrecision == MixedPrecision.Float16 ? Trainer.OverflowSteps : null),
                 ValidationMetrics = validation is null ? null : MetricsOf(validation, ownHeldOut),
+                UnseenTestMetrics = unseenTest is null ? null : MetricsOf(unseenTest, own: null),
             },
             Options.Workload, peak);
     }
@@ -239,7 +240,7 @@ internal sealed class NetworkFit : WorkerFit
         if (Data.Options.Initial is not null || (Splits.BaseComparison is not null && start is null))
         {
             EvaluationReport? all = await saving.EvaluateStartAsync(Splits.Test);
-            EvaluationReport? unseen = Splits.BaseComparison?.UnseenTest is { } rows ? await saving.EvaluateStartAsync(rows) : null;
+            EvaluationReport? unseen = Splits.UnseenTest is { } rows ? await saving.EvaluateStartAsync(rows) : null;
             return all is null ? null : new(all.Loss, unseen?.Loss);
         }
 
@@ -256,7 +257,7 @@ internal sealed class NetworkFit : WorkerFit
     {
         var outcome = new FineTuneOutcome(test!.Samples, starting, new(test.Loss, unseenTest?.Loss), BestStep)
         {
-            TestsOnTrainingRows = comparison.TestsOnTrainingRows,
+            TestsOnTrainingRows = comparison.HeldOut.IsGiven && Splits.Audit?.Seen is not null,
             // Without a validation split, --evaluate-every measures the test split.
             Validations = Splits.Validation is null ? [] : Report!.Evaluations,
         };

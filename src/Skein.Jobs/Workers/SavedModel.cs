@@ -64,6 +64,7 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
     {
         using var noGradient = no_grad();
         (TaskData data, LearningTask task) = (context.Data, context.Data.Task);
+        data.RequireAudit();
         context.Model.eval();
         context = context with { Description = task.Calibrate(context) };
         TaskScore test = task.Score(context);

@@ -57,13 +57,13 @@ internal sealed class StartingScore(
     private bool TryMeasure(FitState fit)
     {
         if (evaluate(data.Test, fit.CancellationToken) is not { } report) return false;
-        if (data.BaseComparison!.UnseenTest is { } rows)
+        if (data.UnseenTest is { } rows)
         {
             if (evaluate(rows, fit.CancellationToken) is not { } unseen) return false;
             unseenLoss = unseen.Loss;
         }
 
-        string[] own = answering is null ? [] : data.BaseComparison.Answer(answering);
+        string[] own = answering is null ? [] : data.BaseComparison!.Answer(answering);
         IReadOnlyList<string[]> ofRanks = Agreement.Gather(fit.Strategy.Others.Groups, own).All;
         string joined = string.Concat(ofRanks.SelectMany(static texts => texts).Select(static text => text.Replace('\0', ' ') + '\0'));
         answers.bytes.Fill(Padding);

@@ -10,6 +10,7 @@ internal sealed class NamedTask(Workload? workload = null) : LearningTask
     {
         ExportedInput = ExportedInput.Tensor,
         PredictsFiles = false,
+        HasOwnSplit = true,
         HasFixedDefaults = workload?.InspectData is null,
         DividesData = workload?.Language?.TextFile is not null,
     };

@@ -46,6 +46,7 @@ internal sealed class DetectionTask : LearningTask
         SkipBadImages = options.SkipBadRows,
         OrientsBoxesBySize = !options.Rules.WeighsBoxOrientation,
         Seed = options.Seed,
+        Rules = options.Rules,
         CacheBytes = ImageFootprint.ReadCacheBytes(),
     };
 
@@ -126,7 +127,7 @@ internal sealed class DetectionTask : LearningTask
                 // It only draws a curve and chooses no epoch, so the score on these images is not optimistic.
                 Validation = new(validation) { EverySteps = steps * Math.Max(1, epochs / Validations) },
                 HasValidationFiles = images.HasValidationFiles,
-                Split = images.Keys,
+                Audit = images.Audit,
             };
         }));
 
@@ -156,8 +157,10 @@ internal sealed class DetectionTask : LearningTask
     {
         using DetectionPredictor predictor = PredictorOf(context.Model, SpecOf(context.Description));
         AnnotatedImage[] images = ((DetectionDataset)context.Rows).Images;
-        TaskScore score = predictor.Score(images, new(), withCharts: context.Purpose == ScorePurpose.Test, context.Peers);
-        if (context.Purpose == ScorePurpose.Test && context.Splits.Split?.Of(RowRole.Test).Seen is { } seen)
+        bool isTest = context.Purpose == ScorePurpose.Test;
+        RowKeys? keys = isTest ? context.Splits.Split?.Of(RowRole.Test) : null;
+        TaskScore score = predictor.Score(images, new(), withCharts: isTest, context.Peers, keys?.Units);
+        if (keys?.Seen is { } seen)
         {
             AnnotatedImage[] unseen = [.. images.Where((_, at) => !seen[at])];
             if (AnnotatedImage.HasObjects(unseen)) score.UnseenMetrics = predictor.Score(unseen, new(), peers: context.Peers).Metrics;

@@ -1,4 +1,5 @@
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Data.Texts;
 using Skein.Training;
 using Skein.Workloads.Language;
@@ -85,7 +86,9 @@ public static class FineTuningWorkload
             var loaded = new TrainingData(training, test)
             {
                 Validation = validation is null ? null : new(validation) { KeepBest = true, IncludesEnds = true },
-                BaseComparison = PlanComparison(model, data, prepared, test) with { UnseenTest = unseen },
+                BaseComparison = PlanComparison(model, data, prepared, test),
+                Audit = prepared.Audit,
+                UnseenTest = unseen,
             };
             return Fit(fitted, new(lines, notices), loaded);
         });
@@ -159,8 +162,8 @@ public static class FineTuningWorkload
             .Of(table, texts.Rows, $"{model.Folder} ({model.ModelType})", meanTokens, texts.Truncated, context, model.Context)
             .With([.. texts.Notices, .. HeadLabels.Notes(model, target.Labels)])
             .With(model.Tokenizer.Difference is { } difference ? [new(NoticeCode.TokenizerDifference, difference)] : []);
-        data = data with { Validation = validation is null ? null : new(validation), Target = target, Split = texts.Keys };
-        return Fit(fitted, report, data);
+        data = data with { Validation = validation is null ? null : new(validation), Target = target };
+        return Fit(fitted, report, data with { Audit = SplitAudit.OfTable(texts.Keys) });
 
         TextDataset Open(CorpusSplit split, int? fixedLength) => new(split, target, fixedLength);
     }
@@ -172,20 +175,10 @@ public static class FineTuningWorkload
         string? startFormat = FineTunedModel.ReadDataFormat(start);
         // The user's template stays, since the data cannot be scored without it. Alpaca's goes with the weights that learned it.
         string? startTemplate = data.ChatTemplateFile is null ? ChatSettings.Read(start).Template : prepared.TemplateSource;
-        return new(DescribeTestSplit(data, prepared), answers.ListPrompts, answers.Answer, DescribeUnchanged)
-        {
-            TestsOnTrainingRows = prepared.TestsOnTrainingRows,
-        };
+        return new(prepared.HeldOut, answers.ListPrompts, answers.Answer, DescribeUnchanged);
 
         ModelDescription DescribeUnchanged(ModelDescription trained) =>
             ChatSettings.AddTo(FineTunedModel.MarkUnchanged(trained, startFormat), prepared with { TemplateSource = startTemplate });
-    }
-
-    private static HeldOutRows DescribeTestSplit(LanguageData data, PreparedSequences prepared)
-    {
-        bool hasTestData = data.TestData is not null;
-        if (prepared.Format == SequenceTokenizer.PlainText && !hasTestData) return new("time", GroupColumn: null);
-        return HeldOutRows.Of(new() { GroupColumn = data.GroupColumn }, hasTestData);
     }
 
     // A multiple of 8 suits sequence parallelism.

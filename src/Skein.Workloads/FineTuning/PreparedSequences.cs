@@ -1,7 +1,9 @@
+using System.Diagnostics.CodeAnalysis;
 using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.FineTuning;
 
@@ -18,10 +20,12 @@ internal sealed record PreparedSequences(
     /// <summary>The samples that choose the step to keep; null if there are none.</summary>
     public CorpusSplit? Validation { get; private init; }
 
-    /// <summary>Whether the user's test data repeats training rows. Of plain text, only a shared file is found.</summary>
-    public bool TestsOnTrainingRows { get; private init; }
+    public required SplitAudit Audit { get; init; }
 
-    /// <summary>The other rows of such test data; null if there are none.</summary>
+    /// <summary>How the test samples were chosen.</summary>
+    public required HeldOutRows HeldOut { get; init; }
+
+    /// <inheritdoc cref="TrainingData.UnseenTest"/>
     public CorpusSplit? UnseenTest { get; private init; }
 
     /// <summary>Tokenizes and splits the data. Collective.</summary>
@@ -53,17 +57,20 @@ internal sealed record PreparedSequences(
     /// <param name="Place">Takes the sequences to score, or null for training, and moves them. Collective.</param>
     private sealed record Side(long Sequences, long Tokens, long Learned, Func<EvenSample?, CorpusSplit> Place);
 
-    /// <summary>The sides of some files, with their rows unless they are plain text. A side that was not asked for is null.</summary>
-    private sealed record Sides(TokenFindings Findings, Side Training, Side? Validation, Side? Test, ExampleShare? Rows);
+    /// <summary>Tokenized files: either plain text, or this rank's rows.</summary>
+    private sealed record Opened(string Name, TokenFindings Findings, PlainText? Text, ExampleShare? Rows);
+
+    /// <summary>The sides of the training files. A side that was not asked for is null.</summary>
+    /// <param name="Training">The samples to train on.</param>
+    /// <param name="Validation">Those that choose the step.</param>
+    /// <param name="Test">Those to score.</param>
+    /// <param name="Audit">Takes any separate test data of the same kind, and also returns its unseen part, or null. Collective.</param>
+    private sealed record Sides(Side Training, Side? Validation, Side? Test, Func<Opened?, (SplitAudit Audit, Side? Unseen)> Audit);
 
     private sealed class Preparation(PretrainedModel model, LanguageData data, int context, FineTuningOptions options, bool validates)
     {
-        private const int FewestRowsToValidate = 10, FewestTokensToValidate = 200;
+        private const int FewestTokensToValidate = 200, FewestTokensToScore = 2;
 
-        // A large corpus is validated many times, so its validation split is smaller than its test sample.
-        private const int TestTokensPerValidationToken = 8;
-
-        private readonly HoldOut holdOut = HoldOut.Of(data.ValidationSplit ?? HoldOut.DefaultShare, data.Seed);
         private readonly SequenceTokenizer tokenizer = new(model, data, context, options);
         private readonly List<Notice> notices = [];
         private readonly SortedSet<int> endTokens = [];
@@ -71,78 +78,100 @@ internal sealed record PreparedSequences(
 
         private ReadingGroup Group => options.Corpus.Group;
 
-        private ExampleGroups? DeclaredGroups => field ??= data.GroupColumn is { } column ? new(column, Group, notices) : null;
+        private bool TestsOnTraining => data.TestData == data.Path;
+
+        private SplitRequest Request => new("example", notices)
+        {
+            Share = data.ValidationSplit,
+            Seed = data.Seed,
+            GroupColumn = data.GroupColumn,
+            IsCorpus = true,
+            Ranks = Group,
+            Rules = options.Rules,
+        };
 
         public PreparedSequences Run()
         {
             if (model.Tokenizer.Difference is { } difference) notices.Add(NoticeCode.TokenizerDifference, difference);
-            CorpusFiles files = Find(data.Path);
-            CorpusFiles? testFiles = data.TestData is { } path && path != data.Path ? Find(path) : null;
-            files = files.ChooseTraining(testFiles, keepsAll: !files.IsText && !options.Rules.StreamsCorpora);
-            notices.AddRange(files.NoteUnusedOptions(data.Given, testFiles));
+            CorpusSources sources = ChooseSources();
+            CorpusFiles files = sources.Training;
+            notices.AddRange(files.NoteUnusedOptions(data.Given, sources.Test));
             // No earlier release read a large text, so no stored run has another order of one.
             isLarge = files.Bytes > options.Corpus.MostSmallBytes && (files.IsText || options.Rules.StreamsCorpora);
+            Opened own = Open(files);
 
-            bool testsOnTraining = data.TestData == data.Path;
-            Sides sides = Open(files, data.TestData is null ? holdOut : null, validates && !testsOnTraining);
-            // Before the test data, which must not decide the model's format.
+            // Before the held-out files, which must not decide the model's format.
             string? template = tokenizer.TemplateSource;
-            if (data.ChatTemplateFile is not null && !sides.Findings.UsedTemplate)
+            if (data.ChatTemplateFile is not null && !own.Findings.UsedTemplate)
             {
                 notices.Add(NoticeCode.OptionEffect, $"{data.Path} has no conversations for --chat-template to format");
             }
 
-            Sides? separate = testFiles is null ? null : Open(testFiles, split: null, holdsOutValidation: false);
+            Opened? given = sources.Validation is null ? null : Open(sources.Validation);
+            Opened? separate = sources.Test is null || TestsOnTraining ? null : Open(sources.Test);
+            Sides sides = own.Text is null ? SplitRows(own.Rows!, sources, given?.Rows) : SplitText(own.Text, sources);
             Side training = sides.Training;
-            Side test = sides.Test ?? separate?.Training ?? training;
+            Side test = separate is null ? sides.Test ?? training : CreateWholeSide(separate);
             if (training.Sequences == 0 || test.Sequences == 0)
             {
                 throw new InvalidDataException(
                     $"{data.Path} is too small to train on one part and test on another: add data, or pass --test-data");
             }
 
-            bool comparesRows = sides.Rows is not null && (sides.Test is not null || separate?.Rows is not null);
-            bool[] haveCopies = comparesRows ? sides.Rows!.FindCopies(separate?.Rows) : [];
-            bool hasCopies = comparesRows && WarnOfCopies(haveCopies);
-            bool overlaps = separate?.Rows is not null && (hasCopies || DeclaredGroups?.SeenTestRows is not null);
-            CorpusSplit? unseen = overlaps ? PlaceUnseen(separate!.Rows!, haveCopies) : null;
-            Side? validation = sides.Validation is { Sequences: > 0 } ? sides.Validation : null;
-            if (validates && validation is null) notices.Add(ExplainMissingValidation(testsOnTraining));
-            int? mostScored = data is { TestData: null, ValidationSplit: null } ? options.Corpus.MostScoredTokens : null;
-            var scored = EvenSample.OfTokens(test.Sequences, test.Tokens, mostScored);
-            notices.AddRange(scored.Describe("sequences"));
+            (SplitAudit audit, Side? unseen) = RunAudit(own, sides, separate);
+            Side? validation = given is null ? sides.Validation : CreateWholeSide(given);
+            if (validation is { Sequences: 0 }) validation = null;
+            if (validates && validation is null) notices.Add(ExplainMissingValidation());
+
             CorpusSplit trained = training.Place(null);
-            CorpusSplit tested = test.Place(scored);
-            CorpusSplit? validated = validation?.Place(new(validation.Sequences, validation.Sequences));
-            DataReport report = Describe(sides.Findings.Format, training, validation, test);
-            return new(sides.Findings.Format, trained, tested, report, endTokens, template)
+            CorpusSplit tested = test.Place(ChooseScored(test, sources));
+            CorpusSplit? validated = PlaceAll(validation);
+            CorpusSplit? unseenTest = PlaceAll(unseen);
+            DataReport report = Describe(own.Findings.Format, training, validation, test);
+            return new(own.Findings.Format, trained, tested, report, endTokens, template)
             {
                 Validation = validated,
-                TestsOnTrainingRows = testsOnTraining || overlaps || files.IsAlsoTested,
-                UnseenTest = unseen,
+                Audit = audit,
+                HeldOut = DescribeHeldOut(sources),
+                UnseenTest = unseenTest,
             };
         }
 
-        /// <summary>Returns whether any test row has a copy in training. Collective.</summary>
-        private bool WarnOfCopies(bool[] haveCopies)
+        private static CorpusSplit? PlaceAll(Side? side) => side is { Sequences: > 0 and var all } ? side.Place(new(all, all)) : null;
+
+        private CorpusSources ChooseSources()
         {
-            long testRows = Group.Total(haveCopies.Length);
-            long copies = Group.Total(haveCopies.Count(static hasCopy => hasCopy));
-            if (copies == 0) return false;
-            notices.Add(NoticeCode.DuplicateLeakage,
-                $"{copies:N0} of {testRows:N0} held-out examples have a copy in training, so the test loss is too low");
-            return true;
+            CorpusFiles files = Find(data.Path);
+            if (TestsOnTraining) return new(files, Validation: null, files);
+            CorpusFiles? testFiles = data.TestData is { } path ? Find(path) : null;
+            bool keepsTestFiles = testFiles is not null && !files.IsText && !options.Rules.StreamsCorpora;
+            return keepsTestFiles ? new(files, Validation: null, testFiles) : CorpusSources.Choose(files, testFiles, Request);
         }
 
-        private CorpusSplit? PlaceUnseen(ExampleShare testRows, bool[] haveCopies)
+        private (SplitAudit Audit, Side? Unseen) RunAudit(Opened own, Sides sides, Opened? separate)
         {
-            bool[]? haveSeenGroups = DeclaredGroups?.SeenTestRows;
-            testRows.SetAsideUnseen([.. haveCopies.Select((hasCopy, row) => hasCopy || haveSeenGroups?[row] == true)]);
-            Side unseen = CreateSide(testRows, RowRole.Test);
-            return unseen.Sequences == 0 ? null : unseen.Place(new(unseen.Sequences, unseen.Sequences));
+            if (TestsOnTraining) return (SplitAudit.OfTrainingData, null);
+            if (separate is null || (separate.Text is null) == (own.Text is null)) return sides.Audit(separate);
+            return (SplitAudit.OfIncomparable(own.Name, separate.Name, Request), null);
         }
 
-        private Notice ExplainMissingValidation(bool testsOnTraining) => testsOnTraining
+        // One declared group may be far more than was planned.
+        private EvenSample ChooseScored(Side test, CorpusSources sources)
+        {
+            bool mayBeTooLong = data.GroupColumn is not null || !options.Rules.SharesHoldOut;
+            bool isSampled = mayBeTooLong && sources.Test is null && data.ValidationSplit is null;
+            var scored = EvenSample.OfTokens(test.Sequences, test.Tokens, isSampled ? options.Corpus.MostScoredTokens : null);
+            notices.AddRange(scored.Describe("sequences"));
+            return scored;
+        }
+
+        private HeldOutRows DescribeHeldOut(CorpusSources sources)
+        {
+            if (sources is { Training.IsText: true, Test: null } && !options.Rules.SharesHoldOut) return new("time", GroupColumn: null);
+            return HeldOutRows.Of(new() { GroupColumn = data.GroupColumn }, hasTestData: sources.Test is not null);
+        }
+
+        private Notice ExplainMissingValidation() => TestsOnTraining
             ? new(NoticeCode.DuplicateLeakage,
                 "--test-data is the training data, so nothing is held out: the last step is saved, and the test loss is too low")
             : new(NoticeCode.ScoreCaveat, $"{data.Path} is too small to validate on a part of it, so the last step is saved");
@@ -176,63 +205,70 @@ internal sealed record PreparedSequences(
             }
         }
 
-        private Sides Open(CorpusFiles files, HoldOut? split, bool holdsOutValidation)
+        private Opened Open(CorpusFiles files)
         {
-            (TokenCorpus corpus, TokenFindings findings) = tokenizer.Open(files, split?.Share ?? 0);
+            (TokenCorpus corpus, TokenFindings findings) = tokenizer.Open(files);
             notices.AddRange([.. files.Notices, .. findings.Notices]);
             endTokens.UnionWith(findings.EndTokens);
-            DeclaredGroups?.Add(files, corpus);
-            HoldOut? validation = holdsOutValidation ? PlanValidation(corpus) : null;
-            return files.IsText ? SplitText(corpus, findings, split, validation) : SplitRows(corpus, findings, split, validation);
+            return files.IsText
+                ? new(files.Name, findings, PlainText.Open(files.Name, corpus, tokenizer.Spelling, options.Corpus), Rows: null)
+                : new(files.Name, findings, Text: null, ExampleShare.Read(files.Name, corpus));
         }
 
-        private HoldOut PlanValidation(TokenCorpus corpus)
-        {
-            double mostTokens = (double)options.Corpus.MostScoredTokens / TestTokensPerValidationToken;
-            return HoldOut.Of(Math.Min(HoldOut.DefaultShare, mostTokens / corpus.Length), data.Seed);
-        }
+        private HeldOutShares PlanShares(TokenCorpus corpus, CorpusSources sources) =>
+            sources.PlanShares(corpus.Length, validates && !TestsOnTraining, Request, options.Corpus.MostScoredTokens);
 
-        private Sides SplitText(TokenCorpus corpus, TokenFindings findings, HoldOut? test, HoldOut? validation)
+        private Sides SplitText(PlainText text, CorpusSources sources)
         {
-            var training = new TokenWindows(corpus, context, KeepsRest: true);
-            Side? tested = test is null ? null : SetAside(test);
-            Side? validated = validation is null || training.End < FewestTokensToValidate ? null : SetAside(validation);
-            return new(findings, CreateSide(training), validated, tested, Rows: null);
-
-            Side SetAside(HoldOut share)
+            if (data.GroupColumn is { } column)
             {
-                (training, TokenWindows heldOut) = training.Split(share, least: 2);
-                return CreateSide(heldOut);
+                throw new InvalidDataException(
+                    $"--group-column '{column}' does not apply to {text.Name}, which is plain text: put its documents into a table's "
+                    + "'text'");
+            }
+
+            HeldOutShares shares = PlanShares(text.Corpus, sources);
+            long remaining = text.Corpus.Length;
+            if (shares.Test is { } share) remaining = HoldOut.Of(share).LatestTokens(remaining, FewestTokensToScore);
+            if (remaining < FewestTokensToValidate) shares = shares with { Validation = null };
+            var sides = TextSides.Split(text, shares, FewestTokensToScore, Request);
+            return new(CreateSide(sides.Training), CreateSide(sides.Validation), CreateSide(sides.Test), Audit);
+
+            (SplitAudit Audit, Side? Unseen) Audit(Opened? separate)
+            {
+                if (separate?.Text is not { } other) return (TextOverlap.Audit(text, text, sides.Test!, Request).Audit, null);
+                (SplitAudit audit, TextSelection? unseen) = TextOverlap.Audit(text, other, TextSelection.OfAll(other.Corpus), Request);
+                return (audit, CreateSide(unseen));
             }
         }
 
-        private Sides SplitRows(TokenCorpus corpus, TokenFindings findings, HoldOut? test, HoldOut? validation)
+        private Sides SplitRows(ExampleShare rows, CorpusSources sources, ExampleShare? givenValidation)
         {
-            var rows = new ExampleShare(corpus, Group);
-            Side? tested = test is null ? null : SetAside(RowRole.Test, test);
-            long remaining = rows.CountRows(RowRole.Training);
-            Side? validated = validation is null || remaining < FewestRowsToValidate ? null : SetAside(RowRole.Validation, validation);
-            long leftOut = rows.CountRows(RowRole.LeftOut);
-            if (leftOut > 0)
-            {
-                notices.Add(NoticeCode.Duplicates,
-                    $"{Plural.Count(leftOut, "example repeats", "examples repeat")} a held-out one of another group, and "
-                    + $"{Plural.Choose(leftOut, "is", "are")} not trained on");
-            }
+            HeldOutShares shares = PlanShares(rows.Corpus, sources);
+            rows = rows.Split(shares, Request, givenValidation?.Keys);
+            Side? tested = shares.Test is null ? null : CreateSide(rows, RowRole.Test);
+            Side? validated = shares.Validation is null ? null : CreateSide(rows, RowRole.Validation);
+            return new(CreateSide(rows, RowRole.Training), validated, tested, Audit);
 
-            return new(findings, CreateSide(rows, RowRole.Training), validated, tested, rows);
-
-            Side SetAside(RowRole role, HoldOut share)
+            (SplitAudit Audit, Side? Unseen) Audit(Opened? separate)
             {
-                rows.SetAside(role, share, keepsCopiesTogether: validates, DeclaredGroups);
-                return CreateSide(rows, role);
+                SplitAudit audit = rows.Audit(separate?.Rows, Request);
+                if (separate?.Rows is not { } others || audit.Seen is not { } seen) return (audit, null);
+                RowRole[] roles = Array.ConvertAll(seen, static isSeen => isSeen ? RowRole.LeftOut : RowRole.Test);
+                return (audit, CreateSide(others with { Roles = roles }, RowRole.Test));
             }
         }
+
+        private Side CreateWholeSide(Opened files) =>
+            files.Text is null ? CreateSide(files.Rows!, RowRole.Training) : CreateSide(TextSelection.OfAll(files.Text.Corpus));
 
         // Full windows leave no room for packing.
-        private Side CreateSide(TokenWindows windows)
+        [return: NotNullIfNotNull(nameof(text))]
+        private Side? CreateSide(TextSelection? text)
         {
-            long tokens = windows.End - windows.Start - 1;
+            if (text is null) return null;
+            var windows = new TokenWindows(text, context, KeepsRest: true);
+            long tokens = text.Length - 1;
             return new(windows.Count, tokens, tokens, scored =>
             {
                 CorpusSplit placed = windows.Place(scored, isLarge, options.Corpus);
@@ -273,7 +309,7 @@ internal sealed record PreparedSequences(
         private DataReport Describe(string format, Side training, Side? validation, Side test)
         {
             string validated = validation is null ? "" : $", {validation.Sequences:N0} validation";
-            string split = data.TestData == data.Path ? "" : $"training{validated} and {test.Sequences:N0} test ";
+            string split = TestsOnTraining ? "" : $"training{validated} and {test.Sequences:N0} test ";
             string learned = training.Learned == training.Tokens ? "all" : $"{training.Learned:N0} in the answers";
             return new(
             [

@@ -52,6 +52,8 @@ internal sealed class SequenceTokenizer
     /// </summary>
     public string? TemplateSource { get; private set; }
 
+    public TokenSpelling Spelling => field ??= new(model.Tokenizer);
+
     private ReadingGroup Group => options.Corpus.Group;
 
     private bool HasTemplate => (TemplateSource ?? model.Tokenizer.ChatTemplate) is not null;
@@ -68,9 +70,8 @@ internal sealed class SequenceTokenizer
 
     /// <summary>Returns the tokens of some files. Collective.</summary>
     /// <param name="files">The files.</param>
-    /// <param name="heldOut">The share at the end of a text that will be held out.</param>
     /// <exception cref="InvalidDataException">The data is bad, or the chat template is missing or unsupported.</exception>
-    public (TokenCorpus Corpus, TokenFindings Findings) Open(CorpusFiles files, double heldOut)
+    public (TokenCorpus Corpus, TokenFindings Findings) Open(CorpusFiles files)
     {
         bool isWhole = files.IsShortFile && !options.Rules.StreamsCorpora;
         string? source = MayUseAlpaca ? PromptFormat.WriteAlpaca(model) : TemplateSource;
@@ -80,7 +81,7 @@ internal sealed class SequenceTokenizer
         string settings = $"{Identify(model)} {string.Join(',', earlierEndTokens)} {shape}";
         int width = CorpusWriter.ChooseWidth(model.Tokenizer.Vocabulary);
         CorpusRecipe<TokenFindings> recipe = files.IsText
-            ? new(settings, [files], width, writer => ReadTexts(files, heldOut, isWhole, writer))
+            ? new(settings, [files], width, writer => ReadTexts(files, isWhole, writer))
             : new($"{settings}\n{groupColumn}", [files], sizeof(int), writer => ReadTable(files, writer));
         (TokenCorpus corpus, TokenFindings findings) = CorpusCache.Open(recipe, options.Corpus);
         template = ChooseTemplate(findings.Format);
@@ -91,11 +92,11 @@ internal sealed class SequenceTokenizer
     private ChatTemplate? ChooseTemplate(string format) =>
         MayUseAlpaca && format == ExampleReader.Instructions ? PromptFormat.CreateAlpaca(model) : template;
 
-    private TokenFindings ReadTexts(CorpusFiles files, double heldOut, bool isWhole, CorpusWriter writer)
+    private TokenFindings ReadTexts(CorpusFiles files, bool isWhole, CorpusWriter writer)
     {
         var encoder = new ExampleEncoder(model, template);
         bool startsWithMessages = false;
-        new TextShares(files, isWhole ? TextCuts.Nowhere : TextCuts.Anywhere, options.Corpus).Tokenize(writer, heldOut, Encode);
+        new TextShares(files, isWhole ? TextCuts.Nowhere : TextCuts.Anywhere, options.Corpus).Tokenize(writer, Spelling, Encode);
         string note = $"{files.Name} starts with messages in JSON, but is learned as plain text; rename it to .jsonl";
         bool isNoted = Group.Concat(startsWithMessages).Contains(true);
         return new(PlainText, isNoted ? [new(NoticeCode.UnusedContent, note)] : [], earlierEndTokens, UsedTemplate: false);

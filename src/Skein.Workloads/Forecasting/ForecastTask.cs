@@ -28,6 +28,7 @@ internal sealed class ForecastTask : LearningTask
         + "--tree-option")
     {
         Goals = [ModelTasks.Forecast],
+        HasOwnSplit = true,
         Options =
         [
             .. Trees.Traits.Options.Except(["--positive", "--folds", "--refit", "--window"]), "--horizon", "--frequency", "--known-columns",

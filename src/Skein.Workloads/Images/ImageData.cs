@@ -24,8 +24,8 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
     /// <summary>Whether several ranks would each keep only their share of the images.</summary>
     public required bool IsDivided { get; init; }
 
-    /// <inheritdoc cref="PreparedImages.Keys"/>
-    public required SplitKeys? Keys { get; init; }
+    /// <inheritdoc cref="PreparedImages.Audit"/>
+    public required SplitAudit Audit { get; init; }
 
     /// <summary>Null unless the set is streamed.</summary>
     public StreamedMemory? Streamed { get; init; }
@@ -50,7 +50,7 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
             Test = images.Test is null ? null : new StreamedImageDataset(images, images.Test),
             HasValidationFiles = images.HasValidationFiles,
             IsDivided = images.IsDealt,
-            Keys = images.Keys,
+            Audit = images.Audit,
             Streamed = images.Memory,
             CacheBytes = task.CacheBytes,
         };
@@ -68,7 +68,7 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
             Test = images.Test is null ? null : new PreparedImageDataset(images, images.Test),
             HasValidationFiles = images.HasValidationFiles,
             IsDivided = images.IsLarge,
-            Keys = images.Keys,
+            Audit = images.Audit,
         };
 
     public DataReport Describe()

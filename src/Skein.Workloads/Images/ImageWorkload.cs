@@ -117,7 +117,7 @@ public static class ImageWorkload
             Validation = new(images.Validation) { Patience = 3 + (epochs / 3), KeepBest = true },
             HasValidationFiles = images.HasValidationFiles,
             CrossFitsDividedRows = images.Streamed is not null,
-            Split = images.Keys,
+            Audit = images.Audit,
             Target = target,
         });
     }

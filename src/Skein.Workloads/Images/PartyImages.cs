@@ -25,7 +25,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
         }
 
         var labels = new TargetReader(schema.ToTarget());
-        IReadOnlyList<ImageEntry> images = ImageSet.Of(ImageSet.Open(file.Path, file.Roles?.Group), RowRole.Training, file.Notice);
+        ImageEntry[] images = file.Images ?? ImageSplits.ChooseScored(ImageSet.Open(file.Path, file.Roles?.Group), file.Notice);
         if (images.FirstOrDefault(image => image.Label is null || labels.ClassOf(image.Label) < 0) is { } stray)
         {
             throw new InvalidDataException(stray.Label is null
@@ -37,9 +37,9 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
         (long Class, byte[]? Pixels, ImageEntry Entry)[] decoded =
             [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image), image))];
         var usable = Array.FindAll(decoded, static image => image.Pixels is not null);
-        if (usable.Length < images.Count)
+        if (usable.Length < images.Length)
         {
-            file.Notice.Invoke(NoticeCode.BadRows, $"skipped {Plural.Count(images.Count - usable.Length, "bad image")} of {file.Path}");
+            file.Notice.Invoke(NoticeCode.BadRows, $"skipped {Plural.Count(images.Length - usable.Length, "bad image")} of {file.Path}");
         }
 
         if (usable.Length == 0) throw new InvalidDataException($"{file.Path} has no image that can be decoded");

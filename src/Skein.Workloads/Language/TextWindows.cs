@@ -1,13 +1,26 @@
 using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
+using Skein.Training.Data;
 using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
 
+/// <summary>The windows of a built-in language model, by split.</summary>
+internal sealed record PreparedWindows(CorpusSplit Training, CorpusSplit Test, DataReport Report)
+{
+    public required SplitAudit Audit { get; init; }
+
+    /// <summary>Null unless the job asks for validation, or has files for it.</summary>
+    public CorpusSplit? Validation { get; init; }
+
+    /// <inheritdoc cref="TrainingData.UnseenTest"/>
+    public CorpusSplit? UnseenTest { get; init; }
+}
+
 /// <summary>
-/// The data of a built-in language model: a text, cut into windows. Several texts, and the documents of a table, follow each other. Without
-/// test data, the end is held out.
+/// The data of a built-in language model: a text, cut into windows. Several texts, and the documents of a table, follow each other.
 /// </summary>
 /// <param name="language">Has the path, the tokenizer and the context length.</param>
 /// <param name="job">Has the split and the options for reading tables.</param>
@@ -20,7 +33,8 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     private const string TextColumn = "text";
 
     private readonly TextTokenizer tokenizer = TextTokenizer.Create(language.Tokenizer!);
-    private readonly HoldOut holdOut = HoldOut.Of(job.ValidationSplit ?? HoldOut.DefaultShare);
+
+    private TokenSpelling Spelling => field ??= new(tokenizer);
 
     private int Context => language.Context!.Value;
 
@@ -29,15 +43,21 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     public static Workload Fit(Workload workload, TaskOptions job)
     {
         var windows = new TextWindows(workload.Language!, job, CorpusOptions.Of(job));
-        (CorpusSplit training, CorpusSplit test, DataReport report) = windows.Prepare();
+        PreparedWindows prepared = windows.Prepare();
+        (CorpusSplit training, CorpusSplit test, DataReport report) = prepared;
         // The checkpoints of such a job identify the tensors that remain after its validation split.
-        bool isInMemory = job.ValidationMetrics && !training.IsLarge;
+        bool isInMemory = job.ValidationMetrics && prepared.Validation is null && !training.IsLarge;
         long loadedTokens = isInMemory ? training.Tokens + test.Tokens : 0;
         Func<MemoryUse, MemoryNeed?>? ofModel = workload.EstimateHostMemory;
         workload = workload with { EstimateHostMemory = use => LanguageFootprint.Estimate(ofModel, training.Count, loadedTokens, use) };
-        return workload.WithData(report, _ => isInMemory
-            ? new(WindowDataset.Load(training), WindowDataset.Load(test))
-            : new(new WindowDataset(training), new WindowDataset(test)));
+        return workload.WithData(report, _ => new(Open(training), Open(test))
+        {
+            Validation = prepared.Validation is { } heldOut ? new(new WindowDataset(heldOut)) : null,
+            UnseenTest = prepared.UnseenTest is { } unseen ? new WindowDataset(unseen) : null,
+            Audit = prepared.Audit,
+        });
+
+        Dataset<(Tensor Features, Tensor Labels)> Open(CorpusSplit side) => isInMemory ? WindowDataset.Load(side) : new WindowDataset(side);
     }
 
     /// <summary>Loads all windows of a text into memory.</summary>
@@ -58,7 +78,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     }
 
     /// <summary>Tokenizes and splits the data. Collective.</summary>
-    public (CorpusSplit Training, CorpusSplit Test, DataReport Report) Prepare()
+    public PreparedWindows Prepare()
     {
         CorpusFiles files = FindFiles();
         return Prepare(WasReadAsText(files) ? files.AsText() : files);
@@ -90,56 +110,94 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         }
     }
 
-    private (CorpusSplit Training, CorpusSplit Test, DataReport Report) Prepare(CorpusFiles files)
+    private PreparedWindows Prepare(CorpusFiles files)
     {
-        CorpusFiles? testFiles = job.TestData is { } path ? Find(path) : null;
-        files = files.ChooseTraining(testFiles, keepsAll: false);
-        List<Notice> notices = [.. files.NoteUnusedOptions(job.Given, testFiles)];
-        TokenWindows all = Open(files, testFiles is null ? holdOut.Share : 0, notices);
-        (TokenWindows training, TokenWindows test) = testFiles is null ? all.Split(holdOut) : (all, Open(testFiles, 0, notices));
-        CheckLength(test, testFiles ?? files, testFiles is null ? holdOut.Share : 1, "test");
-        CheckLength(training, files, testFiles is null ? 1 - holdOut.Share : 1, "training");
+        SplitRequest request = PlanSplit();
+        List<Notice> notices = request.Notices;
+        var sources = CorpusSources.Choose(files, job.TestData is { } path ? Find(path) : null, request);
+        files = sources.Training;
+        notices.AddRange(files.NoteUnusedOptions(job.Given, sources.Test));
+        PlainText text = Open(files, notices);
+        PlainText testText = sources.Test is null ? text : Open(sources.Test, notices);
+        TextSides sides = Split(text, sources, request);
+        TokenWindows training = Cut(sides.Training);
+        TokenWindows test = Cut(sides.Test ?? TextSelection.OfAll(testText.Corpus));
+        double heldOut = sources.Test is null ? job.ValidationSplit ?? HoldOut.DefaultShare : 0;
+        CheckLength(test.Text.Length, testText, sources.Test is null ? heldOut : 1, "test");
+        CheckLength(training.Text.Length, text, 1 - heldOut, "training");
+        (SplitAudit audit, TextSelection? unseen) = TextOverlap.Audit(text, testText, test.Text, request);
 
         bool isLarge = files.Bytes > options.MostSmallBytes;
-        EvenSample scored = test.Sample(job is { TestData: null, ValidationSplit: null } ? options.MostScoredTokens : null);
+        bool isSampled = !request.Rules.SharesHoldOut && job is { TestData: null, ValidationSplit: null };
+        EvenSample scored = test.Sample(isSampled ? options.MostScoredTokens : null);
         notices.AddRange(scored.Describe("windows"));
         CorpusSplit trained = training.Place(scored: null, isLarge, options);
         if (!isLarge) trained = trained with { Checksum = WindowDataset.ComputeChecksum(trained, options.Group) };
         CorpusSplit tested = test.Place(scored, isLarge, options);
+        CorpusSplit? validated = sides.Validation is null ? null : Cut(sides.Validation).PlaceAll(isLarge, options);
+        CorpusSplit? unseenTest = unseen is null || sources.Test is null ? null : Cut(unseen).PlaceAll(isLarge, options);
         string[] lines = isLarge || !files.IsText || files.Files.Length > 1
             ? [$"{files.Name}: {training.Count:N0} training and {test.Count:N0} test windows of {Context:N0} tokens"]
             : [];
-        return (trained, tested, new(lines, notices));
+        return new(trained, tested, new(lines, notices)) { Audit = audit, Validation = validated, UnseenTest = unseenTest };
     }
 
-    private void CheckLength(TokenWindows split, CorpusFiles files, double share, string role)
+    private SplitRequest PlanSplit() => new("passage", [])
     {
-        if (split.Count > 0) return;
-        string part = share < 1 ? $"and its {100 * share:0.#}% {role} split ({split.End - split.Start:N0})" : "which";
+        Share = job.ValidationSplit,
+        Seed = job.Seed,
+        IsCorpus = true,
+        Rules = job.Data.Length > 0 ? job.Rules : DataRuleSet.OfNamedWorkloads,
+    };
+
+    private TextSides Split(PlainText text, CorpusSources sources, SplitRequest request)
+    {
+        bool isAsked = job.ValidationMetrics || (sources.Test is not null && job.ValidationSplit is not null);
+        long tokens = text.Corpus.Length;
+        HeldOutShares shares = sources.PlanShares(tokens, isAsked && request.Rules.SharesHoldOut, request, options.MostScoredTokens);
+        if (shares.Test is { } share) CheckLength((long)(tokens * share), text, share, "test");
+        if (job.Data.Length == 0 && sources is { Test: null, Training.Files.Length: > 1 })
+        {
+            request.Notices.Add(NoticeCode.HeldOutRows,
+                $"--text holds out only the last files of {text.Name}; to hold out text from all, pass it as DATA, with --task "
+                + "language-model");
+        }
+
+        var sides = TextSides.Split(text, shares, least: Context + 1, request);
+        if (sources.Validation is null) return sides;
+        return sides with { Validation = TextSelection.OfAll(Open(sources.Validation, request.Notices).Corpus) };
+    }
+
+    private TokenWindows Cut(TextSelection text) => new(text, Context, KeepsRest: false);
+
+    private void CheckLength(long tokens, PlainText text, double share, string role)
+    {
+        if (tokens > Context) return;
+        string part = share < 1 ? $"and its {100 * share:0.#}% {role} split ({tokens:N0})" : "which";
         throw new InvalidDataException(
-            $"{files.Name} is too short: it has {split.Corpus.Length:N0} tokens, {part} cannot fill one context of {Context} tokens plus a "
+            $"{text.Name} is too short: it has {text.Corpus.Length:N0} tokens, {part} cannot fill one context of {Context} tokens plus a "
             + $"target; at least {Math.Ceiling((Context + 1) / share):N0} are needed. Use a longer text, or a smaller --context");
     }
 
-    private TokenWindows Open(CorpusFiles files, double heldOut, List<Notice> notices)
+    private PlainText Open(CorpusFiles files, List<Notice> notices)
     {
         var recipe = new CorpusRecipe<Notice[]>(
             $"{tokenizer.Name} {job.SkipBadRows}", [files], CorpusWriter.ChooseWidth(tokenizer.Vocabulary),
-            writer => files.IsText ? TokenizeTexts(files, heldOut, writer) : TokenizeTable(files, heldOut, writer));
+            writer => files.IsText ? TokenizeTexts(files, writer) : TokenizeTable(files, writer));
         (TokenCorpus corpus, Notice[] findings) = CorpusCache.Open(recipe, options);
         notices.AddRange([.. files.Notices, .. findings]);
-        return new(corpus, Context, KeepsRest: false);
+        return PlainText.Open(files.Name, corpus, Spelling, options);
     }
 
-    private Notice[] TokenizeTexts(CorpusFiles files, double heldOut, CorpusWriter writer)
+    private Notice[] TokenizeTexts(CorpusFiles files, CorpusWriter writer)
     {
         // The tokens of a short file are exactly those of its whole text.
         TextCuts cuts = files.IsShortFile ? TextCuts.AfterWords : TextCuts.Anywhere;
-        new TextShares(files, cuts, options).Tokenize(writer, heldOut, piece => Encode(piece.Text));
+        new TextShares(files, cuts, options).Tokenize(writer, Spelling, piece => Encode(piece.Text));
         return [];
     }
 
-    private Notice[] TokenizeTable(CorpusFiles files, double heldOut, CorpusWriter writer)
+    private Notice[] TokenizeTable(CorpusFiles files, CorpusWriter writer)
     {
         return files.ReadTable(new() { SkipBadRows = job.SkipBadRows }, IsTextColumn, writer, options, Tokenize);
 
@@ -151,7 +209,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
             string problem = $"a built-in language model learns from the column '{TextColumn}', but {files.Name} has "
                 + NameLookup.List(pass.Table.ColumnNames);
             if (!CouldBeText(files)) throw new InvalidDataException($"{problem}: rename one");
-            TokenizeTexts(files, heldOut, writer);
+            TokenizeTexts(files, writer);
             return [new(NoticeCode.UnusedContent, $"{problem}, so the file is learned as plain text, with its markup")];
         }
     }
@@ -168,7 +226,8 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
                 string[] documents = [.. batch[0].Texts.ToArray().OfType<string>()];
                 skipped += batch.SkippedRows;
                 empty += batch.RowCount - documents.Length;
-                foreach (int[] tokens in options.Map(documents, document => Encode(document + "\n"))) writer.AddText(tokens);
+                int[][] encoded = options.Map(documents, document => Encode(document + "\n"));
+                foreach (int[] tokens in encoded) writer.AddText(tokens, startsDocument: true, Spelling);
             }
         });
 

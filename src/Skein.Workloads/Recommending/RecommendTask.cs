@@ -24,6 +24,7 @@ internal sealed class RecommendTask : LearningTask
         ModelTasks.Recommend, "--task recommend reads a user, an item, a weight and a time, and takes no gradient steps")
     {
         Goals = [ModelTasks.Recommend],
+        HasOwnSplit = true,
         Options =
         [
             UserOption, ItemOption, "--target", "--time-column", "--test-data", "--validation-split", "--skip-bad-rows", "--local-data",

@@ -1,4 +1,3 @@
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
@@ -14,12 +13,6 @@ internal sealed record BaseComparison(
 {
     /// <summary>The most prompts, the most tokens of an answer, and the most characters of any of these texts.</summary>
     public const int MostPrompts = 3, MostTokens = 32, MostCharacters = 400;
-
-    /// <summary>Whether the user's test data repeats training examples, so that its loss cannot show an improvement.</summary>
-    public bool TestsOnTrainingRows { get; init; }
-
-    /// <summary>The other examples of such test data; null if there are none.</summary>
-    public Dataset<(Tensor Features, Tensor Labels)>? UnseenTest { get; init; }
 }
 
 /// <summary>The end of a held-out prompt, and the start of the answer that the data has for it.</summary>

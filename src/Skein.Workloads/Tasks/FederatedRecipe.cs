@@ -97,6 +97,9 @@ internal sealed record PartyFile(string Path, TableOptions Options, string? Sour
     /// <summary>Names the group and ignored columns, which are withheld from the inputs; null for none.</summary>
     public ColumnRoles? Roles { get; init; }
 
+    /// <summary>The images to read of the path; null for those that <c>skein evaluate</c> would score, and for a table.</summary>
+    public ImageEntry[]? Images { get; init; }
+
     /// <summary>Whether 16-bit training images are scaled by the range that they use.</summary>
     public bool FitsWhiteLevel { get; init; }
 

@@ -28,7 +28,7 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
 
     public bool HasTestData => Splits!.HasValidationFiles || !TestsOnValidation;
 
-    /// <summary>Whether the samples are the rows of a table. Images have keys too, if they have groups.</summary>
+    /// <summary>Whether the samples are the rows of a table. Images have keys too, if they are related.</summary>
     public bool IsTable => Splits!.Split is not null && Task.Traits.PreprocessingKind != ImagePreprocessing.Kind;
 
     // Preparation may use a group or a time column for something else than the split, so only the keys tell how the rows were held out.
@@ -94,6 +94,7 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
     protected void Accept(TrainingData data)
     {
         Splits = data;
+        RequireAudit();
         if (Options.Threshold is not null)
         {
             Splits = data.Target is { Labels.Count: 2 } target

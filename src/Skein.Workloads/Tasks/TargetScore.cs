@@ -76,7 +76,8 @@ internal static class TargetScore
             IEnumerable<ScoredBatch> batches = kept?.Batches ?? scorer.Predict(context.Rows, target);
             if (context.Epochs is { } epochs) batches = batches.Select(epochs.Replace);
             if (crossFitsThreshold) batches = new CrossFit(blocks, owners).Decide([.. batches], target, context.Peers);
-            UnseenScore? unseen = keys?.Seen is { } seen ? new(target, seen, context.Rows.Owned.First) : null;
+            bool[]? seen = isTest ? context.Seen ?? keys?.Seen : null;
+            UnseenScore? unseen = seen is null ? null : new(target, seen, context.Rows.Owned.First);
             if (unseen is not null) batches = batches.Select(unseen.Observe);
             Evaluation evaluation = ScoredBatch.Evaluate(batches.Select(Observe), target, context.Peers, intervals);
             IReadOnlyDictionary<string, double>? unseenMetrics = unseen?.Finish(context.Peers);

@@ -57,6 +57,13 @@ internal abstract class TaskData(LearningTask task, TaskOptions options) : IDisp
     /// <summary>Builds the model that the fit starts from.</summary>
     public abstract nn.Module<Tensor, Tensor> CreateModel(string model, Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? embedding = null);
 
+    /// <summary>Throws unless the loaded split has been audited, so that no task reports a score that nothing has checked.</summary>
+    public void RequireAudit()
+    {
+        if (Splits?.Audit is not null || task.Traits.HasOwnSplit) return;
+        throw new InvalidOperationException($"the task '{task.Name}' cannot be scored: set TrainingData.Audit to the audit of its split");
+    }
+
     /// <summary>Throws unless the ranks have the same rows, without which their shares add up to none of their tables.</summary>
     public virtual void CheckSame(ReadingGroup peers) =>
         peers.CheckSame(Options.Data, $"{Rows:N0} training rows{(Identity.Checksum is { } sum ? $" with checksum {sum:x8}" : "")}");
@@ -73,6 +80,9 @@ internal abstract class TaskData(LearningTask task, TaskOptions options) : IDisp
 /// <summary>How rows were held out: <c>random</c>, <c>group</c>, <c>time</c> or <c>file</c>, and whose groups stayed together.</summary>
 internal sealed record HeldOutRows(string Kind, string? GroupColumn)
 {
+    /// <summary>Whether the user has chosen the rows.</summary>
+    public bool IsGiven => Kind == "file";
+
     public static HeldOutRows Of(TaskOptions options, bool hasTestData) => new(
         hasTestData ? "file" : options.TimeColumn is not null ? "time" : options.GroupColumn is not null ? "group" : "random",
         options.GroupColumn);

@@ -28,6 +28,11 @@ internal sealed record TaskTraits(string Name, string Summary)
     /// <summary>Whether each rank reads only its share of the data. Only such a task can train on each host's own files.</summary>
     public bool DividesData { get => field || Options.Contains("--local-data"); init; }
 
+    /// <summary>
+    /// Whether it needs no <see cref="SplitAudit"/>: it scores the series or users that it has learned, or a workload brings its split.
+    /// </summary>
+    public bool HasOwnSplit { get; init; }
+
     /// <summary>The <c>--model</c> that its <see cref="ILearner"/> fits, and what its steps are called; null for a network.</summary>
     public (string Model, string Steps)? Learner { get; private init; }
 

@@ -1,7 +1,6 @@
 using Skein.Data;
 using Skein.Data.Detection;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Data.Tests;
 using Skein.Data.Tests.Images;
@@ -101,7 +100,7 @@ public sealed class ImageGroupTests : IDisposable
         Assert.All(ranks, static data =>
         {
             Assert.StartsWith("3 groups", Assert.Single(ListWarnings(data)).Text, StringComparison.Ordinal);
-            Assert.Equal(ListPaths(data.Test!).Select(static file => TestClips.ClipOf(file) < Clips), data.Keys!.Of(RowRole.Test).Seen);
+            Assert.Equal(ListPaths(data.Test!).Select(static file => TestClips.ClipOf(file) < Clips), data.Audit.Seen);
         });
     }
 
@@ -219,7 +218,7 @@ public sealed class ImageGroupTests : IDisposable
         File.WriteAllText($"{folder}/classes.txt", "thing");
 
         var random = new PreparedDetection(folder, new(), initial: null);
-        var grouped = new PreparedDetection(folder, new() { GroupColumn = "subfolder" }, initial: null);
+        var grouped = new PreparedDetection(folder, new() { GroupColumn = "subfolder", Rules = DataRuleSet.Latest }, initial: null);
 
         Assert.Contains(random.Notices, static notice => notice.Kind == NoticeCode.GroupLeakage);
         Assert.Contains(random.Notices, static notice => notice.Kind == NoticeCode.DuplicateLeakage);
@@ -250,6 +249,7 @@ public sealed class ImageGroupTests : IDisposable
     private static ImageTask Plan(string layout, string reading, string? column) => new()
     {
         GroupColumn = column,
+        Rules = DataRuleSet.Latest,
         NeedsAllImages = false,
         Large = reading == "divided" ? (1, 1) : null,
         Streamed = reading == "streamed" ? new(1, 1, 1) : null,

@@ -77,7 +77,8 @@ public sealed class BlendingTests
         using var rows = new InMemoryDataset(zeros(100, 1), zeros(100));
         using var test = new InMemoryDataset(zeros(1, 1), zeros(1));
         RowKeys keys = isByTime ? new(new short[100], Times: times) : new(new short[100], groups, HasGroups: true);
-        var data = new Workloads.TrainingData(rows, test) { Validation = new(test), Target = Number, Split = new(_ => keys) };
+        var audit = SplitAudit.OfTable(new(_ => keys));
+        var data = new Workloads.TrainingData(rows, test) { Validation = new(test), Target = Number, Audit = audit };
 
         using var splits = new BlendSplits(data, width: 1, seed: 0, keepsValidation: false, ReadingGroup.Alone);
 

@@ -61,7 +61,7 @@ internal static class TaskSamples
         },
         ["LanguageModelTask"] = new(Prose, new() { Task = "language-model", Context = 8, BatchSize = 6 })
         {
-            Training = (8, null),
+            Training = (10, null),
             // The baseline guesses among the text's 16 characters.
             Errors = static run => (run.TestLoss, Math.Log(16)),
             Exemptions = { [TaskCheck.ExportPredictsAlike] = "skein generate takes no ONNX file; the export compares its own logits" },

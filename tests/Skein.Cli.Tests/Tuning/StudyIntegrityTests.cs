@@ -48,7 +48,7 @@ public sealed class StudyIntegrityTests : IDisposable
     {
         (Study study, string journal) = (Grid("0.1,0.3") with { Resume = true }, PathOf("study/study.jsonl"));
         await cluster.Tuner.RunAsync(study with { Trials = 1 }, Job, Token);
-        File.WriteAllText(journal, File.ReadAllText(journal).Replace(",\"default_data_rules\":5", ""));
+        File.WriteAllText(journal, File.ReadAllText(journal).Replace(",\"default_data_rules\":6", ""));
 
         StudyResult result = await cluster.Tuner.RunAsync(study, Job, Token);
 

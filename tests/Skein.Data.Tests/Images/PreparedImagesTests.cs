@@ -1,5 +1,4 @@
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Tests.Images;
 
@@ -29,8 +28,8 @@ public sealed class PreparedImagesTests : IDisposable
         var images = new PreparedImages(root);
         Assert.Equal(["cat", "dog"], images.Target.Labels);
         Assert.Equal([[1, 2, 101, 102], [3, 103], [4, 104]], new[] { images.Training, images.Validation, images.Test! }.Select(Shades));
-        Assert.Contains("plots", Assert.Single(images.Notices));
-        Assert.Equal(2, ImageSet.Of(ImageSet.Open(root), RowRole.Test, notice: null).Count);
+        Assert.Contains("plots", Assert.Single(images.Findings, static notice => notice.Code == "unused-file").Text);
+        Assert.Equal(2, ImageSplits.ChooseScored(ImageSet.Open(root), static _ => { }).Length);
     }
 
     [Theory]

@@ -25,7 +25,7 @@ public sealed class DividedCorpusTests : IDisposable
 
     [Theory]
     [Trait("Tier", "Full")]
-    [InlineData("text", false, 5)]
+    [InlineData("text", false, 6)]
     [InlineData("text", true, 5)]
     [InlineData("text", true, 4)]
     [InlineData("output", false, 5)]
@@ -44,7 +44,7 @@ public sealed class DividedCorpusTests : IDisposable
         Workload Create(CorpusOptions options) =>
             FineTuningWorkload.ForLanguageModel(model, data, new() { Context = 32, Rules = new(rules), Corpus = options });
 
-        Compare(Create, isDivided: rules == 5, "sample of…held-out sequences");
+        Compare(Create, isDivided: rules >= 5, rules == 6 ? "copies stay on one side" : "sample of…held-out sequences");
     }
 
     [Fact]
@@ -76,7 +76,7 @@ public sealed class DividedCorpusTests : IDisposable
         int[] expected = [.. model.Tokenizer.Encode(texts[0]), model.Tokenizer.EosToken!.Id, .. model.Tokenizer.Encode(texts[1])];
         var data = new LanguageData(folder.PathOf("books")) { TestData = folder.PathOf("books") };
 
-        TokenCorpus corpus = folder.Run(3, static rank => $"host{rank}", options =>
+        TokenSource corpus = folder.Run(3, static rank => $"host{rank}", options =>
             PreparedSequences.Prepare(model, data, new() { Corpus = options with { MayDivide = false } }))[2].Training.Corpus;
 
         Assert.Equal(expected, corpus.Read(new(0, (int)corpus.Length)));

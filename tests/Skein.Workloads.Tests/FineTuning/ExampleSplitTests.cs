@@ -26,7 +26,7 @@ public sealed class ExampleSplitTests : IDisposable
         Assert.Equal(200 * copies, splits.Sum(static split => split.Length));
         Assert.Equal(200, splits.Sum(static split => split.Distinct().Count()));
         Assert.All(splits[1..], split => Assert.InRange(split.Length, 15 * copies, 25 * copies));
-        Assert.Empty(data.Report.Notices);
+        Assert.Equal(copies > 1 ? ["duplicates"] : [], data.Report.Notices.Select(static notice => notice.Code));
     }
 
     [Fact]
@@ -42,10 +42,10 @@ public sealed class ExampleSplitTests : IDisposable
     }
 
     [Fact]
-    public void A_text_is_validated_on_the_part_before_its_test_split()
+    public void A_stored_run_validates_a_text_on_the_part_before_its_test_split()
     {
         string text = string.Concat(Enumerable.Range(0, 333).Select(static number => $"{number:000}"));
-        PreparedSequences data = Prepare(new(folder.Write("a.txt", text)));
+        PreparedSequences data = Prepare(new(folder.Write("a.txt", text)), rules: 5);
 
         // With <s>, the text has 1,000 tokens.
         Assert.Equal([text[809..899]], List(data.Validation!));
@@ -68,8 +68,8 @@ public sealed class ExampleSplitTests : IDisposable
     {
         var text = new LanguageData(folder.Write("a.txt", "the fox"));
 
-        Assert.True(Prepare(text with { TestData = folder.PathOf("./a.txt") }).TestsOnTrainingRows);
-        Assert.False(Prepare(text with { TestData = folder.Write("b.txt", "the dog") }).TestsOnTrainingRows);
+        Assert.NotNull(Prepare(text with { TestData = folder.PathOf("./a.txt") }).Audit.Seen);
+        Assert.Null(Prepare(text with { TestData = folder.Write("b.txt", "the dog") }).Audit.Seen);
     }
 
     [Fact]

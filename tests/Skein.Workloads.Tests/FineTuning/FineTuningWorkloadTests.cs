@@ -141,7 +141,7 @@ public sealed class FineTuningWorkloadTests : IDisposable
         Assert.Contains(problem, message);
         Workload skipping = FineTuningWorkload.ForLanguageModel(model, data with { Table = new() { SkipBadRows = true } });
         Assert.StartsWith("note: skipped 1 bad row", skipping.InspectData!().Report[^2]);
-        Assert.StartsWith("warning: 1 of 1 held-out examples have a copy", skipping.InspectData!().Report[^1]);
+        Assert.StartsWith("warning: 1 of 1 held-out example has a copy", skipping.InspectData!().Report[^1]);
     }
 
     [Theory]

@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Tests;
@@ -14,7 +15,8 @@ public sealed class DividedImagesTests : IDisposable
 {
     private const int Side = 12;
 
-    private static readonly ImageTask Small = new() { NeedsAllImages = false }, Large = Small with { Large = (1, 1) };
+    private static readonly ImageTask Small = new() { NeedsAllImages = false, Rules = DataRuleSet.Latest };
+    private static readonly ImageTask Large = Small with { Large = (1, 1) };
 
     private readonly string root = Directory.CreateTempSubdirectory("skein-images-").FullName;
 

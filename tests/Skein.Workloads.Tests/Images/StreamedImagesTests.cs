@@ -17,7 +17,7 @@ public sealed class StreamedImagesTests : IDisposable
 {
     private const int Images = 2800, Classes = 4, Batch = 97, Pixels = TestShards.Side * TestShards.Side;
 
-    private static readonly ImageTask Streamed = new() { NeedsAllImages = false, Streamed = new(1, 1, 1) };
+    private static readonly ImageTask Streamed = new() { NeedsAllImages = false, Streamed = new(1, 1, 1), Rules = DataRuleSet.Latest };
 
     private readonly string root = Directory.CreateTempSubdirectory("skein-streamed-").FullName;
 
@@ -86,7 +86,7 @@ public sealed class StreamedImagesTests : IDisposable
     }
 
     [Fact]
-    public void Identical_files_are_never_on_both_sides()
+    public void Identical_files_stay_on_one_side_and_are_marked_in_test_data()
     {
         // The padding gives all files one length and one end, so only their content tells them apart.
         static byte[] Alike(int number) => [.. TestShards.Encode(number), .. new byte[400 - TestShards.Encode(number).Length]];
@@ -99,13 +99,14 @@ public sealed class StreamedImagesTests : IDisposable
             ImageData drawn = Open(copied, Streamed with { Group = group });
             ImageData tested = Open(training, Streamed with { Group = group, TestData = test });
             Assert.Contains(drawn.Findings, static notice => notice.Code == "score-caveat");
-            Assert.Contains(tested.Findings, static notice => notice.Code == "duplicates");
+            Assert.Contains(tested.Findings, static notice => notice.Code == "duplicate-leakage");
+            Assert.Equal(ReadAll(tested, tested.Test!).Select(static number => number < 3), tested.Audit.Seen);
             return (Trained: ReadAll(drawn, drawn.Training), HeldOut: ReadAll(drawn, drawn.Validation),
-                Untested: (int[])[.. ReadAll(tested, tested.Training), .. ReadAll(tested, tested.Validation)]);
+                Kept: (int[])[.. ReadAll(tested, tested.Training), .. ReadAll(tested, tested.Validation)]);
         });
 
         Assert.Empty(ranks.SelectMany(static rank => rank.Trained).Intersect(ranks.SelectMany(static rank => rank.HeldOut)));
-        Assert.Equal(Enumerable.Range(3, 197), ranks.SelectMany(static rank => rank.Untested).Order());
+        Assert.Equal(Enumerable.Range(0, 200), ranks.SelectMany(static rank => rank.Kept).Order());
     }
 
     [Fact]
@@ -200,7 +201,7 @@ public sealed class StreamedImagesTests : IDisposable
         Assert.Equal(Open($"{root}/set", Streamed).Training.Checksum, before.Training.Checksum);
         int number = ReadAll(before, before.Validation)[0];
 
-        File.Delete($"{root}/set/{number % 2}/{number}.png");
+        File.WriteAllBytes($"{root}/set/{number % 2}/{number}.png", TestShards.Encode(1000));
         ImageData after = Open($"{root}/set", unpinned);
 
         Assert.Equal(before.Training.Count, after.Training.Count);

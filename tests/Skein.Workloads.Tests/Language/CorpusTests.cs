@@ -205,7 +205,7 @@ public sealed class CorpusTests : IDisposable
         var job = new TaskOptions { TestData = folder.Write("set/test.jsonl", rows.Replace("fox", "cat", StringComparison.Ordinal)) };
 
         Assert.Equal(PrepareSmall(training, job).Training.Checksum, PrepareSmall(folder.PathOf("set"), job).Training.Checksum);
-        MessageAssert.Names("warning: …test.jsonl is also trained on", PrepareSmall(job.TestData, job).Report);
+        MessageAssert.Names("warning: …300 of 300 held-out passages…test.jsonl", PrepareSmall(job.TestData, job).Report);
         MessageAssert.Names("note: …test.jsonl is part of the corpus…--test-data", PrepareSmall(folder.PathOf("set")).Report);
     }
 

@@ -75,17 +75,8 @@ internal static class AnnotatedImages
         string path, bool skipBad, Action<Notice> notice, ReadingGroup? group = null, bool orientsBySize = false)
     {
         AnnotatedImage[] all = Open(path, skipBad, notice, group, orientsBySize);
-        ILookup<RowRole?, AnnotatedImage> parts = all.ToLookup(static image => image.Split);
-        AnnotatedImage[][] choices = [[.. parts[RowRole.Test]], [.. parts[RowRole.Validation]], all];
-        AnnotatedImage[] chosen = Array.Find(choices, AnnotatedImage.HasObjects)
-            ?? throw new InvalidDataException($"{path} has no image with a box, so it cannot measure a detector: add annotations");
-        if (chosen.Length < all.Length)
-        {
-            notice.Invoke(NoticeCode.UnusedRows,
-                $"of {all.Length:N0} images in several splits, only {chosen.Length:N0} are used, such as {chosen[0].Entry.Path}");
-        }
-
-        return chosen;
+        if (AnnotatedImage.HasObjects(all)) return AnnotatedImage.CreateSources(notice).ChooseScored(all);
+        throw new InvalidDataException($"{path} has no image with a box, so it cannot measure a detector: add annotations");
     }
 
     /// <summary>Returns the share of a side by which a box may exceed its image.</summary>

@@ -57,7 +57,7 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
         {
             Dictionary<string, long> labels = images.CountLabels();
             if (labels.Count > 1 || labels.Keys.Any(classes.Contains)) return images;
-            files.NoteUnused("they have no labels; skein predict classifies them", notices);
+            files.Withdraw(ImageSplits.Unlabeled, notices);
             return ImageShare.Of([], images.Owners);
         }
 
@@ -79,7 +79,10 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
         int sharers = Math.Min(task.Workers.Local, owners.Size);
         var access = ImageAccess.Choose(parts.SelectMany(static ofSplit => ofSplit), sharers, task.EncodedBytes);
         ImageShare[] shares = Array.ConvertAll(parts, ofSplit => ImageShare.Index(ofSplit, access, task.GroupColumn, owners));
-        bool hasMasks = owners.Total(parts[0].Count(static part => part.HasMasks)) > 0;
+        int suspects = task.Rules.SharesHoldOut
+            ? parts.Sum(static ofSplit => ofSplit.Count(static part => part.HasMaskNames))
+            : parts[0].Count(static part => part.HasMaskSuffixes);
+        bool hasMasks = owners.Total(suspects) > 0;
         return hasMasks ? null : new(shares[0], shares[1], shares[2], access);
     }
 

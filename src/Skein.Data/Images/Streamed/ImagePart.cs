@@ -12,7 +12,10 @@ internal abstract class ImagePart
     public abstract IEnumerable<RemoteObject> Objects { get; }
 
     /// <summary>Whether an image is named like the mask of another one. Known after <see cref="Index"/>.</summary>
-    public bool HasMasks { get; protected set; }
+    public bool HasMaskNames { get; private set; }
+
+    /// <summary>Whether such a name ends like <c>7_mask.png</c>.</summary>
+    public bool HasMaskSuffixes { get; private set; }
 
     /// <summary>The bytes of the images that it holds in memory. Known after <see cref="Index"/>.</summary>
     public virtual long HeldBytes => 0;
@@ -29,6 +32,9 @@ internal abstract class ImagePart
 
     /// <summary>Returns the path of one of its images.</summary>
     public abstract string FindPath(IndexedImage image);
+
+    /// <summary>Returns the path of the file that holds one of its images.</summary>
+    public virtual string FindFile(IndexedImage image) => FindPath(image);
 
     /// <summary>Returns the encoded bytes of one of its images, and spools them if they were downloaded.</summary>
     /// <remarks>Images that are read one by one are mostly read again: the held-out ones, and the sample for the preprocessing.</remarks>
@@ -54,6 +60,14 @@ internal abstract class ImagePart
     {
         if (length > ImageDecoder.MaxBytes) return 0;
         return (int)(name.EndsWith(".bmp", StringComparison.OrdinalIgnoreCase) ? length : Math.Min(length, TailBytes));
+    }
+
+    /// <summary>Records whether an image may be a mask, given its relative name and its class folder.</summary>
+    protected void LookForMask(string name, string? label)
+    {
+        if (!ImageMasks.MayBeMask(name, label)) return;
+        HasMaskNames = true;
+        HasMaskSuffixes |= ImageMasks.HasSuffix(name);
     }
 
     /// <inheritdoc cref="Index"/>

@@ -33,6 +33,9 @@ internal sealed record ImageShare(IndexedImage[] Local, long[] Starts, ReadingGr
         return (selected, Of([.. Local.Where((_, at) => !selects(at))], Owners));
     }
 
+    /// <summary>Returns the images that have a role.</summary>
+    public ImageShare Select(RowRole[] roles, RowRole role) => Of([.. Local.Where((_, at) => roles[at] == role)], Owners);
+
     /// <summary>Returns the number of images with each label, without the unlabeled ones.</summary>
     public Dictionary<string, long> CountLabels()
     {
@@ -48,11 +51,6 @@ internal sealed record ImageShare(IndexedImage[] Local, long[] Starts, ReadingGr
     /// <summary>Returns the same for this rank's images. Not collective.</summary>
     public Dictionary<string, int> CountLocalLabels() =>
         Local.Select(static image => image.Label).OfType<string>().CountBy(static label => label).ToDictionary();
-
-    /// <summary>Returns the classes and groups of this rank's images. Not collective.</summary>
-    public GroupedSamples CollectGroups(string name, Dictionary<string, int> classes) => new(
-        name, Array.ConvertAll(Local, image => GroupedSamples.ToLabel(classes[image.Label!])),
-        Array.ConvertAll(Local, static image => image.Group));
 
     /// <summary>Returns a number that changes with the images, their labels and their order.</summary>
     public uint ComputeChecksum()

@@ -24,6 +24,9 @@ internal sealed class IndexedImage(ImagePart part, int number, long offset, int 
     /// <inheritdoc cref="ImageEntry.Group"/>
     public ulong Group { get; set; }
 
+    /// <inheritdoc cref="ImageEntry.Origin"/>
+    public ulong Origin { get; set; }
+
     /// <summary>The position of its bytes in the <see cref="ImageSpool"/>; negative if they are not there.</summary>
     public long SpoolOffset { get; set; } = -1;
 

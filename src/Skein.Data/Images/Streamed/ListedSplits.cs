@@ -2,7 +2,7 @@ using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
-/// <summary>The files of a streamed set by split, as <see cref="ImageSplits"/> chooses them for any other set.</summary>
+/// <summary>The files of a streamed set by split.</summary>
 /// <param name="Training">The files to train on.</param>
 /// <param name="Validation">The validation files, which may be none.</param>
 /// <param name="Test">The test files, which may be none.</param>
@@ -16,23 +16,11 @@ internal sealed record ListedSplits(ListedSplit Training, ListedSplit Validation
     public static ListedSplits? Open(string path, ImageTask task, StreamedSize size, List<Notice> notices)
     {
         if (ImageListing.Open(path, size) is not { } listing || !listing.Reaches(size)) return null;
-        RowRole?[] present = ListSplits(listing);
-        bool isOneSplit = present.Length == 1;
-        var training = new ListedSplit(listing, isOneSplit ? present : [RowRole.Training, null]);
-        if (training.Groups is []) return null;
-        if (!isOneSplit) new ListedSplit(listing, [RowRole.LeftOut]).NoteUnused("they lie beside the splits", notices);
-        ListedSplit validation = Choose(RowRole.Validation, task.ValidationSplit is null ? null : "--validation-split was given");
-        ListedSplit? test = Choose(RowRole.Test, task.TestData is null ? null : "--test-data was given");
-        if (task.TestData is { } other) test = OpenTest(other, size, notices);
-        return test is null ? null : new(training, validation, test);
-
-        ListedSplit Choose(RowRole role, string? replaced)
-        {
-            var split = new ListedSplit(listing, isOneSplit ? [] : [role]);
-            if (replaced is null) return split;
-            split.NoteUnused(replaced, notices);
-            return split with { Roles = [] };
-        }
+        ImageListing? other = task.TestData is null ? listing : ImageListing.Open(task.TestData, size);
+        if (other is null) return null;
+        RowRole?[]? tested = task.TestData is null ? null : CreateSources(other, notices).ChooseScored(ListSplits(other));
+        SplitSides<RowRole?> sides = CreateSources(listing, notices).Choose(ListSplits(listing), tested, task.ValidationSplit);
+        return sides.Training is [] ? null : new(new(listing, sides.Training), new(listing, sides.Validation), new(other, sides.Test));
     }
 
     /// <inheritdoc cref="ImageListing.Compare"/>
@@ -45,15 +33,13 @@ internal sealed record ListedSplits(ListedSplit Training, ListedSplit Validation
     private static RowRole?[] ListSplits(ImageListing listing) =>
         [.. listing.Groups.Select(static group => group.Example.Split).Distinct()];
 
-    private static ListedSplit? OpenTest(string path, StreamedSize size, List<Notice> notices)
+    // No rank holds the names of all files, so each source is a whole split.
+    private static SplitSources<RowRole?> CreateSources(ImageListing listing, List<Notice> notices)
     {
-        if (ImageListing.Open(path, size) is not { } listing) return null;
-        var all = new ListedSplit(listing, ListSplits(listing));
-        ListedSplit[] candidates = [new(listing, [RowRole.Test]), new(listing, [RowRole.Validation])];
-        ListedSplit? chosen = Array.Find(candidates, static split => split.Groups.Any(static group => MayBeLabeled(group.Example)));
-        if (chosen is null || all.Roles.Length == 1) return all;
-        new ListedSplit(listing, [.. all.Roles.Except(chosen.Roles)]).NoteUnused("--test-data takes one split", notices);
-        return chosen;
+        return new(static split => split, splits => new ListedSplit(listing, splits).Describe(), notices.Add)
+        {
+            FindDefect = splits => listing.FindGroups(splits).Any(static one => MayBeLabeled(one.Example)) ? null : ImageSplits.Unlabeled,
+        };
 
         static bool MayBeLabeled(ImageEntry file) => file.Label is not null || TarShard.IsShard(file.File);
     }
@@ -66,11 +52,14 @@ internal sealed record ListedSplit(ImageListing Listing, RowRole?[] Roles)
 
     public ImagePart[] Deal(ReadingGroup owners) => Listing.Deal(Roles, owners);
 
-    public void NoteUnused(string reason, List<Notice> notices)
+    public string Describe() => SplitNames.Describe(Groups[0].Example.Path, Groups.Sum(static group => group.Files), "file");
+
+    /// <summary>Replaces the note of its purpose, once its content has shown that it cannot be scored.</summary>
+    public void Withdraw(string reason, List<Notice> notices)
     {
-        if (Groups is not [var first, ..] groups) return;
-        long files = groups.Sum(static group => group.Files);
-        notices.Add(NoticeCode.UnusedRows,
-            $"{Plural.Count(files, "file")}, such as {first.Example.Path}, {Plural.Choose(files, "is", "are")} not used: {reason}");
+        if (Groups is []) return;
+        notices.Remove(SplitNames.NotePurpose(Describe(), isScored: true));
+        notices.Remove(SplitNames.NotePurpose(Describe(), isScored: false));
+        notices.Add(SplitNames.NoteUnused(Describe(), reason));
     }
 }

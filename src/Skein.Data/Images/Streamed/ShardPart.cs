@@ -33,6 +33,8 @@ internal sealed class ShardPart(DataFile file) : ImagePart
         return $"{file.Name}/{Encoding.UTF8.GetString(rest[..rest.IndexOf((byte)0)])}";
     }
 
+    public override string FindFile(IndexedImage image) => file.Name;
+
     public override byte[][] ReadRun(ReadOnlySpan<IndexedImage> images)
     {
         IndexedImage first = images[0];
@@ -68,17 +70,18 @@ internal sealed class ShardPart(DataFile file) : ImagePart
         ranges?.ReadAhead = isCompressed ? ChunkBytes : LongestGap;
         var found = TarShard.Walk(file.Name, stream, Access.Unpacked, groupColumn, Visit);
         names = joinedNames.WrittenSpan.ToArray();
-        foreach ((IndexedImage image, string? label, ulong group) in found)
+        foreach ((IndexedImage image, string? label, ulong group, ulong origin) in found)
         {
             image.Label = label;
             image.Group = group;
+            image.Origin = origin;
         }
 
         return [.. found.Select(static entry => entry.Image)];
 
         IndexedImage Visit(string name, TarEntry entry)
         {
-            HasMasks |= ImageSplits.IsNamedLikeMask(name);
+            LookForMask(name, label: null);
             Encoding.UTF8.GetBytes(name, joinedNames);
             joinedNames.Write([(byte)0]);
             imageBytes += entry.Length;

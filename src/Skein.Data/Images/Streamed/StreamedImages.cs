@@ -34,8 +34,8 @@ internal sealed record StreamedImages(
 
     public required StreamedMemory Memory { get; init; }
 
-    /// <inheritdoc cref="PreparedImages.Keys"/>
-    public required SplitKeys? Keys { get; init; }
+    /// <inheritdoc cref="PreparedImages.Audit"/>
+    public required SplitAudit Audit { get; init; }
 
     /// <summary>Indexes and splits a set. Collective.</summary>
     /// <returns>Null on all ranks if the set is small, or needs the checks that only <see cref="PreparedImages"/> makes.</returns>
@@ -73,10 +73,16 @@ internal sealed record StreamedImages(
         (Target target, _) = TargetFit.Of("label", found, task.Initial?.Target, task.PositiveLabel, notices);
         Dictionary<string, int> classes = MapLabels(index, labels.Keys, target, name);
 
-        index = StreamedHoldOut.Separate(index, name, task, notices);
-        (ImageShare validation, ImageShare training) = Split();
+        if (task is { TestData: not null, Rules.SharesHoldOut: true }) index = StreamedKeys.RemoveTestFiles(index, notices);
+        bool hasValidationFiles = index.Validation.Count > 0;
+        SplitRequest request = task.PlanSplit(notices) with { Ranks = task.Group };
+        var keys = StreamedKeys.Read(index, name, classes, hasGroups: task.GroupColumn is not null);
+        index = task.Rules.SharesHoldOut ? keys.Split(index, request) : ReleasedStreamedSplit.Split(index, keys, task, request);
+        notices.Add(NoticeCode.ScoreCaveat,
+            $"{name} is streamed, so only identical files are kept on one side of the split; only a sample is searched for near-copies");
+
+        (ImageShare training, ImageShare validation, _, _) = index;
         var sample = StreamedSample.Decode(training, index.Test, name, task, notices);
-        sample.WarnOfNearCopies(index.Test.Count > 0 ? index.Test : validation, task, notices);
         ImagePreprocessing preprocessing = sample.FitPreprocessing(task);
         bool areShards = splits.Training.Listing is ShardListing;
         StreamLayout layout = StreamLayout.Measure(training, target.Width, areShards);
@@ -92,10 +98,8 @@ internal sealed record StreamedImages(
         // Ranks that share all images take only some of each block.
         bool readsBlocks = layout.BlockImages > 1 && (task.Group.Size > 1 || task.Workers.Total == 1);
         StreamedMemory memory = StreamedMemory.Measure(training, areShards, bufferedImages: readsBlocks ? layout.WindowImages : 0);
-        var grouped = new GroupedSplits(
-            training.CollectGroups(name, classes), validating.Images.CollectGroups("the validation split", classes),
-            testing?.Images.CollectGroups(task.TestData ?? "the test split", classes), IsDrawn: index.Validation.Count == 0);
-        SplitKeys? keys = ImageGroups.Check(grouped, task.GroupColumn, task.Group, notices);
+        SplitAudit audit = RunAudit();
+        sample.WarnOfNearCopies(index.Test.Count > 0 ? index.Test : validation, task, notices);
         return new(name, target, preprocessing, layout, notices)
         {
             Training = new(training, preprocessing.Shape, classes, index.Access, TryReserve(training))
@@ -105,18 +109,20 @@ internal sealed record StreamedImages(
             },
             Validation = validating,
             Test = testing,
-            HasValidationFiles = index.Validation.Count > 0,
+            HasValidationFiles = hasValidationFiles,
             Checksum = checksum,
             IsDealt = isDealt,
             Memory = memory,
-            Keys = keys,
+            Audit = audit,
         };
 
-        (ImageShare HeldOut, ImageShare Training) Split()
+        SplitAudit RunAudit()
         {
-            if (index.Validation.Count > 0) return (index.Validation, index.Training);
-            if (task.GroupColumn is null) return StreamedHoldOut.Draw(index.Training, task, index.Test.Count > 0, notices);
-            return StreamedHoldOut.DrawGroups(index, index.Training.CollectGroups(name, classes), task, notices);
+            SampleKeys trained = keys.Collect(training);
+            SampleKeys validated = keys.Collect(validating.Images, ImageKeys.ValidationName);
+            SampleKeys? tested = testing is null ? null : keys.Collect(testing.Images, task.TestData ?? ImageKeys.TestName);
+            if (tested is null && !hasValidationFiles) ImageGroups.WarnOfSubfolders(trained, validated, request);
+            return SplitAudit.Run(trained, validated, tested, request);
         }
 
         // No other image may stand in for a held-out one, so those that are to be skipped must be known beforehand. So must one

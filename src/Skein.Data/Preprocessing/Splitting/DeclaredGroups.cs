@@ -1,15 +1,5 @@
 namespace Skein.Data.Preprocessing;
 
-/// <summary>This rank's consecutive samples of one split, with their groups.</summary>
-/// <param name="Name">Names the split in messages.</param>
-/// <param name="Labels">Each sample's class; 0 if there are no classes.</param>
-/// <param name="Groups">The hash of each sample's group, or <see cref="CellKeys.Missing"/>.</param>
-internal sealed record GroupedSamples(string Name, short[] Labels, ulong[] Groups)
-{
-    /// <summary>Returns the label of a class. Classes beyond the range share one, and are only balanced together.</summary>
-    public static short ToLabel(int index) => (short)(index % short.MaxValue);
-}
-
 /// <summary>Checks and splits the groups of <c>--group-column</c>, for data of any kind. All methods are collective.</summary>
 /// <param name="column">The option's value.</param>
 /// <param name="unit">The noun for a sample, such as <c>row</c>.</param>
@@ -37,7 +27,7 @@ internal sealed class DeclaredGroups(string column, string unit, ReadingGroup ra
     }
 
     /// <summary>Returns the keys of samples whose duplicates the caller separates.</summary>
-    public RowKeys CreateKeys(GroupedSamples samples)
+    public RowKeys CreateKeys(SampleKeys samples)
     {
         long[] starts = ranks.Starts(samples.Groups.Length);
         int[] units = Number(samples.Groups, (int)starts[ranks.Rank]);
@@ -45,24 +35,25 @@ internal sealed class DeclaredGroups(string column, string unit, ReadingGroup ra
     }
 
     /// <summary>Holds out whole groups, with similar shares of the classes on both sides.</summary>
-    /// <param name="samples">All samples.</param>
+    /// <param name="keys">The keys of all samples.</param>
     /// <param name="holdOut">Has the share and the seed.</param>
     /// <param name="isScored">Whether the held-out samples give the reported score.</param>
     /// <exception cref="InvalidDataException">There are fewer than two groups.</exception>
-    public RowRole[] Split(GroupedSamples samples, HoldOut holdOut, bool isScored)
+    public RowRole[] Split(RowKeys keys, HoldOut holdOut, bool isScored)
     {
-        CheckMissing(samples.Groups, samples.Name);
-        RowKeys keys = CreateKeys(samples);
         RowRole[] roles = holdOut.Roles(keys);
         if (isScored) WarnIfFew(keys.Of(roles, RowRole.Validation), "the metrics are uncertain: raise --validation-split, or add groups");
-        long[] trained = keys.Of(roles, RowRole.Training).ClassRows();
-        int untrained = keys.ClassRows().Where((rows, label) => rows > 0 && trained.ElementAtOrDefault(label) == 0).Count();
+        int untrained = keys.CountUntrainedClasses(roles);
         if (untrained == 0) return roles;
         notices.Add(NoticeCode.RareClass,
             $"all groups of {Plural.Count(untrained, "class")} are held out, so the model cannot learn "
             + $"{Plural.Choose(untrained, "it", "them")}: add groups");
         return roles;
     }
+
+    /// <summary>Notes that the validation split ignores the groups. The test split never does.</summary>
+    public void NoteRandomValidation() => notices.Add(NoticeCode.ScoreCaveat,
+        $"the groups of '{column}' are too few or uneven to validate on whole ones, so random {unit}s choose the saved step");
 
     /// <summary>Warns if the held-out samples have few groups.</summary>
     /// <param name="heldOut">Their keys.</param>
@@ -88,27 +79,12 @@ internal sealed class DeclaredGroups(string column, string unit, ReadingGroup ra
         return seen;
     }
 
-    /// <summary>Returns the keys of the scored samples, with their overlap with the samples that have shaped the model.</summary>
-    public RowKeys CreateTestKeys(GroupedSamples tested, ulong[] trained, string trainedName)
+    /// <summary>Returns the same; null, with a note, if no test sample has a group.</summary>
+    public bool[]? FindOverlap(SampleKeys tested, ulong[] trained, string trainedName)
     {
-        if (ranks.Total(tested.Groups.Count(static group => group != CellKeys.Missing)) == 0)
-        {
-            notices.Add(NoticeCode.ScoreCaveat, $"no {unit} of {tested.Name} has a '{column}', so an overlap of groups cannot be found");
-            return new(tested.Labels) { Group = ranks };
-        }
-
-        bool[] seen = FindOverlap(trained, trainedName, tested.Groups, tested.Name);
-        return CreateKeys(tested) with { Seen = TestOverlap.KeepPartial(seen, ranks) };
-    }
-
-    /// <summary>Returns the keys of finished splits, and warns if the scored one shares groups with the others.</summary>
-    /// <param name="training">The training samples.</param>
-    /// <param name="validation">The validation samples.</param>
-    /// <param name="test">The test samples; null if the validation samples are scored.</param>
-    public SplitKeys CreateSplitKeys(GroupedSamples training, GroupedSamples validation, GroupedSamples? test)
-    {
-        ulong[] trained = test is null ? training.Groups : [.. training.Groups, .. validation.Groups];
-        RowKeys[] keys = [CreateKeys(training), CreateKeys(validation), CreateTestKeys(test ?? validation, trained, training.Name)];
-        return new(role => keys[(int)role]);
+        long grouped = ranks.Total(tested.Groups.Count(static group => group != CellKeys.Missing));
+        if (grouped > 0) return FindOverlap(trained, trainedName, tested.Groups, tested.Name);
+        notices.Add(NoticeCode.ScoreCaveat, $"no {unit} of {tested.Name} has a '{column}', so an overlap of groups cannot be found");
+        return null;
     }
 }

@@ -3,7 +3,7 @@ using Skein.Training;
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
-/// The splitter: holds out a share of any data by one of four policies. A row's side follows from its own key or position and from counts
+/// The draw: holds out a share of any data by one of four policies. A row's side follows from its own key or position and from counts
 /// that add up over parts of the data: rows per class (<b>stratified</b>), per unit and class (<b>whole units</b>), per time or in all
 /// (<b>latest</b>), or none (<b>hashed</b>). Released runs resume only on the same split, so each kind of data keeps its rounding, and
 /// recommenders store this record's name and properties.
@@ -20,7 +20,7 @@ internal sealed record HoldOut(double Share, long Seed = 0)
     public static HoldOut Of(double? share, long seed = 0, bool hasTestData = false) =>
         new(ValidationSplit.Check(share ?? (hasTestData ? DefaultShare : PreparedTable.DefaultSplit)), seed);
 
-    /// <summary>Splits a table by the policy that its keys call for: latest, whole units or stratified.</summary>
+    /// <summary>Splits samples by the policy that its keys call for: latest, whole units or stratified.</summary>
     /// <exception cref="InvalidDataException">There are too few groups or times.</exception>
     public RowRole[] Roles(RowKeys keys)
     {

@@ -255,6 +255,13 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
         return rows;
     }
 
+    /// <summary>Returns the number of classes that have rows, but none to train on.</summary>
+    public int CountUntrainedClasses(RowRole[] roles)
+    {
+        long[] trained = Of(roles, RowRole.Training).ClassRows();
+        return ClassRows().Where((rows, label) => rows > 0 && trained.ElementAtOrDefault(label) == 0).Count();
+    }
+
     public InvalidDataException TooFew(long units, int parts) => new(
         (HasGroups && Times is null
             ? $"--group-column has {Plural.Count(units, "separate group")}"

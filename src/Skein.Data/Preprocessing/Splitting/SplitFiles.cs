@@ -31,19 +31,11 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
         return new([.. splits[RowRole.Training]], [.. splits[RowRole.Validation]], testPath is null ? [.. splits[RowRole.Test]] : []);
     }
 
-    /// <summary>Returns the files that are named like held-out data, if others are named like training data.</summary>
-    public static DataFile[] ListHeldOut(DataFile[] files)
-    {
-        ILookup<RowRole?, DataFile> splits = files.ToLookup(static file => RoleOf(file, anywhere: true));
-        return splits[RowRole.Training].Any() ? [.. splits[RowRole.Test], .. splits[RowRole.Validation]] : [];
-    }
-
     /// <summary>Returns a text that is the same for all paths to a file.</summary>
     public static string PlaceOf(DataFile file) => LocalPath.SchemeOf(file.Name) is null ? LocalPath.Resolve(file.Name) : file.Name;
 
     /// <summary>Names one or more files for a message.</summary>
-    public static string NameOf(IEnumerable<DataFile> files) =>
-        files.First().Name + (files.Count() is > 1 and var count ? $" with {Plural.Count(count - 1, "more file")}" : "");
+    public static string NameOf(IEnumerable<DataFile> files) => SplitNames.Describe(files.First().Name, files.Count(), "file");
 
     /// <summary>Opens the files of a plan as training, validation and test data.</summary>
     /// <param name="plan">Has a <see cref="TablePlan.Source"/>.</param>
@@ -68,10 +60,10 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
 
     private (Table? Test, Table? Validation) OpenHeldOut(TablePlan plan, Table? test, TableOptions options, List<Notice> notices)
     {
-        if (OpenLabeled(Test) is { } named) test = Noted(named, "gives the test metrics");
+        if (OpenLabeled(Test) is { } named) test = Noted(named, isScored: true);
         if (OpenLabeled(Validation) is not { } held) return (test, null);
-        if (test is null) return (Noted(held, "gives the test metrics"), null);
-        if (plan is { IsScoredEarlier: false, ValidationSplit: null }) return (test, Noted(held, "decides early stopping"));
+        if (test is null) return (Noted(held, isScored: true), null);
+        if (plan is { IsScoredEarlier: false, ValidationSplit: null }) return (test, Noted(held, isScored: false));
         string option = plan switch { { Refit: true } => "--refit", { Folds: not null } => "--folds", _ => "--validation-split" };
         notices.Add(NoticeCode.UnusedFile, $"left out {held.Name}, because {option} chooses the rows");
         return (test, null);
@@ -85,14 +77,16 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
             return null;
         }
 
-        Table Noted(Table table, string purpose)
+        Table Noted(Table table, bool isScored)
         {
-            notices.Add(NoticeCode.HeldOutRows, $"{table.Name} {purpose} because of its name, and is not trained on");
+            notices.Add(SplitNames.NotePurpose(table.Name, isScored));
             return table;
         }
     }
 
-    // The outermost name decides, as in test/train-delays.csv.
-    private static RowRole? RoleOf(DataFile file, bool anywhere) => file.Folder.Split('/').Append(Path.GetFileName(file.Name))
+    /// <summary>Returns the split that a file's path names, or null. The outermost name decides, as in test/train-delays.csv.</summary>
+    /// <param name="file">The file.</param>
+    /// <param name="anywhere">Whether a word counts among others too, as in claims_test.csv.</param>
+    public static RowRole? RoleOf(DataFile file, bool anywhere) => file.Folder.Split('/').Append(Path.GetFileName(file.Name))
         .Select(name => anywhere ? SplitNames.LastIn(name) : SplitNames.HeldOut(name)).FirstOrDefault(static role => role is not null);
 }

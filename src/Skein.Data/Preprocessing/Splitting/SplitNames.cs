@@ -2,7 +2,7 @@ using System.Text.RegularExpressions;
 
 namespace Skein.Data.Preprocessing;
 
-/// <summary>The words by which the name of a file or folder stands for a split, for tables and images alike.</summary>
+/// <summary>The words by which the name of a file or folder stands for a split, for data of any kind.</summary>
 internal static partial class SplitNames
 {
     /// <summary>Returns the split that a name such as <c>seg_train</c> or <c>val2017</c> stands for or null, and its other words.</summary>
@@ -21,6 +21,17 @@ internal static partial class SplitNames
     /// <summary>Returns the split of a name such as <c>test-01.csv</c>, which is held out even with no training split beside it.</summary>
     public static RowRole? HeldOut(string name) =>
         Find(SingleWord().Match(name).Groups["word"].Value.ToLowerInvariant()) is (var split, StandsAlone: true) ? split : null;
+
+    /// <summary>Names one or more files or images by the first, as a singular.</summary>
+    public static string Describe(string first, long count, string unit) =>
+        count > 1 ? $"{first} with {Plural.Count(count - 1, $"more {unit}")}" : first;
+
+    /// <summary>Returns the note that a split is held out by its name.</summary>
+    public static Notice NotePurpose(string name, bool isScored) => new(NoticeCode.HeldOutRows,
+        $"{name} {(isScored ? "gives the test metrics" : "is the validation data")} because of its name, and is not trained on");
+
+    /// <summary>Returns the note that a named split has no part in the job.</summary>
+    public static Notice NoteUnused(string name, string reason) => new(NoticeCode.UnusedFile, $"left out {name}: {reason}");
 
     private static IEnumerable<string> WordsOf(string name) => Word().Matches(name).Select(static word => word.Value.ToLowerInvariant());
 

@@ -14,14 +14,7 @@ internal static class TestOverlap
     {
         bool[]? seen = FindRepeatedRows(draft, scanned);
         if (inTrainedGroups is not null) seen = [.. inTrainedGroups.Select((isTrained, row) => isTrained || seen?[row] == true)];
-        return seen is null ? null : KeepPartial(seen, draft.Table.Group);
-    }
-
-    /// <summary>Returns the marks of the seen rows; null if all or none are seen, which leaves no second score. Collective.</summary>
-    public static bool[]? KeepPartial(bool[] seen, ReadingGroup ranks)
-    {
-        long marked = ranks.Total(seen.AsSpan().Count(true));
-        return marked > 0 && marked < ranks.Total(seen.Length) ? seen : null;
+        return seen is null ? null : SplitAudit.KeepPartial(seen, draft.Table.Group);
     }
 
     private static bool[]? FindRepeatedRows(TableDraft draft, ScannedTables scanned)
@@ -29,8 +22,7 @@ internal static class TestOverlap
         // A test on the training files themselves has a warning of its own.
         if (draft.Files.TestsOnTrainingFiles || scanned is not { OverlapPrints: { } trained, Test.Prints: { } tested }) return null;
         ReadingGroup ranks = draft.Table.Group;
-        int[] trainedCopies = ByKey.CountFrom(ranks, [.. tested, .. trained], tested.Length);
-        bool[] seen = [.. trainedCopies.Take(tested.Length).Select(static copies => copies > 0)];
+        bool[] seen = SplitAudit.FindCopies(tested, trained, ranks);
         long repeats = ranks.Total(seen.AsSpan().Count(true));
         if (repeats == 0) return null;
 

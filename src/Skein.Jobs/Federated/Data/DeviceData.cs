@@ -30,6 +30,9 @@ internal sealed record DeviceData(
     /// <inheritdoc cref="SiteSplit.TestBlocks"/>
     public byte[]? TestBlocks { get; init; }
 
+    /// <inheritdoc cref="SiteSplit.SeenTests"/>
+    public bool[]? SeenTests { get; init; }
+
     /// <summary>The rows that set an anomaly detector's threshold; null for other models.</summary>
     public InMemoryDataset? Calibration { get; init; }
 
@@ -42,7 +45,7 @@ internal sealed record DeviceData(
     /// <summary>The groups that the training counts.</summary>
     public RowGroups Groups { get; init; } = RowGroups.None;
 
-    public SiteRows Rows => new(Train, Validation, Test) { TestBlocks = TestBlocks, Groups = Groups };
+    public SiteRows Rows => new(Train, Validation, Test) { TestBlocks = TestBlocks, SeenTests = SeenTests, Groups = Groups };
 
     /// <summary>Reads the device's own files for a workload's model, or else its partition of the workload's data.</summary>
     public static async Task<DeviceData> LoadAsync(
@@ -86,9 +89,9 @@ internal sealed record DeviceData(
     public static async Task<DeviceData> LoadAsync(
         DeviceJob job, SchemaFederation task, OwnFiles files, CancellationToken cancellationToken)
     {
-        var split = SiteSplit.Read(job, task, files);
         SiteHistory history = Usage.OfData(() => SiteHistory.Read(job.Options.StateDirectory));
         int run = job.Options.Run ?? 0;
+        var split = SiteSplit.Read(job, task, files, history.FindRules(run));
 
         // A restart must find the same split, so only the first process of a training looks for changed rows.
         if (run != history.Run) history = history.FollowUpdates(split.Train.Samples);
@@ -139,6 +142,7 @@ internal sealed record DeviceData(
             Validation = validation,
             Calibration = task.Calibration is null ? null : validation,
             TestBlocks = split.TestBlocks,
+            SeenTests = split.SeenTests,
             Groups = job.Options.HasGroups ? RowGroups.Of(split) : RowGroups.None,
             All = task.Refits ? split.All.Encode(description) : null,
         };

@@ -95,7 +95,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
             Agreed = scoring.DescribeFrom(calibration);
         }
 
-        TaskScore score = task.Score(Agreed!, model, rows);
+        TaskScore score = task.Score(Agreed!, model, rows with { SeenTests = sides.SeenTests });
         summary = summary.With(score);
         return isPrivate ? summary with { BaselineMetrics = null } : summary;
     }

@@ -23,6 +23,9 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     /// <summary>The <see cref="RowKeys.Blocks"/> of the test samples.</summary>
     public byte[]? TestBlocks { get; private init; }
 
+    /// <summary>The <see cref="RowKeys.Seen"/> of separate test samples. It never leaves the site.</summary>
+    public bool[]? SeenTests { get; private init; }
+
     /// <summary>The target with the limits of its extreme values in these samples; null if they were not checked.</summary>
     public Target? OwnTarget { get; private init; }
 
@@ -44,7 +47,12 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with { ValidationSplit = job.ValidationSplit };
         ColumnRoles? roles = task.Rules.CountsGroupsOfCategories || task.Schema.Image is not null ? asked.Roles : null;
         if (job.ValidationSplit is not null) files = files with { Test = null };
-        SiteSplit whole = Read(task, files, job.TableOptions, sourceColumn, roles);
+        var sources = new SiteSources(task, files, job.TableOptions, task.Rules)
+        {
+            SourceColumn = sourceColumn,
+            Share = job.ValidationSplit,
+        };
+        SiteSplit whole = sources.Read(roles);
         // The checks count private rows, which would be outside the guarantee.
         if (task.Privacy is not null) return whole.Undivided(task, asked, "under differential privacy");
         SiteSplit split = task.Rules.SplitsSitesLikeTraining
@@ -56,14 +64,16 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     }
 
     /// <summary>Splits a device's data. Its notices stay on the device.</summary>
+    /// <remarks>A coordinator publishes no rules for images, so a site keeps <paramref name="ownRules"/> in its history.</remarks>
     /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
-    public static SiteSplit Read(DeviceJob job, SchemaFederation task, OwnFiles files)
+    public static SiteSplit Read(DeviceJob job, SchemaFederation task, OwnFiles files, DataRuleSet? ownRules = null)
     {
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with
         {
             ValidationSplit = task.Schema.HasTarget ? null : 1.0 / ThresholdRowsOneIn,
         };
-        SiteSplit whole = Read(task, files, job.TableOptions, sourceColumn: null, asked.Roles.Ignore(job.Ignore));
+        if (ownRules is not null && task.Rules.SharesHoldOut) asked = asked with { Rules = ownRules };
+        SiteSplit whole = new SiteSources(task, files, job.TableOptions, asked.Rules).Read(asked.Roles.Ignore(job.Ignore));
         if (!task.Rules.SplitsSitesLikeTraining) return Unchanged("in a federation that an earlier release began");
 
         // One more row can move others across the split, which the accounting for samples does not allow. A device that keeps its own
@@ -74,6 +84,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         }
 
         // A private run sends no scores, so it holds rows out only for the site's own use.
+        if (task.Privacy is not null) whole = whole.WithoutValidation("under differential privacy");
         SiteSplit split = whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue);
         if (!task.Schema.HasTarget) return split.Validation is null ? throw TooFew() : split;
         return task.Privacy is null || job.Compare || whole.Test is not null || NamesColumns(asked)
@@ -99,7 +110,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     public static SiteSplit ReadWhole(DeviceJob job, SchemaFederation task, OwnFiles files)
     {
         ColumnRoles roles = PlanSplit(task, job.GroupColumn, time: null, job.Seed).Roles.Ignore(job.Ignore);
-        return Read(task, files, job.TableOptions, sourceColumn: null, roles);
+        return new SiteSources(task, files, job.TableOptions, task.Rules).Read(roles);
     }
 
     /// <summary>Returns the split in which some held-out samples train instead. Separate test data stays as it is.</summary>
@@ -116,18 +127,6 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         Selection? Rest(Selection? side) => side?.Rows.Except(moved).ToArray() is [_, ..] rows ? new(Train.Samples, rows) : null;
     }
 
-    private static SiteSplit Read(SchemaFederation task, OwnFiles files, TableOptions options, string? sourceColumn, ColumnRoles? roles)
-    {
-        PartySamples training = task.Read(files.Train, options, sourceColumn, roles);
-        bool lacksGroups = training.Images?.All(static image => image.Entry.Group == CellKeys.Missing) == true;
-        if (lacksGroups && roles?.Group is { } column) throw new UsageException(ImageGroups.RefuseAbsent(column, files.Train).Message);
-        if (files.Test is null) return new(new(training), null, null);
-
-        // Test data need have only the schema's columns.
-        ColumnRoles withheld = new ColumnRoles(task.Schema.Target.Name) { Group = roles?.Group }.Ignore(training.Rows?.Withheld ?? []);
-        return new(new(training), null, new(task.Read(files.Test, options, roles: withheld, training: training)));
-    }
-
     private static TablePlan PlanSplit(SchemaFederation task, string? group, string? time, long seed)
     {
         var roles = new ColumnRoles(task.Schema.Target.Name)
@@ -140,24 +139,6 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
     private static bool NamesColumns(TablePlan asked) => (asked.Roles.Group ?? asked.Roles.Time) is not null;
 
-    // As in training on one machine, the copies of an image follow the first one, and those of a test image are left out. So are those
-    // that would have to leave their group.
-    private static RowRole[] JoinCopies(RowRole[] roles, long[] hashes, long[] tested, bool hasGroups)
-    {
-        var first = tested.Distinct().ToDictionary(static hash => hash, static _ => RowRole.LeftOut);
-        RowRole[] joined = [.. hashes.Zip(roles, (hash, role) => first.TryAdd(hash, role) ? role : first[hash])];
-        if (hasGroups) joined = [.. joined.Zip(roles, static (moved, role) => moved == role ? role : RowRole.LeftOut)];
-        if (roles.Except(joined).Any(static role => role != RowRole.Validation))
-        {
-            NoticeLog.Raise(NoticeCode.DuplicateLeakage,
-                "too few images differ to keep their copies on one side of the split, so the score is too good: add other images");
-            return roles;
-        }
-
-        if (!joined.SequenceEqual(roles)) NoticeLog.Raise(NoticeCode.Duplicates, "the copies of an image stay on one side of the split");
-        return joined;
-    }
-
     private SiteSplit Undivided(SchemaFederation task, TablePlan asked, string reason)
     {
         // Groups that are counted still have a purpose.
@@ -165,12 +146,59 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         bool hasUnusedGroups = asked.Roles.Group is not null && !task.CountsGroups;
         if (hasUnusedGroups) NoticeLog.Raise(NoticeCode.UnusedOption, $"--group-column and --time-column split no rows {reason}");
         else if (asked.Roles.Time is not null) NoticeLog.Raise(NoticeCode.UnusedOption, $"--time-column splits no rows {reason}");
-        return this;
+        return WithoutValidation(reason);
+    }
+
+    private SiteSplit WithoutValidation(string reason)
+    {
+        if (Validation is not null) NoticeLog.Raise(SplitNames.NoteUnused(ImageKeys.ValidationName, $"no round is chosen {reason}"));
+        return this with { Validation = null };
+    }
+
+    private SiteSplit DivideImages(TablePlan asked, int fewestToValidate)
+    {
+        var request = new SplitRequest("image", [])
+        {
+            Share = asked.ValidationSplit,
+            Seed = asked.Seed,
+            GroupColumn = asked.Roles.Group,
+            Rules = asked.Rules,
+        };
+        SampleKeys keys = Train.CollectImageKeys();
+        var holdOut = HoldOut.Of(request.Share, request.Seed, hasTestData: Test is not null);
+        long trained = holdOut.Stratified(new RowKeys(keys.Labels).ClassRows()).TrainingRows;
+        HeldOutShares shares = Test is null ? new(holdOut.Share, HoldOut.DefaultShare) : new(Test: null, holdOut.Share);
+        if (Validation is not null || trained < fewestToValidate) shares = shares with { Validation = null };
+        RowRole[] roles = Usage.OfData(() => request.Rules.SharesHoldOut
+            ? Splitter.Assign(keys, shares, request, Validation?.CollectImageKeys())
+            : ReleasedSiteSplit.Assign(keys, shares, request, Test?.CollectImageKeys()));
+
+        var split = new SiteSplit(With(RowRole.Training)!, Validation ?? With(RowRole.Validation), Test ?? With(RowRole.Test));
+        RowKeys? testKeys = split.Test is null ? null : split.AuditImages(split.Test, request).Keys?.Of(RowRole.Test);
+        request.Notices.ForEach(NoticeLog.Raise);
+        return split with { TestBlocks = testKeys?.Blocks(), SeenTests = Test is null ? null : testKeys?.Seen };
+
+        Selection? With(RowRole role) =>
+            Train.Rows.Where((_, at) => roles[at] == role).ToArray() is [_, ..] rows ? Train with { Rows = rows } : null;
+    }
+
+    private SplitAudit AuditImages(Selection test, SplitRequest request)
+    {
+        SampleKeys trained = Train.CollectImageKeys();
+        SampleKeys validated = (Validation ?? Train with { Rows = [] }).CollectImageKeys();
+        SampleKeys tested = test.CollectImageKeys() with { Name = "the test data" };
+        if (test.Samples == Train.Samples) ImageGroups.WarnOfSubfolders(trained, tested, request);
+        var audit = SplitAudit.Run(trained, validated, tested, request);
+        if (request.Notices.Exists(static notice => notice.Kind == NoticeCode.DuplicateLeakage)) return audit;
+        var copies = NearCopies.Find(Train.ListImages(), test.ListImages(), ReadingGroup.Alone);
+        if (copies.AreNotable) request.Notices.Add(copies.Describe(request.GroupColumn, example: ""));
+        return audit;
     }
 
     private SiteSplit Divide(SchemaFederation task, TablePlan asked, int fewestToValidate)
     {
         PartySamples all = Train.Samples;
+        if (all.Images is not null && task.Rules.SplitsSitesLikeTraining) return DivideImages(asked, fewestToValidate);
         SchemaRows? cells = task.Rules.SplitsSitesLikeTraining ? all.Rows : null;
         TableDraft? table;
         try
@@ -187,10 +215,9 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         bool isScoredOnFile = Test is not null && task.Schema.HasTarget;
         SplitKeys? tableKeys = table?.Split.KeysByRole;
         var holdOut = HoldOut.Of(asked.ValidationSplit, asked.Seed, isScoredOnFile);
-        SiteImages? images = all.Images is not null && task.Rules.SplitsSitesLikeTraining ? new(all, asked.Roles.Group) : null;
         ValidationSplit sides = table?.Split.Sides
             ?? holdOut.Stratified(ValidationSplit.CountClasses(all.Targets, task.Schema.ToTarget().Width));
-        RowRole[] roles = images?.SplitGroups(holdOut, isScored: Test is null) ?? [.. all.Targets.Select(sides.StartRoles("the data"))];
+        RowRole[] roles = [.. all.Targets.Select(sides.StartRoles("the data"))];
         if (!task.Schema.HasTarget) return new(With(RowRole.Training)!, With(RowRole.Validation), Test);
 
         bool validates = sides.TrainingRows >= fewestToValidate;
@@ -198,17 +225,17 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         if (Test is null && validates)
         {
             int[] rows = With(RowRole.Training)!.Rows;
-            RowKeys keys = tableKeys?.TrainingKeys() ?? images?.Keys?.Of(roles, RowRole.Training)
-                ?? new(Array.ConvertAll(rows, row => (short)all.Targets[row]));
+            RowKeys keys = tableKeys?.TrainingKeys() ?? new(Array.ConvertAll(rows, row => (short)all.Targets[row]));
             foreach ((int row, RowRole role) in rows.Zip(keys.HoldOutForStopping(asked.Seed))) roles[row] = role;
         }
 
-        if (images is not null) roles = JoinCopies(roles, all.Hashes!, Test?.Samples.Hashes ?? [], hasGroups: images.Keys is not null);
         Selection? test = Test ?? With(RowRole.Test);
-        RowKeys? testKeys = test is null ? null : tableKeys?.Of(RowRole.Test) ?? images?.Check(With(RowRole.Training)!, test);
+        RowKeys? testKeys = test is null ? null : tableKeys?.Of(RowRole.Test);
+        if (testKeys?.Count != test?.Rows.Length) testKeys = null;
         return new(With(RowRole.Training)!, With(RowRole.Validation), test)
         {
-            TestBlocks = testKeys is { } tested && tested.Count == test?.Rows.Length ? tested.Blocks() : null,
+            TestBlocks = testKeys?.Blocks(),
+            SeenTests = testKeys?.Seen,
             OwnTarget = table?.Target,
         };
 
@@ -226,6 +253,12 @@ internal sealed record Selection(PartySamples Samples, int[] Rows)
 
     /// <exception cref="UsageException">The description does not suit the samples.</exception>
     public InMemoryDataset Encode(ModelDescription agreed) => Usage.OfData(() => Samples.Encode(agreed, Rows));
+
+    public ScannedImage[] ListImages() => Array.ConvertAll(Rows, row => Samples.Images![row]);
+
+    /// <summary>Returns the keys of images, without their paths, so that no finding about the split names a site's file.</summary>
+    public SampleKeys CollectImageKeys() =>
+        ImageKeys.Collect("the data", ListImages(), at => (int)Samples.Targets[Rows[at]]) with { Locate = null };
 
     /// <summary>Returns <see cref="SiteRows.TestBlocks"/> that keep each group whole; null without groups.</summary>
     public byte[]? ListGroupBlocks() => Samples.HasGroups

@@ -55,6 +55,9 @@ public sealed record DeviceResult(
     internal IReadOnlyDictionary<string, double>? BaselineMetrics => Score?.BaselineMetrics;
 
     [JsonInclude]
+    internal IReadOnlyDictionary<string, double>? UnseenTestMetrics => Score?.UnseenMetrics;
+
+    [JsonInclude]
     internal IReadOnlyList<string> Warnings => Notices.Texts(NoticeLevel.Warning);
 
     private TaskScore? Score { get; init; }

@@ -21,6 +21,9 @@ internal sealed record SiteRows(InMemoryDataset Train, InMemoryDataset? Validati
     /// <summary>The group or period of each test row, as in <see cref="MetricIntervals"/>; null for independent rows.</summary>
     public byte[]? TestBlocks { get; init; }
 
+    /// <inheritdoc cref="SiteSplit.SeenTests"/>
+    public bool[]? SeenTests { get; init; }
+
     /// <summary>The groups that the training counts.</summary>
     public RowGroups Groups { get; init; } = RowGroups.None;
 }

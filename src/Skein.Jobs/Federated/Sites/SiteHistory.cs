@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Collectives.Files;
+using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Federated.Devices;
 using Skein.Workloads.Tasks;
@@ -25,6 +26,9 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
 
     /// <summary>The checksums of the models that these trainings have produced.</summary>
     public string[] Models { get => field ?? []; init; }
+
+    /// <summary>The version of the data rules by which the site has split its images for that training; null before version 6.</summary>
+    public int? DataRules { get; init; }
 
     // It has a file of its own.
     private CellRecord Cells { get; init; } = CellRecord.Empty;
@@ -81,6 +85,13 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
         };
     }
 
+    /// <summary>Returns the rules of the site's split, which an upgrade must not change during a training.</summary>
+    public DataRuleSet FindRules(int run)
+    {
+        if (run != Run) return DataRuleSet.Latest;
+        return DataRules is { } version ? new(version) : DataRuleSet.OfUnmarkedSite;
+    }
+
     /// <summary>Finds the rows that have had any part in a training.</summary>
     public RecordedRows FindUsedRows(PartySamples today) => new(ListUsed(), today);
 
@@ -135,6 +146,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
         {
             Validated = [.. Validated.Union(RowHashes.ListKeys(validation))],
             Models = Models,
+            DataRules = FindRules(run).Version,
         };
         next.Write(state);
         if (fitted.Samples.Rows is not { } table) return;

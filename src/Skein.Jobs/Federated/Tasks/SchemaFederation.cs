@@ -151,12 +151,14 @@ internal sealed class SchemaFederation : FederatedTask
     /// <summary>Reads and checks labeled data; <see cref="PartyFile"/> describes the arguments.</summary>
     /// <exception cref="UsageException">A column is missing, a label is unknown, or a row is bad; names the file.</exception>
     public PartySamples Read(
-        string path, TableOptions options, string? sourceColumn = null, ColumnRoles? roles = null, PartySamples? training = null)
+        string path, TableOptions options, string? sourceColumn = null, ColumnRoles? roles = null, PartySamples? training = null,
+        ImageEntry[]? images = null)
     {
         var file = new PartyFile(path, options, sourceColumn, NoticeLog.Raise)
         {
             Roles = roles,
             Training = training,
+            Images = images,
             FitsWhiteLevel = sites is { FitsWhiteLevel: true },
         };
         return Usage.OfData(() => recipe.Read(file));
@@ -260,7 +262,7 @@ internal sealed class SchemaFederation : FederatedTask
             Splits = splits,
             Loss = recipe.Learner is null ? null : Loss,
         };
-        return new(data, description, model, ReadingGroup.Alone) { Blocks = rows.TestBlocks };
+        return new(data, description, model, ReadingGroup.Alone) { Blocks = rows.TestBlocks, Seen = rows.SeenTests };
     }
 
     /// <summary>Returns a description with no threshold but the user's.</summary>

@@ -80,13 +80,13 @@ internal static class CorpusCache
         T findings = recipe.Tokenize(writer);
         group.Together(() =>
         {
-            writer.EndPart();
+            writer.Flush();
             if (Array.Find(recipe.Sources, static files => !files.IsUnchanged()) is not { } changed) return;
             throw new InvalidDataException($"{changed.Name} changed while it was being read: wait until it is complete");
         });
 
         Segment[] all = group.Concat(writer.Segments.ToArray());
-        return new(group.Size, [.. all.OrderBy(static segment => segment.Part)], findings);
+        return new(group.Size, all, findings);
     }
 
     private static void Store<T>(DataCache cache, string key, Manifest<T> manifest, bool isReserved)

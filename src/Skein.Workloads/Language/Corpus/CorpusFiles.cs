@@ -1,5 +1,4 @@
 using Skein.Data;
-using Skein.Data.Preprocessing;
 
 namespace Skein.Workloads.Language;
 
@@ -62,40 +61,15 @@ internal sealed class CorpusFiles
     public static bool HasTableExtension(string name) =>
         FileFormats.Likelihood(name) == 2 || FileFormats.ExtensionOf(name) == ".json";
 
-    /// <summary>Whether <see cref="ChooseTraining"/> has kept files of the test data among these.</summary>
-    public bool IsAlsoTested { get; private set; }
-
     /// <summary>Returns the same files, to be read as plain text.</summary>
     public CorpusFiles AsText() => new(Name, isText: true, list);
 
-    /// <summary>Returns the files to train on, with a notice if some of them look like held-out data.</summary>
-    /// <param name="test">The test data, whose files are left out unless none would remain; or null.</param>
-    /// <param name="keepsAll">Whether its files stay, as they did in a table under earlier data rules.</param>
-    public CorpusFiles ChooseTraining(CorpusFiles? test, bool keepsAll)
+    /// <summary>Returns some of these files under a name.</summary>
+    public CorpusFiles Keep(DataFile[] kept, string name)
     {
-        HashSet<string> tested = [.. (test?.Files ?? []).Select(SplitFiles.PlaceOf)];
-        DataFile[] shared = tested.Count == 0 ? [] : Array.FindAll(Files, file => tested.Contains(SplitFiles.PlaceOf(file)));
-        CorpusFiles training = this;
-        if (shared.Length > 0 && (keepsAll || shared.Length == Files.Length))
-        {
-            Notices.Add(NoticeCode.DuplicateLeakage, $"{SplitFiles.NameOf(shared)} is also trained on, so the test loss is too low");
-            IsAlsoTested = true;
-        }
-        else if (shared.Length > 0)
-        {
-            string[] names = Array.ConvertAll(shared, static file => file.Name);
-            training = new(Name, IsText, notices => list(notices).ExceptBy(names, static file => file.Name));
-            training.Notices.Add(NoticeCode.HeldOutRows, $"{test!.Name} is test data, and is not trained on");
-        }
-
-        if (SplitFiles.ListHeldOut([.. Files.Except(shared)]) is [_, ..] named)
-        {
-            training.Notices.Add(NoticeCode.HeldOutRows,
-                $"{SplitFiles.NameOf(named)} is part of the corpus despite its name; to keep it out, pass only the training files, with "
-                + "--test-data");
-        }
-
-        return training;
+        if (kept.Length == Files.Length) return this;
+        HashSet<string> others = [.. Files.Except(kept).Select(static file => file.Name)];
+        return new(name, IsText, notices => list(notices).Where(file => !others.Contains(file.Name)));
     }
 
     /// <summary>Returns a note if options for tables are given, but neither these files nor the test data are one.</summary>

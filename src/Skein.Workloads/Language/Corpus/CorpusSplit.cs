@@ -13,7 +13,7 @@ namespace Skein.Workloads.Language;
 /// <param name="Count">The number of samples on all ranks.</param>
 /// <param name="Division">The samples of each rank; null if every rank holds all.</param>
 /// <param name="RangesOf">Returns the sequences of a sample that this rank holds: one, unless the sample is a packed row.</param>
-internal sealed record CorpusSplit(TokenCorpus Corpus, int Count, Division? Division, Func<long, TokenRange[]> RangesOf)
+internal sealed record CorpusSplit(TokenSource Corpus, int Count, Division? Division, Func<long, TokenRange[]> RangesOf)
 {
     /// <summary>Whether the corpus is so large that ranks may divide it, which changes the order of an epoch.</summary>
     public required bool IsLarge { get; init; }

@@ -11,12 +11,9 @@ namespace Skein.Workloads.Language;
 /// <param name="options">Has the rank and the size of a segment.</param>
 internal sealed class CorpusWriter(SegmentStore store, int width, CorpusOptions options)
 {
-    private const int TokensAtOnce = 16 << 10;
-
     // With room for what exceeds a segment, so that the buffer need not double.
     private readonly ArrayBufferWriter<byte> content = new(options.SegmentBytes + (options.SegmentBytes / 8));
     private readonly List<TokenRecord> records = [];
-    private int part;
 
     public List<Segment> Segments { get; } = [];
 
@@ -28,13 +25,17 @@ internal sealed class CorpusWriter(SegmentStore store, int width, CorpusOptions 
         _ => sizeof(int),
     };
 
-    /// <summary>Appends tokens of plain text.</summary>
-    public void AddText(ReadOnlySpan<int> tokens)
+    /// <summary>Appends a document of plain text, or the next piece of one, as passages.</summary>
+    public void AddText(ReadOnlySpan<int> tokens, bool startsDocument, TokenSpelling spelling)
     {
-        for (int start = 0; start < tokens.Length; start += TokensAtOnce)
+        while (!tokens.IsEmpty)
         {
-            Write(tokens.Slice(start, Math.Min(TokensAtOnce, tokens.Length - start)));
-            if (content.WrittenCount >= options.SegmentBytes) Flush();
+            Spelled passage = spelling.Read(tokens, PlainText.LongestPassage, stopsAtLineEnd: false);
+            Write(tokens[..passage.Tokens]);
+            records.Add(new(passage.Tokens, Tag: startsDocument ? 1 : 0, Checksum: 0, passage.Hash));
+            EndRow();
+            tokens = tokens[passage.Tokens..];
+            startsDocument = false;
         }
     }
 
@@ -52,13 +53,6 @@ internal sealed class CorpusWriter(SegmentStore store, int width, CorpusOptions 
         if (content.WrittenCount >= options.SegmentBytes) Flush();
     }
 
-    /// <summary>Stores what is left. Later tokens follow those that all ranks have written so far.</summary>
-    public void EndPart()
-    {
-        Flush();
-        part++;
-    }
-
     /// <summary>Forgets everything that has been written.</summary>
     public void Discard()
     {
@@ -66,7 +60,6 @@ internal sealed class CorpusWriter(SegmentStore store, int width, CorpusOptions 
         Segments.Clear();
         content.ResetWrittenCount();
         records.Clear();
-        part = 0;
     }
 
     private void Write(ReadOnlySpan<int> values)
@@ -78,11 +71,12 @@ internal sealed class CorpusWriter(SegmentStore store, int width, CorpusOptions 
         content.Advance(values.Length * width);
     }
 
-    private void Flush()
+    /// <summary>Stores what has been written since the last segment.</summary>
+    public void Flush()
     {
         if (content.WrittenCount == 0) return;
         uint checksum = Crc32C.Of(content.WrittenSpan);
-        var segment = new Segment(part, options.Group.Rank, Segments.Count, content.WrittenCount, records.Count, checksum);
+        var segment = new Segment(options.Group.Rank, Segments.Count, content.WrittenCount, records.Count, checksum);
         content.Write(MemoryMarshal.AsBytes(CollectionsMarshal.AsSpan(records)));
         store.Add(segment, content.WrittenMemory);
         Segments.Add(segment);

@@ -6,22 +6,21 @@ using Skein.Data;
 namespace Skein.Workloads.Language;
 
 /// <summary>Describes a stretch of a corpus that is one cache entry: its values, followed by its <see cref="TokenRecord"/>s.</summary>
-/// <param name="Part">The part of the corpus. The ranks divide each part separately.</param>
 /// <param name="Rank">The rank that tokenized it.</param>
 /// <param name="Number">Its index among that rank's segments.</param>
 /// <param name="ValueBytes">The size of its values.</param>
-/// <param name="Records">The number of its sequences; 0 for plain text.</param>
+/// <param name="Records">The number of its sequences or passages.</param>
 /// <param name="Checksum">The CRC-32C of its values.</param>
-internal readonly record struct Segment(int Part, int Rank, int Number, int ValueBytes, int Records, uint Checksum)
+internal readonly record struct Segment(int Rank, int Number, int ValueBytes, int Records, uint Checksum)
 {
     public int CountBytes() => ValueBytes + (Records * Unsafe.SizeOf<TokenRecord>());
 }
 
-/// <summary>Describes one sequence, whose values are its tokens and then a label.</summary>
+/// <summary>Describes one sequence, whose values are its tokens and then a label; or a passage of plain text, without one.</summary>
 /// <param name="Length">The number of tokens.</param>
-/// <param name="Tag">For a language model, the number of learned tokens; for a classifier, the row's role.</param>
+/// <param name="Tag">An example's number of learned tokens, a classifier's role of the row, or 1 if a passage starts a document.</param>
 /// <param name="Checksum">Its part of the checksum of a dataset.</param>
-/// <param name="RowHash">A hash of the row's tokens; 0 for the later windows of a document.</param>
+/// <param name="RowHash">A hash of the row or the passage; 0 for the later windows of a document.</param>
 /// <param name="Group">The hash of the example's group; 0 if it has none.</param>
 [StructLayout(LayoutKind.Sequential, Pack = 4)]
 internal readonly record struct TokenRecord(int Length, int Tag, uint Checksum, ulong RowHash, ulong Group = 0);

@@ -14,32 +14,25 @@ internal sealed class TextShares(CorpusFiles texts, TextCuts cuts, CorpusOptions
 
     /// <summary>Writes the tokens of this rank's share. Collective.</summary>
     /// <param name="writer">Receives the tokens.</param>
-    /// <param name="heldOut">
-    /// The share at the end that will be held out. The ranks divide it separately, so that each tokenizes the text that it will train on.
-    /// </param>
+    /// <param name="spelling">Hashes them.</param>
     /// <param name="encode">Tokenizes a piece, on any thread.</param>
     /// <exception cref="InvalidDataException">A file is not a text, or the hosts' files differ.</exception>
-    public void Tokenize(CorpusWriter writer, double heldOut, Func<TextPiece, int[]> encode)
+    public void Tokenize(CorpusWriter writer, TokenSpelling spelling, Func<TextPiece, int[]> encode)
     {
         ReadingGroup group = options.Group;
         DataCopies.Check(group, texts.Name, texts.Files);
-        long bytes = texts.Bytes;
-        long trained = bytes - (long)(bytes * heldOut);
-        WritePart(0, trained);
-        WritePart(trained, bytes - trained);
-
-        void WritePart(long start, long length) => group.Together(() =>
+        long from = texts.Bytes * group.Rank / group.Size;
+        long to = texts.Bytes * (group.Rank + 1) / group.Size;
+        group.Together(() =>
         {
-            long from = start + (length * group.Rank / group.Size);
-            long to = start + (length * (group.Rank + 1) / group.Size);
             foreach (TextPiece[] pieces in Read(from, to).Chunk(PiecesPerThread * options.Threads))
             {
-                foreach (int[] tokens in options.Map(pieces, encode)) writer.AddText(tokens);
+                int[][] encoded = options.Map(pieces, encode);
+                foreach ((TextPiece piece, int[] tokens) in pieces.Zip(encoded)) writer.AddText(tokens, piece.StartsFile, spelling);
                 lines += pieces.Sum(static piece => piece.Text.AsSpan().Count('\n'));
                 options.Progress?.Invoke(lines);
             }
 
-            writer.EndPart();
         });
     }
 

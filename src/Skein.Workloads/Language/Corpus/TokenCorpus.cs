@@ -5,14 +5,11 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Workloads.Language;
 
-/// <summary>Consecutive values of a <see cref="TokenCorpus"/>.</summary>
-internal readonly record struct TokenRange(long Start, int Length);
-
 /// <summary>
 /// The values of a tokenized corpus as one array, which does not depend on how it was cut into segments. A rank reads only the parts that
 /// it holds. It finds them in its cache, or else receives them from another rank, so hosts need not share a disk. Reading is thread-safe.
 /// </summary>
-internal sealed class TokenCorpus
+internal sealed class TokenCorpus : TokenSource
 {
     // Bounds the memory of a rank from which many others want a segment.
     private const int MostSentAtOnce = 4;
@@ -46,11 +43,10 @@ internal sealed class TokenCorpus
         }
     }
 
-    /// <summary>The number of values.</summary>
-    public long Length => starts[^1];
+    public override long Length => starts[^1];
 
-    /// <summary>The number of the records that <see cref="ReadShare"/> returns.</summary>
-    public int ShareCount => Share.Sum(at => segments[at].Records);
+    /// <summary>The number of sequences or passages on all ranks.</summary>
+    public long Records => segments.Sum(static segment => (long)segment.Records);
 
     private IEnumerable<int> Share => Enumerable.Range(0, segments.Length).Where(at => keepers[at] == group.Rank);
 
@@ -90,8 +86,7 @@ internal sealed class TokenCorpus
         Transfer(FindMissing(needed), keepers);
     }
 
-    /// <summary>Reads values that this rank holds.</summary>
-    public void Read(long start, Span<int> values)
+    public override void Read(long start, Span<int> values)
     {
         Span<byte> buffer = stackalloc byte[4 << 10];
         while (!values.IsEmpty)
@@ -109,26 +104,20 @@ internal sealed class TokenCorpus
         }
     }
 
-    /// <inheritdoc cref="Read(long, Span{int})"/>
-    public int[] Read(TokenRange range)
-    {
-        var values = new int[range.Length];
-        Read(range.Start, values);
-        return values;
-    }
-
     /// <summary>Returns this rank's share of the sequences with their positions. The shares are consecutive, in rank order.</summary>
-    public IEnumerable<(long Start, TokenRecord Record)> ReadShare()
+    /// <param name="hasLabels">Whether a label follows the tokens of each record. The passages of plain text have none.</param>
+    public IEnumerable<(long Start, TokenRecord Record)> ReadShare(bool hasLabels = true)
     {
+        var records = new TokenRecord[Share.Select(at => segments[at].Records).DefaultIfEmpty().Max()];
         foreach (int at in Share)
         {
-            var records = new TokenRecord[segments[at].Records];
-            store.Read(segments[at], segments[at].ValueBytes, MemoryMarshal.AsBytes(records.AsSpan()));
+            int count = segments[at].Records;
+            store.Read(segments[at], segments[at].ValueBytes, MemoryMarshal.AsBytes(records.AsSpan(0, count)));
             long start = starts[at];
-            foreach (TokenRecord record in records)
+            foreach (TokenRecord record in records.Take(count))
             {
                 yield return (start, record);
-                start += record.Length + 1;
+                start += record.Length + (hasLabels ? 1 : 0);
             }
         }
     }

@@ -130,7 +130,7 @@ internal sealed class EncodedTable
         return new TrainingData(splits[0]!, splits[^1] ?? splits[0]!)
         {
             Validation = splits[1] is { } heldOut ? new(heldOut) { Patience = patience, MinimumChange = 1e-4, KeepBest = true } : null,
-            Split = new(KeysOf),
+            Audit = SplitAudit.OfTable(new(KeysOf)),
             Target = Preprocessor.Target,
         };
 

@@ -1,0 +1,44 @@
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Images;
+
+/// <summary>Presents the images of a classifier or a detector to the splitter and the audit.</summary>
+internal static class ImageKeys
+{
+    public const string ValidationName = "the validation split", TestName = "the test split";
+
+    /// <summary>Returns the keys of decoded images, given the class of each by its index.</summary>
+    public static SampleKeys Collect(string name, ScannedImage[] images, Func<int, int> classOf)
+    {
+        short[] labels = [.. Enumerable.Range(0, images.Length).Select(at => SampleKeys.ToLabel(classOf(at)))];
+        ulong[] contents = Array.ConvertAll(images, static image => (ulong)image.Hash);
+        return new(name, labels, contents, Array.ConvertAll(images, static image => image.Entry.Group))
+        {
+            Origins = Array.ConvertAll(images, static image => image.Entry.Origin),
+            Locate = at => images[at].Entry.Path,
+        };
+    }
+
+    /// <summary>Returns the roles of the training files' images. Without test images, the validation images are scored too.</summary>
+    /// <param name="training">The images of the training files.</param>
+    /// <param name="validation">Those of the validation files; null to draw some.</param>
+    /// <param name="hasTest">Whether there are test images.</param>
+    /// <param name="request">The options.</param>
+    public static RowRole[] Assign(SampleKeys training, SampleKeys? validation, bool hasTest, SplitRequest request)
+    {
+        if (validation is not null) return Splitter.Assign(training, shares: default, request, hasTest ? validation : null);
+        double share = HoldOut.Of(request.Share, request.Seed, hasTest).Share;
+        RowRole[] roles = Splitter.Assign(training, hasTest ? new(Test: null, share) : new(share, Validation: null), request);
+        roles.AsSpan().Replace(RowRole.Test, RowRole.Validation);
+        return roles;
+    }
+
+    /// <summary>Applies <see cref="Assign"/> to images of which every rank has the keys.</summary>
+    public static (T[] Training, T[] Validation) Split<T>(SplitSides<T> images, Func<T[], SampleKeys> collect, SplitRequest request)
+    {
+        SampleKeys? given = images.Validation is [] ? null : collect(images.Validation);
+        RowRole[] roles = Assign(collect(images.Training), given, hasTest: images.Test is not [], request);
+        (T[] training, T[] drawn) = HoldOut.Divide(images.Training, roles);
+        return (training, given is null ? drawn : images.Validation);
+    }
+}

@@ -1,0 +1,34 @@
+namespace Skein.Data.Preprocessing;
+
+/// <summary>The options of a split, for data of any kind.</summary>
+/// <param name="Unit">The noun for a sample, such as <c>image</c>.</param>
+/// <param name="Notices">Takes the findings.</param>
+internal sealed record SplitRequest(string Unit, List<Notice> Notices)
+{
+    /// <summary>The value of <c>--validation-split</c>, or null.</summary>
+    public double? Share { get; init; }
+
+    public long Seed { get; init; }
+
+    /// <summary>The value of <c>--group-column</c>, or null.</summary>
+    public string? GroupColumn { get; init; }
+
+    /// <summary>
+    /// Whether the samples are a corpus. It has no classes, so its order takes their place: files and languages follow each other. It is
+    /// also validated often, so its validation split must stay near the planned size.
+    /// </summary>
+    public bool IsCorpus { get; init; }
+
+    /// <summary>The ranks that each hold consecutive samples.</summary>
+    public ReadingGroup Ranks { get; init; } = ReadingGroup.Alone;
+
+    public DataRuleSet Rules { get; init; } = DataRuleSet.Latest;
+
+    /// <summary>The checks of the declared groups; null if there are none.</summary>
+    public DeclaredGroups? Groups => GroupColumn is null ? null : new(GroupColumn, Unit, Ranks, Notices);
+}
+
+/// <summary>How much the <see cref="Splitter"/> draws. A null share is not drawn.</summary>
+/// <param name="Test">The share of all samples that gives the reported score.</param>
+/// <param name="Validation">The share of the others that only guides the training.</param>
+internal readonly record struct HeldOutShares(double? Test, double? Validation);

@@ -1,0 +1,25 @@
+namespace Skein.Workloads.Language;
+
+/// <summary>Consecutive values of a <see cref="TokenSource"/>.</summary>
+internal readonly record struct TokenRange(long Start, int Length)
+{
+    public long End => Start + Length;
+}
+
+/// <summary>An array of tokens, of which a rank can read the parts that it holds. Reading is thread-safe.</summary>
+internal abstract class TokenSource
+{
+    /// <summary>The number of values.</summary>
+    public abstract long Length { get; }
+
+    /// <summary>Reads values that this rank holds.</summary>
+    public abstract void Read(long start, Span<int> values);
+
+    /// <inheritdoc cref="Read(long, Span{int})"/>
+    public int[] Read(TokenRange range)
+    {
+        var values = new int[range.Length];
+        Read(range.Start, values);
+        return values;
+    }
+}

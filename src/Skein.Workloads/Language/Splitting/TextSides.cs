@@ -1,0 +1,68 @@
+using Skein.Data;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>The split of plain text. A side that was not asked for is null.</summary>
+internal sealed record TextSides(TextSelection Training, TextSelection? Validation, TextSelection? Test)
+{
+    // The splitter sees only a sample of a long corpus's passages, so that its memory follows the held-out text.
+    private const int FewestCandidates = 20_000, CandidatesPerHeldOut = 4;
+    private const double Growth = 1.25, LargestGrownShare = 0.5;
+
+    /// <summary>Holds out passages from all parts of a corpus. Collective.</summary>
+    /// <param name="text">The corpus.</param>
+    /// <param name="shares">How much to hold out.</param>
+    /// <param name="least">The fewest tokens of a useful side. Passages differ in length, so a draw with fewer is enlarged.</param>
+    /// <param name="request">The options.</param>
+    public static TextSides Split(PlainText text, HeldOutShares shares, int least, SplitRequest request)
+    {
+        TokenCorpus corpus = text.Corpus;
+        if (!request.Rules.SharesHoldOut) return ReleasedCorpusSplit.HoldOutEnd(corpus, shares);
+        if (shares == default) return new(TextSelection.OfAll(corpus), Validation: null, Test: null);
+
+        Passage[] passages = text.Whole?.ListPassages() ?? SampleCandidates(text, (shares.Test ?? 0) + (shares.Validation ?? 0));
+        double sampled = text.Whole is null ? (double)passages.Length / corpus.Records : 1;
+        SampleKeys keys = Passage.CollectKeys(sampled < 1 ? $"a sample of {text.Name}" : text.Name, passages);
+        shares = new(shares.Test / sampled, shares.Validation / sampled);
+        while (true)
+        {
+            List<Notice> notices = [];
+            RowRole[] roles = Splitter.Assign(keys, shares, ForPassages(request) with { Notices = notices });
+            TextSelection? test = shares.Test is null ? null : Select(RowRole.Test);
+            TextSelection? validation = shares.Validation is null ? null : Select(RowRole.Validation);
+            var grown = new HeldOutShares(Grow(shares.Test, test), Grow(shares.Validation, validation));
+            if (grown == shares)
+            {
+                request.Notices.AddRange(notices);
+                return new(Select(RowRole.Validation, RowRole.Test).Invert(), validation, test);
+            }
+
+            shares = grown;
+
+            TextSelection Select(params RowRole[] sides) => TextSelection.Of(corpus, passages.Where((_, at) => sides.Contains(roles[at])));
+        }
+
+        double? Grow(double? share, TextSelection? side) => side?.Length < least && share < LargestGrownShare ? share * Growth : share;
+    }
+
+    /// <summary>Adapts a request to passages, of which every rank has the same, and which have no groups.</summary>
+    public static SplitRequest ForPassages(SplitRequest request) =>
+        request with { Unit = "passage", Ranks = ReadingGroup.Alone, GroupColumn = null };
+
+    // A sample by content has either all copies of a passage, or none.
+    private static Passage[] SampleCandidates(PlainText text, double heldOut)
+    {
+        long all = text.Corpus.Records;
+        double share = Math.Clamp((double)FewestCandidates / all, Math.Min(1, CandidatesPerHeldOut * heldOut), 1);
+        Passage[] own = [.. text.ReadShare().Where(IsSampled)];
+        long count = text.Ranks.Total(own.Length);
+        if (Splitter.IsNearPlan(count, share * all)) return text.Ranks.Concat(own);
+
+        // Too few passages differ. The audit then warns of the score.
+        own = [.. text.ReadShare().Select(static passage => passage with { Hash = (ulong)passage.Range.Start }).Where(IsSampled)];
+        return text.Ranks.Concat(own);
+
+        bool IsSampled(Passage passage) => HoldOut.Draw(passage.Hash, seed: 0) < share;
+    }
+}
