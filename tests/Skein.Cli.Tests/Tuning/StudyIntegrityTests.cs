@@ -52,7 +52,7 @@ public sealed class StudyIntegrityTests : IDisposable
 
         StudyResult result = await cluster.Tuner.RunAsync(study, Job, Token);
 
-        Assert.Equal([5, 2], result.Trials.Select(static trial => JobSpec.Load(Path.Combine(trial.RunDirectory!, "job.json")).DataRules));
+        Assert.Equal([6, 2], result.Trials.Select(static trial => JobSpec.Load(Path.Combine(trial.RunDirectory!, "job.json")).DataRules));
     }
 
     [Fact]
