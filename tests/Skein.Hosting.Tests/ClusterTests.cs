@@ -82,7 +82,7 @@ public sealed class ClusterTests : IDisposable
     {
         SlurmQueue entry = SlurmQueue.Parse($"12|{fields}|2026-01-02T03:04:05|mine|{reason}|skein|/a|b|")!;
         Assert.Equal((state, code, 2), (entry.Status.State, entry.Status.ExitCode, entry.Status.Restarts));
-        Assert.Equal("/a|b/mine-12.log", entry.Job.Details["log"]);
+        Assert.Equal(Path.Join("/a|b", "mine-12.log"), entry.Job.Details["log"]);
     }
 
     [Fact]

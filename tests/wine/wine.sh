@@ -89,16 +89,17 @@ lay_out() {
 
 # Runs one project's quick tests with empty caches, and prints its counts.
 run_suite() (
-    local project=$1 results=artifacts/test-results/wine quick=(--filter-not-trait Tier=Full) home code=0
+    local project=$1 results=artifacts/test-results/wine quick=(--filter-not-trait Tier=Full) unsupported home code=0
     [ "$project" != Skein.EndToEnd ] || quick=(--filter-trait Tier=Quick)
     cd "$root"
     mkdir -p "$results"
+    mapfile -t unsupported < <(awk '/^[^#]/ { print $1 }' tests/wine/unsupported.txt)
     home=$(mktemp -d)
     export XDG_CACHE_HOME="Z:${home//\//\\}\\cache" XDG_STATE_HOME="Z:${home//\//\\}\\state"
     export OMP_NUM_THREADS=1 DOTNET_TieredPGO=0 TESTINGPLATFORM_TELEMETRY_OPTOUT=1 AWS_EC2_METADATA_DISABLED=true ORT_DISABLE_TELEMETRY=1
     # Exit code 8 means that the filters left this project no test.
     timeout --foreground 30m tests/wine/wine.sh run "$project" --no-ansi --progress off --ignore-exit-code 8 "${quick[@]}" \
-        --filter-not-trait Platform=Linux Platform=Unix Needs=Gpu \
+        --filter-not-trait Platform=Linux Platform=Unix Needs=Gpu --filter-not-method "${unsupported[@]}" \
         --results-directory "$results" --report-xunit-xml --report-xunit-xml-filename "$project.xml" "${@:2}" \
         </dev/null >"$results/$project.log" 2>&1 || code=$?
     rm -rf "$home"

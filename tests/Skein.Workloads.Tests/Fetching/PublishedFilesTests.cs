@@ -162,7 +162,7 @@ public sealed class PublishedFilesTests : IDisposable
     {
         place.Set("XDG_CACHE_HOME", Path.Combine(place.Folder("elsewhere", "a.gz"), "a.gz"));
         string folder = await place.Files.FetchAsync(null, CancellationToken.None);
-        Assert.StartsWith(Path.Combine(Path.GetTempPath(), "skein-"), folder, StringComparison.Ordinal);
+        Assert.StartsWith(Path.Combine(Path.GetTempPath(), OperatingSystem.IsWindows() ? "skein" : "skein-"), folder, StringComparison.Ordinal);
     }
 
     [Fact]

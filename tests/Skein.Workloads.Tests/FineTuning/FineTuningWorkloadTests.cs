@@ -106,7 +106,7 @@ public sealed class FineTuningWorkloadTests : IDisposable
         using TrainingData data =
             await FineTuningWorkload.ForLanguageModel(model, new(Write("a.txt", [text[..^1]])), new() { Context = 10 }).LoadAsync();
         using var scope = NewDisposeScope();
-        long[] tokens = [.. model.Tokenizer.Encode(text).Select(static id => (long)id)];
+        long[] tokens = [.. model.Tokenizer.Encode(text[..^1] + Environment.NewLine).Select(static id => (long)id)];
         int test = tokens.Length / 10;
         Assert.Equal([tokens[1..^test], tokens[^(test - 1)..]], new[] { data.Train, data.Test }.Select(static split =>
             split.Gather([.. Enumerable.Range(0, split.Count).Select(static row => (long)row)], CPU).Labels.data<long>()

@@ -112,8 +112,8 @@ public sealed class DividedImagesTests : IDisposable
         ThreadGroup.Run(3, group =>
         {
             ImageTask task = Large with { Group = group };
-            Assert.Contains("/7.png", Assert.Throws<InvalidDataException>(() => new PreparedImages(path, task)).Message);
-            Assert.Matches(@"skipped 4 .*/7\.png", Assert.Single(new PreparedImages(path, task with { SkipBadImages = true }).Notices));
+            Assert.Matches(@"[/\\]7\.png", Assert.Throws<InvalidDataException>(() => new PreparedImages(path, task)).Message);
+            Assert.Matches(@"skipped 4 .*\b7\.png", Assert.Single(new PreparedImages(path, task with { SkipBadImages = true }).Notices));
             return true;
         });
     }

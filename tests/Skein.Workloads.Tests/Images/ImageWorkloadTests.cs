@@ -27,7 +27,7 @@ public sealed class ImageWorkloadTests : IDisposable
         Assert.Equal(6, predictor.Predict(test, $"{root}/out.csv", new() { Workers = 2 }));
         TableBatch rows = Table.Open($"{root}/out.csv").Read(new("path", ColumnKind.Text), new("prediction", ColumnKind.Text)).Single();
         string[] labels = ["across", "across", "across", "down", "down", "down"];
-        Assert.Equal(labels.Select((label, i) => $"{test}/{label}/{i % 3}.png"), rows[0].Texts.ToArray());
+        Assert.Equal(labels.Select((label, i) => Path.Join(test, label, $"{i % 3}.png")), rows[0].Texts.ToArray());
         Assert.Equal(labels, rows[1].Texts.ToArray());
         Assert.Equal(1, predictor.Evaluate(test).Metrics()["accuracy"]);
     }
@@ -83,7 +83,8 @@ public sealed class ImageWorkloadTests : IDisposable
         string folder = Stripes("train", 5);
         byte[] image = TestImages.Encode(40, 40, static (y, x) => TestImages.Gray(x * y), jpeg: true);
         TestImages.Save($"{folder}/{name}", name.Contains('/') ? image[..^100] : image);
-        Assert.Contains($"{folder}/{name}", Assert.Throws<InvalidDataException>(() => new PreparedImages(folder)).Message);
+        name = name.Replace('/', Path.DirectorySeparatorChar);
+        Assert.Contains(Path.Join(folder, name), Assert.Throws<InvalidDataException>(() => new PreparedImages(folder)).Message);
         var images = new PreparedImages(folder, new() { SkipBadImages = true });
         Assert.Equal((8, 2), (images.Training.Classes.Count, images.Validation.Classes.Count));
         Assert.Contains(images.Notices, notice => notice.Contains("skipped 1 ") && notice.Contains(name));
