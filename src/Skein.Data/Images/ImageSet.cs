@@ -144,8 +144,12 @@ public static partial class ImageSet
     /// <summary>Returns whether <see cref="List"/> would keep to the names that an earlier part of the job has found.</summary>
     internal static bool IsPinned(string path) => PinnedFiles.HasPinned(PinKind, path);
 
-    internal static string Join(RemoteFiles? remote, string root, string name) =>
-        remote is null ? LocalFiles.Join(root, name) : Path.Join(root, name);
+    internal static string Join(RemoteFiles? remote, string root, string name)
+    {
+        if (remote is null) return LocalFiles.Join(root, name);
+        bool needsSlash = root is [.., not '/'] && name is [not '/', ..];
+        return needsSlash ? $"{root}/{name}" : root + name;
+    }
 
     internal static IEnumerable<string> Expand(string path)
     {
