@@ -125,7 +125,8 @@ case ${1-} in
             projects+=("$1")
             shift
         done
-        [ ${#projects[@]} -gt 0 ] || mapfile -t projects < <(basename -a "$root"/tests/*.Tests Skein.EndToEnd)
+        # Skein.EndToEnd runs only by name, because it hangs on the stale handler that copy_project describes.
+        [ ${#projects[@]} -gt 0 ] || mapfile -t projects < <(basename -a "$root"/tests/*.Tests)
         lay_out "${projects[@]}"
         status=0
         for project in "${projects[@]}"; do run_suite "$project" "$@" || status=1; done

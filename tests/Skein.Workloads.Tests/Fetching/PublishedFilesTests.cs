@@ -162,7 +162,8 @@ public sealed class PublishedFilesTests : IDisposable
     {
         place.Set("XDG_CACHE_HOME", Path.Combine(place.Folder("elsewhere", "a.gz"), "a.gz"));
         string folder = await place.Files.FetchAsync(null, CancellationToken.None);
-        Assert.StartsWith(Path.Combine(Path.GetTempPath(), OperatingSystem.IsWindows() ? "skein" : "skein-"), folder, StringComparison.Ordinal);
+        string name = OperatingSystem.IsWindows() ? "skein" : "skein-";
+        Assert.StartsWith(Path.Combine(Path.GetTempPath(), name), folder, StringComparison.Ordinal);
     }
 
     [Fact]
