@@ -103,6 +103,8 @@ run_suite() (
         --results-directory "$results" --report-xunit-xml --report-xunit-xml-filename "$project.xml" "${@:2}" \
         </dev/null >"$results/$project.log" 2>&1 || code=$?
     rm -rf "$home"
+    # After a crash, Wine may exit with 0.
+    grep -aq '^  total:' "$results/$project.log" || code=1
     echo "$project: exit code $code$(grep -aE '^  (succeeded|failed|skipped):' "$results/$project.log" | tr -d '\r\n')"
     return "$code"
 )
