@@ -1,6 +1,8 @@
+using System.Text;
 using Grpc.Core;
 using Skein.Core;
 using Skein.Federated.Devices;
+using Skein.Hosting;
 
 namespace Skein.Cli.Tests;
 
@@ -32,6 +34,19 @@ public sealed class FailureCauseTests
 
         void Add(string text, FailureCause? cause) =>
             failure.Add($"node-1: [1] {new OutputLine(LineKind.Warning, text) { Prefix = Messages.Prefix, Cause = cause }.Format(true)}");
+    }
+
+    [Theory]
+    [InlineData("1 False ", "node 2: rank 3 exited with code 1", "")]
+    [InlineData("75 False ", "node 2: preempted", "Preemption")]
+    [InlineData("130 False ", "node 2: interrupted", "Interruption")]
+    [InlineData("137 False Limit ", "node 2: rank 3 was killed", "Limit")]
+    public void A_launchers_record_is_read_with_or_without_a_cause(string fields, string message, string cause)
+    {
+        LaunchOutcome outcome = FailureRecord.Parse(Encoding.UTF8.GetBytes(fields + message));
+
+        Assert.Equal((message, cause), (outcome.Failure, $"{outcome.Cause}"));
+        Assert.Equal(outcome.Cause, FailureRecord.Parse(FailureRecord.Format(outcome, node: 0, isTermination: false)).Cause);
     }
 
     [Fact]

@@ -33,7 +33,7 @@ public sealed class FederatedWorkloadTests : IDisposable
         Assert.Equal(LinearProblem.Steps, result.Summary!.Rounds);
         Assert.Equal([1, 2, 3, 4, 5, 6], host.Steps);
         Assert.Contains("federated training does not use these settings of summed: LearningRateSchedule", host.Lines);
-        Assert.Equal(spec, JobSpec.Load(Path.Combine(result.RunDirectory!, "job.json")));
+        Assert.Equal(spec, JobSpec.Load(Path.Combine(result.RunDirectory!, "job.json")) with { Resolved = null });
     }
 
     [Fact]

@@ -92,6 +92,54 @@ public sealed class ResolvedJobTests : IDisposable
     }
 
     [Fact]
+    public async Task Trees_resume_with_the_settings_of_other_defaults()
+    {
+        const string Defaults = "trees=6,trees-without-stopping=6,tree-leaves=2,tree-bins=7,tree-rate=0.3";
+        JobSpec job = CreateTableJob() with { Model = "trees", MaxSteps = null };
+        string given = await TrainAsync(job with { Trees = 6, TreeOptions = ["num_leaves=2", "max_bin=7", "eta=0.3"] }, "given");
+        await TrainAsync(job with { Resolved = Defaults, PauseAt = 0.5 }, "paused");
+
+        Assert.Equal(given, await TrainAsync(job with { Resume = true }, "paused"));
+        Assert.Equal(given, await TrainAsync(ReadJob("paused"), "again"));
+    }
+
+    [Fact]
+    public async Task A_federation_repeats_the_recipe_in_its_job_file()
+    {
+        JobSpec job = CreateTableJob() with { Strategy = "federated", MaxSteps = null, Rounds = 1, Clients = 2 };
+        string given = await TrainAsync(job with { LocalEpochs = 1, BatchSize = 70, LearningRate = 0.02 }, "given");
+        await TrainAsync(job with { Resolved = "local-epochs=1,batch-size=70,learning-rate=0.02" }, "first");
+
+        Assert.Contains("learning-rate=", ReadJob("given").Resolved);
+        Assert.Equal(given, await TrainAsync(ReadJob("first"), "again"));
+    }
+
+    [Theory]
+    [InlineData("epochs=5,batch-size=768", true)]
+    [InlineData("batch-size=100", false)]
+    public async Task The_recipe_of_a_much_larger_table_gets_a_warning(string recipe, bool warns)
+    {
+        TrainSummary run = await NewTaskTests.TrainAsync(CreateTableJob() with { Resolved = recipe, RunDirectory = PathOf("run") });
+        Assert.Equal(warns, run.Notices.Any(static notice => notice.Code == "changed-settings"));
+    }
+
+    [Theory]
+    [InlineData("run", 4L)]
+    [InlineData("whole", null)]
+    public async Task A_released_job_file_keeps_the_products_of_its_text(string run, long? resumedStep)
+    {
+        using var released = new ReleaseScenario("347dc2e8/text-products");
+        double expected = TrainSummary.Read(Path.Combine(released.Folder, "whole"))!.TestMetrics!["auc"];
+        string directory = Path.Combine(released.Folder, run);
+        JobSpec job = JobSpec.Load(Path.Combine(directory, "job.json"));
+
+        TrainSummary summary = await NewTaskTests.TrainAsync(job with { Chaos = null, Resume = true, RunDirectory = directory });
+
+        Assert.Equal(resumedStep, summary.ResumedFromStep);
+        Assert.Equal(expected, summary.TestMetrics!["auc"], 1e-3);
+    }
+
+    [Fact]
     public void A_choice_that_a_stored_run_lacks_has_its_earlier_value()
     {
         var run = new ResolvedValues();

@@ -91,6 +91,13 @@ internal static class StudyFiles
             .OrderBy(trial => sign * trial.Value.Number("value"))
             .Select(static trial => (int?)trial.Key).FirstOrDefault()
             ?? throw new FileNotFoundException($"the study {path} has no completed trial: continue it with skein tune --resume");
+        if (sign * RunReader.ReadObject(path, Defaults).Number("value") < sign * trials[best].Number("value"))
+        {
+            NoticeLog.Raise(NoticeCode.ModelChoice,
+                $"the study {path} stands for its best trial, {best}, but the default options scored better: for their model, pass "
+                + TrialFolder(path, header, DefaultsNumber));
+        }
+
         string folder = TrialFolder(path, header, best);
         return LocalPath.SchemeOf(folder) is not null || Directory.Exists(folder) ? folder : throw new FileNotFoundException(
             $"the best trial of the study {path} is trial {best}, but {folder} is not on this machine: pass that trial's run directory");

@@ -1,9 +1,7 @@
-using System.Globalization;
 using System.Net;
 using System.Text;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Core;
 
 namespace Skein.Hosting;
 
@@ -189,8 +187,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         if (!failure.Task.IsCompleted)
         {
             bool isTermination = IsTerminated && ReferenceEquals(outcome, LaunchOutcome.Interrupted);
-            string? reason = isTermination ? "interrupted by SIGTERM" : outcome.Failure;
-            byte[] text = Encoding.UTF8.GetBytes($"{outcome.ExitCode} {isTermination} {outcome.Cause} node {options.NodeRank}: {reason}");
+            byte[] text = FailureRecord.Format(outcome, options.NodeRank, isTermination);
             await AttemptAsync(Store.CompareAndSetAsync(FailureKey, null, text, limit.Token)).ConfigureAwait(false);
         }
 
@@ -308,10 +305,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         try
         {
             byte[] record = await Store.GetAsync(FailureKey, Beat, cancellationToken).ConfigureAwait(false);
-            string[] fields = Encoding.UTF8.GetString(record).Split(' ', 4);
-            int exitCode = int.Parse(fields[0], CultureInfo.InvariantCulture);
-            FailureCause? cause = Enum.TryParse(fields[2], out FailureCause known) ? known : null;
-            return new LaunchOutcome(exitCode, null, fields[3]) { Cause = cause, IsPeerTerminated = bool.Parse(fields[1]) };
+            return FailureRecord.Parse(record);
         }
         catch (CollectiveTimeoutException)
         {

@@ -198,18 +198,12 @@ public abstract record FederatedJob
     private protected LocalTraining Resolve(FederatedTask task)
     {
         _ = (UpdateCodec, ModelCodec);
-        bool needsSgd = Usage.Of(() => AlgorithmChoice.Create(Strategy, clients: 1)).NeedsSgd is not null;
-        string optimizer = Optimizer ?? (needsSgd ? LocalTraining.Sgd : task.DefaultOptimizer);
-        LocalTraining usual = task.LocalDefaults(optimizer);
-        Hyperparameters settings = task.Custom?.DefaultsOf(task.Model)
-            ?? new(usual.Epochs, usual.BatchSize, optimizer, usual.LearningRate, WeightDecay: usual.WeightDecay);
-        // AdamW's decoupled weight decay would be far too strong as another optimizer's L2 penalty.
-        if (settings.Optimizer == "adamw" && optimizer != "adamw") settings = settings with { WeightDecay = null };
-        settings = ScheduleSettings.Read(Spec, settings);
+        ClientRecipe recipe = Usage.Of(() => ClientRecipe.Choose(this, task));
+        Hyperparameters settings = ScheduleSettings.Read(Spec, recipe.Settings);
         return Usage.Of(() => new LocalTraining(
-            LocalEpochs ?? usual.Epochs, BatchSize ?? usual.BatchSize, LearningRate ?? usual.LearningRate)
+            LocalEpochs ?? settings.Epochs, BatchSize ?? settings.BatchSize, LearningRate ?? settings.LearningRate)
         {
-            Optimizer = optimizer,
+            Optimizer = settings.Optimizer,
             WeightDecay = settings.WeightDecay,
             MaxGradientNorm = settings.MaxGradientNorm,
         });

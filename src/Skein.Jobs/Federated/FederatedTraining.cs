@@ -30,7 +30,6 @@ internal static class FederatedTraining
 
         job.Validate();
         StrategyTable.ReportUnused(spec, StrategyTable.FederatedKind);
-        if (spec.Resolved is not null) NoticeLog.Raise(NoticeCode.UnusedOption, "--resolved has no effect with --strategy federated");
         using var interruption = new Interruption(cancellationToken: cancellationToken);
         using TelemetryExport? export = TelemetrySettings.Of(spec).Start();
         try

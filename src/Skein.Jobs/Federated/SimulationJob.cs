@@ -121,7 +121,8 @@ public sealed record SimulationJob : FederatedJob
         using FederatedSimulation simulation = Simulate(data.Samples.Train, data.Clients);
         using FederatedSimulation? refit = data.All is null ? null : Simulate(data.All, data.RefitClients);
         await CheckAsync(simulation, data, cancellationToken);
-        using var run = FederatedRun.BeginSimulation(this, claim, SimulateConfiguration.Of(this, task, simulation.Local, data));
+        var configuration = SimulateConfiguration.Of(this, task, simulation.Local, data);
+        using var run = FederatedRun.BeginSimulation(this, claim, configuration, ClientRecipe.Choose(this, task));
         ReportUnused(task, local);
         return await new SimulationRun(this, task, data, simulation, run).RunAsync(refit, cancellationToken);
 

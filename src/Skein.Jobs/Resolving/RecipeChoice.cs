@@ -49,6 +49,25 @@ internal static class RecipeChoice
         return values.Format();
     }
 
+    /// <summary>Warns if a repeated recipe takes far more or fewer steps than the one that the job's data would get.</summary>
+    public static void ReportMisfit(TrainOptions job)
+    {
+        const double MostRatio = 2;
+        if (job is not { HasOwnData: true, Spec: { Resolved: not null, Epochs: null }, Recipe.Settings: { } repeated }) return;
+        Hyperparameters usual = FindDefault(job).Settings;
+        double ratio = CountSteps(repeated) / CountSteps(usual);
+        if (ratio is >= 1 / MostRatio and <= MostRatio) return;
+        NoticeLog.Raise(NoticeCode.ChangedSettings,
+            $"this job repeats the resolved {Describe(repeated)}, but its data would get {Describe(usual)}, so it may train too "
+            + $"{(ratio < 1 ? "little" : "long")}: pass those options, or remove 'resolved' and 'model' from the job file");
+
+        double CountSteps(Hyperparameters settings) => settings.Epochs * Math.Ceiling((double)job.Data!.Rows / GetBatchSize(settings));
+
+        string Describe(Hyperparameters settings) => $"--epochs {settings.Epochs} --batch-size {GetBatchSize(settings)}";
+
+        int GetBatchSize(Hyperparameters settings) => job.Spec.BatchSize ?? settings.BatchSize;
+    }
+
     private static Recipe FindDefault(TrainOptions job)
     {
         Workload workload = job.Workload;

@@ -13,7 +13,7 @@ namespace Skein.Jobs;
 /// </remarks>
 internal static class ResolvedJob
 {
-    private const string ModelName = "model";
+    public const string ModelName = "model";
 
     /// <summary>Checks the values that are named after an option against that option's range.</summary>
     public static void Check(JobSpec spec)
@@ -65,9 +65,9 @@ internal static class ResolvedJob
     public static string? IdentifyModel(TrainOptions job) => Path.IsPathRooted(job.Model) ? job.BaseChecksum : job.Model;
 
     /// <summary>Names the specification's values for which the job, now fully resolved, has had no use.</summary>
-    public static void ReportUnused(TrainOptions job)
+    public static void ReportUnused(JobSpec spec, ResolvedValues chosen)
     {
-        string[] unused = job.Resolved.FindUnused(job.Spec.Resolved);
+        string[] unused = chosen.FindUnused(spec.Resolved);
         if (unused.Length == 0) return;
         NoticeLog.Raise(NoticeCode.UnusedOption, $"these values of --resolved do not apply to this job: {string.Join(", ", unused)}");
     }

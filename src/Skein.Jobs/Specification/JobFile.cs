@@ -1,7 +1,6 @@
 using System.Text;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -21,7 +20,7 @@ internal sealed class JobFile(string source)
             using var reader = new StreamReader(
                 new MemoryStream(BoundedFile.ReadAllBytes(path, SizeLimit)), new UTF8Encoding(false, throwOnInvalidBytes: true));
             JobSpec spec = Parse(reader.ReadToEnd(), path);
-            return IsOfEarlierRun(spec, path) ? spec with { Resolved = ResolvedValues.OfEarlierRelease } : spec;
+            return ReleasedJobFile.Complete(spec, path);
         }
         catch (Exception error) when (error is FileNotFoundException or DirectoryNotFoundException)
         {
@@ -38,11 +37,6 @@ internal sealed class JobFile(string source)
     }
 
     public static JobSpec Parse(string text, string source) => new JobFile(source).Read(ConfigNode.Parse(text, source));
-
-    // A job on the user's data has its data rules to say so, also in a copy of the file.
-    private static bool IsOfEarlierRun(JobSpec spec, string path) =>
-        spec is { Resolved: null, DataRules: null, Model: not null } && Path.GetFileName(path) == RunFiles.Job
-        && File.Exists(Path.Combine(Path.GetDirectoryName(path)!, RunFiles.Membership));
 
     private JobSpec Read(ConfigNode root)
     {

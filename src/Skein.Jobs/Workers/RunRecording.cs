@@ -72,7 +72,8 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
                 options.ToRecord(run).Save(writer.PathOf(RunFiles.Job));
                 RunResults.WriteConfiguration(writer, configuration);
                 DataListing.WriteToRun(options, run);
-                ResolvedJob.ReportUnused(options);
+                ResolvedJob.ReportUnused(options.Spec, options.Resolved);
+                RecipeChoice.ReportMisfit(options);
             }
 
             if (worker.Folds is { } folds) writer.Write(RunFiles.Folds, folds);

@@ -20,7 +20,7 @@ internal sealed class ForecastTask : LearningTask
     private static readonly TreeTask Trees = new();
 
     // Forecasts of the same time have nearly the same error, so the rows are far fewer observations than they seem.
-    private static readonly string[] TreeDefaults = ["early_stopping_round=30", "lambda_l2=30"];
+    private const int UsualPenalty = 30;
 
     public override TaskTraits Traits { get; } = new TaskTraits(
         ModelTasks.Forecast,
@@ -93,6 +93,8 @@ internal sealed class ForecastTask : LearningTask
 
     public override TaskData Prepare(TaskOptions options)
     {
+        // The run stores its values before the fit begins.
+        ChoosePenalty(options);
         var data = ForecastData.Open(options);
         SeriesOutline outline = data.Outline;
         ModelDescription description =
@@ -125,15 +127,19 @@ internal sealed class ForecastTask : LearningTask
         };
     }
 
-    public override ILearner Fit(LearnerContext context) =>
-        Trees.Fit(context with { Options = context.Options with { TreeOption = [.. TreeDefaults, .. context.Options.TreeOption] } });
+    public override ILearner Fit(LearnerContext context)
+    {
+        TaskOptions options = context.Options;
+        string[] defaults = [$"early_stopping_round={SettingsOf(options).Patience}", $"lambda_l2={ChoosePenalty(options)}"];
+        return Trees.Fit(context with { Options = options with { TreeOption = [.. defaults, .. options.TreeOption] } });
+    }
 
     public override string GetLossUnit(TaskData data) => $"absolute error of {DescribeQuestion(data.Options)}";
 
     public override string GetTrainingLossUnit(TaskData data)
     {
         TaskOptions options = data.Options;
-        string objective = TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed).LossOptions;
+        string objective = SettingsOf(options).LossOptions;
         return $"{(objective is "" ? "squared error" : objective)} of scaled {DescribeQuestion(options)}";
     }
 
@@ -169,7 +175,10 @@ internal sealed class ForecastTask : LearningTask
     public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
         new ForecastPredictor(description, Running(module), module);
 
-    private static TreeSettings SettingsOf(TaskOptions options) => TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed);
+    private static TreeSettings SettingsOf(TaskOptions options) =>
+        TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed).Resolve(options.Resolved);
+
+    private static int ChoosePenalty(TaskOptions options) => options.Resolved.Choose("tree-l2", UsualPenalty);
 
     private sealed class Backtests(ForecastTask task, TaskOptions options, ModelDescription description, TrainingData splits)
         : DescribedData(task, options, description, _ => splits)

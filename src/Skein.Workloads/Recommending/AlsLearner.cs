@@ -69,7 +69,11 @@ internal sealed class AlsLearner : ILearner
 
     private long Users => Math.Max(Counts.ActiveUsers, Kept?.Users ?? 0);
 
-    public static int CountSteps(TaskOptions options) => options.Iterations ?? DefaultIterations;
+    public static int CountSteps(TaskOptions options)
+    {
+        int usual = options.Resolved.Choose("iterations", DefaultIterations);
+        return options.Iterations ?? usual;
+    }
 
     /// <summary>Returns the objective as a share of that of vectors of zeros.</summary>
     public double Step()

@@ -79,6 +79,8 @@ internal sealed class RecommendTask : LearningTask
 
     public override TaskData Prepare(TaskOptions options)
     {
+        // The run stores its values before the fit begins.
+        AlsLearner.CountSteps(options);
         (InteractionOutline outline, InteractionShard shard) = RecoverOrRead(options);
         long mostUsers = options.Group.Concat(shard.Users.Length).Max();
         if (mostUsers * outline.Factors > Array.MaxLength)

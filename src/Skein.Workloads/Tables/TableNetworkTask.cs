@@ -118,10 +118,15 @@ internal sealed class TableNetworkTask : RowTask
     {
         bool hasChosen = options is { Model: null, Rules.ProbesText: true } && preprocessor.Columns.OfType<TextEncoder>().Any();
         NgramUse? use = FindStoredChoice(options) ?? (hasChosen ? FindChoice(preprocessor) : null);
-        if (use is not null) options.Resolved.Record(TextFeatures, TextChoices.First(choice => choice.Value == use).Key);
+        if (use is not null) RecordChoice(options.Resolved, use.Value);
     }
 
-    private static NgramUse FindChoice(TablePreprocessor preprocessor)
+    /// <summary>Records how a model reads its texts.</summary>
+    public static void RecordChoice(ResolvedGroup resolved, NgramUse use) =>
+        resolved.Record(TextFeatures, TextChoices.First(choice => choice.Value == use).Key);
+
+    /// <summary>Returns how a fitted model reads its texts.</summary>
+    public static NgramUse FindChoice(TablePreprocessor preprocessor)
     {
         if (TfIdf.HasProducts(preprocessor)) return NgramUse.Multiplied;
         if (TfIdf.Leads(preprocessor)) return NgramUse.Leading;

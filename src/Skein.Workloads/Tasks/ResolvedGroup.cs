@@ -43,7 +43,9 @@ internal sealed class ResolvedGroup(ResolvedValues values, string key, string di
         if (optional is not null && text == None) return default!;
         try
         {
-            return (T)Convert.ChangeType(text, optional ?? typeof(T), CultureInfo.InvariantCulture);
+            object value = Convert.ChangeType(text, optional ?? typeof(T), CultureInfo.InvariantCulture);
+            // Every whole number is a count.
+            return value is int and < 0 ? throw new OverflowException() : (T)value;
         }
         catch (Exception error) when (error is FormatException or OverflowException)
         {

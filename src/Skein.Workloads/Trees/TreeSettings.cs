@@ -1,13 +1,15 @@
 using System.Globalization;
 using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Trees;
 
 /// <summary>The checked <c>--trees</c> and <c>--tree-option</c> of a job. It needs no native library. Immutable.</summary>
 internal sealed class TreeSettings
 {
-    private const int DefaultRounds = 1000, RoundsWithoutStopping = 100, DefaultPatience = 30;
+    // LightGBM's own defaults.
+    private const double DefaultRate = 0.1;
     private const int DefaultLeaves = 31, DefaultBins = 255, DefaultRowsInBin = 3, DefaultCategoriesInSplit = 32;
     private const int DefaultRowsInGroup = 100, DefaultCategorySmoothing = 10;
 
@@ -27,17 +29,20 @@ internal sealed class TreeSettings
     /// <summary>Whether the rows that a split of categories needs shrink with a small table.</summary>
     private bool ScalesCategoryLimits { get; init; }
 
+    /// <summary>The defaults that decide when boosting ends.</summary>
+    private (int Rounds, int RoundsWithoutStopping, int Patience) Limits { get; init; } = (1000, 100, 30);
+
     /// <summary>Whether an option asks for early stopping, which a small table otherwise goes without.</summary>
     public bool AsksToStop => (Text("early_stopping_round") ?? Text("early_stopping_min_delta")) is not null;
 
     /// <summary>The number of rounds without a better validation loss after which training stops; 0 or less never stops.</summary>
-    public int Patience => (int)(Number("early_stopping_round") ?? DefaultPatience);
+    public int Patience => (int)(Number("early_stopping_round") ?? Limits.Patience);
 
     /// <summary>The amount by which the validation loss must fall to count as better.</summary>
     public double LeastImprovement => Number("early_stopping_min_delta") ?? 0;
 
     /// <summary>The learning rate, in multiples of LightGBM's default.</summary>
-    public double RelativeRate => (Number("learning_rate") / 0.1) ?? 1;
+    public double RelativeRate => (Number("learning_rate") / DefaultRate) ?? 1;
 
     /// <summary>The number of threads of each rank; null for LibTorch's.</summary>
     public int? Threads => Number("num_threads") is > 0 and var threads ? (int)threads : null;
@@ -161,7 +166,7 @@ internal sealed class TreeSettings
     }
 
     /// <summary>Returns the most rounds to add.</summary>
-    public int MostRounds(bool stopsEarly) => rounds ?? (stopsEarly ? DefaultRounds : RoundsWithoutStopping);
+    public int MostRounds(bool stopsEarly) => rounds ?? (stopsEarly ? Limits.Rounds : Limits.RoundsWithoutStopping);
 
     /// <summary>Returns the defaults of a federation that differ from LightGBM's, except for those that the job overrides.</summary>
     /// <remarks>
@@ -184,11 +189,33 @@ internal sealed class TreeSettings
         return name is null ? null : $"{name}={Text(name)}";
     }
 
-    public TreeSettings WithRounds(int most) => new(most, given, seed, origins) { ScalesCategoryLimits = ScalesCategoryLimits };
+    public TreeSettings WithRounds(int most) =>
+        new(most, given, seed, origins) { ScalesCategoryLimits = ScalesCategoryLimits, Limits = Limits };
+
+    /// <summary>Returns these settings with the defaults that a job has stored, and records the defaults.</summary>
+    /// <exception cref="ArgumentException">A stored value is invalid.</exception>
+    public TreeSettings Resolve(ResolvedGroup resolved)
+    {
+        Dictionary<TreeOption, string> all = new(given);
+        AddDefault("num_leaves", resolved.Choose("tree-leaves", DefaultLeaves), DefaultLeaves);
+        AddDefault("max_bin", resolved.Choose("tree-bins", DefaultBins), DefaultBins);
+        AddDefault("learning_rate", resolved.Choose("tree-rate", DefaultRate), DefaultRate);
+        int most = resolved.Choose("trees", Limits.Rounds);
+        int withoutStopping = resolved.Choose("trees-without-stopping", Limits.RoundsWithoutStopping);
+        int patience = resolved.Choose("tree-patience", Limits.Patience);
+        return new(rounds, all, seed, origins) { ScalesCategoryLimits = ScalesCategoryLimits, Limits = (most, withoutStopping, patience) };
+
+        // LightGBM's own value stays unset, because a federation and max_depth adapt only unset parameters.
+        void AddDefault(string name, double value, double ofLightGbm)
+        {
+            var option = TreeOption.Get(name);
+            if (value != ofLightGbm) all.TryAdd(option, option.Check(value.ToString(CultureInfo.InvariantCulture)));
+        }
+    }
 
     /// <summary>Returns these settings with the defaults of some data rules.</summary>
     public TreeSettings Under(DataRuleSet rules) =>
-        new(rounds, given, seed, origins) { ScalesCategoryLimits = rules.SplitsCategoriesOfSmallTables };
+        new(rounds, given, seed, origins) { ScalesCategoryLimits = rules.SplitsCategoriesOfSmallTables, Limits = Limits };
 
     /// <summary>Adds the options that further trees must share with those of an initial model, unless the job sets them.</summary>
     /// <param name="parameters">The model's <see cref="TreeText.Parameters"/>.</param>
@@ -208,7 +235,7 @@ internal sealed class TreeSettings
             notes.Add(NoticeCode.OptionEffect, $"--tree-option {name}={value} is kept from the initial model");
         }
 
-        return new(rounds, all, seed, notes) { ScalesCategoryLimits = ScalesCategoryLimits };
+        return new(rounds, all, seed, notes) { ScalesCategoryLimits = ScalesCategoryLimits, Limits = Limits };
     }
 
     public string ObjectiveOf(Target target) => Text("objective") ?? DefaultObjective(target);

@@ -168,7 +168,8 @@ internal sealed class TreeTask : TableLearnerTask
     private static TreeSettings SettingsOf(TaskOptions options)
     {
         TreeSettings own = TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed).Under(options.Rules);
-        return options.Initial is { } initial ? own.Continuing(TreeText.ParametersIn(File.ReadLines(FileIn(initial.Folder)))) : own;
+        if (options.Initial is { } initial) own = own.Continuing(TreeText.ParametersIn(File.ReadLines(FileIn(initial.Folder))));
+        return own.Resolve(options.Resolved);
     }
 
     private static string FileIn(string folder) => Path.Combine(folder, TreeModel.FileName) is var file && File.Exists(file)

@@ -93,6 +93,24 @@ public sealed class MixedTextTests : IDisposable
         Assert.Equal(recorded.Resolved, JobSpec.Load(Path.Combine(again.RunDirectory, "job.json")).Resolved);
     }
 
+    [Theory]
+    [InlineData(null, true)]
+    [InlineData(null, false)]
+    [InlineData("mlp", false)]
+    public async Task A_job_file_without_resolved_values_reads_text_as_its_run_did(string? model, bool hasFinished)
+    {
+        var job = new JobSpec { Workload = Write("curve", seed: 0), Target = "label", Columns = ["message:text"], Model = model };
+        job = job with { DataRules = 5, MaxSteps = 2, CheckpointEvery = 1, RunDirectory = Run };
+        TrainSummary first = await NewTaskTests.TrainAsync(job);
+        string file = Path.Combine(Run, "job.json");
+        (JobSpec.Load(file) with { Resolved = null }).Save(file);
+        if (!hasFinished) File.Delete(Path.Combine(Run, "summary.json"));
+
+        TrainSummary again = await NewTaskTests.TrainAsync(JobSpec.Load(file) with { RunDirectory = $"{Run}-again" });
+
+        Assert.Equal(first.ParameterChecksum, again.ParameterChecksum);
+    }
+
     [Fact]
     public async Task The_job_file_keeps_its_model_on_data_that_would_choose_another()
     {

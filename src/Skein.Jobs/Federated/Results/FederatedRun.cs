@@ -36,10 +36,13 @@ internal sealed class FederatedRun : IDisposable
     }
 
     /// <summary>Also writes the <c>job.json</c> that repeats a simulation.</summary>
-    public static FederatedRun BeginSimulation(SimulationJob job, RunClaim claim, object settings)
+    public static FederatedRun BeginSimulation(SimulationJob job, RunClaim claim, object settings, ClientRecipe? recipe = null)
     {
         FederatedRun run = Begin(job, claim, settings, job.Spec with { Workload = job.Data });
-        job.Specification?.Save(Path.Combine(run.FullPath, RunFiles.Job));
+        if (job.Specification is not { } asked) return run;
+        JobSpec resolved = asked with { Resolved = recipe?.Values.Format() };
+        resolved.Save(Path.Combine(run.FullPath, RunFiles.Job));
+        ResolvedJob.ReportUnused(asked, recipe?.Values ?? new());
         return run;
     }
 

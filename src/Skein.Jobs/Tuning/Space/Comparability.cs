@@ -49,6 +49,10 @@ internal static class Comparability
             foreach (string option in OfInputs) yield return (option, "decides what the loss is computed from", Format(option, spec));
         }
 
+        // A named workload's held-out samples depend on no option, and earlier rules held out the end of a language model's text.
+        bool drawsRows = DataRules.Of(spec) is { } version && (job.Network?.Language is null || new DataRuleSet(version).SharesHoldOut);
+        if (drawsRows) yield return ("--seed", Rows, spec.Seed ?? 0);
+
         if (job.Network?.Language is { } language)
         {
             // The resolved values, because each model has its own defaults.
@@ -59,9 +63,7 @@ internal static class Comparability
             yield break;
         }
 
-        // A workload's held-out samples depend on no option.
         if (!DataChoice.NamesData(spec)) yield break;
-        yield return ("--seed", Rows, spec.Seed ?? 0);
         string[] reading = spec.SkipBadRows ? ["--ignore", "--column"] : [];
         foreach (string option in reading) yield return (option, Rows, Format(option, spec));
         yield return ("--column", "sets the type of the target",
