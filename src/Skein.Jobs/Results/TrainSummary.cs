@@ -358,7 +358,7 @@ public sealed record TrainSummary
     /// <summary>The model's task: one of <see cref="Workloads.ModelTasks"/>.</summary>
     public string? Task { get; init; }
 
-    /// <summary>The number of held-out rows behind <see cref="TestMetrics"/>.</summary>
+    /// <summary>The number of held-out rows behind <see cref="TestMetrics"/>, or of a built-in language model's test windows.</summary>
     public long? TestRows { get; init; }
 
     /// <summary>What <see cref="TestRows"/> counts, such as <c>images</c>; null for classification and regression.</summary>

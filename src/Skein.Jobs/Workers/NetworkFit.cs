@@ -257,7 +257,7 @@ internal sealed class NetworkFit : WorkerFit
     {
         var outcome = new FineTuneOutcome(test!.Samples, starting, new(test.Loss, unseenTest?.Loss), BestStep)
         {
-            TestsOnTrainingRows = comparison.HeldOut.IsGiven && Splits.Audit?.Seen is not null,
+            TestsOnTrainingRows = Data.HeldOut.IsGiven && Splits.Audit?.Seen is not null,
             // Without a validation split, --evaluate-every measures the test split.
             Validations = Splits.Validation is null ? [] : Report!.Evaluations,
         };

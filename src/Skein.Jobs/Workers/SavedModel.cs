@@ -109,7 +109,16 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         if (data.Options.Data.Length > 0) summary = summary with { Warnings = [], DataVersion = data.Options.DataVersion };
         ColumnUsage? columns = (data.Report as DataReport)?.Columns;
         summary = summary with { UsedColumns = columns?.Used, LeftOutColumns = columns?.LeftOut };
-        if (Test is not null) summary = summary.With(Test) with { Validation = ValidationSummary.Of(data, Test) };
+        if (Test is not null)
+        {
+            summary = summary.With(Test) with { Validation = ValidationSummary.Of(data, Test) };
+        }
+        else if (data.Splits is { HeldOut: { } heldOut, Test.Count: var rows })
+        {
+            var split = new ValidationSummary { Kind = heldOut.Kind, Rows = rows, GroupColumn = heldOut.GroupColumn };
+            summary = summary with { TestRows = rows, Validation = split };
+        }
+
         if (Validation is not null)
         {
             OrderedDictionary<string, double> metrics = new(summary.ValidationMetrics?.ToArray() ?? []);

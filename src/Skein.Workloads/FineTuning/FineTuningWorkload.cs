@@ -88,6 +88,7 @@ public static class FineTuningWorkload
                 Validation = validation is null ? null : new(validation) { KeepBest = true, IncludesEnds = true },
                 BaseComparison = PlanComparison(model, data, prepared, test),
                 Audit = prepared.Audit,
+                HeldOut = prepared.HeldOut,
                 UnseenTest = unseen,
             };
             return Fit(fitted, new(lines, notices), loaded);
@@ -175,7 +176,7 @@ public static class FineTuningWorkload
         string? startFormat = FineTunedModel.ReadDataFormat(start);
         // The user's template stays, since the data cannot be scored without it. Alpaca's goes with the weights that learned it.
         string? startTemplate = data.ChatTemplateFile is null ? ChatSettings.Read(start).Template : prepared.TemplateSource;
-        return new(prepared.HeldOut, answers.ListPrompts, answers.Answer, DescribeUnchanged);
+        return new(answers.ListPrompts, answers.Answer, DescribeUnchanged);
 
         ModelDescription DescribeUnchanged(ModelDescription trained) =>
             ChatSettings.AddTo(FineTunedModel.MarkUnchanged(trained, startFormat), prepared with { TemplateSource = startTemplate });

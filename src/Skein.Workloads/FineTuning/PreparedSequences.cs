@@ -132,7 +132,7 @@ internal sealed record PreparedSequences(
             {
                 Validation = validated,
                 Audit = audit,
-                HeldOut = DescribeHeldOut(sources),
+                HeldOut = sources.DescribeHeldOut(files.IsText, Request),
                 UnseenTest = unseenTest,
             };
         }
@@ -163,12 +163,6 @@ internal sealed record PreparedSequences(
             var scored = EvenSample.OfTokens(test.Sequences, test.Tokens, isSampled ? options.Corpus.MostScoredTokens : null);
             notices.AddRange(scored.Describe("sequences"));
             return scored;
-        }
-
-        private HeldOutRows DescribeHeldOut(CorpusSources sources)
-        {
-            if (sources is { Training.IsText: true, Test: null } && !options.Rules.SharesHoldOut) return new("time", GroupColumn: null);
-            return HeldOutRows.Of(new() { GroupColumn = data.GroupColumn }, hasTestData: sources.Test is not null);
         }
 
         private Notice ExplainMissingValidation() => TestsOnTraining

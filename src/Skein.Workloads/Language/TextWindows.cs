@@ -12,6 +12,9 @@ internal sealed record PreparedWindows(CorpusSplit Training, CorpusSplit Test, D
 {
     public required SplitAudit Audit { get; init; }
 
+    /// <inheritdoc cref="TrainingData.HeldOut"/>
+    public HeldOutRows? HeldOut { get; init; }
+
     /// <summary>Null unless the job asks for validation, or has files for it.</summary>
     public CorpusSplit? Validation { get; init; }
 
@@ -55,6 +58,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
             Validation = prepared.Validation is { } heldOut ? new(new WindowDataset(heldOut)) : null,
             UnseenTest = prepared.UnseenTest is { } unseen ? new WindowDataset(unseen) : null,
             Audit = prepared.Audit,
+            HeldOut = prepared.HeldOut,
         });
 
         Dataset<(Tensor Features, Tensor Labels)> Open(CorpusSplit side) => isInMemory ? WindowDataset.Load(side) : new WindowDataset(side);
@@ -139,7 +143,13 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         string[] lines = isLarge || !files.IsText || files.Files.Length > 1
             ? [$"{files.Name}: {training.Count:N0} training and {test.Count:N0} test windows of {Context:N0} tokens"]
             : [];
-        return new(trained, tested, new(lines, notices)) { Audit = audit, Validation = validated, UnseenTest = unseenTest };
+        return new(trained, tested, new(lines, notices))
+        {
+            Audit = audit,
+            HeldOut = job.Data.Length > 0 ? sources.DescribeHeldOut(isPlainText: true, request) : null,
+            Validation = validated,
+            UnseenTest = unseenTest,
+        };
     }
 
     private SplitRequest PlanSplit() => new("passage", [])

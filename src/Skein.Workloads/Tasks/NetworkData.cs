@@ -19,7 +19,7 @@ internal sealed class NetworkData : SampleData
 
     public override Workload Network => workload;
 
-    public override HeldOutRows HeldOut => Splits!.BaseComparison?.HeldOut ?? base.HeldOut;
+    public override HeldOutRows HeldOut => Splits!.HeldOut ?? base.HeldOut;
 
     /// <summary>Copies this rank's first samples of a dataset into memory, for code that needs only an example.</summary>
     public static InMemoryDataset SampleOf(Dataset<(Tensor Features, Tensor Labels)> data, int count)

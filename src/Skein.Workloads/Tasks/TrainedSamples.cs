@@ -26,11 +26,16 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
     /// <summary>The smallest hashes of the groups that this run and its initial models trained on, sorted; null if unknown.</summary>
     public int[]? Groups { get; init; }
 
+    /// <summary>The plain text that this run and its initial models trained on; null if unknown.</summary>
+    public TextSketch? Text { get; init; }
+
     public static TrainedSamples Of(SampleData data, ReadingGroup peers)
     {
         var samples = new TrainedSamples(data.Rows, HashesOf(data.Splits!.Train, MostKept, static features => features, peers));
+        TrainedSamples? earlier = data.Options.Initial is { } initial ? Find(initial.Folder) : null;
+        samples = samples with { Text = data.Splits.Audit?.Texts?.Trained.Join(earlier?.Text) };
         if (data.Options.GroupColumn is null || data.Splits.Split is not { } split) return samples;
-        int[] inherited = (data.Options.Initial is { } initial ? Find(initial.Folder)?.Groups : null) ?? [];
+        int[] inherited = earlier?.Groups ?? [];
         return samples with { Groups = [.. SmallestGroups(split.TrainingKeys(), MostKept).Union(inherited).Order().Take(MostKept)] };
     }
 
@@ -42,22 +47,33 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
     {
         const string Remedy = "so the metrics of both models are too good: pass data that it has not seen as --test-data";
         const string Unknown = "the initial model has no record of its training rows; if any are held out now, the metrics are too good";
+        const string Incomparable = "the initial model's run cannot show whether it learned the held-out text; if it did, the metrics are "
+            + "too good";
         InitialModel initial = data.Options.Initial!;
         long[] heldOut = HashesOf(data.Scored, MostCompared, data.Task.InputOf(initial), peers);
         RowKeys? keys = data.Splits!.Split?.Of(data.IsCrossValidated ? RowRole.Training : RowRole.Test);
         // The last collective call: the hosts may differ in what they have of the earlier run.
         int[] groups = keys is { HasGroups: true } ? SmallestGroups(keys, MostCompared) : [];
         (TrainedSamples? trained, TaskOptions earlier) = (Find(initial.Folder), TaskOptions.OfRun(initial.Folder));
+        TextSketch? text = data.Options.Rules.SharesHoldOut ? data.Splits.Audit?.Texts?.Scored : null;
+        if (text is not null && trained?.Text?.EstimateShareOf(text) is { } learned)
+        {
+            return learned < NotableOverlap ? [] : [Warn($"was trained on about {100 * learned:0}% of the held-out text, {Remedy}")];
+        }
+
         bool keepsCopiesTogether = keys is { Units: not null, HasGroups: false };
         if (trained?.ShareOf(heldOut, allowsChance: !keepsCopiesTogether) is >= NotableOverlap and var rows)
         {
             return [Warn($"was trained on about {100 * rows:0}% of the held-out rows, {Remedy}")];
         }
 
-        if (trained is null && earlier.Data == Path.GetFullPath(data.Options.TestData ?? data.Options.Data))
+        bool hasRecord = text is null ? trained is not null : trained?.Text is not null;
+        if (!hasRecord && earlier.Data == Path.GetFullPath(data.Options.TestData ?? data.Options.Data))
         {
             return [Warn($"was probably trained on held-out rows, because they come from its own training data, {Remedy}")];
         }
+
+        if (text is not null) return [new(NoticeCode.ScoreCaveat, Incomparable)];
 
         // Next month's rows are new, but their customers are not.
         Notice[] notes = trained is null ? [new(NoticeCode.ScoreCaveat, Unknown)] : [];
@@ -99,7 +115,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         {
             if (Path.GetFileName(modelFolder) != RunFiles.ModelFolder || !File.Exists(file)) return null;
             TrainedSamples? found = JsonSerializer.Deserialize<TrainedSamples>(BoundedFile.ReadAllBytes(file), RunWriter.Json);
-            return found is { Hashes.Length: > 0 } ? found : null;
+            return found is { Hashes.Length: > 0, Text: null or { Hashes: not null } } ? found : null;
         }
         catch (Exception error) when (error is JsonException or InvalidDataException or IOException or UnauthorizedAccessException)
         {

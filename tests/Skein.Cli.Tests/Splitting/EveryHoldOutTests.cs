@@ -50,8 +50,18 @@ public sealed class EveryHoldOutTests : IDisposable
         (string outcome, TrainSummary? run, string? details) = await RunAsync(job);
 
         Assert.True((deviation?.Outcome ?? Outcomes[situation]) == outcome, $"{outcome}: {details} {deviation?.Reason}");
+        if (run is null || deviation is not null) return;
+        long scored = Assert.NotNull(run.TestRows);
+        Assert.Equal(scored, run.Validation?.Rows);
+        string drawn = situation == "groups" ? "group" : "random";
+        Assert.Equal(situation is "copies" or "groups" ? drawn : "file", run.Validation?.Kind);
+
+        // A built-in language model has no metric but its test_loss.
+        bool isBuiltIn = path.StartsWith("LanguageModelTask", StringComparison.Ordinal);
+        Assert.Equal(isBuiltIn, run.TestMetrics is null);
+
         // Windows of text are not its documents. There the audit tells of a leak, and TextSplitTests compares the text itself.
-        if (run?.TestRows is not { } scored || layout.Name == "txt" || deviation is not null) return;
+        if (isBuiltIn || layout.Name == "txt") return;
         if (situation is "copies" or "groups") Assert.Equal(0, scored % SampleLayout.GroupSize);
         else Assert.Equal(situation == "itself" ? Samples : TestSamples, scored);
     }

@@ -66,6 +66,22 @@ public sealed class ImageSourceTests : IDisposable
     }
 
     [Fact]
+    public void Different_files_of_one_length_and_one_end_are_no_copies()
+    {
+        foreach (string path in Write("scans"))
+        {
+            using FileStream file = File.OpenWrite(path);
+            file.SetLength(4096);
+        }
+
+        var task = new ImageTask { Rules = DataRuleSet.Latest, Streamed = new(1, 1, 1) };
+        var images = ImageData.Open(Path.Combine(folder, "scans"), task, ImageAugmentation.None);
+
+        Assert.IsType<StreamedImageDataset>(images.Training);
+        Assert.DoesNotContain(images.Findings, static notice => notice.Code is "duplicates" or "duplicate-leakage");
+    }
+
+    [Fact]
     public void A_site_that_is_upgraded_during_a_training_keeps_its_rules_until_the_next()
     {
         var released = new SiteHistory(Run: 3, [], [], []);

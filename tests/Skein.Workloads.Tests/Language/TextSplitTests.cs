@@ -75,6 +75,25 @@ public sealed class TextSplitTests : IDisposable
     }
 
     [Fact]
+    public void A_long_file_gets_a_note_that_copies_within_it_are_not_found()
+    {
+        PreparedWindows data = Prepare(new() { Data = Write("lines.txt", Draw(2000)) }, Long);
+
+        Assert.Equal("score-caveat", Assert.Single(data.Report.Notices).Code);
+    }
+
+    [Theory]
+    [InlineData("\r")]
+    [InlineData("\r\n")]
+    public void A_copy_with_other_line_ends_is_found(string lineEnd)
+    {
+        string[] lines = Draw(90);
+        var job = new TaskOptions { Data = Write("a.txt", lines), TestData = folder.Write("b.txt", string.Join(lineEnd, lines[7..])) };
+
+        Assert.Equal([true], Prepare(job, Short).Audit.Seen?.Distinct());
+    }
+
+    [Fact]
     public void Files_are_held_out_by_their_names()
     {
         string[][] splits = [Draw(50), Draw(10), Draw(10)];
@@ -121,6 +140,7 @@ public sealed class TextSplitTests : IDisposable
         PreparedWindows[] ranks = folder.Run(3, static rank => $"host{rank}", Run);
         Assert.All(ranks, rank => Assert.Equal(alone.Training.Checksum, rank.Training.Checksum));
         Assert.All(ranks, rank => Assert.Equal(alone.Report, rank.Report));
+        Assert.All(ranks, rank => Assert.Equal(alone.Audit.Texts!.Value.Trained.Hashes, rank.Audit.Texts!.Value.Trained.Hashes));
         Assert.Equal(ListScored(alone), ranks.SelectMany(ListScored));
         return alone;
 

@@ -5,7 +5,7 @@ namespace Skein.Data.Images;
 
 /// <summary>
 /// Presents a streamed set to the splitter and the audit without decoding it. Different photos can share a fingerprint, such as those on a
-/// white background. That is harmless where it only keeps them on one side; elsewhere the whole files decide.
+/// white background. That is harmless where it only keeps a few on one side; elsewhere the whole files decide.
 /// </summary>
 /// <param name="name">The path of the training images.</param>
 /// <param name="classes">The class of each label.</param>
@@ -15,19 +15,30 @@ internal sealed class StreamedKeys(string name, Dictionary<string, int> classes,
     // More would hardly sharpen the metrics, and held-out images are read once more than the others, for the final score.
     private const int MostByDefault = 50_000;
 
-    /// <summary>Reads the files whose fingerprint occurs in several splits, or in several declared groups. Collective.</summary>
+    // A fingerprint of more images than both of these would skew the split.
+    private const int MostAlike = 4;
+    private const double LargestAlikeShare = 0.001;
+
+    /// <summary>Reads the files whose fingerprint is frequent, or occurs in several splits or declared groups. Collective.</summary>
     public static StreamedKeys Read(ImageIndex index, string name, Dictionary<string, int> classes, bool hasGroups)
     {
-        if (!hasGroups && index.Validation.Count + index.Test.Count == 0) return new(name, classes, []);
         ReadingGroup owners = index.Training.Owners;
         IndexedImage[][] sides = [index.Training.Local, index.Validation.Local, index.Test.Local];
         IndexedImage[] all = [.. sides.SelectMany(static side => side)];
-        ulong[] placed = [.. sides.SelectMany((side, at) => side.Select(one => one.Fingerprint + (ulong)at + (hasGroups ? one.Group : 0)))];
         int[] everywhere = ByKey.Count(owners, Array.ConvertAll(all, static image => image.Fingerprint), out _);
-        int[] inOwnPlace = ByKey.Count(owners, placed, out _);
-        IndexedImage[] suspects = [.. all.Where((_, at) => everywhere[at] > inOwnPlace[at])];
+        int[] inOwnPlace = everywhere;
+        if (hasGroups || index.Validation.Count + index.Test.Count > 0)
+        {
+            ulong[] placed = [.. sides.SelectMany((side, at) => side.Select(image => HashPlace(image, at)))];
+            inOwnPlace = ByKey.Count(owners, placed, out _);
+        }
+
+        double mostAlike = Math.Max(MostAlike, LargestAlikeShare * index.Training.Count);
+        IndexedImage[] suspects = [.. all.Where((_, at) => everywhere[at] > inOwnPlace[at] || everywhere[at] > mostAlike)];
         ulong[] hashes = HashFiles(suspects, index.Access, owners);
         return new(name, classes, suspects.Zip(hashes).ToDictionary());
+
+        ulong HashPlace(IndexedImage image, int side) => image.Fingerprint + (ulong)side + (hasGroups ? image.Group : 0);
     }
 
     /// <summary>Returns the index in which the files of <c>--test-data</c> are in no other split, unless they are all there is.</summary>

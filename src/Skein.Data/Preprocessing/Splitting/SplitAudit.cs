@@ -4,7 +4,7 @@ namespace Skein.Data.Preprocessing;
 /// The result of comparing the scored samples of a finished split with those that shape the model. It changes no role: an overlap gets a
 /// warning, and marks for a second score. A task cannot be scored without one. All static methods that take ranks are collective.
 /// </summary>
-internal sealed class SplitAudit
+internal sealed record SplitAudit
 {
     private SplitAudit(SplitKeys? keys, bool[]? seen)
     {
@@ -21,6 +21,9 @@ internal sealed class SplitAudit
     /// <summary>Whether each of this rank's scored samples repeats a trained one or its group; null if none does on any rank.</summary>
     /// <remarks>A table's rows move between ranks, so their marks are only in its <see cref="Keys"/>.</remarks>
     public bool[]? Seen { get; }
+
+    /// <summary>The two sides of a plain text, to compare with other runs; null for other data.</summary>
+    public (TextSketch Trained, TextSketch Scored)? Texts { get; init; }
 
     /// <summary>Returns the audit of a table, whose <see cref="TestOverlap"/> is a part of its preparation.</summary>
     public static SplitAudit OfTable(SplitKeys keys) => new(keys, seen: null);

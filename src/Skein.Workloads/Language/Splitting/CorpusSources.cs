@@ -1,5 +1,6 @@
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Language;
 
@@ -39,6 +40,13 @@ internal sealed record CorpusSources(CorpusFiles Training, CorpusFiles? Validati
         };
 
         RowRole FindRole(DataFile file) => SplitFiles.RoleOf(file, hasTraining) ?? RowRole.Training;
+    }
+
+    /// <summary>Says how the test samples are chosen.</summary>
+    public HeldOutRows DescribeHeldOut(bool isPlainText, SplitRequest request)
+    {
+        if (isPlainText && Test is null && !request.Rules.SharesHoldOut) return new("time", GroupColumn: null);
+        return HeldOutRows.Of(new() { GroupColumn = request.GroupColumn }, hasTestData: Test is not null);
     }
 
     /// <summary>Returns the shares to draw for the splits without files. By default, no more is held out than is worth scoring.</summary>

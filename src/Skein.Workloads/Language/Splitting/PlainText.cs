@@ -52,6 +52,9 @@ internal sealed class PlainText
         return new(name, corpus, options.Group, new(corpus, documents, spelling));
     }
 
+    /// <summary>Returns whether any document was recorded as several passages. Collective.</summary>
+    public bool HasCutDocuments() => Ranks.Total(Corpus.ReadShare(hasLabels: false).LongCount(static one => one.Record.Tag == 0)) > 0;
+
     /// <summary>Returns this rank's share of the recorded passages.</summary>
     public IEnumerable<Passage> ReadShare() =>
         Corpus.ReadShare(hasLabels: false).Select(static one => new Passage(new(one.Start, one.Record.Length), one.Record.RowHash));

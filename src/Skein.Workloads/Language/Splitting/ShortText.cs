@@ -18,11 +18,12 @@ internal sealed class ShortText(TokenCorpus corpus, TokenRange[] documents, Toke
     private const double NotableShare = 0.05;
 
     private int[] buffer = [];
+    private Passage[]? listedLines;
     private Passage[]? listed;
 
     /// <summary>Returns the lines, and the runs of short lines, that are too long to repeat by chance.</summary>
-    public IEnumerable<Passage> ListLines() =>
-        documents.SelectMany(CutLines).Where(static line => line.Letters >= FewestLetters).Select(static line => line.Passage);
+    public Passage[] ListLines() => listedLines ??=
+        [.. documents.SelectMany(CutLines).Where(static line => line.Letters >= FewestLetters).Select(static line => line.Passage)];
 
     /// <summary>Returns the passages: whole documents if there are many, and otherwise runs of lines.</summary>
     public Passage[] ListPassages()

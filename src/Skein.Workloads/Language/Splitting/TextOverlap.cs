@@ -30,11 +30,31 @@ internal static class TextOverlap
         {
             passages = test.Ranks.Concat(Within(scored, test.ReadShare()).ToArray());
             copies = training.Ranks.Concat(FindEqual(Within(trained, training.ReadShare()), passages));
+            if (request.Rules.SharesHoldOut) NoteBlindSpot(training, test, request);
         }
 
         SampleKeys tested = Passage.CollectKeys(test.Name, passages);
         var audit = SplitAudit.Run(Passage.CollectKeys(training.Name, copies), tested, test: null, TextSides.ForPassages(request));
+        TextSketch ofTrained = Sketch(training, trained);
+        TextSketch ofScored = Sketch(test, scored);
+        audit = audit with { Texts = (ofTrained, ofScored) };
         return (audit, audit.Seen is { } seen ? TextSelection.Of(test.Corpus, passages.Where((_, at) => !seen[at])) : null);
+    }
+
+    private static void NoteBlindSpot(PlainText training, PlainText test, SplitRequest request)
+    {
+        PlainText text = training.Whole is null ? training : test;
+        bool isCut = text.HasCutDocuments();
+        if (!isCut) return;
+        request.Notices.Add(NoticeCode.ScoreCaveat,
+            $"{text.Name} is too long to compare line by line, so only copies of whole files or rows are found; if text repeats within "
+            + "them, the score is too good: store each document as a file or a row");
+    }
+
+    private static TextSketch Sketch(PlainText text, TextSelection side)
+    {
+        IEnumerable<Passage> parts = Within(side, text.Whole?.ListLines() ?? text.ReadShare());
+        return TextSketch.Collect(parts.Select(static part => part.Hash), hasLines: text.Whole is not null, text.Ranks);
     }
 
     private static IEnumerable<Passage> Within(TextSelection side, IEnumerable<Passage> passages) =>

@@ -44,7 +44,7 @@ internal sealed class TokenSpelling(TextTokenizer tokenizer)
     private Token Spell(int id)
     {
         string text = tokenizer.Continuation([id], promptLength: 0);
-        var token = new Token(Hash: 0, Power: 1, Letters: 0, EndsLine: text.Contains('\n', StringComparison.Ordinal));
+        var token = new Token(Hash: 0, Power: 1, Letters: 0, EndsLine: text.AsSpan().ContainsAny('\n', '\r'));
         foreach (char letter in text.Where(static letter => !char.IsWhiteSpace(letter)))
         {
             // A token may be only some bytes of a character.
