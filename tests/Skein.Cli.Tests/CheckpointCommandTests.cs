@@ -43,7 +43,8 @@ public sealed class CheckpointCommandTests : IDisposable
     [InlineData("--resume", "--checkpoint-dir", "run/checkpoints/step-00000000")]
     public async Task A_resume_that_would_find_nothing_is_refused_before_the_run_starts(params string[] words)
     {
-        await InProcess.RefusesAsync($"…{Here(words[^1])}…", ["train", "--run-dir", Here("new"), .. words[..^1], Here(words[^1])]);
+        string named = Here(words[^1]).Replace("/step-", "…step-", StringComparison.Ordinal);
+        await InProcess.RefusesAsync($"…{named}…", ["train", "--run-dir", Here("new"), .. words[..^1], Here(words[^1])]);
         Assert.False(Directory.Exists(Here("new")));
     }
 

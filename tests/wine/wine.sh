@@ -87,6 +87,17 @@ lay_out() {
     { wineserver -p600 || true; wine cmd /c exit; } </dev/null >/dev/null 2>&1
 }
 
+# LibTorch looks up the frames of every error in DbgHelp, which is not thread-safe, and the tests' ranks are threads that fail together.
+# In this stand-in, every function returns 0.
+replace_dbghelp() {
+    {
+        printf 'LIBRARY dbghelp.dll\nEXPORTS\n'
+        printf 'Sym%s = kernel32.IsDebuggerPresent\n' Initialize Cleanup GetOptions SetOptions FromAddr GetLineFromAddr64
+    } >"$work/dbghelp.def"
+    ld -m i386pep --shared -e 0 -o "$WINEPREFIX/drive_c/windows/system32/dbghelp.dll" "$work/dbghelp.def"
+    WINEDLLOVERRIDES+=';dbghelp=n'
+}
+
 # Runs one project's quick tests with empty caches, and prints its counts.
 run_suite() (
     local project=$1 results=artifacts/test-results/wine quick=(--filter-not-trait Tier=Full) unsupported home code=0
@@ -130,6 +141,7 @@ case ${1-} in
         # Skein.EndToEnd runs only by name, because it hangs on the stale handler that copy_project describes.
         [ ${#projects[@]} -gt 0 ] || mapfile -t projects < <(basename -a "$root"/tests/*.Tests)
         lay_out "${projects[@]}"
+        replace_dbghelp
         status=0
         for project in "${projects[@]}"; do run_suite "$project" "$@" || status=1; done
         "$0" stop

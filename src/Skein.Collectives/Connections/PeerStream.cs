@@ -63,7 +63,19 @@ public partial class PeerStream : Stream
 
     /// <summary>Waits until a read or write may make progress, for at most <paramref name="microseconds"/> (-1 for no limit).</summary>
     /// <returns>False if the time ran out.</returns>
-    public virtual bool Poll(int microseconds, SelectMode mode) => Socket.Poll(microseconds, mode);
+    /// <exception cref="IOException">The connection is lost.</exception>
+    public virtual bool Poll(int microseconds, SelectMode mode)
+    {
+        try
+        {
+            return Socket.Poll(microseconds, mode);
+        }
+        catch (SocketException error)
+        {
+            // Windows aborts the wait when another thread closes the socket.
+            throw new IOException($"the connection was lost: {error.Message}", error);
+        }
+    }
 
     /// <inheritdoc/>
     public override int Read(Span<byte> buffer)

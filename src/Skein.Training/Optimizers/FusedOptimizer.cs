@@ -13,7 +13,7 @@ namespace Skein.Training.Optimizers;
 /// </summary>
 /// <remarks>
 /// An element's result depends neither on its position nor on the number of threads, which keeps sharded training bitwise equal to data
-/// parallel. SGD has the bits of TorchSharp's own step; Adam differs from it by rounding.
+/// parallel. On Linux, SGD has the bits of TorchSharp's own step. Adam, and SGD on Windows, differ from it by rounding.
 /// <para>The same pass divides the gradients by the loss's weight and scale and clips them, so callbacks see clipped gradients; only the
 /// norm takes a pass of its own. Subnormal momentum is flushed to zero, because it would slow down the update.</para>
 /// </remarks>

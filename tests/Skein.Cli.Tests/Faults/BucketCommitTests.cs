@@ -23,7 +23,7 @@ public sealed class BucketCommitTests : IAsyncLifetime
     {
         server = await BlobServer.StartAsync();
         SetVariable("AZURE_STORAGE_CONNECTION_STRING", server.ConnectionString);
-        SetVariable("TMPDIR", folder);
+        SetVariable(OperatingSystem.IsWindows() ? "TMP" : "TMPDIR", folder);
         TaskSamples.Lines(folder, "rows.csv", ["x,price", .. Enumerable.Range(0, 300).Select(static x => $"{x % 40},{x % 40 / 7}.5")]);
     }
 

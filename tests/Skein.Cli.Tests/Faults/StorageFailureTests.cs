@@ -22,7 +22,7 @@ public sealed class StorageFailureTests : IAsyncLifetime
         server = await BlobServer.StartAsync();
         SetVariable(ConnectionVariable, server.ConnectionString);
         // A failed upload leaves its staging directory for the user.
-        SetVariable("TMPDIR", folder);
+        SetVariable(OperatingSystem.IsWindows() ? "TMP" : "TMPDIR", folder);
         var random = new Random(FaultShare.Seed);
         foreach ((string name, int level) in new[] { ("old", 0), ("new", 100) })
         {

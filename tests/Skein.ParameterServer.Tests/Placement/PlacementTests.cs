@@ -132,7 +132,8 @@ public class PlacementTests
           w                    500 from 0
 
         """,
-        ServerPlacement.Create([new("embedding", 65_536), new("w", 500), new("bias", 3000)], 2).ToString());
+        ServerPlacement.Create([new("embedding", 65_536), new("w", 500), new("bias", 3000)], 2).ToString(),
+        ignoreLineEndingDifferences: true);
 
     private static readonly int[] ExpectedServers = [1, 0, 1, 0, 0, 0, 0, 0, 2, 1, 2, 2, 1, 2, 2, 2];
 

@@ -49,7 +49,7 @@ public sealed class ResumeFromTests : IAsyncLifetime
             CheckpointSource source = new(new FolderStorage(Here("run/checkpoints")), 5);
             return await TrainAsync(Options("new") with { ResumeFrom = source }, strategy: strategy);
         });
-        Assert.Equal(new ResumeResult(Here("run/checkpoints/step-00000005"), 5), Assert.Single(results));
+        Assert.Equal(new ResumeResult($"{Here("run/checkpoints")}/step-00000005", 5), Assert.Single(results));
         Assert.All(ranks, rank => Models.AssertClose(uninterrupted, rank, 1e-3, 1e-5));
     }
 
@@ -81,7 +81,7 @@ public sealed class ResumeFromTests : IAsyncLifetime
     public async Task A_missing_named_checkpoint_is_an_error(string path)
     {
         CheckpointOptions options = Options("new") with { ResumeFrom = new(Here(path)) };
-        Assert.Contains(Here(path), Assert.Throws<InvalidDataException>(options.CheckResume).Message, StringComparison.Ordinal);
+        Assert.Contains(Here(path), ToLocalPaths(Assert.Throws<InvalidDataException>(options.CheckResume).Message));
         await Assert.ThrowsAsync<InvalidDataException>(() => TrainAsync(options));
     }
 
@@ -94,7 +94,7 @@ public sealed class ResumeFromTests : IAsyncLifetime
     {
         string[] before = Directory.GetFileSystemEntries(directory, "*", SearchOption.AllDirectories);
         var error = await Assert.ThrowsAsync<InvalidDataException>(() => TrainAsync(Options(path) with { Resume = true }));
-        Assert.Contains($"{Here(named)} ", error.Message, StringComparison.Ordinal);
+        Assert.Contains($"{Here(named)} ", ToLocalPaths(error.Message), StringComparison.Ordinal);
         Assert.Equal(before, Directory.GetFileSystemEntries(directory, "*", SearchOption.AllDirectories));
     }
 
@@ -124,10 +124,13 @@ public sealed class ResumeFromTests : IAsyncLifetime
         using (FileStream file = File.OpenWrite(index)) file.SetLength(3L << 30);
         Assert.Equal(uninterrupted, await TrainAsync(Options("run/checkpoints") with { Resume = true }));
         Assert.Equal(10, Assert.Single(results).Step);
-        MessageAssert.Names($"{index}…{3L << 30}", Assert.Single(warnings));
+        MessageAssert.Names($"{index}…{3L << 30}", ToLocalPaths(Assert.Single(warnings)));
     }
 
-    private string Here(string path) => Path.Combine(directory, path);
+    // As in a bucket, a slash precedes the step in a checkpoint's name on every system.
+    private static string ToLocalPaths(string message) => message.Replace('/', Path.DirectorySeparatorChar);
+
+    private string Here(string path) => Path.GetFullPath(path, directory);
 
     private CheckpointOptions Options(string path) => new(Here(path)) { EverySteps = 5, Warned = warnings.Add, Resumed = results.Add };
 
