@@ -88,11 +88,12 @@ lay_out() {
 }
 
 # LibTorch looks up the frames of every error in DbgHelp, which is not thread-safe, and the tests' ranks are threads that fail together.
-# In this stand-in, every function returns 0.
+# This stand-in finds no symbols. Wine itself needs the other functions to load assemblies.
 replace_dbghelp() {
     {
         printf 'LIBRARY dbghelp.dll\nEXPORTS\n'
         printf 'Sym%s = kernel32.IsDebuggerPresent\n' Initialize Cleanup GetOptions SetOptions FromAddr GetLineFromAddr64
+        for name in ImageNtHeader ImageRvaToVa ImageDirectoryEntryToData; do echo "$name = ntdll.Rtl$name"; done
     } >"$work/dbghelp.def"
     ld -m i386pep --shared -e 0 -o "$WINEPREFIX/drive_c/windows/system32/dbghelp.dll" "$work/dbghelp.def"
     WINEDLLOVERRIDES+=';dbghelp=n'
