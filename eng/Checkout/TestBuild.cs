@@ -1,16 +1,20 @@
-using System.Diagnostics;
+using System.Reflection.Metadata;
+using System.Reflection.PortableExecutable;
 
 namespace Skein.Checkout;
 
 /// <summary>Builds the solution for the tests.</summary>
 internal static class TestBuild
 {
-    // These run the most of Skein's code. The projects that also run under Wine must not get code for Linux.
+    // These run the most of Skein's code. The projects that CI also runs under Wine must not get code for Linux.
     private static readonly string[] Sharing =
-        ["Skein.Cli.Tests", "Skein.Export.Tests", "Skein.Federated.Tests", "Skein.Training.Tests", "Skein.Workloads.Tests"];
+    [
+        TestParts.EndToEnd,
+        "Skein.Cli.Tests", "Skein.Export.Tests", "Skein.Federated.Tests", "Skein.Training.Tests", "Skein.Workloads.Tests",
+    ];
 
-    /// <summary>Builds without precompiling, which pays off only for the many processes of the slower parts.</summary>
-    public static int Quick() => QuickDotnet.Command("build", "-p:SkipsNet8=true").Run();
+    /// <summary>Builds, and uses the assemblies that are already precompiled. Precompiling pays off only for the slower parts.</summary>
+    public static int Quick() => Build(QuickDotnet.Command("build", "-p:SkipsNet8=true"));
 
     /// <summary>Builds and precompiles.</summary>
     /// <param name="analyzes">Whether to do all that <c>dotnet build</c> does: analyzers, nullable warnings and .NET 8.</param>
@@ -18,25 +22,43 @@ internal static class TestBuild
     {
         Environment.CurrentDirectory = Repository.Root;
         Environment.SetEnvironmentVariable("PRECOMPILE_TESTS", "true");
-        int code = analyzes ? QuickDotnet.WithAnalyzers("build", "-p:RestoreLockedMode=true").Run() : Quick();
+        return analyzes ? Build(QuickDotnet.WithAnalyzers("build", "-p:RestoreLockedMode=true")) : Quick();
+    }
+
+    private static int Build(Command command)
+    {
+        int code = command.Run();
         if (code == 0) SharePrecompiledAssemblies();
         return code;
     }
 
-    // eng/Precompile.targets compiles them once, for the end-to-end tests. A project's next build restores its own copies.
+    // eng/Precompile.targets compiles them once, for ./skein or the end-to-end tests. A project's next build restores its own copies.
     private static void SharePrecompiledAssemblies()
     {
         var precompiled = new DirectoryInfo("artifacts/precompiled/release");
         foreach (FileInfo assembly in precompiled.Exists ? precompiled.GetFiles("*.dll") : [])
         {
-            string source = PathOf(TestParts.EndToEnd, assembly.Name);
-            foreach (string copy in Sharing.Select(project => PathOf(project, assembly.Name)))
+            if (ReadModuleId(assembly.FullName) is not { } id) continue;
+            foreach (string project in Sharing)
             {
-                if (VersionOf(copy) is { } version && version == VersionOf(source)) File.Copy(source, copy, overwrite: true);
+                string copy = Repository.PathOf($"artifacts/bin/{project}/release/{assembly.Name}");
+                if (File.Exists(copy) && ReadModuleId(copy) == id) assembly.CopyTo(copy, overwrite: true);
             }
         }
+    }
 
-        static string PathOf(string project, string file) => Repository.PathOf($"artifacts/bin/{project}/release/{file}");
-        static string? VersionOf(string path) => File.Exists(path) ? FileVersionInfo.GetVersionInfo(path).FileVersion : null;
+    /// <summary>Returns the hash of an assembly's code, which precompiling keeps; null if the file was not written to its end.</summary>
+    private static Guid? ReadModuleId(string path)
+    {
+        try
+        {
+            using var image = new PEReader(File.OpenRead(path));
+            MetadataReader metadata = image.GetMetadataReader();
+            return metadata.GetGuid(metadata.GetModuleDefinition().Mvid);
+        }
+        catch (BadImageFormatException)
+        {
+            return null;
+        }
     }
 }
