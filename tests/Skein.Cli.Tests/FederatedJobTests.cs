@@ -28,6 +28,7 @@ public sealed class FederatedJobTests : IDisposable
     };
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_simulation_leaves_its_model_and_no_refusal_changes_it()
     {
         TrainSummary summary = (await Simulation.RunAsync()).Summary;

@@ -30,6 +30,7 @@ public sealed class OptionDeclarationTests : IDisposable
     [InlineData("slurm")]
     [InlineData("ssh --hosts HOSTS", Traits = ["Platform", "Linux"])]
     [InlineData("kubernetes --image i")]
+    [Trait("Tier", "Full")]
     public async Task All_flags_and_their_config_keys_give_the_same_dry_run(string arguments)
     {
         string hosts = Path.Combine(folder, "hosts");

@@ -88,6 +88,7 @@ public sealed class PromptCommandTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task One_line_registers_a_chat_client()
     {
         IServiceCollection services = new ServiceCollection().AddSkeinChatClient(Model("llama2"));

@@ -17,6 +17,7 @@ public sealed class SummaryTests : IDisposable
     [InlineData("--model trees --folds 2")]
     [InlineData("--strategy federated --clients 2 --rounds 3")]
     [Trait("Platform", "Unix")]
+    [Trait("Tier", "Full")]
     public async Task Notices_appear_once_and_the_next_command_works_when_pasted(string options)
     {
         string data = WriteTable("a.csv", 2, rows: 40);

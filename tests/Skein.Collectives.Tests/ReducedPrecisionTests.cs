@@ -35,6 +35,7 @@ public class ReducedPrecisionTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Singles_are_rounded_as_one_by_one()
     {
         // From all over the patterns, and the ones around each that two neighbouring halves have in their middle.

@@ -10,6 +10,7 @@ public sealed class RoundLedgerTests : IDisposable
     public void Dispose() => File.Delete(path);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Every_altered_byte_is_found_with_its_round()
     {
         string head = Write(rounds: 4);

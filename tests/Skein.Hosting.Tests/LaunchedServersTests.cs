@@ -10,6 +10,7 @@ public sealed class LaunchedServersTests
     private static readonly TimeSpan Soon = TimeSpan.FromSeconds(60);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_server_that_ends_before_it_joins_ends_the_job_and_is_named()
     {
         LaunchOutcome outcome = await RunAsync(["sleep", "600"], "exit 3");
@@ -19,6 +20,7 @@ public sealed class LaunchedServersTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Ranks_that_end_well_without_having_joined_are_no_success()
     {
         LaunchOutcome outcome = await RunAsync(["true"], "sleep 600");
@@ -28,6 +30,7 @@ public sealed class LaunchedServersTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Ranks_and_servers_find_the_coordinator_in_their_environment_and_where_to_listen()
     {
         // Fails, as nobody joins; what was said is in the logs.

@@ -7,6 +7,7 @@ namespace Skein.Hosting.Tests;
 public sealed class LineSplitterTests
 {
     [Fact]
+    [Trait("Tier", "Full")]
     public void Lines_do_not_depend_on_how_the_bytes_arrive() =>
         Prop.ForAll<string, byte>((text, size) =>
         {

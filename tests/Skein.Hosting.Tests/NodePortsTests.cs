@@ -66,6 +66,7 @@ public sealed class NodePortsTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_parameter_server_registers_the_advertised_host_and_ports_of_the_range()
     {
         int[] ports = LoopbackPorts.Free(3);

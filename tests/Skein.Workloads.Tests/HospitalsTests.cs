@@ -41,6 +41,7 @@ public sealed class HospitalsTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Windows_of_the_Bible_come_from_its_books()
     {
         TextTokenizer bytes = TextTokenizer.Create("bytes");

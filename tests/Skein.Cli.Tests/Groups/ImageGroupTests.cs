@@ -29,6 +29,7 @@ public sealed class ImageGroupTests : IDisposable
     [InlineData("table", "divided")]
     [InlineData("shards", "whole")]
     [InlineData("shards", "streamed")]
+    [Trait("Tier", "Full")]
     public void A_fifth_of_each_class_is_held_out_in_whole_clips_on_any_number_of_ranks(string layout, string reading)
     {
         string path = Still.Write(layout, "set", ..Clips);
@@ -48,6 +49,7 @@ public sealed class ImageGroupTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_group_on_two_hosts_stays_on_one_side()
     {
         string[] hosts = [Still.Write("folders", "first", ..Clips), Still.Write("folders", "second", ..Clips)];
@@ -112,6 +114,7 @@ public sealed class ImageGroupTests : IDisposable
     [InlineData("shards", "streamed", true, "DuplicateLeakage")]
     [InlineData("flat", "whole", false, "")]
     [InlineData("shards", "streamed", false, "")]
+    [Trait("Tier", "Full")]
     public void Subfolders_and_near_copies_across_a_random_split_get_a_warning(string layout, string reading, bool areStill, string codes)
     {
         string path = new TestClips(folder) { AreStill = areStill }.Write(layout, "set", ..Clips);

@@ -16,6 +16,7 @@ public sealed class DatabaseTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task SQLite()
     {
         await using var connection = new SqliteConnection("Data Source=:memory:");

@@ -17,6 +17,7 @@ public sealed class AnomalySpikeTests(Detector files) : IClassFixture<Detector>
     [Theory]
     [InlineData("3", false)]
     [InlineData("4", true)]
+    [Trait("Tier", "Full")]
     public async Task A_short_series_flags_its_own_spikes(string rules, bool flagsSpikes)
     {
         string data = WriteSeries(Spikes);

@@ -14,6 +14,7 @@ public sealed class WindowTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Training_prediction_retraining_the_export_and_a_device_compute_the_same_windows()
     {
         string[] ordered = Machines(), rows = [.. ordered];

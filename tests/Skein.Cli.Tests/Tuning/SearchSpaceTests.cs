@@ -20,6 +20,7 @@ public sealed class SearchSpaceTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Random_draws_follow_their_ranges()
     {
         var space = SearchSpace.Parse("log=log(1e-4,1) real=uniform(-1,3) whole=int(2,11,4) wide=logint(1,64) word=choice(a,b)");

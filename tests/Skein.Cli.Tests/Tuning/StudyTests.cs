@@ -86,6 +86,7 @@ public sealed class StudyTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_study_that_is_cut_off_anywhere_resumes_as_an_uninterrupted_one()
     {
         var study = new Study(Mixed) { Trials = 14, Scheduler = new(), Directory = folder, Resume = true };

@@ -6,6 +6,7 @@ public sealed class CallQueueTests
     private const int CallsEach = 5_000;
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Calls_of_several_threads_run_one_at_a_time_each_thread_s_in_its_order_and_all_before_the_queue_closes()
     {
         int running = 0, overlaps = 0, disorders = 0, ran = 0;

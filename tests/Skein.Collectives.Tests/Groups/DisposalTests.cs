@@ -13,6 +13,7 @@ public sealed class DisposalTests
     [InlineData(TransportKind.SharedMemory, true)]
     [InlineData(TransportKind.SharedMemory, false)]
     [InlineData(TransportKind.InProcess, true)]
+    [Trait("Tier", "Full")]
     public void A_collective_under_way_ends_with_its_own_error_when_its_group_is_disposed(TransportKind transport, bool blocking)
     {
         using var ended = new ManualResetEventSlim();

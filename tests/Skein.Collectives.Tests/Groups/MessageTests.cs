@@ -73,6 +73,7 @@ public sealed class MessageTests
 
     [Theory]
     [MemberData(nameof(AsynchronousTests.Jobs), MemberType = typeof(AsynchronousTests))]
+    [Trait("Tier", "Full")]
     public void Messages_and_collectives_do_not_disturb_each_other(
         TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {

@@ -21,6 +21,7 @@ public sealed class DamagedRecordingTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Fuzzed_recorders()
     {
         byte[] whole = WriteRecorder();
@@ -53,6 +54,7 @@ public sealed class DamagedRecordingTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Fuzzed_traces() => Fuzz.Run([WriteTrace("world\t0\t0-3,7")], 1000, bytes =>
     {
         File.WriteAllBytes(Trace, bytes);

@@ -177,6 +177,7 @@ public sealed unsafe class ReductionKernelsTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Narrowing_rounds_to_nearest_even_like_the_framework()
     {
         // Sums of two halves reach every rounding case: ties, carries into the exponent, overflow, subnormal results.

@@ -67,6 +67,7 @@ public sealed class WireFormatTests
     }).Check(Fixed);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Store_replies_survive_the_wire() => Prop.ForAll(Replies.ToArbitrary(), reply =>
     {
         StoreReply back = StoreReply.Decode(Content(reply.Encode()));

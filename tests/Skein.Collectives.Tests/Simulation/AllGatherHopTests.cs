@@ -15,6 +15,7 @@ public sealed class AllGatherHopTests
     [InlineData(1000, 8, 10)]
     [InlineData(1024, 8, 10)]
     [InlineData(65, 100_000, 64)]
+    [Trait("Tier", "Full")]
     public void Only_large_parts_take_a_hop_for_each_rank(int ranks, long part, int hops) =>
         Assert.Equal(hops, CountHops([.. Enumerable.Repeat(part, ranks)]));
 
@@ -22,6 +23,7 @@ public sealed class AllGatherHopTests
     [Theory]
     [InlineData(20, 5)]
     [InlineData(200, 8)]
+    [Trait("Tier", "Full")]
     public void One_long_part_among_short_ones_takes_log_hops(int ranks, int hops) =>
         Assert.Equal(hops, CountHops([.. Enumerable.Range(0, ranks).Select(static rank => rank == 3 ? 300_000L : rank % 4)]));
 

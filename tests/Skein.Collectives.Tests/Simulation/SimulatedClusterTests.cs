@@ -27,6 +27,7 @@ public class SimulatedClusterTests
     [InlineData(2)]
     [InlineData(7)]
     [InlineData(64)]
+    [Trait("Tier", "Full")]
     public void A_ring_without_latency_takes_the_time_of_its_bytes(int ranks)
     {
         const int Bytes = 16 << 20;

@@ -56,6 +56,7 @@ public sealed class DividedSplitTests : TableTest
     [InlineData("copies times")]
     [InlineData("copies groups times")]
     [InlineData("copies groups fold")]
+    [Trait("Tier", "Full")]
     public void No_duplicate_group_or_later_time_is_on_both_sides_of_a_large_table(string name)
     {
         RowRole[] roles = [.. Prepare(name, ranks: 3, files: 1, rules: 3).SelectMany(SplitCases.RolesOf)];
@@ -77,6 +78,7 @@ public sealed class DividedSplitTests : TableTest
     [InlineData(null, null)]
     [InlineData("g", null)]
     [InlineData("g", "x")]
+    [Trait("Tier", "Full")]
     public void Ranks_without_rows_take_part(string? groups, string? times)
     {
         string path = Write("x,g,y\n1.5,a,0.5\n2.5,a,1.5\n2.5,b,4.5\n4.5,c,3.5\n7.5,d,2.5\n");

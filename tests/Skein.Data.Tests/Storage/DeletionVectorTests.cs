@@ -14,6 +14,7 @@ public sealed class DeletionVectorTests : DeltaTableTest
     private static readonly ColumnSpec[] Columns = [new("x", ColumnKind.Number), new("text", ColumnKind.Text)];
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Ranks_parts_and_reread_blocks_have_only_the_live_rows()
     {
         const int Rows = (2 * Container) + 100;

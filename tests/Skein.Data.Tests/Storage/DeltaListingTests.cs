@@ -43,6 +43,7 @@ public sealed class DeltaListingTests : DeltaTableTest
     [InlineData("""{"version":19815}""")]
     [InlineData("""{"version":25000}""")]
     [InlineData("""{"version":999999999999999999}""")]
+    [Trait("Tier", "Full")]
     public void A_missing_damaged_or_stale_pointer_changes_no_row(string? wanted)
     {
         FillLog(first: 19_800, Latest);

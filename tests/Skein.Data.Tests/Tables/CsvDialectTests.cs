@@ -15,6 +15,7 @@ public sealed class CsvDialectTests : TableTest
     [InlineData(',', '\0', null, false)]
     [InlineData(';', '\'', '\'', false)]
     [InlineData(',', '~', '^', false)]
+    [Trait("Tier", "Full")]
     public void Random_cells_are_read_back_on_one_and_three_ranks(char separator, char quote, char? escape, bool isDetected)
     {
         string[] pieces = ["\"", "\"", "\\", "x'", "~", "^", "é", "a b", new('w', 200)];

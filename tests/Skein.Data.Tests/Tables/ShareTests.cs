@@ -91,6 +91,7 @@ public sealed class ShareTests : TableTest
     [Theory]
     [InlineData("t.parquet")]
     [InlineData("t.arrow")]
+    [Trait("Tier", "Full")]
     public void Row_groups_and_record_batches_are_divided_evenly(string name)
     {
         RecordBatch[] batches = [.. Enumerable.Range(0, 9000).Chunk(3000).Select(static rows => new RecordBatch.Builder()

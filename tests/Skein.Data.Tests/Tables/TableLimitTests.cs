@@ -70,6 +70,7 @@ public sealed class TableLimitTests : TableTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Too_many_columns_are_refused()
     {
         IEnumerable<int> columns = Enumerable.Range(0, 100_001);

@@ -21,6 +21,7 @@ public sealed class TableExportTests : ExportTest
     private string Data => field ??= MessyTable.Write(Folder, "train.csv", 300);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Graph_computes_the_features_of_training()
     {
         TablePreprocessor preprocessor = MessyTable.Prepare(Data, "kind").Preprocessor;
@@ -52,6 +53,7 @@ public sealed class TableExportTests : ExportTest
     [Theory]
     [InlineData("kind", "mlp")]
     [InlineData("price", "linear")]
+    [Trait("Tier", "Full")]
     public async Task File_predicts_like_the_model_folder(string target, string model)
     {
         ModelExportResult result = await ModelExporter.ExportAsync(MessyTable.SaveRun(Run, Data, target, model), OnnxPath);
@@ -75,6 +77,7 @@ public sealed class TableExportTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Metrics_are_those_of_the_held_out_rows_or_of_the_calibration_data()
     {
         MessyTable.SaveRun(Run, Data, "kind", "linear");
@@ -113,6 +116,7 @@ public sealed class TableExportTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Bad_arguments_write_nothing()
     {
         MessyTable.SaveRun(Run, Data, "kind", "linear");

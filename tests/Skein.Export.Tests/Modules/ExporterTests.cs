@@ -44,6 +44,7 @@ public sealed class ExporterTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Two_bags_have_offsets_into_their_own_words()
     {
         using var scope = NewDisposeScope();
@@ -58,6 +59,7 @@ public sealed class ExporterTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Ascending_identifiers_are_not_taken_for_offsets()
     {
         using var scope = NewDisposeScope();

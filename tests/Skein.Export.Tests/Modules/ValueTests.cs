@@ -73,6 +73,7 @@ public sealed class ValueTests : ExportTest
 
     // Ten times the example overflows, and LibTorch's GELU of infinity is NaN only with AVX-512.
     [Fact]
+    [Trait("Tier", "Full")]
     public void Module_that_overflows_on_larger_values_is_exported_on_every_processor()
     {
         using var scope = NewDisposeScope();

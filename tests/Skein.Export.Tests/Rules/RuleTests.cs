@@ -17,6 +17,7 @@ public sealed class RuleTests
     public static TheoryData<Accuracy, string> Cases => [.. RuleCase.All()];
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Every_rule_has_a_case()
     {
         HashSet<Rule?> tested = [];

@@ -68,6 +68,7 @@ public sealed class AbsentCoordinatorTests : IAsyncLifetime
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_device_that_works_says_so_again_when_its_call_has_broken()
     {
         using var state = new DeviceState(folder);

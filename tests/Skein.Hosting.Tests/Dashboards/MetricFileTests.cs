@@ -59,6 +59,7 @@ public sealed class MetricFileTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_foreign_file_without_lines_is_passed_over_piece_by_piece()
     {
         // It takes no space on disk.

@@ -33,6 +33,7 @@ public class ControlHostTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Who_does_not_know_the_secret_is_refused()
     {
         await using Members job = await Members.StartAsync(options => options);

@@ -91,6 +91,7 @@ public class CoordinatorFailureTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Heartbeats_keep_a_member_that_has_nothing_to_say()
     {
         await using Members job = await Members.StartAsync(

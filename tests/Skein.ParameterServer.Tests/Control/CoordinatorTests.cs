@@ -85,6 +85,7 @@ public class CoordinatorTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Whom_its_launcher_has_reported_gone_an_elastic_job_neither_awaits_nor_takes()
     {
         await using Members job = await Members.StartAsync(options => options with { Workers = 3, Elastic = true });

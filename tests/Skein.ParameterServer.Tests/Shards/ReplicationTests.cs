@@ -47,6 +47,7 @@ public sealed class ReplicationTests
     [InlineData(1, "none")]
     [InlineData(2, "none")]
     [InlineData(2, "half")]
+    [Trait("Tier", "Full")]
     public async Task What_is_sent_ahead_counts_once_and_only_with_the_push_that_names_it(int replicas, string compression)
     {
         const int Length = 70_000;
@@ -89,6 +90,7 @@ public sealed class ReplicationTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_backup_has_the_same_sums_of_several_workers()
     {
         float[] initial = Numbers.Random(3, 300_000);
@@ -171,6 +173,7 @@ public sealed class ReplicationTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Other_servers_and_their_backups_go_on_with_what_a_worker_has_read_of_them()
     {
         var table = new TableSpec("rows", 100, 3, 0.1f, 5);

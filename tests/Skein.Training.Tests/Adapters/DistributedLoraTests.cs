@@ -57,6 +57,7 @@ public sealed class DistributedLoraTests : IDisposable
     [InlineData("zero1")]
     [InlineData("zero3")]
     [InlineData("pipeline")]
+    [Trait("Tier", "Full")]
     public async Task A_checkpoint_holds_only_what_is_trained_and_resumes_on_another_world_size(string kind)
     {
         Outcome expected = await TrainAsync(null, "single", steps: 12);

@@ -29,6 +29,7 @@ public sealed class ExponentialMovingAverageTests : IDisposable
     [InlineData("zero3")]
     [InlineData("pipeline")]
     [InlineData("tensor")]
+    [Trait("Tier", "Full")]
     public async Task The_average_equals_plain_TorchSharp_also_when_resumed_on_other_ranks(string kind)
     {
         (float[] weights, float[] average) = TrainPlain();

@@ -230,6 +230,7 @@ public sealed class CheckpointTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Ranks_wait_longer_than_their_timeout_while_the_first_sees_whether_the_last_job_has_ended()
     {
         TimeSpan timeout = TimeSpan.FromSeconds(4);

@@ -16,6 +16,7 @@ public sealed class FallbackTests : IDisposable
     [Theory]
     [InlineData(1)]
     [InlineData(3)]
+    [Trait("Tier", "Full")]
     public async Task Flipped_bits_cost_one_resume_only_the_damaged_checkpoints(int ranks)
     {
         string whole = (await TrainAsync(ranks))[0].Checksum;

@@ -127,6 +127,7 @@ public sealed class SafeTensorsTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Damaged_files_are_refused_or_read_never_more()
     {
         SafeTensors.Write(FileName, [("a", zeros(2, 3)), ("b.c", zeros(5)), ("d", zeros(1))]);

@@ -15,6 +15,7 @@ public sealed class ElasticGroupTests
     [Theory]
     [InlineData(0, false)]
     [InlineData(1, true)]
+    [Trait("Tier", "Full")]
     public async Task A_rejoined_worker_follows_the_schedule_of_the_survivor(int victim, bool cyclesMomentum)
     {
         float[] expected = (await RunAsync(cyclesMomentum, isOwned: false, static _ => null))[0];
@@ -22,6 +23,7 @@ public sealed class ElasticGroupTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_scheduler_that_the_group_owns_outlives_every_original_worker()
     {
         float[] expected = (await RunAsync(cyclesMomentum: false, isOwned: false, static _ => null))[0];

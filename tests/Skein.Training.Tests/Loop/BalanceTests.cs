@@ -25,6 +25,7 @@ public sealed class BalanceTests : IDisposable
     [InlineData("zero1", 1)]
     [InlineData("zero2", 3)]
     [InlineData("zero3", 9)]
+    [Trait("Tier", "Full")]
     public async Task Unequal_shares_give_the_losses_of_one_process(string kind, int accumulation)
     {
         Fit alone = await Baseline.OnceAsync(() => TrainAsync(new SingleProcess(), new()));

@@ -44,6 +44,7 @@ public sealed class BatchNormTests
     [InlineData("zero2", 2)]
     [InlineData("zero3", 1)]
     [InlineData("zero3", 2)]
+    [Trait("Tier", "Full")]
     public async Task Synchronized_layers_equal_one_process_when_a_rank_gets_no_row(string kind, int last)
     {
         foreach (Func<nn.Module<Tensor, Tensor>> create in (Func<nn.Module<Tensor, Tensor>>[])[Layers, static () => new Fields(true)])

@@ -41,6 +41,7 @@ public class RecomputedBlockTests
     [InlineData("zero3")]
     [InlineData("blocks")]
     [InlineData("layers")]
+    [Trait("Tier", "Full")]
     public async Task Strategies_equal_one_process_without_it(string kind)
     {
         Strategies.Training plain = new()

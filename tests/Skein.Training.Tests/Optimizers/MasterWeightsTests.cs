@@ -21,6 +21,7 @@ public sealed class MasterWeightsTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Cases))]
+    [Trait("Tier", "Full")]
     public async Task Clamping_after_a_step_reaches_the_model_and_the_checkpoint(string kind, int clampedStep)
     {
         using nn.Module<Tensor, Tensor> initial = Models.Mlp().to(bfloat16);

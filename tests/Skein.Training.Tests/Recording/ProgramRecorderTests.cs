@@ -147,6 +147,7 @@ public sealed class ProgramRecorderTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_remote_embedding_table_is_saved_with_all_its_rows()
     {
         // Two full pulls and a partial one.

@@ -28,6 +28,7 @@ public sealed class DifferentiableCollectiveTests
 
     [Theory]
     [MemberData(nameof(Kinds))]
+    [Trait("Tier", "Full")]
     public async Task Batch_Dice_equals_one_process_with_any_last_batch(string kind)
     {
         foreach (int count in (int[])[2, 7, 10]) await CompareAsync(kind, count, Dice);
@@ -60,6 +61,7 @@ public sealed class DifferentiableCollectiveTests
 
     [Theory]
     [MemberData(nameof(Kinds))]
+    [Trait("Tier", "Full")]
     public async Task Negatives_from_all_ranks_equal_one_process_with_any_last_batch(string kind)
     {
         foreach (int count in (int[])[2, 8, 10]) await CompareAsync(kind, count, Contrastive);

@@ -17,6 +17,7 @@ public sealed class ChatClientTests : IDisposable
     public void Dispose() => folder.Dispose();
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Concurrent_answers_are_the_generators_for_the_rendered_conversations()
     {
         PretrainedModel model = folder.Create();

@@ -52,6 +52,7 @@ public sealed class PromptTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Greedy_answers_are_the_generators_in_the_order_of_the_file()
     {
         PretrainedModel model = folder.Create();
@@ -69,6 +70,7 @@ public sealed class PromptTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Copies_of_a_prompt_get_different_samples_whatever_the_format_the_workers_and_the_ranks()
     {
         folder.Create();

@@ -67,6 +67,7 @@ public sealed class CorpusTests : IDisposable
 
     [Fact]
     [Trait("Platform", "Unix")]
+    [Trait("Tier", "Full")]
     public void Tokens_are_made_again_only_if_the_text_has_changed_or_some_are_lost()
     {
         string file = folder.Write("text.txt", Text);

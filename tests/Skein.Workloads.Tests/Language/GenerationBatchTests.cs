@@ -14,6 +14,7 @@ public sealed class GenerationBatchTests
 
     [Theory]
     [MemberData(nameof(Models))]
+    [Trait("Tier", "Full")]
     public void Texts_of_different_lengths_equal_those_of_a_model_without_a_cache(string name)
     {
         PretrainedModel pretrained = Fixtures.Open(name);

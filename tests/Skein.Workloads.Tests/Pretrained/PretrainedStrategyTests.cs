@@ -33,6 +33,7 @@ public sealed class PretrainedStrategyTests : IDisposable
     [InlineData("phi4", "zero3", true)]
     [InlineData("smollm3", "pipeline", false)]
     [InlineData("xlm-roberta", "tensor", false)]
+    [Trait("Tier", "Full")]
     public void Deferred_model_on_two_ranks_trains_like_one_process(string name, string kind, bool withLora)
     {
         string folder = fixtures.Copy(name), saved = Path.Combine(fixtures.Scratch, "saved");

@@ -71,6 +71,7 @@ public sealed class AutoStrategyTests : IDisposable
     [InlineData(8)]
     [InlineData(15)]
     [InlineData(21)]
+    [Trait("Tier", "Full")]
     public async Task A_resumed_run_equals_an_uninterrupted_one(int interruption)
     {
         float[][] expected = await RunAsync(26, null);
@@ -133,6 +134,7 @@ public sealed class AutoStrategyTests : IDisposable
     [InlineData(9)]
     [InlineData(15)]
     [InlineData(21)]
+    [Trait("Tier", "Full")]
     public async Task Survivors_of_a_lost_worker_finish_with_one_model(int death)
     {
         await using var job = new ThreadJob(3, new ElasticSize(2, 3));

@@ -41,6 +41,7 @@ public class DataParallelTests
     [InlineData(3, true)]
     [InlineData(4, false)]
     [InlineData(4, true)]
+    [Trait("Tier", "Full")]
     public async Task Any_number_of_ranks_equals_one_process(int ranks, bool overlap)
     {
         // Batches of 24 with a tail of 4: with 3 ranks the tail gives 2, 1 and 1 samples.

@@ -20,6 +20,7 @@ public sealed class NetworkBucketTests
     [Theory]
     [InlineData(null)]
     [InlineData("int8")]
+    [Trait("Tier", "Full")]
     public async Task Buckets_on_several_lanes_give_the_bits_and_the_traffic_of_one_lane(string? compression)
     {
         var training = new Strategies.Training { Model = static () => Models.Mlp(), Data = static () => Models.Data(98) };
@@ -47,6 +48,7 @@ public sealed class NetworkBucketTests
     [InlineData(TableUse.LookupOnOneRank, 0.05)]
     [InlineData(TableUse.Never, 0.05)]
     [InlineData(TableUse.AlsoAsMatrix, 1.5)]
+    [Trait("Tier", "Full")]
     public async Task A_large_table_trains_as_in_plain_TorchSharp_and_sends_only_its_used_rows(TableUse use, double mostTablesPerStep)
     {
         const int steps = 3;

@@ -13,6 +13,7 @@ public sealed class SparseTableTests
     [Theory]
     [InlineData("ddp", 1)]
     [InlineData("overlap", 2)]
+    [Trait("Tier", "Full")]
     public async Task Only_used_rows_travel_and_the_model_equals_a_dense_one(string kind, int accumulation)
     {
         Strategies.Training training = Of(static () => new Tables(sparse: true)) with { Accumulation = accumulation };
@@ -26,6 +27,7 @@ public sealed class SparseTableTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_table_that_is_also_used_as_a_matrix_on_some_ranks_is_averaged_whole()
     {
         Strategies.Outcome dense = await Of(static () => new Tables(sparse: false) { DecaysAt = 0 }).Run(new SingleProcess());

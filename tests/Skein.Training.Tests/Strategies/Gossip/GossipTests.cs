@@ -55,6 +55,7 @@ public class GossipTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Compressed_gossip_learns_nearly_what_uncompressed_gossip_does()
     {
         var options = new GossipOptions { Compression = CompressionSpec.Parse("topk:0.1"), ConsensusStep = 0.3 };

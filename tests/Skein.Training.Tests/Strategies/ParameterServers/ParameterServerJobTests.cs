@@ -127,6 +127,7 @@ public sealed class ParameterServerJobTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task The_second_fit_of_elastic_workers_goes_over_all_samples_too()
     {
         await using TestServers servers = await TestServers.StartAsync(Settings(2, "async") with { Elastic = true });

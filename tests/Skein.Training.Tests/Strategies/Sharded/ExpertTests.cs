@@ -10,6 +10,7 @@ public class ExpertTests
 
     [Theory]
     [MemberData(nameof(Cases))]
+    [Trait("Tier", "Full")]
     public async Task A_trainer_equals_one_process(ZeroStage stage, bool overlap)
     {
         Strategies.Training training = Train(static () => nn.Sequential(nn.Linear(20, 20), new Mixture(20), new Mixture(5)));

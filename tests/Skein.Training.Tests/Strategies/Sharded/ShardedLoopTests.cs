@@ -19,6 +19,7 @@ public class ShardedLoopTests
 
     [Theory]
     [MemberData(nameof(Clearings))]
+    [Trait("Tier", "Full")]
     public Task Cleared_gradients_stay_out_of_the_next_step(ZeroStage stage, string way) =>
         ComparedLoop.AssertEqualAsync(new() { Stage = stage }, loop =>
         {
@@ -38,6 +39,7 @@ public class ShardedLoopTests
 
     [Theory]
     [MemberData(nameof(Clearings))]
+    [Trait("Tier", "Full")]
     public Task A_discriminator_discards_the_generators_backward_pass(ZeroStage stage, string way) =>
         ComparedLoop.AssertEqualAsync(
             new() { Stage = stage, Overlap = true },
