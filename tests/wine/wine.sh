@@ -141,6 +141,8 @@ case ${1-} in
         done
         # Skein.EndToEnd runs only by name, because it hangs on the stale handler that copy_project describes.
         [ ${#projects[@]} -gt 0 ] || mapfile -t projects < <(basename -a "$root"/tests/*.Tests)
+        # A build replaces the assemblies that ./test has taken precompiled for Linux.
+        "$root/eng/quick-dotnet" build "$root" -p:SkipsNet8=true
         lay_out "${projects[@]}"
         replace_dbghelp
         status=0
