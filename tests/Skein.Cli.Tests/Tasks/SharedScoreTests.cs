@@ -79,7 +79,9 @@ public sealed class SharedScoreTests : IDisposable
     [Fact]
     public void A_task_gets_every_option_alike_from_the_job_and_from_its_record()
     {
-        var properties = typeof(TaskOptions).GetProperties().Where(static one => one.CanWrite && one.Name != nameof(TaskOptions.Workers))
+        // These two share only their names with an option: the job derives them.
+        var properties = typeof(TaskOptions).GetProperties()
+            .Where(static one => one.CanWrite && one.Name is not (nameof(TaskOptions.Workers) or nameof(TaskOptions.Resolved)))
             .Select(static one => (one, Option: JobOption.Find(JsonNamingPolicy.SnakeCaseLower.ConvertName(one.Name))!))
             .Where(static pair => pair.Option is not null).ToArray();
         JobSpec job = properties.Index().Aggregate(new JobSpec(), static (spec, at) =>
