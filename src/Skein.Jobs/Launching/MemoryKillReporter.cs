@@ -11,6 +11,8 @@ namespace Skein.Jobs;
 /// </summary>
 internal sealed class MemoryKillReporter : IDisposable
 {
+    private static readonly TimeSpan ExitTimeout = TimeSpan.FromSeconds(5);
+
     private readonly ProcessTree shell;
     private readonly MemoryKills kills;
 
@@ -43,6 +45,8 @@ internal sealed class MemoryKillReporter : IDisposable
     {
         kills.Dispose();
         shell.Process.Kill();
+        // On a busy machine, the shell could otherwise outlive the command.
+        shell.Process.WaitForExit(ExitTimeout);
         shell.Process.StandardInput.BaseStream.Dispose();
         shell.Dispose();
     }
