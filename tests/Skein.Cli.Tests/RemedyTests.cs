@@ -15,6 +15,7 @@ public sealed class RemedyTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Theory]
+    [Trait("Tier", "Full")]
     [MemberData(nameof(Names))]
     [Trait("Platform", "Unix")]
     public async Task A_leak_is_reported_once_and_its_remedy_removes_it(string name)

@@ -140,6 +140,7 @@ public sealed class ImageGroupTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Chance_gives_no_more_near_copies_among_ten_times_the_images()
     {
         var random = new Random(1);

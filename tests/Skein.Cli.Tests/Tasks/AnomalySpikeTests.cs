@@ -31,6 +31,7 @@ public sealed class AnomalySpikeTests(Detector files) : IClassFixture<Detector>
     }
 
     [Theory]
+    [Trait("Tier", "Full")]
     [InlineData(false)]
     [InlineData(true)]
     public void Only_spikes_lower_the_threshold_and_equally_on_any_number_of_ranks(bool hasSpikes)

@@ -139,6 +139,7 @@ public sealed class AsynchronousTests
     });
 
     [Theory]
+    [Trait("Tier", "Full")]
     [InlineData(TransportKind.InProcess)]
     [InlineData(TransportKind.Tcp)]
     public void A_timeout_names_the_group(TransportKind transport)

@@ -210,6 +210,7 @@ public sealed class FailureDetectorTests : IAsyncLifetime
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_rank_that_is_never_admitted_says_what_it_waited_for()
     {
         using Impostor overloaded = Impostor.StartOverloaded(secret, dropped: int.MaxValue, (_, _) => Task.CompletedTask);

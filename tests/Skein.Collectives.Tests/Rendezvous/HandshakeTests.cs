@@ -259,6 +259,7 @@ public sealed class HandshakeTests : IAsyncLifetime
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_silent_listener_is_given_up_after_the_timeout()
     {
         using Impostor impostor = Impostor.Start(Sockets.IsClosedByPeerAsync);
@@ -284,6 +285,7 @@ public sealed class HandshakeTests : IAsyncLifetime
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_rank_that_was_reached_has_the_jobs_timeout_for_the_rest()
     {
         // It serves no purpose but its own, so that whoever connects tries again.
@@ -295,6 +297,7 @@ public sealed class HandshakeTests : IAsyncLifetime
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_purpose_that_is_never_served_is_given_up_after_the_timeout()
     {
         var error = await Assert.ThrowsAsync<RendezvousException>(() => AuthenticatedConnection.ConnectStreamAsync(

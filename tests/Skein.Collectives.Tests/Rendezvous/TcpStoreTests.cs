@@ -88,6 +88,7 @@ public sealed class TcpStoreTests : StoreContract
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_server_that_never_comes_is_named_with_what_was_tried()
     {
         int port = LoopbackPorts.Free();

@@ -130,6 +130,7 @@ public sealed class TableExportTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Damaged_and_foreign_files_are_refused_by_name()
     {
         await ModelExporter.ExportAsync(MessyTable.SaveRun(Run, Data, "kind", "linear"), OnnxPath);

@@ -9,6 +9,7 @@ namespace Skein.Training.Tests;
 public sealed class ParameterGroupTests
 {
     [Theory]
+    [Trait("Tier", "Full")]
     [InlineData("ddp")]
     [InlineData("zero1")]
     [InlineData("zero2")]

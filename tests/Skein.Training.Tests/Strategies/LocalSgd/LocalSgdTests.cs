@@ -49,6 +49,7 @@ public class LocalSgdTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Bytes_fall_by_the_number_of_local_steps()
     {
         // Of 32 steps more, without what ranks tell each other before the first one.
