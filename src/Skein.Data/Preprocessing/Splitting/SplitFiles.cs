@@ -2,33 +2,44 @@ using Skein.Collectives.Files;
 
 namespace Skein.Data.Preprocessing;
 
-/// <summary>The files of a folder or pattern, sorted into splits by their names and by the test data that the user has named.</summary>
-/// <param name="Training">The files to train on; none only if the user has named all of them as test data.</param>
-/// <param name="Validation">The files named like <c>valid.csv</c> or <c>dev/part-0.parquet</c>.</param>
-/// <param name="Test">The files named like <c>test.csv</c>; none if the user has named the test data.</param>
-internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, DataFile[] Test)
+/// <summary>Presents the files of a table or a corpus to <see cref="SplitSources{T}"/>, and opens a table's splits.</summary>
+internal static class SplitFiles
 {
-    /// <summary>Sorts the files; returns null if all of them are training data.</summary>
-    public static SplitFiles? Find(string path, string? testPath, List<Notice> notices)
+    /// <summary>Returns the rules that sort files by their names. If no file would be left for training, no name counts.</summary>
+    /// <param name="files">The files that may be trained on.</param>
+    /// <param name="anywhere">See <see cref="RoleOf"/>.</param>
+    /// <param name="notices">Takes the findings.</param>
+    public static SplitSources<DataFile> CreateSources(IEnumerable<DataFile> files, bool anywhere, List<Notice> notices)
     {
-        List<Notice> found = [];
-        IReadOnlyList<DataFile> all = LocalFiles.Find(path, found);
-        HashSet<string> named = [.. (testPath is null ? [] : LocalFiles.Find(testPath, [])).Select(PlaceOf)];
-        ILookup<bool, DataFile> isNamed = all.ToLookup(file => named.Contains(PlaceOf(file)));
+        bool leavesTraining = files.Any(file => FindRole(file) == RowRole.Training);
+        return new(file => leavesTraining ? FindRole(file) : RowRole.Training, NameOf, notices.Add) { PlaceOf = PlaceOf };
+
+        RowRole FindRole(DataFile file) => RoleOf(file, anywhere) ?? RowRole.Training;
+    }
+
+    /// <summary>Sorts the files of a table. Without test files, the validation files give the score, whatever the options.</summary>
+    /// <param name="listed">The files of its data.</param>
+    /// <param name="testData">Those of <c>--test-data</c>, or null.</param>
+    /// <param name="plan">Has the target and the options of the split.</param>
+    /// <param name="open">Opens the files of a held-out split.</param>
+    /// <param name="notices">Takes the findings.</param>
+    public static SplitSides<DataFile> Choose(
+        IReadOnlyList<DataFile> listed, DataFile[]? testData, TablePlan plan, Func<DataFile[], Table> open, List<Notice> notices)
+    {
         // Beside claims_train.csv, claims_test.csv is a split; on its own, blood_test.csv is not.
-        bool hasTraining = all.Any(static file => RoleOf(file, anywhere: true) == RowRole.Training);
-        ILookup<RowRole, DataFile> splits = isNamed[false].ToLookup(file => RoleOf(file, hasTraining) ?? RowRole.Training);
-        if (!splits[RowRole.Training].Any()) splits = isNamed[false].ToLookup(static _ => RowRole.Training);
-        if (splits[RowRole.Training].Count() == all.Count) return null;
-
-        notices.AddRange(found);
-        if (isNamed[true].Any()) notices.Add(NoticeCode.HeldOutRows, $"{NameOf(isNamed[true])} is test data, and is not trained on");
-        if (testPath is not null && splits[RowRole.Test].Any())
+        bool hasTraining = listed.Any(static file => RoleOf(file, anywhere: true) == RowRole.Training);
+        SplitSources<DataFile> sources = CreateSources(ListUntested(listed, testData), hasTraining, notices) with
         {
-            notices.Add(NoticeCode.UnusedFile, $"left out {NameOf(splits[RowRole.Test])}: it is test data");
-        }
-
-        return new([.. splits[RowRole.Training]], [.. splits[RowRole.Validation]], testPath is null ? [.. splits[RowRole.Test]] : []);
+            FindDefect = files => open(files).HasValues(plan.Roles.Target) ? null : $"it has no values of '{plan.Roles.Target}'",
+        };
+        string? drawingOption = plan switch
+        {
+            { Refit: true } => "--refit",
+            { Folds: not null } => "--folds",
+            { ValidationSplit: not null } => "--validation-split",
+            _ => null,
+        };
+        return sources.Choose(listed, testData, hasTest => hasTest ? drawingOption : null);
     }
 
     /// <summary>Returns a text that is the same for all paths to a file.</summary>
@@ -48,39 +59,30 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
         TableOptions quiet = reading with { Trained = plan.Initial?.Reading ?? reading.Trained, Prefetches = prefetches };
         TableOptions options = quiet with { Progress = progress };
         Table? test = testPath is null ? null : Table.Open(testPath, quiet);
+        if (!plan.Rules.HoldsOutFilesByName) return new(Table.Open(path, options), test);
+
         List<Notice> notices = [];
-        SplitFiles? files = plan.Rules.HoldsOutFilesByName ? Find(path, testPath, notices) : null;
-        if (files is null) return new(Table.Open(path, options), test);
-        if (files.Training is []) return new(Table.Open(path, options), test) { TestsOnTrainingFiles = true };
-
-        (Table? scored, Table? validation) = files.OpenHeldOut(plan, test, quiet, notices);
-        DataFile[] read = validation is null ? files.Training : [.. files.Training, .. files.Validation];
-        return new(Table.FromFiles(path, read, options), scored) { Validation = validation, Notices = notices };
-    }
-
-    private (Table? Test, Table? Validation) OpenHeldOut(TablePlan plan, Table? test, TableOptions options, List<Notice> notices)
-    {
-        if (OpenLabeled(Test) is { } named) test = Noted(named, isScored: true);
-        if (OpenLabeled(Validation) is not { } held) return (test, null);
-        if (test is null) return (Noted(held, isScored: true), null);
-        if (plan is { IsScoredEarlier: false, ValidationSplit: null }) return (test, Noted(held, isScored: false));
-        string option = plan switch { { Refit: true } => "--refit", { Folds: not null } => "--folds", _ => "--validation-split" };
-        notices.Add(NoticeCode.UnusedFile, $"left out {held.Name}, because {option} chooses the rows");
-        return (test, null);
-
-        Table? OpenLabeled(DataFile[] split)
+        Dictionary<string, Table> heldOut = [];
+        IReadOnlyList<DataFile> listed = LocalFiles.Find(path, notices);
+        DataFile[]? testData = testPath is null ? null : [.. LocalFiles.Find(testPath, [])];
+        SplitSides<DataFile> sides = Choose(listed, testData, plan, OpenHeldOut, notices);
+        if (sides.Training.Length == listed.Count)
         {
-            if (split.Length == 0) return null;
-            var table = Table.FromFiles(NameOf(split), split, options);
-            if (table.HasValues(plan.Roles.Target)) return table;
-            notices.Add(NoticeCode.UnusedFile, $"left out {table.Name}: it has no values of '{plan.Roles.Target}'");
-            return null;
+            return new(Table.Open(path, options), test) { TestsOnTrainingFiles = !ListUntested(listed, testData).Any() };
         }
 
-        Table Noted(Table table, bool isScored)
+        sides = sides.EnsureScored();
+        if (sides.Test is not []) test ??= OpenHeldOut(sides.Test);
+        Table? validation = sides.Validation is [] ? null : OpenHeldOut(sides.Validation);
+        Table training = Table.FromFiles(path, [.. sides.Training, .. sides.Validation], options);
+        return new(training, test) { Validation = validation, Notices = notices };
+
+        // The search for labels has already opened it.
+        Table OpenHeldOut(DataFile[] files)
         {
-            notices.Add(SplitNames.NotePurpose(table.Name, isScored));
-            return table;
+            string name = NameOf(files);
+            if (!heldOut.ContainsKey(name)) heldOut[name] = Table.FromFiles(name, files, quiet);
+            return heldOut[name];
         }
     }
 
@@ -89,4 +91,11 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
     /// <param name="anywhere">Whether a word counts among others too, as in claims_test.csv.</param>
     public static RowRole? RoleOf(DataFile file, bool anywhere) => file.Folder.Split('/').Append(Path.GetFileName(file.Name))
         .Select(name => anywhere ? SplitNames.LastIn(name) : SplitNames.HeldOut(name)).FirstOrDefault(static role => role is not null);
+
+    private static IEnumerable<DataFile> ListUntested(IReadOnlyList<DataFile> listed, DataFile[]? testData)
+    {
+        if (testData is null) return listed;
+        HashSet<string> tested = [.. testData.Select(PlaceOf)];
+        return listed.Where(file => !tested.Contains(PlaceOf(file)));
+    }
 }

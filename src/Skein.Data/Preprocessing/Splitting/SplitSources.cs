@@ -1,7 +1,11 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>Files or samples by split. A held-out split is empty if there is none.</summary>
-internal sealed record SplitSides<T>(T[] Training, T[] Validation, T[] Test);
+internal sealed record SplitSides<T>(T[] Training, T[] Validation, T[] Test)
+{
+    /// <summary>Returns the sides in which the validation split takes the place of an absent test split.</summary>
+    public SplitSides<T> EnsureScored() => Test is [] ? new(Training, [], Test: Validation) : this;
+}
 
 /// <summary>Chooses the files of each split, by their names and by <c>--test-data</c>. It opens none, and calls no other rank.</summary>
 /// <param name="RoleOf">Returns the split that a file's name stands for: null for none, or left out if it lies beside the splits.</param>
@@ -19,7 +23,14 @@ internal sealed record SplitSources<T>(Func<T, RowRole?> RoleOf, Func<T[], strin
     /// <param name="listed">The files of its data.</param>
     /// <param name="testData">Those of <c>--test-data</c>, or null. They are trained on only if nothing else would remain.</param>
     /// <param name="share">The value of <c>--validation-split</c>, which replaces validation files; or null.</param>
-    public SplitSides<T> Choose(IReadOnlyList<T> listed, T[]? testData, double? share)
+    public SplitSides<T> Choose(IReadOnlyList<T> listed, T[]? testData, double? share) =>
+        Choose(listed, testData, findReplacement: _ => share is null ? null : "--validation-split");
+
+    /// <summary>Sorts the files of a job in which another option may replace the validation files.</summary>
+    /// <param name="listed">The files of its data.</param>
+    /// <param name="testData">Those of <c>--test-data</c>, or null.</param>
+    /// <param name="findReplacement">Takes whether the job has test files, and returns that option or null.</param>
+    public SplitSides<T> Choose(IReadOnlyList<T> listed, T[]? testData, Func<bool, string?> findReplacement)
     {
         ILookup<RowRole?, T> parts = listed.ToLookup(RoleOf);
         if (parts.Count == 1) parts = listed.ToLookup(static _ => (RowRole?)RowRole.Training);
@@ -32,10 +43,11 @@ internal sealed record SplitSources<T>(Func<T, RowRole?> RoleOf, Func<T[], strin
         }
 
         Take(RowRole.LeftOut, "it lies beside the splits");
-        T[] validation = Take(RowRole.Validation, share is null ? null : "--validation-split was given");
         T[] test = Take(RowRole.Test, testData is null ? null : "--test-data was given");
+        bool hasTest = testData is not null || test is not [];
+        T[] validation = Take(RowRole.Validation, findReplacement(hasTest) is { } option ? $"{option} was given" : null);
         if (test is not []) Notify(SplitNames.NotePurpose(Describe(test), isScored: true));
-        if (validation is not []) Notify(SplitNames.NotePurpose(Describe(validation), isScored: testData is null && test is []));
+        if (validation is not []) Notify(SplitNames.NotePurpose(Describe(validation), isScored: !hasTest));
         return new(training, validation, testData ?? test);
 
         bool IsTested(T file) => tested.Count > 0 && tested.Contains(PlaceOf!(file));

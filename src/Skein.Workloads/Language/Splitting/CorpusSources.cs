@@ -17,10 +17,8 @@ internal sealed record CorpusSources(CorpusFiles Training, CorpusFiles? Validati
         if (testData?.Name == data.Name) return new(data, Validation: null, testData);
         testData = testData?.Keep(CreateSources(testData, request).ChooseScored(testData.Files), testData.Name);
         SplitSides<DataFile> sides = CreateSources(data, request).Choose(data.Files, testData?.Files, request.Share);
-        CorpusFiles training = data.Keep(sides.Training, data.Name);
-        CorpusFiles? test = testData ?? OpenNamed(sides.Test);
-        CorpusFiles? validation = OpenNamed(sides.Validation);
-        return test is null ? new(training, Validation: null, Test: validation) : new(training, validation, test);
+        sides = sides.EnsureScored();
+        return new(data.Keep(sides.Training, data.Name), OpenNamed(sides.Validation), testData ?? OpenNamed(sides.Test));
 
         CorpusFiles? OpenNamed(DataFile[] files) => files is [] ? null : data.Keep(files, SplitFiles.NameOf(files));
     }
@@ -32,14 +30,10 @@ internal sealed record CorpusSources(CorpusFiles Training, CorpusFiles? Validati
         RowRole?[] named = Array.ConvertAll(corpus.Files, static file => SplitFiles.RoleOf(file, anywhere: true));
         bool areTitles = corpus.IsText && 2 * named.Count(static role => role is null) > named.Length;
         bool hasTraining = named.Contains(RowRole.Training) && !areTitles;
-        bool leavesTraining = corpus.Files.Any(file => FindRole(file) == RowRole.Training);
-        return new(file => leavesTraining ? FindRole(file) : RowRole.Training, SplitFiles.NameOf, request.Notices.Add)
+        return SplitFiles.CreateSources(corpus.Files, hasTraining, request.Notices) with
         {
-            PlaceOf = SplitFiles.PlaceOf,
             FindDefect = static files => files.Any(static file => file.Length > 0) ? null : "it is empty",
         };
-
-        RowRole FindRole(DataFile file) => SplitFiles.RoleOf(file, hasTraining) ?? RowRole.Training;
     }
 
     /// <summary>Says how the test samples are chosen.</summary>
