@@ -34,8 +34,10 @@ internal sealed class TextTable(TableDraft draft)
     /// <param name="files">The tables.</param>
     /// <param name="group">The ranks.</param>
     /// <param name="initialColumn">The column that an initial model reads, or null.</param>
-    public static TextTable Prepare(TablePlan plan, OpenedTables files, ReadingGroup group, string? initialColumn = null) =>
-        new(TablePreparation.Run(plan, files, ListStages(initialColumn), group));
+    /// <param name="budget">Bounds the held-out rows of a large corpus; or null.</param>
+    public static TextTable Prepare(
+        TablePlan plan, OpenedTables files, ReadingGroup group, string? initialColumn = null, ScoringBudget? budget = null) =>
+        new(TablePreparation.Run(plan, files, ListStages(initialColumn, budget), group));
 
     /// <summary>Passes on this rank's usable rows in batches, and then those of any test data. Collective.</summary>
     public void Read(Action<TextRow[]> take)
@@ -48,7 +50,7 @@ internal sealed class TextTable(TableDraft draft)
     /// <summary>Frees the parsed columns.</summary>
     public void Release() => draft.Release();
 
-    private static TableStage[] ListStages(string? initialColumn) =>
+    private static TableStage[] ListStages(string? initialColumn, ScoringBudget? budget) =>
     [
         new SplitColumnStage(),
         new RoleStage(),
@@ -58,6 +60,7 @@ internal sealed class TextTable(TableDraft draft)
         new TargetKindStage(),
         new TargetStage(),
         new KeyStage(),
+        new ScoredShareStage(budget),
         new TestKeyStage(),
         new SplitStage(),
         new SplitCheck(),

@@ -36,7 +36,9 @@ internal sealed class TextClassificationTask : FineTuningTask
         // Each fold is trained on all of its rows, and a divided model is scored on batches that one rank gathers.
         bool mayDivide = settings.Corpus.MayDivide && options is { Folds: null, DefersWeights: false };
         settings = settings with { Corpus = settings.Corpus with { MayDivide = mayDivide } };
-        return FineTuningWorkload.ForTexts(Open(options), () => PrepareTexts(plan, options), settings);
+        PretrainedModel model = Open(options);
+        int context = FineTuningWorkload.ContextOf(model, settings);
+        return FineTuningWorkload.ForTexts(model, () => PrepareTexts(plan, options, settings.Corpus, context), settings);
     }
 
     public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial)
@@ -87,17 +89,22 @@ internal sealed class TextClassificationTask : FineTuningTask
     }
 
     /// <summary>Checks and splits the table. Collective.</summary>
-    internal static TextSource PrepareTexts(TablePlan plan, TaskOptions options)
+    internal static TextSource PrepareTexts(TablePlan plan, TaskOptions options, CorpusOptions corpus, int context)
     {
         string[] paths = options.TestData is { } test ? [options.Data, test] : [options.Data];
         CorpusFiles[] files = options.Group.Together(() => Array.ConvertAll(paths, CorpusFiles.OfTable));
         plan = plan with { Source = plan.Source! with { Reading = plan.Source.Reading with { KeptBytes = ParsedBytes } } };
-        string settings = PlanDigest.Compute(plan);
+        bool isBounded = plan.Rules.SharesHoldOut && files[0].Bytes > corpus.MostSmallBytes;
+        ScoringBudget? budget = isBounded ? new(corpus.MostScoredTokens, context) : null;
+        string settings = $"{PlanDigest.Compute(plan)} {budget}";
         OpenedTables tables = options.OpenTables(plan);
         TextPreprocessing? kept = options.Initial is { } initial ? TextPreprocessing.Of(initial.Description) : null;
         if (kept is not null) tables = tables with { Training = tables.Training.As(kept.Reading) };
-        var table = TextTable.Prepare(plan, tables, options.Group, kept?.Column);
-        return new(table, table.Read) { Files = files, Settings = settings, HasDefaultSplit = options.ValidationSplit is null };
+        var table = TextTable.Prepare(plan, tables, options.Group, kept?.Column, budget);
+
+        // One declared group may be far more than was planned.
+        bool mayHoldOutTooMuch = options.ValidationSplit is null && (budget is null || plan.Roles.Group is not null);
+        return new(table, table.Read) { Files = files, Settings = settings, MayHoldOutTooMuch = mayHoldOutTooMuch };
     }
 
     // Short or repetitive texts are inferred as categories or identifiers, so a table's only column counts whatever its type.

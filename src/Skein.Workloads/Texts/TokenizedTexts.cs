@@ -19,8 +19,8 @@ internal sealed record TextSource(TextTable Table, Action<Action<TextRow[]>> Rea
     /// <summary>A text that changes with every option that shapes the rows; null keeps their tokens out of the cache.</summary>
     public string? Settings { get; init; }
 
-    /// <summary>Whether the user has left the held-out rows to Skein.</summary>
-    public bool HasDefaultSplit { get; init; }
+    /// <summary>Whether Skein has chosen the held-out rows, and in a large corpus they may be more than are worth scoring.</summary>
+    public bool MayHoldOutTooMuch { get; init; }
 }
 
 /// <summary>A classifier's texts as samples in the cache.</summary>
@@ -52,7 +52,7 @@ internal sealed record TokenizedTexts(CorpusSplit[] Splits, SplitKeys Keys, long
             IndexedSequence[] own = ListSequences(corpus, role);
             rows[at] = group.Total(own.Length);
             long tokens = group.Total(own.Sum(static sequence => (long)sequence.Length));
-            bool isSampled = isLarge && role == RowRole.Validation && source.HasDefaultSplit && !table.HasTest;
+            bool isSampled = isLarge && role == RowRole.Validation && source.MayHoldOutTooMuch && !table.HasTest;
             var chosen = EvenSample.OfTokens(rows[at], tokens, isSampled ? options.MostScoredTokens : null);
             notices.AddRange(chosen.Describe("rows"));
             splits[at] = new SequenceIndex(own, options).Keep(chosen).Place(corpus, isLarge, isTest: role != RowRole.Training);

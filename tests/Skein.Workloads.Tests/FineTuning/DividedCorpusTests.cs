@@ -47,20 +47,35 @@ public sealed class DividedCorpusTests : IDisposable
         Compare(Create, isDivided: rules >= 5, rules == 6 ? "copies stay on one side" : "sample of…held-out sequences");
     }
 
-    [Fact]
+    [Theory]
     [Trait("Tier", "Full")]
-    public void Ranks_divide_the_texts_of_a_classifier()
+    [InlineData(5, "sample of…of the 120 held-out rows")]
+    [InlineData(6, "rows.csv")]
+    public void Ranks_divide_the_texts_of_a_classifier(int rules, string note)
     {
-        PretrainedModel model = Expected.Model("bert");
         IEnumerable<string> rows = Enumerable.Range(0, 600).Select(static row =>
             $"{(row % 3 == 0 ? "card" : "tea")},the user {row} {string.Concat(Enumerable.Repeat("is late ", row % 9))}");
-        var job = new TaskOptions { Data = folder.Write("rows.csv", string.Join('\n', rows.Prepend("topic,body"))), Target = "topic" };
+        string data = folder.Write("rows.csv", string.Join('\n', rows.Prepend("topic,body")));
 
-        Compare(Create, isDivided: true, "sample of…of the 120 held-out rows");
+        Compare(options => CreateClassifier(new() { Data = data, DataRules = rules }, options), isDivided: true, note);
+    }
 
-        Workload Create(CorpusOptions options) => FineTuningWorkload.ForTexts(
-            model, () => TextClassificationTask.PrepareTexts(job.PlanTable(), job with { Group = options.Group }),
-            new() { Context = 16, Rules = DataRuleSet.Latest, Corpus = options });
+    [Theory]
+    [InlineData(1000, null, 30)]
+    [InlineData(1000, 0.5, 300)]
+    [InlineData(1 << 20, null, 120)]
+    public void A_classifier_trains_on_every_text_that_it_does_not_score(long mostSmallBytes, double? share, int scored)
+    {
+        // Each text fills the context of 16 tokens, so 30 are worth scoring.
+        IEnumerable<string> rows = Enumerable.Range(0, 600).Select(static row =>
+            $"{(row % 3 == 0 ? "card" : "tea")},the user {row} {string.Concat(Enumerable.Repeat("is late ", 9))}");
+        var job = new TaskOptions { Data = folder.Write("rows.csv", string.Join('\n', rows.Prepend("topic,body"))) };
+
+        TrainingData data = folder.Run(1, static _ => "cache", options => CreateClassifier(
+            job with { ValidationSplit = share }, options with { MostSmallBytes = mostSmallBytes, MostScoredTokens = 30 * 16 })
+            .LoadAsync().Block())[0];
+
+        Assert.Equal((600 - scored, scored), (data.Train.Count, data.Test.Count));
     }
 
     [Theory]
@@ -177,6 +192,15 @@ public sealed class DividedCorpusTests : IDisposable
             folder.Run(1, static _ => "cache", options => PreparedSequences.Prepare(model, data, new() { Corpus = options }))[0].Report;
 
         MessageAssert.Names("plain text, so --separator has no effect", string.Join('\n', report));
+    }
+
+    private static Workload CreateClassifier(TaskOptions job, CorpusOptions options)
+    {
+        const int Context = 16;
+        job = job with { Target = "topic", Group = options.Group };
+        return FineTuningWorkload.ForTexts(
+            Expected.Model("bert"), () => TextClassificationTask.PrepareTexts(job.PlanTable(), job, options, Context),
+            new() { Context = Context, Rules = job.Rules, Corpus = options });
     }
 
     private void Compare(Func<CorpusOptions, Workload> create, bool isDivided, string note)

@@ -51,6 +51,9 @@ internal sealed class TableDraft(TablePlan plan, OpenedTables files, Table share
     /// <summary>The number of rows of each class on all ranks; one entry for a regression.</summary>
     public long[] ClassRows { get; set; } = [];
 
+    /// <summary>The share of rows to hold out if the plan gives none, where a stage has chosen one from the data; or null.</summary>
+    public double? DefaultShare { get; set; }
+
     public TableSplit Split => Get<TableSplit>();
 
     public TablePreprocessor Preprocessor => Get<TablePreprocessor>();

@@ -14,7 +14,7 @@ internal sealed class SplitStage : DecisionStage
     protected override void Apply(TableDraft draft)
     {
         var splitter = new TableSplitter(draft, draft.Get<ScannedTables>());
-        TableSplit split = splitter.Split(draft.Plan.ValidationSplit ?? DefaultShare);
+        TableSplit split = splitter.Split(draft.Plan.ValidationSplit ?? draft.DefaultShare ?? DefaultShare);
         draft.Remove<ScannedTables>();
         draft.Set(split);
 
