@@ -25,9 +25,17 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
     /// <summary>The inputs before any was withheld. They serve only to recognize a row at its own site.</summary>
     public Column[] OriginalInputs { get; } = Inputs;
 
+    /// <summary>The number of rows before those of the validation files.</summary>
+    public int FirstValidation { get; private init; }
+
+    /// <inheritdoc cref="OpenedTables.Validation"/>
+    private Table? Validation { get; init; }
+
     /// <summary>Reads a table that has the schema's columns in any order, and perhaps others.</summary>
+    /// <remarks>Its last files may be those of <paramref name="validation"/>.</remarks>
     /// <exception cref="InvalidDataException">A column is missing, a label is unknown, or a row is bad.</exception>
-    public static SchemaRows Read(DataSchema schema, Table table, string? sourceColumn, Action<Notice> notice, ColumnRoles? roles = null)
+    public static SchemaRows Read(
+        DataSchema schema, Table table, string? sourceColumn, Action<Notice> notice, ColumnRoles? roles = null, Table? validation = null)
     {
         SchemaColumn[] inputs = [.. schema.Inputs];
         var reader = new TargetReader(schema.ToTarget());
@@ -39,6 +47,7 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
         List<Column[]> parts = [];
         List<double> targets = [];
         long skipped = 0;
+        int firstValidation = 0;
         foreach (TableBatch batch in table.Read(specs))
         {
             double[] values = reader.Read(batch.Columns[^1]);
@@ -51,16 +60,19 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
             skipped += batch.SkippedRows + values.Length - kept.Length;
             parts.Add([.. batch.Columns.Select(column => column.Take(kept))]);
             targets.AddRange(kept.Select(row => values[row]));
+            if (validation?.Files.Contains(batch.File) != true) firstValidation = targets.Count;
         }
 
         string withTarget = schema.HasTarget ? $" with a value in '{schema.Target.Name}'" : "";
-        if (targets.Count == 0) throw new InvalidDataException($"{table.Name} has no row{withTarget}");
+        if (firstValidation == 0) throw new InvalidDataException($"{table.Name} has no row{withTarget}");
         foreach (Notice found in table.Findings) notice(found);
         if (skipped > 0) notice.Invoke(NoticeCode.BadRows, $"skipped {Plural.Count(skipped, "bad row")} of {table.Name}");
         Column[] all = [.. specs.Select((_, index) => Column.Concat(parts.ConvertAll(part => part[index])))];
         var rows = new SchemaRows(schema, table, all[..inputs.Length], [.. targets], sourceColumn is null ? null : all[inputs.Length])
         {
             Groups = groups is [] ? null : Combine(all[^(groups.Length + 1)..^1]),
+            FirstValidation = firstValidation,
+            Validation = validation,
         };
         return rows.Withhold([.. groups, .. ColumnRoles.SplitLists(roles?.Ignored ?? [], table).Select(table.GetColumn)], notice);
 
@@ -104,7 +116,7 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
         TablePlan plan = Plan(asked, Table, Schema.Inputs.Select(static column => (column.Name, column.Type)), Schema.ToTarget());
         // The federation fits the encoders, from the statistics of all sites.
         TableStage[] stages = [.. plan.Stages.Splitting.Select(WithoutFolds), .. plan.Stages.Checks, new VariationCheck()];
-        TableDraft draft = TablePreparation.RunAlone(plan, new(Table, test), stages);
+        TableDraft draft = TablePreparation.RunAlone(plan, new(Table, test) { Validation = Validation }, stages);
         foreach (Notice found in draft.Notices.Where(static found => !OfOwnModel.Contains(found.Kind)))
         {
             notice(found.Kind == NoticeCode.TargetLeakage

@@ -100,6 +100,12 @@ internal sealed record PartyFile(string Path, TableOptions Options, string? Sour
     /// <summary>The images to read of the path; null for those that <c>skein evaluate</c> would score, and for a table.</summary>
     public ImageEntry[]? Images { get; init; }
 
+    /// <summary>The files of a table, if they are already chosen; otherwise null.</summary>
+    public DataFile[]? Files { get; init; }
+
+    /// <summary>Further files, whose rows follow those of <see cref="Files"/> and are the validation rows.</summary>
+    public DataFile[] ValidationFiles { get; init; } = [];
+
     /// <summary>Whether 16-bit training images are scaled by the range that they use.</summary>
     public bool FitsWhiteLevel { get; init; }
 
@@ -109,9 +115,11 @@ internal sealed record PartyFile(string Path, TableOptions Options, string? Sour
     /// <summary>Reads a table. Test data may lack the group columns, and then has no groups.</summary>
     public SchemaRows ReadTable(DataSchema schema)
     {
-        var table = Table.Open(Path, schema.Follow(Options));
+        TableOptions options = schema.Follow(Options);
+        Table table = Files is null ? Table.Open(Path, options) : Table.FromFiles(Path, [.. Files, .. ValidationFiles], options);
+        Table? validation = ValidationFiles is [] ? null : Table.FromFiles(SplitFiles.NameOf(ValidationFiles), ValidationFiles, options);
         bool lacksGroups = Training is not null && table.ColumnsIn(Roles?.Group).Any(name => table.FindColumn(name) is null);
-        return SchemaRows.Read(schema, table, SourceColumn, Notice, lacksGroups ? Roles! with { Group = null } : Roles);
+        return SchemaRows.Read(schema, table, SourceColumn, Notice, lacksGroups ? Roles! with { Group = null } : Roles, validation);
     }
 }
 

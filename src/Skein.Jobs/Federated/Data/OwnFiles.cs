@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Data;
 using Skein.Data.Preprocessing;
 
 namespace Skein.Jobs;
@@ -31,24 +32,49 @@ public sealed record OwnFiles(string Train, string? Test)
     /// <summary>Says what becomes of the other splits in the folder from which <see cref="Find"/> has taken these files.</summary>
     internal IEnumerable<Notice> NoteNamedSplits()
     {
-        if (Named is not var (data, testData)) yield break;
-        if (Test is not null && testData is null) yield return SplitNames.NotePurpose(Test, isScored: true);
-        foreach (string entry in Directory.GetFileSystemEntries(data).Order(StringComparer.Ordinal))
+        if (Test is not null && Named is { Test: null }) yield return SplitNames.NotePurpose(Test, isScored: true);
+        foreach (Notice notice in NoteOtherSplits(Test is null ? [Train] : [Train, Test])) yield return notice;
+    }
+
+    /// <summary>Lists the files of a table. Of a folder with a <c>train</c> entry, those are only its three splits.</summary>
+    /// <remarks>Each entry is listed by itself, since it may be a lake table.</remarks>
+    internal DataFile[] ListTableFiles(List<Notice> notices)
+    {
+        if (Named is not var (data, testData)) return [.. LocalFiles.Find(Train, notices)];
+        List<string> entries = [Train, .. ListEntries(data).Where(IsValidationTable)];
+        if (testData is null && Test is not null) entries.Add(Test);
+        notices.AddRange(NoteOtherSplits(testData is null ? [.. entries] : [.. entries, testData]));
+        return [.. entries.SelectMany(entry => LocalFiles.Find(entry, notices).Select(file => PlaceBelow(entry, file)))];
+    }
+
+    private static IEnumerable<string> ListEntries(string folder) => Directory.GetFileSystemEntries(folder).Order(StringComparer.Ordinal);
+
+    private static string StemOf(string entry) => Path.GetFileName(entry).Split('.')[0];
+
+    private static DataFile PlaceBelow(string entry, DataFile file) =>
+        Directory.Exists(entry) ? file with { Folder = $"{Path.GetFileName(entry)}/{file.Folder}".TrimEnd('/') } : file;
+
+    // A script eval.py or a folder dev beside train.csv is no split.
+    private bool IsValidationTable(string entry)
+    {
+        if (SplitNames.Parse(StemOf(entry)) is not (RowRole.Validation, "")) return false;
+        if (Directory.Exists(entry)) return Directory.Exists(Train);
+        return FileFormats.Likelihood(entry) >= Math.Max(1, FileFormats.Likelihood(Train));
+    }
+
+    private IEnumerable<Notice> NoteOtherSplits(string[] used)
+    {
+        if (Named is not var (data, _)) yield break;
+        foreach (string entry in ListEntries(data).ExceptBy(used.Select(Path.GetFullPath), Path.GetFullPath))
         {
-            bool isUsed = entry == Train || (Test is not null && Path.GetFullPath(entry) == Path.GetFullPath(Test));
-            if (isUsed || SplitNames.LastIn(Path.GetFileName(entry)) is null) continue;
-            yield return SplitNames.NoteUnused(entry, $"this job reads only {Train}{(Test is null ? "" : $" and {Test}")}");
+            if (SplitNames.LastIn(Path.GetFileName(entry)) is null) continue;
+            yield return SplitNames.NoteUnused(entry, $"this job reads only {string.Join(" and ", used)}");
         }
     }
 
     private static string? EntryOf(string folder, string name)
     {
-        string[] found =
-        [
-            .. Directory.GetFileSystemEntries(folder)
-                .Where(path => Path.GetFileName(path).Split('.')[0].Equals(name, StringComparison.OrdinalIgnoreCase))
-                .Order(StringComparer.Ordinal),
-        ];
+        string[] found = [.. ListEntries(folder).Where(entry => StemOf(entry).Equals(name, StringComparison.OrdinalIgnoreCase))];
         return found.Length < 2
             ? found.FirstOrDefault()
             : Array.Find(found, path => Path.GetFileName(path) == $"{name}.csv")

@@ -5,7 +5,7 @@ using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
-/// <summary>Reads the files of a site or a simulation. Its images are listed by the code of <c>skein train</c>.</summary>
+/// <summary>Reads the files of a site or a simulation. They are sorted into splits by the code of <c>skein train</c>.</summary>
 /// <param name="Task">The federation.</param>
 /// <param name="Files">The entries named <c>train</c> and <c>test</c>, or else the paths themselves.</param>
 /// <param name="Options">How to read them.</param>
@@ -18,29 +18,76 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
     /// <summary>The value of <c>--validation-split</c>, or null.</summary>
     public double? Share { get; init; }
 
+    /// <summary>The circumstance in which validation files have no use, such as <c>under differential privacy</c>; or null.</summary>
+    public string? WithoutRounds { get; init; }
+
     private (string Data, string? Test) Named => Files.Named ?? (Files.Train, Files.Test);
 
     /// <summary>Returns the samples by the splits that their files name. Nothing is drawn.</summary>
     /// <exception cref="UsageException">The data is bad.</exception>
     public SiteSplit Read(ColumnRoles? roles)
     {
-        SplitSides<ImageEntry>? images = Task.Schema.Image is null ? null : Usage.OfData(() => ListImages(roles?.Group));
-        if (images is null || !Rules.SharesHoldOut)
+        var training = new PartyFile(Files.Train, Options, SourceColumn, NoticeLog.Raise) { Roles = roles };
+        return Task.Schema.Image is null ? ReadTables(training) : ReadImages(training);
+    }
+
+    private SiteSplit ReadTables(PartyFile training)
+    {
+        if (!Rules.SharesHoldOut)
+        {
+            foreach (Notice notice in Files.NoteNamedSplits()) NoticeLog.Raise(notice);
+            PartySamples all = Task.Read(training);
+            return new(new(all), Validation: null, Files.Test is null ? null : ReadTest(training with { Path = Files.Test }, all));
+        }
+
+        SplitSides<DataFile> files = Usage.OfData(ListTables);
+        PartySamples own = Task.Read(training with { Files = files.Training, ValidationFiles = files.Validation });
+        if (files.Test is []) return new(new(own), Validation: null, Test: null);
+
+        // Opening the path of --test-data also notes the files that it ignores.
+        PartyFile test = Named.Test is { } path
+            ? training with { Path = path }
+            : training with { Path = SplitFiles.NameOf(files.Test), Files = files.Test };
+        return Separate(own, row => row >= own.Rows!.FirstValidation, ReadTest(test, own));
+    }
+
+    private SiteSplit ReadImages(PartyFile training)
+    {
+        SplitSides<ImageEntry> images = Usage.OfData(() => ListImages(training.Roles?.Group));
+        if (!Rules.SharesHoldOut)
         {
             foreach (Notice notice in Files.NoteNamedSplits()) NoticeLog.Raise(notice);
         }
 
-        ImageEntry[]? fitted = images is null ? null : [.. images.Training, .. images.Validation];
-        PartySamples own = Task.Read(Files.Train, Options, SourceColumn, roles, images: fitted);
-        bool hasTest = images is null ? Files.Test is not null : images.Test is not [];
-        if (!hasTest) return new(new(own), Validation: null, Test: null);
+        PartySamples own = Task.Read(training with { Images = [.. images.Training, .. images.Validation] });
+        if (images.Test is []) return new(new(own), Validation: null, Test: null);
+        HashSet<ImageEntry> validation = [.. images.Validation];
+        PartyFile test = training with { Path = Files.Test ?? Named.Data, Images = images.Test };
+        return Separate(own, row => validation.Contains(own.Images![row].Entry), ReadTest(test, own));
+    }
 
-        // Test data need have only the schema's columns.
-        ColumnRoles withheld = new ColumnRoles(Task.Schema.Target.Name) { Group = roles?.Group }.Ignore(own.Rows?.Withheld ?? []);
-        PartySamples test = Task.Read(Files.Test ?? Named.Data, Options, roles: withheld, training: own, images: images?.Test);
-        HashSet<ImageEntry?> named = [.. images?.Validation ?? []];
-        ILookup<bool, int> isNamed = own.All.ToLookup(row => named.Contains(own.Images?[row].Entry));
-        return new(new(own, [.. isNamed[false]]), isNamed[true].Any() ? new(own, [.. isNamed[true]]) : null, new(test));
+    private static SiteSplit Separate(PartySamples own, Func<int, bool> isValidation, Selection test)
+    {
+        ILookup<bool, int> rows = own.All.ToLookup(isValidation);
+        return new(new(own, [.. rows[false]]), rows[true].Any() ? new(own, [.. rows[true]]) : null, test);
+    }
+
+    // Test data need have only the schema's columns.
+    private Selection ReadTest(PartyFile file, PartySamples own)
+    {
+        ColumnRoles withheld = new ColumnRoles(Task.Schema.Target.Name) { Group = file.Roles?.Group }.Ignore(own.Rows?.Withheld ?? []);
+        return new(Task.Read(file with { SourceColumn = null, Roles = withheld, Training = own }));
+    }
+
+    private SplitSides<DataFile> ListTables()
+    {
+        List<Notice> notices = [];
+        DataFile[] listed = Files.ListTableFiles(notices);
+        DataFile[]? testData = Named.Test is null ? null : [.. LocalFiles.Find(Named.Test, [])];
+        var plan = new TablePlan(new(Task.Schema.Target.Name)) { ValidationSplit = Share };
+        return Settle(SplitFiles.Choose(listed, testData, plan, Open, notices), notices);
+
+        Table Open(DataFile[] files) => Table.FromFiles(SplitFiles.NameOf(files), files, Task.Schema.Follow(Options));
     }
 
     private SplitSides<ImageEntry> ListImages(string? groupColumn)
@@ -49,7 +96,16 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
         List<Notice> notices = [];
         var task = new ImageTask { TestData = Named.Test, ValidationSplit = Share, GroupColumn = groupColumn, Rules = Rules };
         var splits = new ImageSplits(Named.Data, task, notices);
+        return Settle(new SplitSides<ImageEntry>(splits.Training, splits.Validation, splits.Test), notices);
+    }
+
+    /// <summary>Raises the notices of a choice, and returns its sides without a validation split that has no use.</summary>
+    private SplitSides<T> Settle<T>(SplitSides<T> chosen, List<Notice> notices)
+    {
         notices.ForEach(NoticeLog.Raise);
-        return splits.Test is [] ? new(splits.Training, [], Test: splits.Validation) : new(splits.Training, splits.Validation, splits.Test);
+        SplitSides<T> sides = chosen.EnsureScored();
+        if (sides.Validation is [] || WithoutRounds is null) return sides;
+        NoticeLog.Raise(SplitNames.NoteUnused(ImageKeys.ValidationName, $"no round is chosen {WithoutRounds}"));
+        return sides with { Validation = [] };
     }
 }

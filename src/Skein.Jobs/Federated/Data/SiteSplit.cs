@@ -19,6 +19,8 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     // A tenth of fewer training rows would choose a round by chance. A site's validation rows count together with the other sites'.
     private const int FewestInSimulation = 100, FewestAtSite = 20;
     private const uint ThresholdRowsOneIn = 4;
+    private const string UnderPrivacy = "under differential privacy";
+    private const string UnderSamplePrivacy = "under the privacy of samples or a device's own budget";
 
     /// <summary>The <see cref="RowKeys.Blocks"/> of the test samples.</summary>
     public byte[]? TestBlocks { get; private init; }
@@ -46,25 +48,30 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with { ValidationSplit = job.ValidationSplit };
         ColumnRoles? roles = task.Rules.CountsGroupsOfCategories || task.Schema.Image is not null ? asked.Roles : null;
-        if (job.ValidationSplit is not null) files = files with { Test = null };
+        if (job.ValidationSplit is not null && !task.Rules.SharesHoldOut) files = files with { Test = null };
         var sources = new SiteSources(task, files, job.TableOptions, task.Rules)
         {
             SourceColumn = sourceColumn,
             Share = job.ValidationSplit,
+            WithoutRounds = task.Privacy is null ? null : UnderPrivacy,
         };
         SiteSplit whole = sources.Read(roles);
-        // The checks count private rows, which would be outside the guarantee.
-        if (task.Privacy is not null) return whole.Undivided(task, asked, "under differential privacy");
-        SiteSplit split = task.Rules.SplitsSitesLikeTraining
-            ? whole.Divide(task, asked, FewestInSimulation)
-            : whole.Undivided(task, asked, "with --data-rules 1 or 2").Divide(task, asked, int.MaxValue);
+        if (task.Privacy is not null)
+        {
+            // One more row can move others across a split, so a private simulation trains on all.
+            whole.NoteUnusedColumns(task, asked, UnderPrivacy);
+            return whole.AuditTestData(asked);
+        }
+
+        if (!task.Rules.SplitsSitesLikeTraining) whole.NoteUnusedColumns(task, asked, "with --data-rules 1 or 2");
+        SiteSplit split = whole.Divide(task, asked, task.Rules.SplitsSitesLikeTraining ? FewestInSimulation : int.MaxValue);
         return (split.Test ?? split.Validation) is not null
             ? split
             : throw new UsageException("the data has too few samples to hold any out: add more, or pass --test-data");
     }
 
     /// <summary>Splits a device's data. Its notices stay on the device.</summary>
-    /// <remarks>A coordinator publishes no rules for images, so a site keeps <paramref name="ownRules"/> in its history.</remarks>
+    /// <remarks>A coordinator publishes no rules for the split, so a site keeps <paramref name="ownRules"/> in its history.</remarks>
     /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
     public static SiteSplit Read(DeviceJob job, SchemaFederation task, OwnFiles files, DataRuleSet? ownRules = null)
     {
@@ -73,18 +80,21 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             ValidationSplit = task.Schema.HasTarget ? null : 1.0 / ThresholdRowsOneIn,
         };
         if (ownRules is not null && task.Rules.SharesHoldOut) asked = asked with { Rules = ownRules };
-        SiteSplit whole = new SiteSources(task, files, job.TableOptions, asked.Rules).Read(asked.Roles.Ignore(job.Ignore));
-        if (!task.Rules.SplitsSitesLikeTraining) return Unchanged("in a federation that an earlier release began");
 
         // One more row can move others across the split, which the accounting for samples does not allow. A device that keeps its own
         // accounts does not take the coordinator's word for the protected unit.
-        if (task.Privacy == PrivacyScope.Samples || job.Options.Policy is { MaximumEpsilon: not null } or { Scope: PrivacyScope.Samples })
+        bool protectsSamples =
+            task.Privacy == PrivacyScope.Samples || job.Options.Policy is { MaximumEpsilon: not null } or { Scope: PrivacyScope.Samples };
+        string? privacy = task.Privacy is null ? null : UnderPrivacy;
+        var sources = new SiteSources(task, files, job.TableOptions, asked.Rules)
         {
-            return Unchanged("under the privacy of samples or a device's own budget");
-        }
+            WithoutRounds = protectsSamples ? UnderSamplePrivacy : privacy,
+        };
+        SiteSplit whole = sources.Read(asked.Roles.Ignore(job.Ignore));
+        if (!task.Rules.SplitsSitesLikeTraining) return Unchanged("in a federation that an earlier release began").AuditTestData(asked);
+        if (protectsSamples) return Unchanged(UnderSamplePrivacy).AuditTestData(asked);
 
         // A private run sends no scores, so it holds rows out only for the site's own use.
-        if (task.Privacy is not null) whole = whole.WithoutValidation("under differential privacy");
         SiteSplit split = whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue);
         if (!task.Schema.HasTarget) return split.Validation is null ? throw TooFew() : split;
         return task.Privacy is null || job.Compare || whole.Test is not null || NamesColumns(asked)
@@ -94,8 +104,8 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         SiteSplit Unchanged(string reason)
         {
             if (job.Compare && whole.Test is null) throw new UsageException($"--compare needs --test-data {reason}");
-            SiteSplit undivided = whole.Undivided(task, asked, reason);
-            if (task.Schema.HasTarget) return undivided;
+            whole.NoteUnusedColumns(task, asked, reason);
+            if (task.Schema.HasTarget) return whole;
             PartySamples all = whole.Train.Samples;
             return HoldOut.Hashed(all.Rows!.Inputs, ThresholdRowsOneIn) is ([_, ..] kept, [_, ..] heldOut)
                 ? new(new(all, kept), new(all, heldOut), whole.Test)
@@ -139,20 +149,31 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
     private static bool NamesColumns(TablePlan asked) => (asked.Roles.Group ?? asked.Roles.Time) is not null;
 
-    private SiteSplit Undivided(SchemaFederation task, TablePlan asked, string reason)
+    private void NoteUnusedColumns(SchemaFederation task, TablePlan asked, string reason)
     {
         // Groups that are counted still have a purpose.
         if (task.CountsGroups && asked.Roles.Group is { } column) RowGroups.ReportMissing(Train, column);
         bool hasUnusedGroups = asked.Roles.Group is not null && !task.CountsGroups;
         if (hasUnusedGroups) NoticeLog.Raise(NoticeCode.UnusedOption, $"--group-column and --time-column split no rows {reason}");
         else if (asked.Roles.Time is not null) NoticeLog.Raise(NoticeCode.UnusedOption, $"--time-column splits no rows {reason}");
-        return WithoutValidation(reason);
     }
 
-    private SiteSplit WithoutValidation(string reason)
+    /// <summary>Audits the test data of samples that were not divided.</summary>
+    /// <remarks>
+    /// The findings count private samples. They are safe because a private run publishes neither these notices nor the second score. It
+    /// does publish the intervals, so their blocks follow from the test data alone.
+    /// </remarks>
+    private SiteSplit AuditTestData(TablePlan asked)
     {
-        if (Validation is not null) NoticeLog.Raise(SplitNames.NoteUnused(ImageKeys.ValidationName, $"no round is chosen {reason}"));
-        return this with { Validation = null };
+        if (Test is null) return this;
+        var request = new SplitRequest(Train.Samples.Images is null ? "row" : "image", [])
+        {
+            GroupColumn = Train.Samples.HasGroups ? asked.Roles.Group : null,
+            Rules = asked.Rules,
+        };
+        bool[]? seen = Audit(Test, request).Keys?.Of(RowRole.Test).Seen;
+        request.Notices.ForEach(NoticeLog.Raise);
+        return this with { SeenTests = seen, TestBlocks = asked.Rules.SharesHoldOut ? Test.ListGroupBlocks() : null };
     }
 
     private SiteSplit DivideImages(TablePlan asked, int fewestToValidate)
@@ -164,17 +185,17 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             GroupColumn = asked.Roles.Group,
             Rules = asked.Rules,
         };
-        SampleKeys keys = Train.CollectImageKeys();
+        SampleKeys keys = Train.CollectKeys();
         var holdOut = HoldOut.Of(request.Share, request.Seed, hasTestData: Test is not null);
         long trained = holdOut.Stratified(new RowKeys(keys.Labels).ClassRows()).TrainingRows;
         HeldOutShares shares = Test is null ? new(holdOut.Share, HoldOut.DefaultShare) : new(Test: null, holdOut.Share);
         if (Validation is not null || trained < fewestToValidate) shares = shares with { Validation = null };
         RowRole[] roles = Usage.OfData(() => request.Rules.SharesHoldOut
-            ? Splitter.Assign(keys, shares, request, Validation?.CollectImageKeys())
-            : ReleasedSiteSplit.Assign(keys, shares, request, Test?.CollectImageKeys()));
+            ? Splitter.Assign(keys, shares, request, Validation?.CollectKeys())
+            : ReleasedSiteSplit.Assign(keys, shares, request, Test?.CollectKeys()));
 
         var split = new SiteSplit(With(RowRole.Training)!, Validation ?? With(RowRole.Validation), Test ?? With(RowRole.Test));
-        RowKeys? testKeys = split.Test is null ? null : split.AuditImages(split.Test, request).Keys?.Of(RowRole.Test);
+        RowKeys? testKeys = split.Test is null ? null : split.Audit(split.Test, request).Keys?.Of(RowRole.Test);
         request.Notices.ForEach(NoticeLog.Raise);
         return split with { TestBlocks = testKeys?.Blocks(), SeenTests = Test is null ? null : testKeys?.Seen };
 
@@ -182,14 +203,15 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             Train.Rows.Where((_, at) => roles[at] == role).ToArray() is [_, ..] rows ? Train with { Rows = rows } : null;
     }
 
-    private SplitAudit AuditImages(Selection test, SplitRequest request)
+    private SplitAudit Audit(Selection test, SplitRequest request)
     {
-        SampleKeys trained = Train.CollectImageKeys();
-        SampleKeys validated = (Validation ?? Train with { Rows = [] }).CollectImageKeys();
-        SampleKeys tested = test.CollectImageKeys() with { Name = "the test data" };
+        SampleKeys trained = Train.CollectKeys();
+        SampleKeys validated = (Validation ?? Train with { Rows = [] }).CollectKeys();
+        SampleKeys tested = test.CollectKeys() with { Name = "the test data" };
         if (test.Samples == Train.Samples) ImageGroups.WarnOfSubfolders(trained, tested, request);
         var audit = SplitAudit.Run(trained, validated, tested, request);
-        if (request.Notices.Exists(static notice => notice.Kind == NoticeCode.DuplicateLeakage)) return audit;
+        bool hasCopies = request.Notices.Exists(static notice => notice.Kind == NoticeCode.DuplicateLeakage);
+        if (hasCopies || test.Samples.Images is null) return audit;
         var copies = NearCopies.Find(Train.ListImages(), test.ListImages(), ReadingGroup.Alone);
         if (copies.AreNotable) request.Notices.Add(copies.Describe(request.GroupColumn, example: ""));
         return audit;
@@ -220,7 +242,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         RowRole[] roles = [.. all.Targets.Select(sides.StartRoles("the data"))];
         if (!task.Schema.HasTarget) return new(With(RowRole.Training)!, With(RowRole.Validation), Test);
 
-        bool validates = sides.TrainingRows >= fewestToValidate;
+        bool validates = Validation is not null || sides.TrainingRows >= fewestToValidate;
         if (Test is null || !validates) roles.AsSpan().Replace(RowRole.Validation, Test is null ? RowRole.Test : RowRole.Training);
         if (Test is null && validates)
         {
@@ -256,9 +278,20 @@ internal sealed record Selection(PartySamples Samples, int[] Rows)
 
     public ScannedImage[] ListImages() => Array.ConvertAll(Rows, row => Samples.Images![row]);
 
-    /// <summary>Returns the keys of images, without their paths, so that no finding about the split names a site's file.</summary>
-    public SampleKeys CollectImageKeys() =>
-        ImageKeys.Collect("the data", ListImages(), at => (int)Samples.Targets[Rows[at]]) with { Locate = null };
+    /// <summary>Returns the keys of the samples, without their paths, so that no finding about the split names a site's file.</summary>
+    /// <remarks>Rows get no classes, because only an audit takes their keys.</remarks>
+    public SampleKeys CollectKeys()
+    {
+        const string Name = "the data";
+        if (Samples.Rows is not { } table)
+        {
+            return ImageKeys.Collect(Name, ListImages(), at => (int)Samples.Targets[Rows[at]]) with { Locate = null };
+        }
+
+        ulong[] contents = Array.ConvertAll(Rows, row => CellKeys.HashRow(table.Inputs, row));
+        ulong[] groups = Array.ConvertAll(Rows, row => CellKeys.Hash(table.Groups?[row]));
+        return new(Name, new short[Rows.Length], contents, groups);
+    }
 
     /// <summary>Returns <see cref="SiteRows.TestBlocks"/> that keep each group whole; null without groups.</summary>
     public byte[]? ListGroupBlocks() => Samples.HasGroups

@@ -27,7 +27,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
     /// <summary>The checksums of the models that these trainings have produced.</summary>
     public string[] Models { get => field ?? []; init; }
 
-    /// <summary>The version of the data rules by which the site has split its images for that training; null before version 6.</summary>
+    /// <summary>The version of the data rules by which the site has split its data for that training; null before version 6.</summary>
     public int? DataRules { get; init; }
 
     // It has a file of its own.
