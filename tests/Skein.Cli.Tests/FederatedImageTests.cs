@@ -252,9 +252,9 @@ public sealed class FederatedImageTests : IDisposable
     [InlineData("--augment flip --privacy samples --noise-multiplier 1", "--augment needs a run without --privacy samples")]
     public Task Options_that_cannot_work_are_refused(string options, string message)
     {
-        string data = WriteBytes("bytes"), schema = federation.PathOf("schema.json");
+        string data = WriteBytes("bytes"), test = WriteTest(), schema = federation.PathOf("schema.json");
         Schema.Save(schema);
-        string[] command = ["federated", "simulate", data, "--schema", schema, "--test-data", data, "--run-dir", federation.PathOf("run")];
+        string[] command = ["federated", "simulate", data, "--schema", schema, "--test-data", test, "--run-dir", federation.PathOf("run")];
         return InProcess.RefusesAsync(message, [.. command, .. options.Split(' ')]);
     }
 
