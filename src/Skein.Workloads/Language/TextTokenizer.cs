@@ -1,3 +1,4 @@
+using System.Numerics.Tensors;
 using System.Text;
 using Microsoft.ML.Tokenizers;
 
@@ -59,8 +60,13 @@ public abstract class TextTokenizer
 
         public override int Vocabulary => 256;
 
-        public override IReadOnlyList<int> Encode(string text) =>
-            Array.ConvertAll(Encoding.UTF8.GetBytes(text), static value => (int)value);
+        public override IReadOnlyList<int> Encode(string text)
+        {
+            byte[] bytes = Encoding.UTF8.GetBytes(text);
+            int[] tokens = GC.AllocateUninitializedArray<int>(bytes.Length);
+            TensorPrimitives.ConvertTruncating<byte, int>(bytes, tokens);
+            return tokens;
+        }
 
         private protected override string Join(IReadOnlyList<int> tokens) =>
             Encoding.UTF8.GetString([.. tokens.Select(static token => (byte)token)]);
