@@ -1,7 +1,6 @@
 using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Schemas;
-using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests.Splitting;

@@ -1,6 +1,7 @@
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated.Privacy;
+using Skein.TestKit;
 
 namespace Skein.Cli.Tests.Splitting;
 
@@ -78,6 +79,17 @@ public sealed class SiteTableSourceTests : IDisposable
     }
 
     [Fact]
+    public void A_private_simulation_does_not_score_its_validation_file_in_place_of_an_unlabeled_test_file()
+    {
+        Write("train.csv", Trained);
+        Write("val.csv", Validated);
+        File.WriteAllLines(federation.PathOf("data/test.csv"), ["weight", "1.5"]);
+
+        MessageAssert.Names("pass public data as --test-data", Assert.Throws<UsageException>(() =>
+            Read(new() { Privacy = new() { Scope = PrivacyScope.Updates } })).Message);
+    }
+
+    [Fact]
     public void A_share_replaces_the_validation_file_and_keeps_the_test_file()
     {
         Write("train.csv", Enumerable.Range(1000, 200));
@@ -111,10 +123,11 @@ public sealed class SiteTableSourceTests : IDisposable
 
     private SiteSplit[] Read(SimulationJob job)
     {
-        job = job with { Schema = Schema, Data = federation.PathOf("data") };
+        string data = federation.PathOf("data");
+        job = job with { Schema = Schema, Data = data };
         var task = SchemaFederation.Of(job);
-        DeviceJob site = federation.Device("site", job.Data);
-        return [SiteSplit.Read(job, task, sourceColumn: null), SiteSplit.Read(site, task, OwnFiles.Find(job.Data, test: null))];
+        DeviceJob site = federation.Device("site", data);
+        return [SiteSplit.Read(job, task, sourceColumn: null), SiteSplit.Read(site, task, OwnFiles.Find(data, test: null))];
     }
 
     private void Write(string name, IEnumerable<int> rows)

@@ -74,15 +74,15 @@ internal static class SplitFiles
         sides = sides.EnsureScored();
         if (sides.Test is not []) test ??= OpenHeldOut(sides.Test);
         Table? validation = sides.Validation is [] ? null : OpenHeldOut(sides.Validation);
-        Table training = Table.FromFiles(path, [.. sides.Training, .. sides.Validation], options);
+        var training = Table.FromFiles(path, [.. sides.Training, .. sides.Validation], options);
         return new(training, test) { Validation = validation, Notices = notices };
 
         // The search for labels has already opened it.
         Table OpenHeldOut(DataFile[] files)
         {
             string name = NameOf(files);
-            if (!heldOut.ContainsKey(name)) heldOut[name] = Table.FromFiles(name, files, quiet);
-            return heldOut[name];
+            if (!heldOut.TryGetValue(name, out Table? table)) heldOut[name] = table = Table.FromFiles(name, files, quiet);
+            return table;
         }
     }
 

@@ -21,6 +21,9 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
     /// <summary>The circumstance in which validation files have no use, such as <c>under differential privacy</c>; or null.</summary>
     public string? WithoutRounds { get; init; }
 
+    /// <summary>Whether the validation files give the score if there are no test files.</summary>
+    public bool MayScoreValidation { get; init; } = true;
+
     private (string Data, string? Test) Named => Files.Named ?? (Files.Train, Files.Test);
 
     /// <summary>Returns the samples by the splits that their files name. Nothing is drawn.</summary>
@@ -103,7 +106,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
     private SplitSides<T> Settle<T>(SplitSides<T> chosen, List<Notice> notices)
     {
         notices.ForEach(NoticeLog.Raise);
-        SplitSides<T> sides = chosen.EnsureScored();
+        SplitSides<T> sides = MayScoreValidation ? chosen.EnsureScored() : chosen;
         if (sides.Validation is [] || WithoutRounds is null) return sides;
         NoticeLog.Raise(SplitNames.NoteUnused(ImageKeys.ValidationName, $"no round is chosen {WithoutRounds}"));
         return sides with { Validation = [] };

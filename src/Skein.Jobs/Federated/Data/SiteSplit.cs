@@ -41,10 +41,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     public static SiteSplit Read(SimulationJob job, SchemaFederation task, string? sourceColumn)
     {
         var files = OwnFiles.Find(job.Data!, job.TestData);
-        if (files.Test is null && task.Privacy is not null)
-        {
-            throw new UsageException("epsilon does not cover results on rows held out from private data: pass public data as --test-data");
-        }
+        if (files.Test is null && task.Privacy is not null) throw RefusePrivateScore();
 
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with { ValidationSplit = job.ValidationSplit };
         ColumnRoles? roles = task.Rules.CountsGroupsOfCategories || task.Schema.Image is not null ? asked.Roles : null;
@@ -54,11 +51,13 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             SourceColumn = sourceColumn,
             Share = job.ValidationSplit,
             WithoutRounds = task.Privacy is null ? null : UnderPrivacy,
+            MayScoreValidation = task.Privacy is null,
         };
         SiteSplit whole = sources.Read(roles);
         if (task.Privacy is not null)
         {
-            // One more row can move others across a split, so a private simulation trains on all.
+            // A test split without labels has been left out.
+            if (whole.Test is null) throw RefusePrivateScore();
             whole.NoteUnusedColumns(task, asked, UnderPrivacy);
             return whole.AuditTestData(asked);
         }
@@ -146,6 +145,9 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         };
         return new(roles) { Rules = task.Rules, Seed = seed };
     }
+
+    private static UsageException RefusePrivateScore() =>
+        new("epsilon does not cover results on rows held out from private data: pass public data as --test-data");
 
     private static bool NamesColumns(TablePlan asked) => (asked.Roles.Group ?? asked.Roles.Time) is not null;
 
