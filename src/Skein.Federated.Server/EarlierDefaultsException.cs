@@ -3,7 +3,15 @@ using Skein.Collectives;
 namespace Skein.Federated.Server;
 
 /// <summary>
-/// The stored training began before the <see cref="FederatedServerOptions.HasLaterDefaults"/> of this start. Nothing was written, and the
-/// job starts again with the earlier defaults.
+/// The stored training began with other defaults than this start has. Nothing was written, and the job starts again with the earlier
+/// defaults.
 /// </summary>
-internal sealed class EarlierDefaultsException() : SkeinException("the state's training began with the defaults of an earlier release");
+/// <param name="resolved">The <see cref="FederatedServerOptions.Resolved"/> of the training; null if a release began it.</param>
+/// <param name="lacksLaterDefaults">Whether it also precedes the <see cref="FederatedServerOptions.HasLaterDefaults"/>.</param>
+internal sealed class EarlierDefaultsException(string? resolved, bool lacksLaterDefaults)
+    : SkeinException("the state's training began with the defaults of an earlier release")
+{
+    public string? Resolved => resolved;
+
+    public bool LacksLaterDefaults => lacksLaterDefaults;
+}

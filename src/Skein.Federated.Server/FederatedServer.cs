@@ -258,10 +258,12 @@ public sealed partial class FederatedServer : IAsyncDisposable
             if (isReplaced) run = await run.BeginNextAsync().ConfigureAwait(false);
             store = run;
             options = options with { Run = run.Run };
-            if (options.HasLaterDefaults && await StartChecks.HasEarlierDefaultsAsync(store).ConfigureAwait(false))
+            string? kept = options.Resolved is { } own ? await StartChecks.KeepDefaultsAsync(store, own).ConfigureAwait(false) : null;
+            bool lacksLaterDefaults = options.HasLaterDefaults && await StartChecks.HasEarlierDefaultsAsync(store).ConfigureAwait(false);
+            if (lacksLaterDefaults || kept != options.Resolved)
             {
                 given?.Dispose();
-                throw new EarlierDefaultsException();
+                throw new EarlierDefaultsException(kept, lacksLaterDefaults);
             }
 
             if (options.EarlierDescription is { } earlier && await StartChecks.HasEarlierRulesAsync(store).ConfigureAwait(false))

@@ -119,6 +119,9 @@ public sealed record FederatedServerOptions
     /// <summary>Whether some settings are defaults that release d7e8ddf9 did not have, so that its trainings cannot take them.</summary>
     internal bool HasLaterDefaults { get; init; }
 
+    /// <summary>The job's defaults. A new training stores them, and a begun one must have the same. Null does neither.</summary>
+    internal string? Resolved { get; init; }
+
     /// <summary>The random changes that sites make to their training images; null if the job names none.</summary>
     internal string? Augment { get; init; }
 

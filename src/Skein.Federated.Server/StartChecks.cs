@@ -10,7 +10,7 @@ namespace Skein.Federated.Server;
 internal static class StartChecks
 {
     private const string SignatureName = "model-signature", StatisticsName = "statistics/origin", RulesName = "data-rules";
-    private const string PlainScalesName = "plain-scales", GroupsName = "counts-groups";
+    private const string PlainScalesName = "plain-scales", GroupsName = "counts-groups", ResolvedName = "resolved";
 
     /// <summary>Checks that devices' address can be bound.</summary>
     /// <exception cref="FederatedException">It is in use, or not an address of this host.</exception>
@@ -61,6 +61,19 @@ internal static class StartChecks
 
     /// <summary>Returns whether the run began before the defaults of data rules 5, which came with the counting of groups.</summary>
     public static async Task<bool> HasEarlierDefaultsAsync(CoordinatorStore store) => !await CountsGroupsAsync(store).ConfigureAwait(false);
+
+    /// <summary>Returns the defaults with which the run began, or null if a release began it. A new state takes the given ones.</summary>
+    public static async Task<string?> KeepDefaultsAsync(CoordinatorStore store, string resolved)
+    {
+        if (await HasBegunAsync(store).ConfigureAwait(false))
+        {
+            return await store.ReadAsync(ResolvedName).ConfigureAwait(false) is { } stored ? Encoding.UTF8.GetString(stored) : null;
+        }
+
+        // Replaces those of any start that failed before the run began.
+        await store.WriteAsync(ResolvedName, Encoding.UTF8.GetBytes(resolved)).ConfigureAwait(false);
+        return resolved;
+    }
 
     /// <summary>Returns whether the run does without logarithmic scales. Only a new state takes the requested choice.</summary>
     public static async Task<bool> ChoosePlainScalesAsync(CoordinatorStore store, bool isRequested)

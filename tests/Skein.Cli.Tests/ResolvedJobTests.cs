@@ -7,7 +7,9 @@ using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.Planning;
 using Skein.Workloads;
+using Skein.Workloads.Blending;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trees;
 
 namespace Skein.Cli.Tests;
 
@@ -113,6 +115,85 @@ public sealed class ResolvedJobTests : IDisposable
         Assert.Contains("learning-rate=", ReadJob("given").Resolved);
         Assert.Equal(given, await TrainAsync(ReadJob("first"), "again"));
     }
+
+    [Theory]
+    [InlineData("TableNetworkTask", "model=linear,rounds=2,clients=3,aggregation=fedadam,fedadam=0.3", "--strategy federated",
+        "--model linear --rounds 2 --clients 3 --strategy federated:fedadam:0.3")]
+    [InlineData("ImageClassificationTask", "augment=flip", "--strategy federated --rounds 1 --clients 2", "--augment flip")]
+    [InlineData("SpikeTask", "window=40,false-alarm-rate=0.2", "", "--window 40 --false-alarm-rate 0.2")]
+    [InlineData("RecommendTask", "regularization=0.1", "--iterations 1 --factors 4 --data-rules 2", "--regularization 0.1")]
+    [InlineData("LanguageFineTuningTask", "context=20", "--max-steps 1", "--context 20")]
+    public async Task A_job_file_repeats_other_defaults_as_if_they_were_options(string task, string defaults, string both, string options)
+    {
+        TaskSample sample = TaskSamples.All[task];
+        JobSpec job = AddOptions(sample.Job with { Workload = sample.Write(folder) }, both);
+        string given = await TrainAsync(AddOptions(job, options), "given");
+        TrainSummary first = await NewTaskTests.TrainAsync(job with { Resolved = defaults, RunDirectory = PathOf("first") });
+
+        Assert.DoesNotContain(first.Notices, static notice => notice.Code == "unused-option");
+        Assert.Equal(given, await TrainAsync(ReadJob("first"), "again"));
+        Assert.Equal(ReadDescription("given"), ReadDescription("again"));
+
+        string ReadDescription(string run) => File.ReadAllText(PathOf($"{run}/model/model.json"));
+
+        static JobSpec AddOptions(JobSpec job, string options)
+        {
+            foreach (string[] pair in options.Split(' ', StringSplitOptions.RemoveEmptyEntries).Chunk(2)) job = job.With(pair[0], pair[1]);
+            return job;
+        }
+    }
+
+    [Fact]
+    [Trait("Platform", "Linux")]
+    public async Task Federated_trees_repeat_the_settings_in_their_job_file()
+    {
+        JobSpec job = CreateTableJob() with { Strategy = "federated", Model = "trees", MaxSteps = null, Clients = 2 };
+        string given = await TrainAsync(job with { Trees = 3, TreeOptions = ["num_leaves=2", "max_bin=7", "eta=0.3"] }, "given");
+        await TrainAsync(job with { Resolved = "trees=3,tree-leaves=2,tree-bins=7,tree-rate=0.3" }, "first");
+
+        Assert.Equal("8", ResolvedValues.Parse(ReadJob("given").Resolved)["tree-leaves"]);
+        Assert.Equal(given, await TrainAsync(ReadJob("first"), "again"));
+    }
+
+    [Fact]
+    public async Task A_blend_resumes_and_repeats_with_the_members_of_other_defaults()
+    {
+        const string Defaults = "members=trees+mlp,trees-rounds=3,trees-options=num_leaves=2+min_data_in_leaf=2,width=8,mlp-epochs=2";
+        JobSpec job = CreateTableJob() with { Model = "auto", MaxSteps = null };
+        TrainSummary whole = await NewTaskTests.TrainAsync(job with { Resolved = Defaults, RunDirectory = PathOf("whole") });
+        await TrainAsync(job with { Resolved = Defaults, MaxSteps = 1 }, "paused");
+        using var trees = TrainedModel.Load(PathOf("paused"));
+
+        TrainSummary resumed = await NewTaskTests.TrainAsync(job with { MaxSteps = 2, Resume = true, RunDirectory = PathOf("paused") });
+
+        // Three rounds of one tree for each class.
+        Assert.All(((BlendModel)trees.Module).Members, static member => Assert.Equal(12, ((TreeModel)member.Model).Content.Trees.Count));
+        Assert.Equal(["trees", "mlp"], whole.Candidates!.Select(static candidate => candidate.Model));
+        Assert.Equal((1, whole.ParameterChecksum), (resumed.ResumedFromStep, resumed.ParameterChecksum));
+        Assert.Equal(whole.Candidates![1].ValidationMetrics, resumed.Candidates![1].ValidationMetrics);
+        Assert.Equal(whole.ParameterChecksum, await TrainAsync(ReadJob("whole"), "again"));
+    }
+
+    [Fact]
+    public async Task A_blends_network_keeps_its_sizes_in_the_model_folder_and_when_it_is_continued()
+    {
+        JobSpec job = CreateTableJob() with { Model = "auto", Resolved = "members=mlp,mlp-epochs=1" };
+        string first = await TrainAsync(job.With("--resolved", "width=8"), "first");
+        await TrainAsync(job with { InitFrom = PathOf("first") }, "continued");
+
+        using var continued = TrainedModel.Load(PathOf("continued"));
+
+        Assert.Equal(first, JobFederation.ChecksumOf(PathOf("first")));
+        Assert.NotEqual(first, await TrainAsync(job.With("--resolved", "width=8,mlp-learning-rate=0.1"), "faster"));
+        Assert.All(((BlendModel)continued.Module).Members, static one => Assert.Equal(8, one.Model.state_dict()["layers.1.bias"].numel()));
+    }
+
+    [Theory]
+    [InlineData("members=forest", "--resolved…'forest'…")]
+    [InlineData("mlp-optimizer=sgd", "--resolved…mlp…")]
+    [InlineData("trees-rounds=0", "--resolved…trees-rounds=0…")]
+    public Task A_bad_value_of_a_blend_is_refused(string value, string message) => InProcess.RefusesAsync(
+        message, "train", TaskSamples.Table(folder), "--target", "label", "--model", "auto", "--resolved", value);
 
     [Theory]
     [InlineData("epochs=5,batch-size=768", true)]

@@ -1,4 +1,5 @@
 using Skein.Federated;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -32,14 +33,21 @@ internal static class AlgorithmChoice
     public static string Names { get; } = string.Join(
         ", ", All.Select(static one => one.Number is null ? one.Name : $"{one.Name}[:{one.Number}={one.Usual}]"));
 
-    /// <summary>Makes the algorithm for that many clients.</summary>
+    /// <summary>Resolves the default of an algorithm's number; returns null if it has none, or is unknown.</summary>
+    public static double? ChooseParameter(string text, ResolvedGroup resolved)
+    {
+        Algorithm? chosen = Array.Find(All, one => one.Name == text.Split(':')[0]);
+        return chosen?.Number is null ? null : resolved.Choose(chosen.Name, chosen.Usual);
+    }
+
+    /// <summary>Makes the algorithm for that many clients, with any result of <see cref="ChooseParameter"/>.</summary>
     /// <exception cref="UsageException">There is none of that name, or its number makes no sense.</exception>
-    public static FederatedStrategy Create(string text, int clients)
+    public static FederatedStrategy Create(string text, int clients, double? parameter)
     {
         string[] parts = text.Split(':', 2);
         string name = Usage.OneOf("federated strategy", parts[0], All.Select(static one => one.Name));
         Algorithm chosen = Array.Find(All, one => one.Name == name)!;
-        if (parts.Length == 1) return chosen.Create(chosen.Usual, clients);
+        if (parts.Length == 1) return chosen.Create(parameter ?? chosen.Usual, clients);
         if (chosen.Number is null) throw new UsageException($"the strategy is '{text}', but {name} takes no parameter: use just {name}");
         return Usage.TryParseNumber(parts[1], out double number)
             ? Usage.Of(() => chosen.Create(number, clients))

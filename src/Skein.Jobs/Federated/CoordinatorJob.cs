@@ -80,9 +80,12 @@ public sealed record CoordinatorJob : FederatedJob
     /// <summary>Called when devices can connect, with the server whose address and folder they need. Default null.</summary>
     public Action<FederatedServer>? Started { get; init; }
 
+    /// <summary>Whether the specification has the resolved values of the training in <see cref="State"/>.</summary>
+    private bool FollowsState { get; init; }
+
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without connecting to anything or loading LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
-    public void Validate() => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : Inherit(OpenInitialModel())).Resolve();
+    public void Validate() => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : Follow(Inherit(OpenInitialModel()))).Resolve();
 
     /// <inheritdoc/>
     public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
@@ -93,13 +96,11 @@ public sealed record CoordinatorJob : FederatedJob
         CoordinatorJob job = Inherit(initial);
         try
         {
-            return await job.CoordinateAsync(initial, cancellationToken);
+            return await Follow(job).CoordinateAsync(initial, cancellationToken);
         }
-        catch (EarlierDefaultsException)
+        catch (EarlierDefaultsException earlier)
         {
-            Messages.Inform("the training in --state keeps the defaults of the release that began it; --new-run takes today's");
-            job = job with { Spec = job.Spec with { DataRules = DataRuleSet.OfUnmarkedDefaults.Version } };
-            return await job.CoordinateAsync(initial, cancellationToken);
+            return await Follow(job.WithDefaultsOf(earlier)).CoordinateAsync(initial, cancellationToken);
         }
     }
 
@@ -123,6 +124,18 @@ public sealed record CoordinatorJob : FederatedJob
             RunDirectory, task.Name, isPrivate: false, claim => coordination.RunAsync(options, claim, cancellationToken));
     }
 
+    private CoordinatorJob WithDefaultsOf(EarlierDefaultsException training)
+    {
+        JobSpec spec = Spec with { Resolved = training.Resolved ?? ResolvedValues.OfEarlierRelease };
+        if (training.LacksLaterDefaults)
+        {
+            Messages.Inform("the training in --state keeps the defaults of the release that began it; --new-run takes today's");
+            spec = spec with { DataRules = DataRuleSet.OfUnmarkedDefaults.Version };
+        }
+
+        return this with { Spec = spec, FollowsState = true };
+    }
+
     private InitialModel? OpenInitialModel()
     {
         if (InitFrom is null) return null;
@@ -141,6 +154,7 @@ public sealed record CoordinatorJob : FederatedJob
     private async Task<FederatedResult> CoordinateAsync(InitialModel? initial, CancellationToken cancellationToken)
     {
         (FederatedTask task, FederatedServerOptions options) = Resolve();
+        if (!FollowsState) options = options with { Resolved = Resolved.Format() };
         await InstallLibTorch();
         return await RunClaim.RunAsync(
             RunDirectory, task.Name, Privacy.Scope is not null, claim => ServeAsync(task, options, initial, claim, cancellationToken));
@@ -235,7 +249,7 @@ public sealed record CoordinatorJob : FederatedJob
             OnlyScores = OnlyScores,
             MinimumClients = MinimumClients,
             Clients = clients,
-            CreateStrategy = () => AlgorithmChoice.Create(Strategy, clients),
+            CreateStrategy = () => CreateAlgorithm(clients),
             Local = local,
             Fraction = Fraction,
             MaxClientWeight = MaxClientWeight,

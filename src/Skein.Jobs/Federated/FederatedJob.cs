@@ -5,6 +5,7 @@ using Skein.Federated.Privacy;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -17,6 +18,8 @@ public abstract record FederatedJob
 {
     // Server momentum (fedavgm:0.7) helped on three of four tables, but cost the fourth 0.04 of AUC.
     internal const string DefaultStrategy = "fedavg";
+
+    private readonly string? givenStrategy;
 
     private protected FederatedJob()
     {
@@ -44,10 +47,10 @@ public abstract record FederatedJob
     public LoraOptions? Lora { get; init; }
 
     /// <summary>The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>.</summary>
-    public string Strategy { get; init; } = DefaultStrategy;
+    public string Strategy { get => givenStrategy ?? Defaults.Strategy; init => givenStrategy = value; }
 
     /// <summary>The number of rounds. 0 trains nothing, and scores the model of <c>InitFrom</c> at all sites. Default 20.</summary>
-    public int Rounds { get => Spec.Rounds ?? 20; init => Spec = Spec with { Rounds = value }; }
+    public int Rounds { get => Spec.Rounds ?? Defaults.Rounds; init => Spec = Spec with { Rounds = value }; }
 
     /// <summary>The fraction of the clients that each round samples, in (0, 1]. Default 1.</summary>
     public double Fraction { get => Spec.Fraction ?? 1; init => Spec = Spec with { Fraction = value }; }
@@ -138,6 +141,9 @@ public abstract record FederatedJob
 
     internal JobSpec Spec { get; init; } = new();
 
+    /// <summary>The values that Skein has chosen since <see cref="Follow"/>. Before that, nothing is repeated or kept.</summary>
+    internal ResolvedValues Resolved { get => field ?? new(); private init; }
+
     internal bool GrowsTrees => Schema is not null && Model == TreeFederation.Model;
 
     internal bool OnlyScores => Rounds == 0;
@@ -146,6 +152,8 @@ public abstract record FederatedJob
 
     internal CompressionSpec? ModelCodec => CodecOf("--model-compression", ModelCompression, "fp16", "bf16", "int8", "qsgd");
 
+    private FederationDefaults Defaults { get; init; } = FederationDefaults.Usual;
+
     /// <summary>Runs the job to its end, and writes the run directory.</summary>
     /// <exception cref="UsageException">A setting or the data is invalid. No file has changed.</exception>
     /// <exception cref="FederatedException">A coordinator's state or address cannot be used. No file has changed.</exception>
@@ -153,17 +161,51 @@ public abstract record FederatedJob
 
     /// <summary>Returns the job of a specification whose strategy is federated.</summary>
     /// <exception cref="UsageException">The workload, the schema, or an option of LoRA or privacy is invalid.</exception>
-    internal static T Of<T>(JobSpec spec) where T : FederatedJob, new() => new()
+    internal static T Of<T>(JobSpec spec) where T : FederatedJob, new()
     {
-        Spec = spec,
-        Workload = (spec.Workload, spec.Set) is (null, null)
-            ? null
-            : Usage.Of(() => WorkloadChoice.Find(spec.Workload ?? WorkloadChoice.Default).With(spec.Set)),
-        Schema = spec.Schema is { } path ? SchemaFiles.Load(path) : null,
-        Strategy = spec.Strategy?.Split(':', 2) is [_, var algorithm] ? algorithm : DefaultStrategy,
-        Lora = LoraSettings.Read(spec),
-        Privacy = PrivacySettings.Of(spec),
-    };
+        var job = new T
+        {
+            Spec = spec,
+            Workload = (spec.Workload, spec.Set) is (null, null)
+                ? null
+                : Usage.Of(() => WorkloadChoice.Find(spec.Workload ?? WorkloadChoice.Default).With(spec.Set)),
+            Schema = spec.Schema is { } path ? SchemaFiles.Load(path) : null,
+            Lora = LoraSettings.Read(spec),
+            Privacy = PrivacySettings.Of(spec),
+        };
+        return spec.Strategy?.Split(':', 2) is [_, var algorithm] ? job with { Strategy = algorithm } : job;
+    }
+
+    /// <exception cref="UsageException">The algorithm is unknown, or its parameter is invalid.</exception>
+    internal FederatedStrategy CreateAlgorithm(int clients) => AlgorithmChoice.Create(Strategy, clients, Defaults.Parameter);
+
+    /// <summary>Returns a copy of a job that trains, which repeats the <see cref="JobSpec.Resolved"/> and collects its own.</summary>
+    /// <exception cref="UsageException">A setting or a stored value is invalid.</exception>
+    private protected static T Follow<T>(T job) where T : FederatedJob => Usage.Of(() =>
+    {
+        ResolvedJob.Check(job.Spec);
+        var values = new ResolvedValues();
+        values.Follow(string.Join(',', ResolvedJob.FindValuesOfRules(job.Spec.DataRules), job.Spec.Resolved));
+        T following = job with { Resolved = values };
+        if (job.Model is null)
+        {
+            string usual = job.CreateTask().Model;
+            string model = following.OpenFederation().Choose(ResolvedJob.ModelName, usual);
+            if (model != usual) following = following with { Model = model };
+        }
+
+        if (following.GrowsTrees) return following;
+        return following with { Defaults = FederationDefaults.Choose(following.OpenFederation(), job.givenStrategy) };
+    });
+
+    /// <summary>Opens the values that depend only on the kind of data.</summary>
+    private protected ResolvedGroup OpenFederation() => Resolved.Open("federation", Schema switch
+    {
+        null => Workload?.Name ?? WorkloadChoice.Default,
+        { Image: not null } => "images",
+        { HasTarget: true } => "table",
+        _ => "anomaly",
+    });
 
     /// <summary>Checks the ranges of the settings, and returns what the job trains.</summary>
     private protected FederatedTask CreateTask()
@@ -198,8 +240,8 @@ public abstract record FederatedJob
     private protected LocalTraining Resolve(FederatedTask task)
     {
         _ = (UpdateCodec, ModelCodec);
-        ClientRecipe recipe = Usage.Of(() => ClientRecipe.Choose(this, task));
-        Hyperparameters settings = ScheduleSettings.Read(Spec, recipe.Settings);
+        Hyperparameters recipe = Usage.Of(() => ClientRecipe.Choose(this, task));
+        Hyperparameters settings = ScheduleSettings.Read(Spec, recipe);
         return Usage.Of(() => new LocalTraining(
             LocalEpochs ?? settings.Epochs, BatchSize ?? settings.BatchSize, LearningRate ?? settings.LearningRate)
         {
@@ -234,7 +276,7 @@ public abstract record FederatedJob
     /// <summary>Creates the algorithm for so many clients, and checks it against the optimizer and the privacy.</summary>
     private protected FederatedStrategy CreateStrategy(int clients)
     {
-        FederatedStrategy strategy = Usage.Of(() => AlgorithmChoice.Create(Strategy, clients));
+        FederatedStrategy strategy = Usage.Of(() => CreateAlgorithm(clients));
         Privacy.Check(Strategy, strategy);
         if (Refit && (strategy.BufferSize is not null || strategy.NeedsSimulation is not null))
         {

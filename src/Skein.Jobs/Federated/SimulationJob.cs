@@ -82,13 +82,30 @@ public sealed record SimulationJob : FederatedJob
 
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without loading data or LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
-    public void Validate() => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : this).Resolve();
+    public void Validate() => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : WithDefaults()).Resolve();
 
     /// <inheritdoc/>
     public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
     {
         if (!HasRunner) NoticeLog.Begin();
-        if (OnlyScores) return await ScoreAsync(cancellationToken);
+        return OnlyScores ? await ScoreAsync(cancellationToken) : await WithDefaults().TrainAsync(cancellationToken);
+    }
+
+    private SimulationJob WithDefaults()
+    {
+        if (InitFrom is not null)
+        {
+            throw new UsageException("a simulation takes --init-from only with --rounds 0, which scores it: to train it, use a server");
+        }
+
+        SimulationJob job = Follow(this);
+        if (job.CreateTask().SplitOf(job with { Clients = null }).Clients is not { } usual) return job;
+        int clients = Usage.Of(() => job.OpenFederation().Choose("clients", usual));
+        return job with { Clients = Clients ?? clients };
+    }
+
+    private async Task<FederatedResult> TrainAsync(CancellationToken cancellationToken)
+    {
         (FederatedTask task, ClientSplit split, LocalTraining local) = Resolve();
         await InstallLibTorch();
         return await RunClaim.RunAsync(
@@ -122,7 +139,7 @@ public sealed record SimulationJob : FederatedJob
         using FederatedSimulation? refit = data.All is null ? null : Simulate(data.All, data.RefitClients);
         await CheckAsync(simulation, data, cancellationToken);
         var configuration = SimulateConfiguration.Of(this, task, simulation.Local, data);
-        using var run = FederatedRun.BeginSimulation(this, claim, configuration, ClientRecipe.Choose(this, task));
+        using var run = FederatedRun.BeginSimulation(this, claim, configuration);
         ReportUnused(task, local);
         return await new SimulationRun(this, task, data, simulation, run).RunAsync(refit, cancellationToken);
 
@@ -150,11 +167,6 @@ public sealed record SimulationJob : FederatedJob
 
     private (FederatedTask Task, ClientSplit Split, LocalTraining Local) Resolve()
     {
-        if (InitFrom is not null && !OnlyScores)
-        {
-            throw new UsageException("a simulation takes --init-from only with --rounds 0, which scores it: to train it, use a server");
-        }
-
         FederatedTask task = CreateTask();
         if (Data is null != Schema is null) throw new UsageException("simulating your own data needs both the data and a schema");
         if (Data is null && (TestData is not null || ValidationSplit is not null))

@@ -37,11 +37,14 @@ internal static class ResolvedJob
     /// <param name="data">Its data; null if that is about to be prepared.</param>
     public static void Follow(TrainOptions job, TaskData? data)
     {
-        bool hasEarlierRules = DataRules.Of(job.Spec) is { } version && !new DataRuleSet(version).StoresDefaults;
-        string? ofRules = hasEarlierRules ? ResolvedValues.OfEarlierRelease : null;
+        string? ofRules = FindValuesOfRules(DataRules.Of(job.Spec));
         string? ofRun = job.Resumed?.AppliesTo(data) == true ? job.Resumed.Values : null;
         job.Resolved.Follow(string.Join(',', ofRules, job.Spec.Resolved, ofRun));
     }
+
+    /// <summary>Returns the values that data rules imply; null for none.</summary>
+    public static string? FindValuesOfRules(int? rules) =>
+        rules is { } version && !new DataRuleSet(version).StoresDefaults ? ResolvedValues.OfEarlierRelease : null;
 
     /// <summary>Returns the name of a job's network: the given one, the one that its run chose, or the workload's first.</summary>
     public static string ChooseModel(TrainOptions job)

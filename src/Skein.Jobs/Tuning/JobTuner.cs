@@ -125,10 +125,17 @@ public sealed record JobTuner
         JobTrials trials = Cluster is null
             ? new LocalTrials(tuner, study, spec, metric, data)
             : new ClusterTrials(tuner, study, spec, metric, data);
-        trials.Resolved = spec.Resolved ?? (jobs.All(static job => job.Network is not null) ? RecipeChoice.Format(first) : null);
+        trials.Resolved = spec.Resolved ?? FormatSharedDefaults(first, jobs);
         trials.Defaults = SkipDefaults ? null : defaults.CreateTrial();
         trials.AllowsMixedUnits = (problem ?? mixedUnits) is not null;
         return await StudyLoop.RunAsync(study, trials, cancellationToken);
+    }
+
+    // A network's other values follow from its data as the first trial reads them, and would override another trial's options.
+    private static string? FormatSharedDefaults(TrainOptions first, IEnumerable<TrainOptions> jobs)
+    {
+        if (jobs.All(static job => job.Network is not null)) return RecipeChoice.Format(first);
+        return jobs.All(job => job.Task == first.Task) ? first.Resolved.Format() : null;
     }
 
     // Earlier releases accepted such studies, and they must still resume.

@@ -113,7 +113,7 @@ internal sealed class AnomalyTask : DetectorTask
             throw new ArgumentException($"--task anomaly has only the model {Model} in a federation: omit --model");
         }
 
-        var settings = new AnomalySettings(options.FalseAlarmRate ?? AnomalySettings.DefaultRate);
+        var settings = new AnomalySettings(ChooseRate(options));
         return RecipeOf(schema, Model) with
         {
             Loss = AnomalyModel.Loss,

@@ -45,6 +45,9 @@ internal abstract class DetectorTask : RowTask
 
     protected static DataReport ReportOf(EncodedTable table) => table.Report.WithTarget("none (all rows count as normal)");
 
-    protected static double ChooseRate(TaskOptions options) => options.FalseAlarmRate
-        ?? (options.Initial is { } initial ? AnomalySettings.Of(initial.Description).FalseAlarmRate : AnomalySettings.DefaultRate);
+    protected static double ChooseRate(TaskOptions options)
+    {
+        double usual = options.Resolved.Choose("false-alarm-rate", AnomalySettings.DefaultRate);
+        return options.FalseAlarmRate ?? (options.Initial is { } initial ? AnomalySettings.Of(initial.Description).FalseAlarmRate : usual);
+    }
 }

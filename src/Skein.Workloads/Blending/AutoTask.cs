@@ -42,9 +42,10 @@ internal sealed class AutoTask : TableLearnerTask
         // Reading the table counts toward the limit.
         var budget = new TimeBudget(SecondsOf(options));
         EncodedTable table = OpenTable(PlanTable(options), options);
-        Candidate[] fitted = Candidate.Choose(table.Preprocessor, options.Rules);
+        var recipe = BlendRecipe.Choose(table, options);
+        Candidate[] fitted = recipe.Candidates;
         Notice[] notes = [.. ExplainChoice(table.Preprocessor, options.Rules), .. CheckExport(fitted, table, options.Rules)];
-        return DataOf(options, table, notes, () => new BlendModel(table.Preprocessor) { Budget = budget }, EstimateFits);
+        return DataOf(options, table, notes, () => new BlendModel(table.Preprocessor) { Budget = budget, Recipe = recipe }, EstimateFits);
 
         MemoryNeed EstimateFits(MemoryUse use)
         {

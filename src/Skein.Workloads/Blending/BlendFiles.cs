@@ -1,5 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using System.Text.Json.Serialization;
 using Skein.Data.Preprocessing;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Tasks;
@@ -21,9 +22,7 @@ internal static class BlendFiles
     public static ModelToSave WithMembers(ModelToSave saved)
     {
         BlendPart[] parts = [.. ((BlendModel)saved.Model!).Parts.Where(static part => part.Weight > 0)];
-        JsonNode? listed = JsonSerializer.SerializeToNode(
-            Array.ConvertAll(parts, static part => new StoredPart(part.Candidate.Name, part.Weight, part.Members.Count)),
-            ModelDescription.Json);
+        JsonNode? listed = JsonSerializer.SerializeToNode(Array.ConvertAll(parts, StoredPart.Of), ModelDescription.Json);
         return saved with
         {
             Description =
@@ -37,31 +36,39 @@ internal static class BlendFiles
         };
     }
 
+    /// <summary>Returns a candidate with the sizes that it has in a saved blend; null if it is no part of that.</summary>
+    /// <exception cref="InvalidDataException">The list of candidates is damaged.</exception>
+    public static Candidate? FindCandidate(ModelDescription description, string name)
+    {
+        try
+        {
+            return Array.Find(ReadParts(description), part => part.Model == name)?.ToCandidate();
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"the blend's {ModelFolder.DescriptionFile} is damaged: {error.Message}", error);
+        }
+    }
+
     /// <exception cref="InvalidDataException">The weights are damaged, or do not fit the description.</exception>
     /// <exception cref="JsonException">The list of candidates is damaged.</exception>
     public static BlendModel Read(string folder, ModelDescription description)
     {
         string file = Path.Combine(folder, ModelFolder.WeightsFile);
-        StoredPart[]? stored = description.Architecture.Options?[Candidates].Deserialize<StoredPart[]>(ModelDescription.Json);
-        if (stored?.All(static part => part is { Weight: > 0, Members: > 0 and <= MostMembers }) != true
-            || Math.Abs(stored.Sum(static part => part.Weight) - 1) > 1e-6 || stored.Length > Candidate.All.Count)
-        {
-            throw new JsonException($"the architecture's '{Candidates}' must each have members, and weights that add up to 1");
-        }
-
+        StoredPart[] stored = ReadParts(description);
         var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
         List<BlendPart> parts = [];
         var blend = new BlendModel(preprocessor);
         try
         {
-            foreach ((string name, double weight, int count) in stored)
+            foreach (StoredPart part in stored)
             {
                 List<nn.Module<Tensor, Tensor>> members = [];
-                parts.Add(new(Candidate.Named(name), weight, members));
-                for (int index = 0; index < count; index++)
+                parts.Add(new(part.ToCandidate(), part.Weight, members));
+                for (int index = 0; index < part.Members; index++)
                 {
                     members.Add(parts[^1].Candidate.Create(preprocessor));
-                    string prefix = $"{name}.{index}.";
+                    string prefix = $"{part.Model}.{index}.";
                     using var scope = NewDisposeScope();
                     Dictionary<string, Tensor> state = SafeTensors.Read(file, key => key.StartsWith(prefix, StringComparison.Ordinal))
                         .ToDictionary(entry => entry.Name[prefix.Length..], static entry => entry.Value);
@@ -89,6 +96,18 @@ internal static class BlendFiles
     {
         Dictionary<string, byte[]> state = PackedMember.Unpack(packed);
         Restore(member, key => state.GetValueOrDefault(key, []), "the checkpoint");
+    }
+
+    private static StoredPart[] ReadParts(ModelDescription description)
+    {
+        StoredPart[]? stored = description.Architecture.Options?[Candidates].Deserialize<StoredPart[]>(ModelDescription.Json);
+        if (stored?.All(static part => part is { Weight: > 0, Members: > 0 and <= MostMembers }) != true
+            || Math.Abs(stored.Sum(static part => part.Weight) - 1) > 1e-6 || stored.Length > Candidate.All.Count)
+        {
+            throw new JsonException($"the architecture's '{Candidates}' must each have members, and weights that add up to 1");
+        }
+
+        return stored;
     }
 
     private static IEnumerable<(string Name, Tensor Value)> StateOf(nn.Module member)
@@ -124,5 +143,15 @@ internal static class BlendFiles
         }
     }
 
-    private sealed record StoredPart(string Model, double Weight, int Members);
+    private sealed record StoredPart(string Model, double Weight, int Members)
+    {
+        /// <inheritdoc cref="Candidate.Sizes"/>
+        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+        public JsonObject? Options { get; init; }
+
+        public static StoredPart Of(BlendPart part) =>
+            new(part.Candidate.Name, part.Weight, part.Members.Count) { Options = part.Candidate.Sizes };
+
+        public Candidate ToCandidate() => Candidate.Named(Model).WithSizes(Options);
+    }
 }

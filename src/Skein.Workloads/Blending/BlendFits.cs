@@ -12,7 +12,8 @@ namespace Skein.Workloads.Blending;
 /// The fits of a blend's members, one for each candidate and split. It owns the splits, the initial model and any copies of rows, so in an
 /// elastic job a fit on a single rank needs nothing of its process group or of the job's data.
 /// </summary>
-internal sealed class BlendFits(LearnerContext context, TablePreprocessor preprocessor, BlendSplits splits) : IDisposable
+internal sealed class BlendFits(LearnerContext context, TablePreprocessor preprocessor, BlendRecipe recipe, BlendSplits splits)
+    : IDisposable
 {
     private readonly ReadingGroup peers = SharedReading.Of(context.Group);
     private readonly List<IDisposable> copies = [];
@@ -78,7 +79,8 @@ internal sealed class BlendFits(LearnerContext context, TablePreprocessor prepro
         }
 
         (TreeRows? training, TreeRows? validation) = ChooseRows(split, slot);
-        candidate.Fit(model, new(preprocessor, training!, validation!, seed, slot.Team, slot.Budget, slot.Stopping)
+        Candidate configured = recipe.Configure(candidate, preprocessor, new(training!.Count, AreFolds), context.Options.Rules);
+        configured.Fit(model, new(preprocessor, training, validation!, seed, slot.Team, slot.Budget, slot.Stopping)
         {
             IsContinued = earlier is not null,
             IsLarge = splits.IsLarge,
@@ -95,7 +97,7 @@ internal sealed class BlendFits(LearnerContext context, TablePreprocessor prepro
 
     // Either kind of linear model can continue the other.
     private BlendPart? FindInitialPart(Candidate candidate) =>
-        initial?.Parts.FirstOrDefault(part => part.Candidate == candidate)
+        initial?.Parts.FirstOrDefault(part => part.Candidate.Name == candidate.Name)
         ?? initial?.Parts.FirstOrDefault(part => part.Candidate is LinearCandidate && candidate is LinearCandidate);
 
     /// <summary>The rows of one fit; null on a rank that belongs to no team.</summary>

@@ -35,9 +35,9 @@ internal sealed class BlendLearner : ILearner
         blend = (BlendModel)context.Model;
         preprocessor = blend.Preprocessor;
         budget = blend.Budget.Take(BlendModel.FittingShare);
-        candidates = Candidate.Choose(preprocessor, context.Options.Rules);
+        candidates = blend.Recipe!.Candidates;
         splits = new(context.Splits, preprocessor.Width, context.Options.Seed, context.Options.ValidationMetrics, peers);
-        fits = new(context, preprocessor, splits);
+        fits = new(context, preprocessor, blend.Recipe, splits);
         try
         {
             if (context.Saved is { } saved) Restore(saved);

@@ -46,6 +46,9 @@ internal sealed class BlendModel : nn.Module<Tensor, Tensor>
     /// <summary>The time for fitting it.</summary>
     public TimeBudget Budget { get; init; } = new(double.PositiveInfinity);
 
+    /// <summary>The candidates to fit; null in a loaded model.</summary>
+    public BlendRecipe? Recipe { get; init; }
+
     public bool IsShortOfTime => Budget.Used >= FittingShare;
 
     /// <summary>The names of the candidates for which no time was left.</summary>

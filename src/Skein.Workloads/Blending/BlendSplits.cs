@@ -2,6 +2,7 @@ using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training.Data;
+using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
@@ -82,6 +83,17 @@ internal sealed class BlendSplits : IDisposable
 
     /// <summary>Returns whether a table is small enough for folds.</summary>
     public static bool MayFold(int rows, int width) => rows <= Math.Min(MostFoldedRows, MostFoldedValues / width);
+
+    /// <summary>Returns the likely size of a table's splits, before its rows are loaded.</summary>
+    public static FitSize PredictSize(EncodedTable table, TaskOptions options)
+    {
+        // One row in so many stops the fit of a single split.
+        const int RowsPerStoppingRow = 10;
+        int training = table.TrainingRows, spare = options.ValidationMetrics ? 0 : table.ValidationRowsBesideTest;
+        int count = training + spare;
+        if (MayFold(count, table.Preprocessor.Width) && options.TimeColumn is null) return new(count - (count / Folds), IsFold: true);
+        return new(spare > 0 ? training : training - (training / RowsPerStoppingRow), IsFold: false);
+    }
 
     /// <summary>Returns the most splits that so many rows can get.</summary>
     public static int CountMostSplits(int rows) => rows <= MostFoldedRows ? Folds : 1;

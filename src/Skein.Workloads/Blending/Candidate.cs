@@ -1,3 +1,4 @@
+using System.Text.Json.Nodes;
 using Skein.Collectives;
 using Skein.Core.Units;
 using Skein.Data;
@@ -10,7 +11,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
 
-/// <summary>A kind of model that a blend may include, with its settings. Stateless.</summary>
+/// <summary>A kind of model that a blend may include, with its settings. Immutable.</summary>
 /// <param name="name">Its name in summaries and model folders.</param>
 /// <param name="cost">Its share of a time limit, relative to the others'.</param>
 internal abstract class Candidate(string name, int cost)
@@ -26,11 +27,14 @@ internal abstract class Candidate(string name, int cost)
 
     public int Cost => cost;
 
+    /// <summary>The options of its members' architecture; null if it has none, or those of the releases that stored none.</summary>
+    public virtual JsonObject? Sizes => null;
+
     /// <exception cref="ArgumentException">There is no such candidate.</exception>
     public static Candidate Named(string name) => All.FirstOrDefault(candidate => candidate.Name == name)
         ?? throw new ArgumentException($"its candidate '{name}' is unknown to this version of Skein");
 
-    /// <summary>Returns the candidates of a table's blend, in the order of fitting.</summary>
+    /// <summary>Returns the default candidates of a table's blend, in the order of fitting.</summary>
     public static Candidate[] Choose(TablePreprocessor preprocessor, DataRuleSet rules) =>
         [.. All.Where(candidate => candidate.Joins(preprocessor, rules) && candidate.WhyNot(preprocessor) is null)];
 
@@ -39,6 +43,15 @@ internal abstract class Candidate(string name, int cost)
 
     /// <summary>Returns the reason for leaving it out of a table's blend; null if there is none.</summary>
     public virtual string? WhyNot(TablePreprocessor preprocessor) => null;
+
+    /// <summary>Returns the stored or default <see cref="Sizes"/>, and records them.</summary>
+    public virtual JsonObject? ChooseSizes(ResolvedGroup resolved, TablePreprocessor preprocessor) => null;
+
+    public virtual Candidate WithSizes(JsonObject? sizes) => this;
+
+    /// <summary>Returns it with the stored or default settings that <see cref="Fit"/> needs, and records them.</summary>
+    /// <exception cref="ArgumentException">A stored value is invalid.</exception>
+    public virtual Candidate Resolve(ResolvedGroup resolved, TablePreprocessor preprocessor, FitSize size, DataRuleSet rules) => this;
 
     /// <summary>Returns the most rows that it reads, if one rank fits it to a sample; null if the ranks fit one model together.</summary>
     public virtual int? SampleRows(TablePreprocessor preprocessor) => null;

@@ -1,3 +1,4 @@
+using System.Text.Json.Nodes;
 using Skein.Collectives;
 using Skein.Data;
 using Skein.Data.Preprocessing;
@@ -11,11 +12,13 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Blending;
 
 /// <summary>
-/// One of the <see cref="TableModels"/>, with its defaults. It has a loop of its own, because a <see cref="Trainer"/> would report its
-/// steps as the job's, and because a time limit must shorten the learning-rate schedule instead of cutting it off.
+/// One of the <see cref="TableModels"/>. It has a loop of its own, because a <see cref="Trainer"/> would report its steps as the job's, and
+/// because a time limit must shorten the learning-rate schedule instead of cutting it off.
 /// </summary>
 /// <param name="isLinear">Whether it is the linear model, which joins for its <see cref="TfIdf"/>.</param>
-internal sealed class NetworkCandidate(bool isLinear) : Candidate(isLinear ? "tf-idf" : "mlp", cost: isLinear ? 2 : 4)
+/// <param name="sizes">The value of <see cref="Sizes"/>.</param>
+internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
+    : Candidate(isLinear ? "tf-idf" : "mlp", cost: isLinear ? 2 : 4)
 {
     // The mean of the folds' networks makes up for a shorter schedule.
     private const double FoldEpochs = 0.6, LeastImprovement = 1e-4;
@@ -24,12 +27,51 @@ internal sealed class NetworkCandidate(bool isLinear) : Candidate(isLinear ? "tf
     // Several ranks need a collective to agree on the time.
     private const int StepsPerSharedClock = 16;
 
+    public override JsonObject? Sizes => sizes?.DeepClone().AsObject();
+
     private string Model => isLinear ? TableModels.Linear : TableModels.Mlp;
+
+    private Hyperparameters? Settings { get; init; }
+
+    private int Patience { get; init; }
 
     public override bool Joins(TablePreprocessor preprocessor, DataRuleSet rules) => !isLinear || preprocessor.HasNgrams;
 
     // Only a linear model has a weight for every class and n-gram.
     public override string? WhyNot(TablePreprocessor preprocessor) => isLinear ? CheckWeights(CountWeightBytes(preprocessor)) : null;
+
+    public override JsonObject? ChooseSizes(ResolvedGroup resolved, TablePreprocessor preprocessor) =>
+        TableModels.ChooseSizes(preprocessor, Model, resolved);
+
+    public override Candidate WithSizes(JsonObject? sizes) => new NetworkCandidate(isLinear, sizes);
+
+    public override Candidate Resolve(ResolvedGroup resolved, TablePreprocessor preprocessor, FitSize size, DataRuleSet rules)
+    {
+        Hyperparameters usual = ChooseDefaults(preprocessor, size, rules);
+        Hyperparameters settings = usual with
+        {
+            Epochs = resolved.Choose($"{Name}-epochs", usual.Epochs),
+            BatchSize = resolved.Choose($"{Name}-batch-size", usual.BatchSize),
+            Optimizer = resolved.Choose($"{Name}-optimizer", usual.Optimizer),
+            LearningRate = resolved.Choose($"{Name}-learning-rate", usual.LearningRate),
+            WarmupSteps = resolved.Choose($"{Name}-warmup-steps", usual.WarmupSteps),
+            WeightDecay = resolved.Choose($"{Name}-weight-decay", usual.WeightDecay),
+        };
+        bool isValid = settings is { Epochs: > 0, BatchSize: > 0, LearningRate: > 0 }
+            and ({ Optimizer: "momentum", WeightDecay: null } or { Optimizer: "adamw", WeightDecay: >= 0 });
+        if (!isValid)
+        {
+            throw new ArgumentException(
+                $"--resolved has an invalid recipe for {Name}: it needs epochs, a batch size and a learning rate above 0, and either "
+                + "adamw with a weight decay or momentum with none");
+        }
+
+        return new NetworkCandidate(isLinear, sizes)
+        {
+            Settings = settings,
+            Patience = resolved.Choose($"{Name}-patience", usual.Patience()),
+        };
+    }
 
     public override double EstimateOnnxBytes(EncodedTable table, DataRuleSet rules) => CountWeightBytes(table.Preprocessor);
 
@@ -46,15 +88,19 @@ internal sealed class NetworkCandidate(bool isLinear) : Candidate(isLinear ? "tf
     }
 
     // Its layers read only the scaled features, which come first in a row.
-    public override nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor) =>
-        TableModels.Create(preprocessor.With(NumberFeatures.Scaled), Model);
+    public override nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor)
+    {
+        ModelDescription released = TableModels.Describe(preprocessor.With(NumberFeatures.Scaled), Model, ResolvedGroup.CreateReleased());
+        JsonObject? options = Sizes ?? released.Architecture.Options;
+        return TableModels.Create(released with { Architecture = released.Architecture with { Options = options } });
+    }
 
     public override void Inherit(nn.Module model, TablePreprocessor preprocessor, nn.Module earlier, TablePreprocessor kept) =>
         TableModels.StartFrom(model, preprocessor, earlier, kept);
 
     public override void Fit(nn.Module<Tensor, Tensor> model, MemberFit fit)
     {
-        Hyperparameters defaults = ChooseDefaults(fit);
+        Hyperparameters defaults = Settings!;
         Func<Tensor, Tensor, Tensor> loss = TableModels.LossFor(fit.Preprocessor.Target);
         using optim.Optimizer optimizer = defaults.Optimizer == "momentum"
             ? optim.SGD(model.parameters(), defaults.LearningRate, momentum: 0.9)
@@ -73,7 +119,7 @@ internal sealed class NetworkCandidate(bool isLinear) : Candidate(isLinear ? "tf
         using var scope = NewDisposeScope();
         Tensor[] parameters = [.. model.parameters().Select(static parameter => parameter.detach())];
         Tensor[] best = Array.ConvertAll(parameters, static parameter => parameter.clone());
-        for (int epoch = 0, bestEpoch = 0; progress < 1 && epoch - bestEpoch <= defaults.Patience(); epoch++)
+        for (int epoch = 0, bestEpoch = 0; progress < 1 && epoch - bestEpoch <= Patience; epoch++)
         {
             sampler.SetEpoch(epoch);
             EpochOrder? blocks = order.Shuffle(fit.Seed, epoch);
@@ -117,14 +163,14 @@ internal sealed class NetworkCandidate(bool isLinear) : Candidate(isLinear ? "tf
         }
     }
 
-    private Hyperparameters ChooseDefaults(MemberFit fit)
+    private Hyperparameters ChooseDefaults(TablePreprocessor preprocessor, FitSize size, DataRuleSet rules)
     {
-        if (isLinear && TfIdf.Leads(fit.Preprocessor)) return TfIdf.ChooseDefaults(fit.Preprocessor.Target, fit.Training.Count);
-        Hyperparameters defaults = TableWorkload.DefaultsFor(fit.Preprocessor, fit.Training.Count);
+        if (isLinear && TfIdf.Leads(preprocessor)) return TfIdf.ChooseDefaults(preprocessor.Target, size.Rows);
+        Hyperparameters defaults = TableWorkload.DefaultsFor(preprocessor, size.Rows);
         if (isLinear) return TableWorkload.DefaultsOf(TableModels.Linear, defaults);
-        return fit.Group is null
+        return size.IsFold
             ? defaults with { Epochs = (int)Math.Ceiling(defaults.Epochs * FoldEpochs) }
-            : TableBatchSize.Scale(defaults, fit.Preprocessor, fit.Training.Count, fit.Rules);
+            : TableBatchSize.Scale(defaults, preprocessor, size.Rows, rules);
     }
 
     private static double Validate(nn.Module<Tensor, Tensor> model, MemberFit fit, Func<Tensor, Tensor, Tensor> loss)

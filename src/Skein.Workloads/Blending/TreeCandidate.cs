@@ -22,10 +22,23 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
     private const int MostFoldTrees = 2000, FewestRounds = 100;
     private const double FoldRate = 0.08, LeastRateTimesRounds = 20;
 
+    private Boosting? Settings { get; init; }
+
     public override string? WhyNot(TablePreprocessor preprocessor) =>
         preprocessor.Target.Width > (isDeep ? MostDeepClasses : MostClasses) ? "each of the many classes would need trees of its own"
         : isDeep && TableModels.HasOnlyTokens(preprocessor) ? "all columns are text or sequences"
         : null;
+
+    public override Candidate Resolve(ResolvedGroup resolved, TablePreprocessor preprocessor, FitSize size, DataRuleSet rules)
+    {
+        Boosting usual = ChooseDefaults(preprocessor.Target, size, rules);
+        var settings = new Boosting(
+            resolved.Choose($"{Name}-rounds", usual.Rounds), resolved.ChooseList($"{Name}-options", usual.Options),
+            resolved.Choose($"{Name}-patience", usual.Patience));
+        if (settings.Rounds == 0) throw new ArgumentException($"--resolved has {Name}-rounds=0: it must be at least 1");
+        settings.Parse(seed: 0).Check(preprocessor.Target, features: null);
+        return new TreeCandidate(isDeep) { Settings = settings };
+    }
 
     public override nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor) => new TreeModel(preprocessor);
 
@@ -35,7 +48,7 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
     public override void Fit(nn.Module<Tensor, Tensor> model, MemberFit fit)
     {
         bool isFold = fit.Group is null, isClassification = fit.Preprocessor.Target.IsClassification;
-        TreeSettings settings = ChooseSettings(fit.Preprocessor.Target, fit.Training.Count, isFold, fit.Rules, fit.Seed);
+        TreeSettings settings = Settings!.Parse(fit.Seed);
         FitTeams? team = fit.Group is null ? null : FitTeams.Whole(fit.Group);
         using var learner = new TreeLearner((TreeModel)model, fit.Training, fit.Validation, settings, team, saved: null);
 
@@ -45,7 +58,7 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
         {
             learner.Step();
             long best = learner.KeptSteps!.Value;
-            if (fit.TimeUsed() >= 1 || round >= best + (overshoots ? Math.Clamp(best / 2, 12, 50) : Patience)) break;
+            if (fit.TimeUsed() >= 1 || round >= best + (overshoots ? Math.Clamp(best / 2, 12, 50) : Settings.Patience)) break;
         }
 
         if (overshoots) learner.KeepAll();
@@ -81,15 +94,16 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
     private static bool MayFold(EncodedTable table) => BlendSplits.MayFold(table.TrainingRows, table.Preprocessor.Width);
 
     private TreeSettings ChooseSettings(EncodedTable table, DataRuleSet rules) =>
-        ChooseSettings(table.Preprocessor.Target, table.TrainingRows, MayFold(table), rules, seed: 0);
+        ChooseDefaults(table.Preprocessor.Target, new(table.TrainingRows, MayFold(table)), rules).Parse(seed: 0);
 
-    private TreeSettings ChooseSettings(Target target, int rows, bool isFold, DataRuleSet rules, long seed)
+    private Boosting ChooseDefaults(Target target, FitSize size, DataRuleSet rules)
     {
+        (int rows, bool isFold) = size;
         int scores = TreeModel.CountScores(target);
         int rounds = isFold ? Math.Clamp(MostFoldTrees / scores, FewestRounds, MostRounds) : MostRounds;
         IEnumerable<string> options = isFold ? FoldOptions(rows, target.IsClassification) : LargeOptions(rows, rules);
         if (isFold && scores > 1) options = options.Concat(ManyClassOptions(rounds));
-        return TreeSettings.Parse(rounds, [.. options, $"early_stopping_round={MostRounds}"], seed);
+        return new(rounds, [.. options], Patience);
     }
 
     private string[] FoldOptions(int rows, bool isClassification)
@@ -122,5 +136,13 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
         // The small leaves of deep trees cost more for their bins than for their rows, in time and in traffic.
         if (isDeep && rules.CoarsensDeepTrees) options.Add("max_bin=63");
         return options;
+    }
+
+    /// <summary>The most rounds, LightGBM's parameters, and the rounds without a better validation loss that end a fit.</summary>
+    private sealed record Boosting(int Rounds, string[] Options, int Patience)
+    {
+        // The candidate stops the learner itself.
+        public TreeSettings Parse(long seed) =>
+            TreeSettings.Parse(Rounds, [.. Options, $"early_stopping_round={Math.Max(Rounds, MostRounds)}"], seed);
     }
 }

@@ -7,6 +7,8 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>Settings for fine-tuning a pretrained transformer. Immutable.</summary>
 public sealed record FineTuningOptions
 {
+    internal const int DefaultContext = 512;
+
     /// <summary>
     /// The most tokens that the model reads at once, from 2 to its own context length. Longer examples are truncated and counted; plain
     /// text is cut into windows. Null: 512, or the model's context length if that is less.
@@ -27,6 +29,9 @@ public sealed record FineTuningOptions
 
     /// <summary>The rules that the run began with, which decide the rows that its checkpoints have.</summary>
     internal DataRuleSet Rules { get; init; } = DataRuleSet.OfPrograms;
+
+    /// <summary>The default of <see cref="Context"/> that the run began with.</summary>
+    internal int UsualContext { get; init; } = DefaultContext;
 
     /// <summary>The ranks that tokenize the data together.</summary>
     internal CorpusOptions Corpus { get; init; } = new();

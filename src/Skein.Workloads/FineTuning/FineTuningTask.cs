@@ -86,6 +86,7 @@ internal abstract class FineTuningTask : LearningTask
     protected static FineTuningOptions SettingsOf(TaskOptions options) => new()
     {
         Context = options.Context,
+        UsualContext = options.Resolved.Choose("context", FineTuningOptions.DefaultContext),
         ForLora = options.Lora is not null,
         HasFixedLength = options.NeedsFixedShapes,
         DefersWeights = options.DefersWeights,

@@ -20,7 +20,7 @@ public static class FineTuningWorkload
     public const string Name = "pretrained";
 
     private const string AllLinear = "all-linear";
-    private const int UsualContext = 512, LanguageBatch = 8, ClassifierBatch = 32, FewestSteps = 200, MostEpochs = 20, MostWarmup = 100;
+    private const int LanguageBatch = 8, ClassifierBatch = 32, FewestSteps = 200, MostEpochs = 20, MostWarmup = 100;
 
     // Measured peaks, with the copies that preparation makes. A classifier's row also has the keys of its split.
     private const int SequenceBytes = 64, LabeledRowBytes = 300;
@@ -131,7 +131,7 @@ public static class FineTuningWorkload
 
     internal static int ContextOf(PretrainedModel model, FineTuningOptions options) => options.Context switch
     {
-        null => Math.Min(UsualContext, model.Context),
+        null => Math.Min(options.UsualContext, model.Context),
         >= 2 and var context when context <= model.Context => context,
         var other => throw new ArgumentException($"the context length is {other}: for {model.Folder} it must be from 2 to {model.Context}"),
     };

@@ -75,6 +75,9 @@ internal sealed class AlsLearner : ILearner
         return options.Iterations ?? usual;
     }
 
+    /// <summary>Returns the default regularization, from which any search starts.</summary>
+    public static double ChooseFirstRegularization(TaskOptions options) => options.Resolved.Choose("regularization", UsualRegularization);
+
     /// <summary>Returns the objective as a share of that of vectors of zeros.</summary>
     public double Step()
     {
@@ -112,7 +115,7 @@ internal sealed class AlsLearner : ILearner
         AlsSetting start = !saved.IsEmpty ? MemoryMarshal.Read<AlsSetting>(saved)
             : given.Initial is { } model && RecommenderOptions.Of(model.Description) is var before
                 ? new(before.Constants.Confidence, before.Regularization)
-                : new(Counts.UsualConfidence, UsualRegularization);
+                : new(Counts.UsualConfidence, ChooseFirstRegularization(given));
         start = new(given.Confidence ?? start.Confidence, given.Regularization ?? start.Regularization);
         if (context.Saved is not null || !AlsSearch.IsWanted(given, log)) return start;
         TeamPairs ofTeam = new TeamPairs(shard.Users, shard.Training).CopyTo(context.Teams, context.Teams.Count);

@@ -81,6 +81,7 @@ internal sealed class RecommendTask : LearningTask
     {
         // The run stores its values before the fit begins.
         AlsLearner.CountSteps(options);
+        AlsLearner.ChooseFirstRegularization(options);
         (InteractionOutline outline, InteractionShard shard) = RecoverOrRead(options);
         long mostUsers = options.Group.Concat(shard.Users.Length).Max();
         if (mostUsers * outline.Factors > Array.MaxLength)

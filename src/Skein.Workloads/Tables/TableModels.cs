@@ -102,6 +102,17 @@ public static class TableModels
         return new() { ["width"] = resolved.Choose("width", Width), ["blocks"] = resolved.Choose("blocks", CountBlocks(preprocessor)) };
     }
 
+    /// <summary>Resolves the sizes before a federation has pooled its preprocessing, and returns the function that describes it.</summary>
+    internal static Func<TablePreprocessor, ModelDescription> PlanDescription(string model, ResolvedGroup resolved)
+    {
+        if (model != Mlp) return preprocessor => Describe(preprocessor, model);
+        int width = resolved.Choose("width", Width), blocks = resolved.Choose("blocks", Blocks);
+        return preprocessor => Describe(preprocessor, model) with
+        {
+            Architecture = new(WorkloadName, model, new() { ["width"] = width, ["blocks"] = HasOnlyTokens(preprocessor) ? 0 : blocks }),
+        };
+    }
+
     internal static NetworkSize SizeOf(TablePreprocessor preprocessor, string model) =>
         model == Linear ? LinearModel.SizeOf(preprocessor) : TableMlp.SizeOf(preprocessor, Width, CountBlocks(preprocessor));
 

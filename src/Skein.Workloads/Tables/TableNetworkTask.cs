@@ -59,10 +59,13 @@ internal sealed class TableNetworkTask : RowTask
             ? initial.SupervisedOptions(model)
             : null;
 
-    public override FederatedRecipe Federate(DataSchema schema, TaskOptions options) =>
-        (options.Model ?? TableModels.Names[0]) is var model && TableModels.Names.Contains(model)
-            ? RecipeOf(schema, model)
-            : throw TableModels.Unknown(model);
+    public override FederatedRecipe Federate(DataSchema schema, TaskOptions options)
+    {
+        string model = options.Model ?? TableModels.Names[0];
+        if (!TableModels.Names.Contains(model)) throw TableModels.Unknown(model);
+        Func<TablePreprocessor, ModelDescription> describe = TableModels.PlanDescription(model, options.Resolved);
+        return RecipeOf(schema, model) with { Describe = pooled => describe(pooled!) };
+    }
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => TableModels.Create(description);
 

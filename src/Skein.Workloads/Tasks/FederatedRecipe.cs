@@ -33,6 +33,9 @@ internal sealed record FederatedRecipe(
     /// <summary>Replaces <see cref="Defaults"/> under differential privacy, where every step costs; null if they are the same.</summary>
     public Hyperparameters? PrivateDefaults { get; init; }
 
+    /// <summary>The default of <c>--trees</c>, if the sites must be told; otherwise null.</summary>
+    public int? DefaultTrees { get; init; }
+
     /// <summary>What a new federation adds to the user's <c>--tree-option</c>.</summary>
     public IReadOnlyList<string> DefaultTreeOptions { get; init; } = [];
 

@@ -11,8 +11,21 @@ internal sealed class ResolvedGroup(ResolvedValues values, string key, string di
     /// <summary>The text of an optional value that is not set.</summary>
     public const string None = "none";
 
+    private const char ListSeparator = '+';
+
     /// <summary>Returns a group outside any job, in which every choice is the default.</summary>
     public static ResolvedGroup CreateEmpty() => new(new(), key: "", digest: "");
+
+    /// <summary>Returns a group outside any job, in which every choice is that of the releases that stored none.</summary>
+    public static ResolvedGroup CreateReleased()
+    {
+        var released = new ResolvedValues();
+        released.Follow(ResolvedValues.OfEarlierRelease);
+        return new(released, key: "", digest: "");
+    }
+
+    /// <summary>Opens a group whose values also depend on further conditions; see <see cref="ResolvedValues.Open"/>.</summary>
+    public ResolvedGroup Open(string name, IEnumerable<string> conditions) => values.Open(name, [digest, .. conditions]);
 
     /// <summary>Returns a stored value, unless it was chosen for other options.</summary>
     public string? Find(string name) => (values.FindStored(key) ?? digest) == digest ? values.FindStored(name) : null;
@@ -34,6 +47,10 @@ internal sealed class ResolvedGroup(ResolvedValues values, string key, string di
         values.Record(name, text ?? Format(value), bindsFolds: Format(value) != Format(usual));
         return value;
     }
+
+    /// <summary>Chooses a list of one or more words as a whole, so that a later default may add or remove some.</summary>
+    public string[] ChooseList(string name, IEnumerable<string> usual) =>
+        Choose(name, string.Join(ListSeparator, usual)).Split(ListSeparator);
 
     private static string Format(object? value) => value is null ? None : Convert.ToString(value, CultureInfo.InvariantCulture)!;
 

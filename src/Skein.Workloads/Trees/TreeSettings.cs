@@ -13,6 +13,9 @@ internal sealed class TreeSettings
     private const int DefaultLeaves = 31, DefaultBins = 255, DefaultRowsInBin = 3, DefaultCategoriesInSplit = 32;
     private const int DefaultRowsInGroup = 100, DefaultCategorySmoothing = 10;
 
+    // What sites and blends use unless an option says otherwise, so these stay. Resolve and ChooseFederatedDefaults have the defaults.
+    private static readonly (int Rounds, int RoundsWithoutStopping, int Patience) FixedLimits = (1000, 100, 30);
+
     private readonly int? rounds;
     private readonly long seed;
     private readonly Dictionary<TreeOption, string> given;
@@ -30,7 +33,7 @@ internal sealed class TreeSettings
     private bool ScalesCategoryLimits { get; init; }
 
     /// <summary>The defaults that decide when boosting ends.</summary>
-    private (int Rounds, int RoundsWithoutStopping, int Patience) Limits { get; init; } = (1000, 100, 30);
+    private (int Rounds, int RoundsWithoutStopping, int Patience) Limits { get; init; } = FixedLimits;
 
     /// <summary>Whether an option asks for early stopping, which a small table otherwise goes without.</summary>
     public bool AsksToStop => (Text("early_stopping_round") ?? Text("early_stopping_min_delta")) is not null;
@@ -168,15 +171,26 @@ internal sealed class TreeSettings
     /// <summary>Returns the most rounds to add.</summary>
     public int MostRounds(bool stopsEarly) => rounds ?? (stopsEarly ? Limits.Rounds : Limits.RoundsWithoutStopping);
 
-    /// <summary>Returns the defaults of a federation that differ from LightGBM's, except for those that the job overrides.</summary>
+    /// <summary>Resolves a federation's defaults, and returns those that its sites would not use anyway as options.</summary>
     /// <remarks>
     /// Each leaf costs a round trip, and each bin traffic. On 14 tables of 200 to 7,000 rows, these also scored better than 31 leaves and
     /// 255 bins.
     /// </remarks>
-    public IEnumerable<string> ListFederatedDefaults()
+    public (int? Rounds, List<string> Options) ChooseFederatedDefaults(ResolvedGroup resolved, DataRuleSet rules)
     {
-        if ((Text("num_leaves") ?? Text("max_depth")) is null) yield return "num_leaves=8";
-        if (Text("max_bin") is null) yield return "max_bin=63";
+        List<string> options = [];
+        int leaves = resolved.Choose("tree-leaves", rules.GrowsSmallFederatedTrees ? 8 : DefaultLeaves);
+        if (Text("max_depth") is null) AddDefault("num_leaves", leaves, DefaultLeaves);
+        AddDefault("max_bin", resolved.Choose("tree-bins", rules.GrowsSmallFederatedTrees ? 63 : DefaultBins), DefaultBins);
+        AddDefault("learning_rate", resolved.Choose("tree-rate", DefaultRate), DefaultRate);
+        AddDefault("early_stopping_round", resolved.Choose("tree-patience", FixedLimits.Patience), FixedLimits.Patience);
+        int most = resolved.Choose("trees", FixedLimits.Rounds);
+        return (most == FixedLimits.Rounds ? null : most, options);
+
+        void AddDefault(string name, double value, double ofSites)
+        {
+            if (value != ofSites && Text(name) is null) options.Add(FormattableString.Invariant($"{name}={value}"));
+        }
     }
 
     /// <summary>Returns the given option that lets a leaf have fewer than so many rows, as <c>KEY=VALUE</c>; null for none.</summary>
@@ -200,9 +214,9 @@ internal sealed class TreeSettings
         AddDefault("num_leaves", resolved.Choose("tree-leaves", DefaultLeaves), DefaultLeaves);
         AddDefault("max_bin", resolved.Choose("tree-bins", DefaultBins), DefaultBins);
         AddDefault("learning_rate", resolved.Choose("tree-rate", DefaultRate), DefaultRate);
-        int most = resolved.Choose("trees", Limits.Rounds);
-        int withoutStopping = resolved.Choose("trees-without-stopping", Limits.RoundsWithoutStopping);
-        int patience = resolved.Choose("tree-patience", Limits.Patience);
+        int most = resolved.Choose("trees", FixedLimits.Rounds);
+        int withoutStopping = resolved.Choose("trees-without-stopping", FixedLimits.RoundsWithoutStopping);
+        int patience = resolved.Choose("tree-patience", FixedLimits.Patience);
         return new(rounds, all, seed, origins) { ScalesCategoryLimits = ScalesCategoryLimits, Limits = (most, withoutStopping, patience) };
 
         // LightGBM's own value stays unset, because a federation and max_depth adapt only unset parameters.

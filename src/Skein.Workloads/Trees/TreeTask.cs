@@ -68,8 +68,9 @@ internal sealed class TreeTask : TableLearnerTask
     {
         if (!Claims(options)) return null;
         if (schema.Image is not null) throw new ArgumentException("--model trees needs a table, but the schema describes images");
-        TreeSettings settings = SettingsOf(options);
+        TreeSettings settings = ParseSettings(options);
         settings.Check(schema.ToTarget(), features: null);
+        (int? rounds, List<string> defaults) = settings.ChooseFederatedDefaults(options.Resolved, options.Rules);
         return settings.Unsummable is { } option
             ? throw new ArgumentException($"--tree-option {option} cannot be federated, because the sites exchange only sums: remove it")
             : RecipeOf(schema, Model) with
@@ -77,7 +78,8 @@ internal sealed class TreeTask : TableLearnerTask
                 Describe = pooled => Describe(pooled!.With(NumberFeatures.Raw)),
                 LossFor = null,
                 Learner = new FederatedTrees(options, settings),
-                DefaultTreeOptions = options.Rules.GrowsSmallFederatedTrees ? [.. settings.ListFederatedDefaults()] : [],
+                DefaultTrees = rounds,
+                DefaultTreeOptions = defaults,
             };
 
         ModelDescription Describe(TablePreprocessor raw)
@@ -165,9 +167,12 @@ internal sealed class TreeTask : TableLearnerTask
         });
     }
 
+    private static TreeSettings ParseSettings(TaskOptions options) =>
+        TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed).Under(options.Rules);
+
     private static TreeSettings SettingsOf(TaskOptions options)
     {
-        TreeSettings own = TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed).Under(options.Rules);
+        TreeSettings own = ParseSettings(options);
         if (options.Initial is { } initial) own = own.Continuing(TreeText.ParametersIn(File.ReadLines(FileIn(initial.Folder))));
         return own.Resolve(options.Resolved);
     }

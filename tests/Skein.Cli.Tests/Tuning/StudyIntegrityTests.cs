@@ -101,6 +101,22 @@ public sealed class StudyIntegrityTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
+    public async Task New_trials_of_trees_take_the_defaults_that_their_study_began_with()
+    {
+        JobSpec job = Job with { Model = "trees", MaxSteps = 2, Resume = true };
+        Study study = Grid("1") with { Space = SearchSpace.Parse("trees=int(2,3)") };
+        await cluster.Tuner.RunAsync(study with { Trials = 1 }, job, Token);
+        string journal = await File.ReadAllTextAsync(PathOf("study/study.jsonl"), Token);
+        await File.WriteAllTextAsync(PathOf("study/study.jsonl"), journal.Replace("tree-leaves=31", "tree-leaves=2"), Token);
+
+        StudyResult resumed = await cluster.Tuner.RunAsync(study with { Trials = 2 }, job, Token);
+
+        Trial last = resumed.Trials.MaxBy(static trial => trial.Number)!;
+        Assert.Contains("[num_leaves: 2]", await File.ReadAllTextAsync(Path.Combine(last.RunDirectory!, "model/trees.txt"), Token));
+    }
+
+    [Fact]
     public async Task Seeds_can_be_searched_where_they_do_not_choose_the_validation_rows()
     {
         StudyResult result = await cluster.Tuner.RunAsync(

@@ -36,13 +36,13 @@ internal sealed class FederatedRun : IDisposable
     }
 
     /// <summary>Also writes the <c>job.json</c> that repeats a simulation.</summary>
-    public static FederatedRun BeginSimulation(SimulationJob job, RunClaim claim, object settings, ClientRecipe? recipe = null)
+    public static FederatedRun BeginSimulation(SimulationJob job, RunClaim claim, object settings)
     {
         FederatedRun run = Begin(job, claim, settings, job.Spec with { Workload = job.Data });
         if (job.Specification is not { } asked) return run;
-        JobSpec resolved = asked with { Resolved = recipe?.Values.Format() };
+        JobSpec resolved = asked with { Resolved = job.OnlyScores ? null : job.Resolved.Format() };
         resolved.Save(Path.Combine(run.FullPath, RunFiles.Job));
-        ResolvedJob.ReportUnused(asked, recipe?.Values ?? new());
+        ResolvedJob.ReportUnused(asked, job.Resolved);
         return run;
     }
 

@@ -101,16 +101,20 @@ internal sealed class SchemaFederation : FederatedTask
             Pretrained = PretrainedChoice.PathOf(job.Model),
             FalseAlarmRate = job.FalseAlarmRate,
             DataRules = job.Spec.DataRules,
+            // The values of each kind of model have names of their own.
+            Resolved = job.Resolved.Open(ResolvedJob.ModelName, "federation"),
         };
         var sites = SiteSettings.Of(job);
-        if (schema.Image is not null && options.Rules.TrainsFederatedImagesLikePooled) sites = sites.WithImageDefaults();
+        if (schema.Image is not null && options.Rules.TrainsFederatedImagesLikePooled) sites = sites.WithImageDefaults(options.Resolved);
         var task = new SchemaFederation(schema.ToJson(), "the schema", options, sites);
         task.CheckWeights(job);
-        if (task.recipe.DefaultTreeOptions is []) return task;
+        if (task.Learner is null) return task;
 
         // The defaults are published as options, so that sites of every release grow the same trees.
-        sites = sites with { TreeOptions = [.. task.recipe.DefaultTreeOptions, .. job.TreeOptions ?? []] };
-        return new(schema.ToJson(), "the schema", options, sites);
+        sites = sites with { Trees = job.Trees ?? task.recipe.DefaultTrees };
+        IReadOnlyList<string> defaults = task.recipe.DefaultTreeOptions;
+        if (defaults is not []) sites = sites with { TreeOptions = [.. defaults, .. job.TreeOptions ?? []] };
+        return new(schema.ToJson(), "the schema", options with { Resolved = ResolvedGroup.CreateEmpty() }, sites);
     }
 
     /// <summary>Returns the task of a coordinator, whose model is never a path on this device.</summary>

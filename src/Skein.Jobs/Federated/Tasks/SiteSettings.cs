@@ -45,12 +45,12 @@ internal sealed record SiteSettings(
         };
 
     /// <summary>Adds the defaults of images. Under differential privacy, no image may decide how the others are scaled.</summary>
-    public SiteSettings WithImageDefaults() => this with
+    public SiteSettings WithImageDefaults(ResolvedGroup resolved)
     {
-        Augment = Augment ?? (Privacy is null ? "shift" : "none"),
-        FitsWhiteLevel = Privacy is null,
-        ChoosesByBrierScore = Privacy is null,
-    };
+        if (Privacy is not null) return this with { Augment = Augment ?? "none" };
+        string usual = resolved.Choose("augment", "shift");
+        return this with { Augment = Augment ?? usual, FitsWhiteLevel = true, ChoosesByBrierScore = true };
+    }
 
     public TaskOptions ApplyTo(TaskOptions options) => options with
     {

@@ -24,13 +24,14 @@ internal sealed class SpikeTask : DetectorTask
 
     public override TablePlan PlanTable(TaskOptions options)
     {
+        options = WithWindow(options);
         if (options.Window <= SpikeStatistic.FewestEarlier)
         {
             throw new ArgumentException(
                 $"--window {options.Window} is too short for --model spikes: pass at least {SpikeStatistic.FewestEarlier + 1}");
         }
 
-        return DetectorPlan.ForSpikes(PlanRawRows(WithWindow(options)));
+        return DetectorPlan.ForSpikes(PlanRawRows(options));
     }
 
     public override Workload? Check(TaskOptions options)
@@ -79,5 +80,9 @@ internal sealed class SpikeTask : DetectorTask
         return score;
     }
 
-    private static TaskOptions WithWindow(TaskOptions options) => options with { Window = options.Window ?? DefaultWindow };
+    private static TaskOptions WithWindow(TaskOptions options)
+    {
+        int usual = options.Resolved.Choose("window", DefaultWindow);
+        return options with { Window = options.Window ?? usual };
+    }
 }

@@ -44,6 +44,9 @@ internal sealed class EncodedTable
     /// <summary>The number of training rows on all ranks.</summary>
     public int TrainingRows => source.Splits[0].Count;
 
+    /// <summary>The number of validation rows on all ranks; 0 if they are the test rows too.</summary>
+    public int ValidationRowsBesideTest => source.Splits is [_, var validation, _] ? validation.Count : 0;
+
     public DataReport Report { get; }
 
     /// <inheritdoc cref="RowSource.Rules"/>

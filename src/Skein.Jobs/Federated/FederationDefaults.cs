@@ -1,0 +1,24 @@
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>The defaults of a federation's rounds. A simulation's <c>job.json</c> and a coordinator's state repeat them.</summary>
+/// <param name="Rounds">The number of rounds.</param>
+/// <param name="Strategy">The algorithm.</param>
+/// <param name="Parameter">The parameter of the job's algorithm; null for that of <see cref="AlgorithmChoice"/>.</param>
+internal sealed record FederationDefaults(int Rounds, string Strategy, double? Parameter)
+{
+    public static FederationDefaults Usual { get; } = new(Rounds: 20, FederatedJob.DefaultStrategy, Parameter: null);
+
+    /// <summary>Returns the stored defaults or else the usual ones, and records them.</summary>
+    /// <param name="resolved">The federation's values.</param>
+    /// <param name="strategy">The algorithm that the user has chosen, or null.</param>
+    /// <exception cref="ArgumentException">A stored value is invalid.</exception>
+    public static FederationDefaults Choose(ResolvedGroup resolved, string? strategy)
+    {
+        int rounds = resolved.Choose("rounds", Usual.Rounds);
+        if (rounds == 0) throw new ArgumentException("--resolved has rounds=0: remove it, and pass --rounds 0 to score a model");
+        string usualStrategy = resolved.Choose("aggregation", Usual.Strategy);
+        return new(rounds, usualStrategy, AlgorithmChoice.ChooseParameter(strategy ?? usualStrategy, resolved));
+    }
+}
