@@ -158,7 +158,7 @@ public sealed class ResolvedJobTests : IDisposable
     [Fact]
     public async Task A_blend_resumes_and_repeats_with_the_members_of_other_defaults()
     {
-        const string Defaults = "members=trees+mlp,trees-rounds=3,trees-options=num_leaves=2+min_data_in_leaf=2,width=8,mlp-epochs=2";
+        const string Defaults = "members=trees/mlp,trees-rounds=3,trees-options=num_leaves=2/min_data_in_leaf=2,width=8,mlp-epochs=2";
         JobSpec job = CreateTableJob() with { Model = "auto", MaxSteps = null };
         TrainSummary whole = await NewTaskTests.TrainAsync(job with { Resolved = Defaults, RunDirectory = PathOf("whole") });
         await TrainAsync(job with { Resolved = Defaults, MaxSteps = 1 }, "paused");

@@ -11,7 +11,7 @@ internal sealed class ResolvedGroup(ResolvedValues values, string key, string di
     /// <summary>The text of an optional value that is not set.</summary>
     public const string None = "none";
 
-    private const char ListSeparator = '+';
+    private const char ListSeparator = '/';
 
     /// <summary>Returns a group outside any job, in which every choice is the default.</summary>
     public static ResolvedGroup CreateEmpty() => new(new(), key: "", digest: "");
