@@ -7,13 +7,13 @@ namespace Skein.Export.Capture;
 /// <summary>Turns invalid operands of <c>matmul</c> into an error while the exporter runs a module on the current thread.</summary>
 /// <remarks>
 /// TorchSharp 0.107 catches LibTorch's exceptions around its operators, but not around <c>matmul</c>, where a shape mismatch aborts the
-/// process. The exporter tries sizes that a module may not accept. So while a guard exists, the binding's import of <c>at::matmul</c>
+/// process. The exporter tries sizes that a module may not accept. So while a guard exists, the binding's import of <c>matmul</c>
 /// points to <see cref="Checked"/>, which validates the operands on guarded threads and passes other threads' calls on.
 /// </remarks>
 internal sealed unsafe class MatmulGuard : IDisposable
 {
-    private static readonly NativeSymbol Matmul =
-        new("_ZN2at4_ops6matmul4callERKNS_6TensorES4_", "?call@matmul@_ops@at@@SA?AVTensor@3@AEBV43@0@Z");
+    // The binding calls Tensor::matmul. GCC inlines that into a call of the operator, which it passes the same arguments.
+    private static readonly NativeSymbol Matmul = new("_ZN2at4_ops6matmul4callERKNS_6TensorES4_", "?matmul@Tensor@at@@QEBA?AV12@AEBV12@@Z");
 
     private static readonly Lock Gate = new();
     private static nint* import;
@@ -24,13 +24,14 @@ internal sealed unsafe class MatmulGuard : IDisposable
     private static MatmulGuard? current;
 
     private readonly MatmulGuard? outer = current;
+    private bool hasSeenCall;
 
     public MatmulGuard()
     {
         lock (Gate)
         {
             if (import is null) Locate();
-            if (guards == 0) Abi.SetImport(import, (nint)(delegate* unmanaged<nint*, nint, nint, nint*>)&Checked);
+            if (guards == 0) Abi.SetImport(import, (nint)(delegate* unmanaged<nint, nint, nint, nint>)&Checked);
             guards++;
         }
 
@@ -43,7 +44,14 @@ internal sealed unsafe class MatmulGuard : IDisposable
     private static CppAbi Abi => NativePlatform.Current.Abi!;
 
     /// <exception cref="NotSupportedException">The import cannot be redirected.</exception>
-    public static void Probe() => new MatmulGuard().Dispose();
+    public static void Probe()
+    {
+        using var scope = NewDisposeScope();
+        using var guard = new MatmulGuard();
+        Tensor vector = arange(3, float32, CPU);
+        vector.matmul(vector);
+        if (!guard.hasSeenCall) throw new NotSupportedException("this build of TorchSharp calls matmul through an unknown import");
+    }
 
     public void Dispose()
     {
@@ -55,21 +63,28 @@ internal sealed unsafe class MatmulGuard : IDisposable
     }
 
     [UnmanagedCallersOnly]
-    private static nint* Checked(nint* result, nint left, nint right)
+    private static nint Checked(nint first, nint second, nint right)
     {
-        var multiply = (delegate* unmanaged<nint*, nint, nint, nint*>)original;
-        if (current is not { } guard) return multiply(result, left, right);
+        (nint result, nint left) = Abi.PassesThisBeforeResult ? (second, first) : (first, second);
+        if (current is not { } guard) return Multiply(result, left, right);
+        guard.hasSeenCall = true;
 
         // The tracer throws on a tensor that requires grad and is unknown to it. TorchSharp does catch that around detach.
         using Tensor? a = Detach(left), b = Detach(right);
         string? error = a is null || b is null ? "Cannot insert a Tensor that requires grad as a constant" : Mismatch(a, b);
-        if (error is null) return multiply(result, a!.Handle, b!.Handle);
+        if (error is null) return Multiply(result, a!.Handle, b!.Handle);
 
         guard.Error ??= error;
         var substitute = (nint*)(Detach(left) ?? zeros(1)).DecoupleFromNativeHandle();
-        *result = *substitute;
+        *(nint*)result = *substitute;
         NativeMemory.Free(substitute);
         return result;
+    }
+
+    private static nint Multiply(nint result, nint left, nint right)
+    {
+        var multiply = (delegate* unmanaged<nint, nint, nint, nint>)original;
+        return Abi.PassesThisBeforeResult ? multiply(left, result, right) : multiply(result, left, right);
     }
 
     private static Tensor? Detach(nint tensor) =>

@@ -7,6 +7,9 @@ internal abstract unsafe class CppAbi
     /// <summary>The size of a <c>std::string</c> in pointers.</summary>
     public const int StringWords = 4;
 
+    /// <summary>Whether a method takes <c>this</c> before the address for its class result, instead of after it.</summary>
+    public virtual bool PassesThisBeforeResult => false;
+
     /// <summary>Calls a function with up to four pointer or integer arguments.</summary>
     public static void* Call(nint function, void* a = null, void* b = null, void* c = null, void* d = null) =>
         ((delegate* unmanaged<void*, void*, void*, void*, void*>)function)(a, b, c, d);

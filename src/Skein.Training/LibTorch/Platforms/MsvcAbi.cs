@@ -12,6 +12,8 @@ internal sealed unsafe class MsvcAbi : CppAbi
     // std::allocator aligns blocks of at least this size, and keeps the address from malloc in front of them.
     private const int AlignedBytes = 4096;
 
+    public override bool PassesThisBeforeResult => true;
+
     public override void Borrow(nint* text, byte* characters, int length) =>
         (text[0], text[1], text[2], text[3]) = ((nint)characters, 0, length, Math.Max(length, HeapCapacity));
 
