@@ -15,6 +15,7 @@ namespace Skein.Workloads.Trees;
 /// <para>
 /// When LightGBM splits a leaf of which a rank has no rows, its <c>ParallelPartitionRunner</c> takes the number of rows that go left from
 /// the four bytes before two arrays. They are zero with glibc. Elsewhere the process crashes, so there every booster holds all rows.
+/// LightGBM's pull request 7418, merged after 4.7.0, corrects this. With a release that has it, every system can divide the rows.
 /// </para>
 /// </remarks>
 internal sealed class LocalBoosters : IRoundSource
