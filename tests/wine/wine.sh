@@ -99,6 +99,12 @@ replace_dbghelp() {
     WINEDLLOVERRIDES+=';dbghelp=n'
 }
 
+# Wine 8's C++ runtime skips destructors when LibTorch throws, which leaves autograd disabled on that thread. Microsoft's runs them.
+replace_cpp_runtime() {
+    cp "$root"/artifacts/windows-cpp/vcruntime140{,_1}.dll "$WINEPREFIX/drive_c/windows/system32"
+    WINEDLLOVERRIDES+=';vcruntime140,vcruntime140_1=n'
+}
+
 # Runs one project's quick tests with empty caches, and prints its counts.
 run_suite() (
     local project=$1 results=artifacts/test-results/wine quick=(--filter-not-trait Tier=Full) unsupported home code=0
@@ -145,6 +151,7 @@ case ${1-} in
         "$root/eng/quick-dotnet" build "$root" -p:SkipsNet8=true
         lay_out "${projects[@]}"
         replace_dbghelp
+        replace_cpp_runtime
         status=0
         for project in "${projects[@]}"; do run_suite "$project" "$@" || status=1; done
         "$0" stop

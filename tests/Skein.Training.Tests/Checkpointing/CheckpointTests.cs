@@ -217,7 +217,7 @@ public sealed class CheckpointTests : IDisposable
             .. index.Tensors.SelectMany(tensor => tensor.Slices.Select(slice => (tensor, slice)))
                 .Select(entry => Record.Exception(() => reader.Verify(entry.tensor, entry.slice))?.Message).OfType<string>(),
         ];
-        Assert.Contains($"{part}: ", Assert.Single(errors), StringComparison.Ordinal);
+        Assert.Contains($"{Folder(4)}/{Path.GetFileName(part)}: ", Assert.Single(errors), StringComparison.Ordinal);
         Assert.Contains("is damaged: its checksum does not match", errors[0], StringComparison.Ordinal);
     }
 
@@ -302,7 +302,8 @@ public sealed class CheckpointTests : IDisposable
     private static nn.Module<Tensor, Tensor> Small() =>
         Models.Seeded(1, static () => nn.Sequential(nn.Linear(20, 16), nn.Dropout(0.3), nn.Linear(16, 5)));
 
-    private string Folder(long step) => Path.Combine(directory, $"step-{step:D8}");
+    // Messages have this slash on every system.
+    private string Folder(long step) => $"{directory}/step-{step:D8}";
 
     private long[] Steps() =>
         [.. Directory.GetDirectories(directory).Select(static folder => long.Parse(Path.GetFileName(folder)[5..])).Order()];

@@ -7,7 +7,7 @@ public sealed class NativePlatformTests
 {
     [Theory]
     [InlineData(false)]
-    [InlineData(true)]
+    [InlineData(true, Traits = ["Platform", "Unix"])]
     public unsafe void Overwriting_a_shared_read_only_mapping_changes_memory_and_not_the_file(bool asOnMac)
     {
         int page = Environment.SystemPageSize;
