@@ -87,7 +87,7 @@ internal sealed class SkeinProcess : IAsyncDisposable
             if (name is not ("SKEIN_DATA_DIR" or "SKEIN_LIBTORCH" or "SKEIN_PORTABLE" or Mark)) start.Environment.Remove(name);
         }
 
-        start.Environment[StandInServer.Variable] = WarmWorkers.Shared.StandIns.Address;
+        start.Environment[StandInServer.Variable] = WarmWorkers.Shared.StandIns?.Address;
         // Start-up code is not worth compiling twice, but the loops of a run that lasts seconds are.
         start.Environment["DOTNET_TC_CallCountingDelayMs"] = "0x200";
         // Threads of one process that share their cores with other tests' would wait for each other most of the time.
@@ -185,7 +185,7 @@ internal sealed class SkeinProcess : IAsyncDisposable
         await process.WaitForExitAsync();
         int[] orphans = OperatingSystem.IsLinux() ? Descendants : [];
         foreach (int id in orphans) TrySignal(id, Kill);
-        await WarmWorkers.Shared.StandIns.WaitForCommandsAsync(Mark, mark);
+        if (WarmWorkers.Shared.StandIns is { } standIns) await standIns.WaitForCommandsAsync(Mark, mark);
         process.Dispose();
     }
 

@@ -14,12 +14,13 @@ internal sealed class WarmWorkers : IDisposable
 
     private readonly WorkerPool pool = new();
 
-    private WarmWorkers() => StandIns = new(pool);
+    private WarmWorkers() => StandIns = StandInServer.IsSupported ? new(pool) : null;
 
     /// <summary>The workers of this test process. <see cref="TrainingRuns"/> disposes of them after the last test.</summary>
     public static WarmWorkers Shared { get; } = new();
 
-    public StandInServer StandIns { get; }
+    /// <summary>Null on a system without stand-ins, which may also lack the server's Unix socket.</summary>
+    public StandInServer? StandIns { get; }
 
     /// <summary>Whether the current test has the trait <c>Workers=Warm</c>.</summary>
     public static bool AreRequested => TestContext.Current.Test?.Traits.GetValueOrDefault("Workers")?.Contains("Warm") == true;
@@ -63,7 +64,7 @@ internal sealed class WarmWorkers : IDisposable
 
     public void Dispose()
     {
-        StandIns.Dispose();
+        StandIns?.Dispose();
         pool.Dispose();
     }
 
