@@ -36,8 +36,10 @@ public class TrainerTests
         Assert.Equal(15, report.Steps);
         Assert.Equal(3, report.Epochs);
         Assert.Equal(3 * 96, report.Samples);
-        Assert.Equal(losses, report.LossHistory);
-        Assert.Equal(Models.Parameters(twin), Models.Parameters(model));
+        // Only on Linux does the fused step round like TorchSharp's.
+        double allowed = OperatingSystem.IsLinux() ? 0 : 2e-6;
+        Models.AssertClose(losses, report.LossHistory, 0, allowed);
+        Models.AssertClose(Models.Parameters(twin), Models.Parameters(model), 0, allowed);
         Assert.Equal(
             losses.TakeLast(5).Zip([20, 20, 20, 20, 16], static (loss, count) => (double)loss * count).Sum() / 96, report.TrainLoss, 1e-6);
     }

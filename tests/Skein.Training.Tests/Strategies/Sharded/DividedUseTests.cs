@@ -59,7 +59,9 @@ public sealed class DividedUseTests : IDisposable
         }
     });
 
+    // Windows reports these casts as an SEHException, which lacks the message; see NativeCasts.
     [Theory]
+    [Trait("Platform", "Linux")]
     [InlineData("embedding")]
     [InlineData("recurrent")]
     [InlineData("transformer")]
