@@ -145,7 +145,7 @@ case ${1-} in
             projects+=("$1")
             shift
         done
-        # Skein.EndToEnd runs only by name, because it hangs on the stale handler that copy_project describes.
+        # Skein.EndToEnd runs only by name, because its processes start so slowly under Wine that they time out on a busy machine.
         [ ${#projects[@]} -gt 0 ] || mapfile -t projects < <(basename -a "$root"/tests/*.Tests)
         # A build replaces the assemblies that ./test has taken precompiled for Linux.
         "$root/eng/quick-dotnet" build "$root" -p:SkipsNet8=true
