@@ -74,7 +74,8 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
         await job.WaitForLinesAsync(1, static line => line.Contains("is started again", StringComparison.Ordinal));
         SkeinProcess.Signal(job.Worker(0), SkeinProcess.Terminate);
         Assert.Equal(75, await job.ExitAsync());
-        JsonElement resumed = await TrainingResult.RunAsync([.. elastic, "--resume"]);
+        await using SkeinProcess resuming = SkeinProcess.StartWarm(["train", .. elastic, "--resume", "--json"]);
+        JsonElement resumed = await TrainingResult.OfAsync(resuming);
         Assert.InRange(resumed.GetProperty("resumed_from_step").GetInt32(), 1, 199);
         Assert.Equal((await runs.OnceAsync(training)).Checksum(), resumed.Checksum());
     }

@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Two launchers in separate folders, as hosts that share no disk.</summary>
 [Trait("Part", "clusters")]
+[Trait("Workers", "Warm")]
 public sealed class LocalDataTests : IDisposable
 {
     private const string Train = "train data --target y --model trees --trees 5 --run-dir run";
@@ -78,14 +79,13 @@ public sealed class LocalDataTests : IDisposable
     {
         string launch = $"launch -n 1 --nodes 2 --rendezvous 127.0.0.1:{LoopbackPorts.Free()}";
         return Task.WhenAll(
-            Enumerable.Range(0, 2).Select(host => RunAsync($"{host}", $"{launch} --node-rank {host} -- dotnet SKEIN {command}", exitCode)));
+            Enumerable.Range(0, 2).Select(host => RunAsync($"{host}", $"{launch} --node-rank {host} -- SKEIN {command}", exitCode)));
     }
 
     private async Task<string> RunAsync(string host, string command, int exitCode = 0)
     {
-        await using var process = SkeinProcess.StartIn(
-            PathOf(host), "dotnet", [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1))],
-            [.. $"SKEIN {command}".Split(' ').Select(static word => word == "SKEIN" ? SkeinProcess.Program : word)]);
+        string[] words = [.. $"SKEIN {command}".Split(' ').SelectMany(static word => word == "SKEIN" ? SkeinProcess.Command : [word])];
+        await using var process = SkeinProcess.StartIn(PathOf(host), words[0], [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1))], words[1..]);
         int code = await process.ExitAsync();
         string output = string.Join('\n', [.. process.Output, .. process.Errors]);
         Assert.True(code == exitCode, $"exit code {code}: {output}");
