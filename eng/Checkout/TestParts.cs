@@ -7,7 +7,7 @@ internal static class TestParts
     public const string EndToEnd = "Skein.EndToEnd", Timing = "Skein.Timing.Tests";
 
     private const string TrainingTests = "Skein.Training.Tests", Cli = "Skein.Cli.Tests", Collectives = "Skein.Collectives.Tests";
-    private const string Workloads = "Skein.Workloads.Tests";
+    private const string Workloads = "Skein.Workloads.Tests", Federated = "Skein.Federated.Tests", Export = "Skein.Export.Tests";
     private const string With = "--filter-trait", Without = "--filter-not-trait";
     private const string OnGpu = "Device=Gpu", OnlyOnGpu = "Needs=Gpu", OnWine = "Platform=Wine", Slow = "Tier=Full";
     private const string Training = "training", Tasks = "tasks", Faults = "faults", Clusters = "clusters", Packages = "packages";
@@ -33,8 +33,9 @@ internal static class TestParts
     public static string[] ForeignTraits { get; } =
         OperatingSystem.IsLinux() ? [] : ["Platform=Linux", OperatingSystem.IsWindows() ? "Platform=Unix" : "Platform=x64"];
 
-    // The longest first.
-    private static IEnumerable<string> Projects => ((string[])[Cli, TrainingTests])
+    // The longest first, so that the short ones fill the gaps at the end.
+    private static IEnumerable<string> Projects =>
+        ((string[])[Cli, TrainingTests, Workloads, Federated, Export])
         .Union(new DirectoryInfo(Repository.PathOf("tests")).GetDirectories("*.Tests").Select(static folder => folder.Name).Order());
 
     /// <summary>Returns the suites of some parts or of <see cref="All"/>, in the order in which they start.</summary>
@@ -42,24 +43,27 @@ internal static class TestParts
     /// <param name="isSmoke">Whether only a few tests are repeated on other instruction sets, under Wine and on GPUs.</param>
     public static TestSuite[] Plan(IReadOnlyCollection<string> parts, bool isSmoke)
     {
-        TestSuite[] suites = [.. from part in parts from suite in SuitesOf(part, isSmoke) select suite with { Part = part }];
-        if (!Names.All(parts.Contains)) return suites;
+        if (!Names.All(parts.Contains)) return [.. parts.SelectMany(part => InPart(part, SuitesOf(part, isSmoke)))];
 
-        // In one process, the end-to-end classes share a queue, warm workers and reference runs. The short suites come last, to fill gaps.
-        IEnumerable<TestSuite> others = suites.Where(static suite => !TakesTurns(suite))
-            .OrderBy(static suite => suite.Part is Quick or Platforms)
-            .ThenBy(static suite => suite.Project is not (Cli or TrainingTests or Workloads or EndToEnd));
-        return [WholeEndToEndSuite() with { Part = All }, .. others];
+        // In one process, a project's tests share compiled code, and the end-to-end classes a queue, warm workers and reference runs.
+        return
+        [
+            .. InPart(All, SuitesOf(All, isSmoke)), .. InPart(Gpu, GpuSuites(isSmoke)),
+            .. InPart(Platforms, InstructionSets.Suites(isSmoke)),
+        ];
     }
 
     /// <summary>Whether it is one of the end-to-end suites on the CPU, of which one at a time keeps the machine busy.</summary>
     public static bool TakesTurns(TestSuite suite) => suite is { Project: EndToEnd, RunsAlone: false, Part: not Gpu };
 
+    private static IEnumerable<TestSuite> InPart(string part, IEnumerable<TestSuite> suites) =>
+        suites.Select(suite => suite with { Part = part });
+
     private static TestSuite[] SuitesOf(string part, bool isSmoke) => part switch
     {
         Gpu => GpuSuites(isSmoke),
         All => [WholeEndToEndSuite(), .. Projects.Select(static project => Suite(project)), WineSuite(isSmoke)],
-        Quick => [EndToEndSuite(Quick), .. Projects.Select(static project => Suite(project, Without, Slow))],
+        Quick => [EndToEndSuite(Quick), .. Projects.Except([Timing]).Select(static project => Suite(project, Without, Slow))],
         Platforms => [EndToEndSuite(Platforms), .. InstructionSets.Suites(isSmoke), WineSuite(isSmoke)],
         _ => [EndToEndSuite(part), .. Projects.Where(project => PartOf(project) == part).Select(static name => Suite(name, With, Slow))],
     };
@@ -67,9 +71,9 @@ internal static class TestParts
     /// <summary>Returns the part that has the tests of an in-process project that are not quick.</summary>
     private static string PartOf(string project) => project switch
     {
-        Cli or "Skein.Data.Tests" or "Skein.Export.Tests" or Workloads => Tasks,
+        Cli or "Skein.Data.Tests" or Export or Workloads => Tasks,
         Collectives or Timing or "Skein.ParameterServer.Tests" => Faults,
-        "Skein.Federated.Tests" => Clusters,
+        Federated => Clusters,
         _ => Training,
     };
 

@@ -6,7 +6,6 @@ using static TorchSharp.torch;
 namespace Skein.Timing.Tests;
 
 /// <summary>A coordinator that is stopped.</summary>
-[Trait("Tier", "Full")]
 public sealed class CoordinatorEndTests
 {
     [Fact]

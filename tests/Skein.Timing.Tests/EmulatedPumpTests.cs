@@ -4,7 +4,6 @@ using Skein.Collectives.Transports.Emulated;
 
 namespace Skein.Timing.Tests;
 
-[Trait("Tier", "Full")]
 public sealed class EmulatedPumpTests
 {
     [Fact]

@@ -7,7 +7,6 @@ using Skein.TestKit;
 namespace Skein.Timing.Tests;
 
 /// <summary>An emulated network's arithmetic: never sooner than it says, and not much later.</summary>
-[Trait("Tier", "Full")]
 public sealed class EmulationTests
 {
     private static readonly NetworkEmulation Slow = new(4e6, TimeSpan.FromMilliseconds(50));

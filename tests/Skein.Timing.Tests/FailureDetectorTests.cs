@@ -6,7 +6,6 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Timing.Tests;
 
 /// <summary>How soon a lifeline tells of a death.</summary>
-[Trait("Tier", "Full")]
 public sealed class FailureDetectorTests
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(20);

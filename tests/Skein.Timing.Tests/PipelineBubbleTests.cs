@@ -6,7 +6,6 @@ using static TorchSharp.torch;
 namespace Skein.Timing.Tests;
 
 /// <summary>How long the stages of a pipeline wait for each other.</summary>
-[Trait("Tier", "Full")]
 public sealed class PipelineBubbleTests
 {
     [Fact]
