@@ -119,6 +119,9 @@ public sealed class ResolvedJobTests : IDisposable
     [Theory]
     [InlineData("TableNetworkTask", "model=linear,rounds=2,clients=3,aggregation=fedadam,fedadam=0.3", "--strategy federated",
         "--model linear --rounds 2 --clients 3 --strategy federated:fedadam:0.3")]
+    [InlineData("TableNetworkTask", "lora-alpha=3,lora-targets=down", "--lora 2 --max-steps 2", "--lora-alpha 3 --lora-targets down")]
+    [InlineData("TableNetworkTask", "delta=0.001,clip=0.3,lora-alpha=3",
+        "--strategy federated --rounds 1 --clients 2 --target-epsilon 50 --seed 1 --lora 2", "--delta 0.001 --clip 0.3 --lora-alpha 3")]
     [InlineData("ImageClassificationTask", "augment=flip", "--strategy federated --rounds 1 --clients 2", "--augment flip")]
     [InlineData("SpikeTask", "window=40,false-alarm-rate=0.2", "", "--window 40 --false-alarm-rate 0.2")]
     [InlineData("RecommendTask", "regularization=0.1", "--iterations 1 --factors 4 --data-rules 2", "--regularization 0.1")]
@@ -141,6 +144,23 @@ public sealed class ResolvedJobTests : IDisposable
             foreach (string[] pair in options.Split(' ', StringSplitOptions.RemoveEmptyEntries).Chunk(2)) job = job.With(pair[0], pair[1]);
             return job;
         }
+    }
+
+    [Theory]
+    [InlineData(true)]
+    [InlineData(false)]
+    public void A_language_model_repeats_the_context_of_other_defaults(bool hasOwnText)
+    {
+        JobSpec job = hasOwnText
+            ? new() { Workload = TaskSamples.All["LanguageModelTask"].Write(folder), Task = "language-model" }
+            : new() { Workload = "language-model" };
+        JobSpec planned = new JobPlanner(job with { Resolved = "context=12" }).Spec;
+
+        Assert.Equal("bytes", ResolvedValues.Parse(planned.Resolved)["tokenizer"]);
+        Assert.Equal(12, FindContext(planned));
+        Assert.Equal(9, FindContext(planned with { Context = 9 }));
+
+        static int? FindContext(JobSpec spec) => JobResolver.PrepareData(JobResolver.Validate(spec, 1)).Workload.Language!.Context;
     }
 
     [Fact]

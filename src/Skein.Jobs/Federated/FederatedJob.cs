@@ -186,7 +186,12 @@ public abstract record FederatedJob
         ResolvedJob.Check(job.Spec);
         var values = new ResolvedValues();
         values.Follow(string.Join(',', ResolvedJob.FindValuesOfRules(job.Spec.DataRules), job.Spec.Resolved));
-        T following = job with { Resolved = values };
+        T following = job with
+        {
+            Resolved = values,
+            Lora = job.Lora is null ? null : LoraSettings.WithDefaults(job.Lora, values),
+            Privacy = job.Privacy.WithDefaults(job.Spec, values),
+        };
         if (job.Model is null)
         {
             string usual = job.CreateTask().Model;

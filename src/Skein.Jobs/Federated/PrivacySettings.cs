@@ -4,6 +4,7 @@ using Skein.Federated.Privacy.Accounting;
 using Skein.Federated.Privacy.Noise;
 using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Federated.Statistics;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -12,7 +13,7 @@ public sealed record PrivacySettings
 {
     // The part of a budget that column statistics get, and their noise relative to a given noise multiplier.
     private const int StatisticsShare = 10, StatisticsFactor = 5;
-    private const double DefaultDelta = 1e-5;
+    private const double DefaultDelta = 1e-5, DefaultClip = 1;
 
     /// <summary>The unit that differential privacy protects; null for no differential privacy.</summary>
     public PrivacyScope? Scope { get; init; }
@@ -27,7 +28,7 @@ public sealed record PrivacySettings
     public double Delta { get; init; } = DefaultDelta;
 
     /// <summary>The clipping norm; null for an adaptive norm, which only simulations have. Default 1.</summary>
-    public double? Clip { get; init; } = 1;
+    public double? Clip { get; init; } = DefaultClip;
 
     /// <summary>Whether the coordinator sees only sums over devices.</summary>
     public bool SecureAggregation { get; init; }
@@ -72,9 +73,7 @@ public sealed record PrivacySettings
             NoiseMultiplier = spec.NoiseMultiplier,
             TargetEpsilon = spec.TargetEpsilon,
             Delta = spec.Delta ?? DefaultDelta,
-            Clip = !hasNoise || spec.Clip == "adaptive" ? null
-                : Usage.TryParseNumber(spec.Clip ?? "1", out double norm) ? norm
-                : throw new UsageException($"--clip is '{spec.Clip}': pass a number or adaptive"),
+            Clip = hasNoise ? ParseClip(spec.Clip) : null,
             SecureAggregation = spec.SecureAggregation,
             NoiseSeed = hasNoise ? spec.Seed : null,
             ThreatModel = ThreatModelOf(spec),
@@ -88,6 +87,21 @@ public sealed record PrivacySettings
 
     internal static ThreatModel ThreatModelOf(JobSpec spec) =>
         spec.Check("--threat-model").ThreatModel is null or "active" ? ThreatModel.Active : ThreatModel.HonestButCurious;
+
+    /// <summary>Replaces a default delta or clipping norm with the stored one, and records the defaults.</summary>
+    /// <exception cref="ArgumentException">A stored value is invalid.</exception>
+    internal PrivacySettings WithDefaults(JobSpec spec, ResolvedValues values)
+    {
+        if (Scope is null) return this;
+        ResolvedGroup resolved = values.Open("privacy", $"{Scope}");
+        double delta = resolved.Choose("delta", DefaultDelta);
+        double clip = resolved.Choose("clip", DefaultClip);
+
+        // A program sets these properties without a specification.
+        bool hasDelta = spec.Delta is not null || Delta != DefaultDelta;
+        bool hasClip = spec.Clip is not null || Clip != DefaultClip;
+        return this with { Delta = hasDelta ? Delta : delta, Clip = hasClip ? Clip : clip };
+    }
 
     /// <exception cref="UsageException">Settings conflict, or the strategy needs individual updates, which they hide.</exception>
     internal void Check(string name, FederatedStrategy strategy)
@@ -143,6 +157,14 @@ public sealed record PrivacySettings
         (double noise, double? statistics) = NoiseFor(run, DeviceSamples ?? 0);
         return () => Create(noise, statistics, norm, devices, random: null);
     }
+
+    private static double? ParseClip(string? text) => text switch
+    {
+        null => DefaultClip,
+        "adaptive" => null,
+        _ when Usage.TryParseNumber(text, out double norm) => norm,
+        _ => throw new UsageException($"--clip is '{text}': pass a number or adaptive"),
+    };
 
     private DifferentialPrivacy Create(double noise, double? statistics, double norm, int? population, RandomBytes? random) =>
         Scope == PrivacyScope.Samples

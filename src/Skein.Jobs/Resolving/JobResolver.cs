@@ -178,7 +178,7 @@ internal static class JobResolver
             BatchSize = (int)Usage.AtLeast("--batch-size", spec.BatchSize ?? defaults.BatchSize, 1),
             Optimizer = optimizer,
             LearningRate = spec.LearningRate ?? OptimizerChoice.LearningRateOf(optimizer, defaults),
-            Lora = LoraSettings.Read(spec, workload),
+            Lora = LoraSettings.Choose(spec, workload, job.Resolved),
         };
         return Sized(job, job.WorldSize);
     }

@@ -20,10 +20,10 @@ internal static class ResolvedJob
     {
         foreach ((string name, string value) in ResolvedValues.Parse(spec.Resolved))
         {
-            if (value == ResolvedGroup.None || JobOption.Find(name) is null) continue;
+            if (value == ResolvedGroup.None || JobOption.Find(name) is not { } option) continue;
             try
             {
-                new JobSpec().With(name, value).Check(name);
+                if (option.ValueIn(new JobSpec().With(name, value)) is { } parsed) option.Check(parsed);
             }
             catch (UsageException error)
             {

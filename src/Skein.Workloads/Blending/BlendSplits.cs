@@ -87,12 +87,12 @@ internal sealed class BlendSplits : IDisposable
     /// <summary>Returns the likely size of a table's splits, before its rows are loaded.</summary>
     public static FitSize PredictSize(EncodedTable table, TaskOptions options)
     {
-        // One row in so many stops the fit of a single split.
-        const int RowsPerStoppingRow = 10;
-        int training = table.TrainingRows, spare = options.ValidationMetrics ? 0 : table.ValidationRowsBesideTest;
+        int training = table.TrainingRows;
+        int spare = options.ValidationMetrics ? 0 : table.ValidationRowsBesideTest;
         int count = training + spare;
         if (MayFold(count, table.Preprocessor.Width) && options.TimeColumn is null) return new(count - (count / Folds), IsFold: true);
-        return new(spare > 0 ? training : training - (training / RowsPerStoppingRow), IsFold: false);
+        int stoppingRows = spare > 0 ? 0 : (int)(training * HoldOut.DefaultShare);
+        return new(training - stoppingRows, IsFold: false);
     }
 
     /// <summary>Returns the most splits that so many rows can get.</summary>

@@ -19,8 +19,11 @@ internal sealed class NamedTask(Workload? workload = null) : LearningTask
 
     public override TaskData Prepare(TaskOptions options)
     {
+        if (workload!.Language is not { } language) return new NetworkData(this, options, workload);
+        Workload chosen = LanguageModel.Choose(language.TextFile, options);
+
         // The Bible as it is needs no preparation before the workers start.
-        bool hasCorpus = workload!.Language is not null && (Traits.DividesData || options.Given.Intersect(TextWindows.Options).Any());
-        return new NetworkData(this, options, hasCorpus ? TextWindows.Fit(workload, options) : workload);
+        bool hasCorpus = Traits.DividesData || options.Given.Intersect(TextWindows.Options).Any();
+        return new NetworkData(this, options, hasCorpus ? TextWindows.Fit(chosen, options) : chosen);
     }
 }

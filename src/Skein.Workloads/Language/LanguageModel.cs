@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Training;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
@@ -29,7 +30,7 @@ internal static class LanguageModel
     internal static Workload Create(string? model, LanguageOptions options)
     {
         options.Validate();
-        LanguageOptions chosen = (Array.Find(Sizes, size => size.Name == model) ?? Sizes[0]).Fill(options);
+        LanguageOptions chosen = FindSize(model).Fill(options);
         return new Workload
         {
             Name = "language-model",
@@ -51,6 +52,16 @@ internal static class LanguageModel
         };
     }
 
+    /// <summary>Returns a job's workload with the stored or default tokenizer and context length, and records those.</summary>
+    /// <exception cref="ArgumentException">An option or a stored value makes no sense.</exception>
+    internal static Workload Choose(string? textFile, TaskOptions job)
+    {
+        Size size = FindSize(job.Model);
+        string tokenizer = job.Resolved.Choose("tokenizer", size.Tokenizer);
+        int context = job.Resolved.Choose("context", size.Context);
+        return Create(job.Model, new() { TextFile = textFile, Tokenizer = job.Tokenizer ?? tokenizer, Context = job.Context ?? context });
+    }
+
     /// <summary>Returns the tokenizer and context length that a model folder records.</summary>
     /// <exception cref="JsonException">The description has neither.</exception>
     internal static LanguageOptions OptionsOf(ModelDescription description) =>
@@ -65,6 +76,8 @@ internal static class LanguageModel
         Preprocessing = new() { ["kind"] = PreprocessingKind, ["tokenizer"] = options.Tokenizer, ["context"] = options.Context },
         Input = new("int64", [options.Context!.Value]),
     };
+
+    private static Size FindSize(string? model) => Array.Find(Sizes, size => size.Name == model) ?? Sizes[0];
 
     /// <summary>The mean over all positions, in float32: sums of small probabilities are no good in fewer bits.</summary>
     private static Tensor CrossEntropy(Tensor logits, Tensor labels) =>

@@ -25,12 +25,7 @@ internal sealed class LanguageModelTask : LearningTask
 
     public override Workload Check(TaskOptions options)
     {
-        Workload workload = LanguageModel.Create(options.Model, new LanguageOptions
-        {
-            TextFile = options.Data,
-            Tokenizer = options.Tokenizer,
-            Context = options.Context,
-        });
+        Workload workload = LanguageModel.Choose(options.Data, options);
         if (options.Initial is not { } initial) return workload;
         ModelChoice kept = workload.Choice(initial.Description.Architecture.Model);
         return workload with { Models = [kept with { Create = embedding => initial.LoadInto(kept.Create(embedding)) }] };

@@ -106,7 +106,8 @@ public static class TableModels
     internal static Func<TablePreprocessor, ModelDescription> PlanDescription(string model, ResolvedGroup resolved)
     {
         if (model != Mlp) return preprocessor => Describe(preprocessor, model);
-        int width = resolved.Choose("width", Width), blocks = resolved.Choose("blocks", Blocks);
+        int width = resolved.Choose("width", Width);
+        int blocks = resolved.Choose("blocks", Blocks);
         return preprocessor => Describe(preprocessor, model) with
         {
             Architecture = new(WorkloadName, model, new() { ["width"] = width, ["blocks"] = HasOnlyTokens(preprocessor) ? 0 : blocks }),
