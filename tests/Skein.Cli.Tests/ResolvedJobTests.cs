@@ -120,8 +120,6 @@ public sealed class ResolvedJobTests : IDisposable
     [InlineData("TableNetworkTask", "model=linear,rounds=2,clients=3,aggregation=fedadam,fedadam=0.3", "--strategy federated",
         "--model linear --rounds 2 --clients 3 --strategy federated:fedadam:0.3")]
     [InlineData("TableNetworkTask", "lora-alpha=3,lora-targets=down", "--lora 2 --max-steps 2", "--lora-alpha 3 --lora-targets down")]
-    [InlineData("TableNetworkTask", "delta=0.001,clip=0.3,lora-alpha=3",
-        "--strategy federated --rounds 1 --clients 2 --target-epsilon 50 --seed 1 --lora 2", "--delta 0.001 --clip 0.3 --lora-alpha 3")]
     [InlineData("ImageClassificationTask", "augment=flip", "--strategy federated --rounds 1 --clients 2", "--augment flip")]
     [InlineData("SpikeTask", "window=40,false-alarm-rate=0.2", "", "--window 40 --false-alarm-rate 0.2")]
     [InlineData("RecommendTask", "regularization=0.1", "--iterations 1 --factors 4 --data-rules 2", "--regularization 0.1")]
@@ -143,6 +141,24 @@ public sealed class ResolvedJobTests : IDisposable
         {
             foreach (string[] pair in options.Split(' ', StringSplitOptions.RemoveEmptyEntries).Chunk(2)) job = job.With(pair[0], pair[1]);
             return job;
+        }
+    }
+
+    [Fact]
+    public async Task A_private_federation_of_adapters_repeats_other_defaults()
+    {
+        var job = new JobSpec { Workload = "hospitals", Strategy = "federated", Rounds = 1, Lora = 2, TargetEpsilon = 50, Seed = 1 };
+        string given = await TrainPrivatelyAsync(job with { Delta = 0.001, Clip = "0.3", LoraAlpha = 3 }, "given");
+        await TrainPrivatelyAsync(job with { Resolved = "delta=0.001,clip=0.3,lora-alpha=3" }, "first");
+
+        Assert.Equal("1", ResolvedValues.Parse(ReadJob("given").Resolved)["clip"]);
+        Assert.Equal(given, await TrainPrivatelyAsync(ReadJob("first"), "again"));
+
+        // A private run returns no summary.
+        async Task<string> TrainPrivatelyAsync(JobSpec spec, string run)
+        {
+            await NewTaskTests.TrainAsync(spec with { RunDirectory = PathOf(run) });
+            return JobFederation.ChecksumOf(PathOf(run));
         }
     }
 
@@ -210,6 +226,7 @@ public sealed class ResolvedJobTests : IDisposable
 
     [Theory]
     [InlineData("members=forest", "--resolved…'forest'…")]
+    [InlineData("width=0", "--resolved…width=0…")]
     [InlineData("mlp-optimizer=sgd", "--resolved…mlp…")]
     [InlineData("trees-rounds=0", "--resolved…trees-rounds=0…")]
     public Task A_bad_value_of_a_blend_is_refused(string value, string message) => InProcess.RefusesAsync(

@@ -103,7 +103,10 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
         int rounds = isFold ? Math.Clamp(MostFoldTrees / scores, FewestRounds, MostRounds) : MostRounds;
         IEnumerable<string> options = isFold ? FoldOptions(rows, target.IsClassification) : LargeOptions(rows, rules);
         if (isFold && scores > 1) options = options.Concat(ManyClassOptions(rounds));
-        return new(rounds, [.. options], Patience);
+
+        // Only a parameter's last value counts, so a user who edited an earlier one in the stored list would change nothing.
+        IEnumerable<string> effective = options.GroupBy(static option => option.Split('=')[0]).Select(static values => values.Last());
+        return new(rounds, [.. effective], Patience);
     }
 
     private string[] FoldOptions(int rows, bool isClassification)

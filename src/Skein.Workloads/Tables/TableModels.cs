@@ -19,6 +19,7 @@ public static class TableModels
     internal const string Mlp = "mlp", Linear = "linear";
 
     private const int Width = 128, Blocks = 1;
+    private const int MostWidth = 4096, MostBlocks = 64;
 
     /// <summary>The names of the models; the first is the default.</summary>
     public static IReadOnlyList<string> Names { get; } = [Mlp, Linear];
@@ -37,7 +38,7 @@ public static class TableModels
         var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
         return description.Architecture.Model switch
         {
-            Mlp => new TableMlp(preprocessor, Size("width", 1, 4096), Size("blocks", 0, 64)),
+            Mlp => new TableMlp(preprocessor, Size("width", 1, MostWidth), Size("blocks", 0, MostBlocks)),
             Linear => new LinearModel(preprocessor),
             var other => throw Unknown(other),
         };
@@ -99,15 +100,15 @@ public static class TableModels
     internal static JsonObject? ChooseSizes(TablePreprocessor preprocessor, string model, ResolvedGroup resolved)
     {
         if (model != Mlp) return null;
-        return new() { ["width"] = resolved.Choose("width", Width), ["blocks"] = resolved.Choose("blocks", CountBlocks(preprocessor)) };
+        (int width, int blocks) = ChooseMlpSizes(resolved, CountBlocks(preprocessor));
+        return new() { ["width"] = width, ["blocks"] = blocks };
     }
 
     /// <summary>Resolves the sizes before a federation has pooled its preprocessing, and returns the function that describes it.</summary>
     internal static Func<TablePreprocessor, ModelDescription> PlanDescription(string model, ResolvedGroup resolved)
     {
         if (model != Mlp) return preprocessor => Describe(preprocessor, model);
-        int width = resolved.Choose("width", Width);
-        int blocks = resolved.Choose("blocks", Blocks);
+        (int width, int blocks) = ChooseMlpSizes(resolved, Blocks);
         return preprocessor => Describe(preprocessor, model) with
         {
             Architecture = new(WorkloadName, model, new() { ["width"] = width, ["blocks"] = HasOnlyTokens(preprocessor) ? 0 : blocks }),
@@ -172,6 +173,15 @@ public static class TableModels
         using var noGradient = no_grad();
         using Tensor priors = tensor(Array.ConvertAll(logits, logit => (float)(logit - mean)));
         bias.copy_(priors);
+    }
+
+    private static (int Width, int Blocks) ChooseMlpSizes(ResolvedGroup resolved, int usualBlocks)
+    {
+        int width = resolved.Choose("width", Width);
+        int blocks = resolved.Choose("blocks", usualBlocks);
+        if (width is < 1 or > MostWidth) throw new ArgumentException($"--resolved has width={width}: it must be from 1 to {MostWidth}");
+        if (blocks > MostBlocks) throw new ArgumentException($"--resolved has blocks={blocks}: it must be at most {MostBlocks}");
+        return (width, blocks);
     }
 
     private static int CountBlocks(TablePreprocessor preprocessor) => HasOnlyTokens(preprocessor) ? 0 : Blocks;
