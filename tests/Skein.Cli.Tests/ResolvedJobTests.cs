@@ -119,6 +119,7 @@ public sealed class ResolvedJobTests : IDisposable
     [Theory]
     [InlineData("TableNetworkTask", "model=linear,rounds=2,clients=3,aggregation=fedadam,fedadam=0.3", "--strategy federated",
         "--model linear --rounds 2 --clients 3 --strategy federated:fedadam:0.3")]
+    [InlineData("TableNetworkTask", "lora-alpha=3,lora-targets=down", "--lora 2 --max-steps 2", "--lora-alpha 3 --lora-targets down")]
     [InlineData("ImageClassificationTask", "augment=flip", "--strategy federated --rounds 1 --clients 2", "--augment flip")]
     [InlineData("SpikeTask", "window=40,false-alarm-rate=0.2", "", "--window 40 --false-alarm-rate 0.2")]
     [InlineData("RecommendTask", "regularization=0.1", "--iterations 1 --factors 4 --data-rules 2", "--regularization 0.1")]
@@ -141,6 +142,41 @@ public sealed class ResolvedJobTests : IDisposable
             foreach (string[] pair in options.Split(' ', StringSplitOptions.RemoveEmptyEntries).Chunk(2)) job = job.With(pair[0], pair[1]);
             return job;
         }
+    }
+
+    [Fact]
+    public async Task A_private_federation_of_adapters_repeats_other_defaults()
+    {
+        var job = new JobSpec { Workload = "hospitals", Strategy = "federated", Rounds = 1, Lora = 2, TargetEpsilon = 50, Seed = 1 };
+        string given = await TrainPrivatelyAsync(job with { Delta = 0.001, Clip = "0.3", LoraAlpha = 3 }, "given");
+        await TrainPrivatelyAsync(job with { Resolved = "delta=0.001,clip=0.3,lora-alpha=3" }, "first");
+
+        Assert.Equal("1", ResolvedValues.Parse(ReadJob("given").Resolved)["clip"]);
+        Assert.Equal(given, await TrainPrivatelyAsync(ReadJob("first"), "again"));
+
+        // A private run returns no summary.
+        async Task<string> TrainPrivatelyAsync(JobSpec spec, string run)
+        {
+            await NewTaskTests.TrainAsync(spec with { RunDirectory = PathOf(run) });
+            return JobFederation.ChecksumOf(PathOf(run));
+        }
+    }
+
+    [Theory]
+    [InlineData(true)]
+    [InlineData(false)]
+    public void A_language_model_repeats_the_context_of_other_defaults(bool hasOwnText)
+    {
+        JobSpec job = hasOwnText
+            ? new() { Workload = TaskSamples.All["LanguageModelTask"].Write(folder), Task = "language-model" }
+            : new() { Workload = "language-model" };
+        JobSpec planned = new JobPlanner(job with { Resolved = "context=12" }).Spec;
+
+        Assert.Equal("bytes", ResolvedValues.Parse(planned.Resolved)["tokenizer"]);
+        Assert.Equal(12, FindContext(planned));
+        Assert.Equal(9, FindContext(planned with { Context = 9 }));
+
+        static int? FindContext(JobSpec spec) => JobResolver.PrepareData(JobResolver.Validate(spec, 1)).Workload.Language!.Context;
     }
 
     [Fact]
@@ -190,6 +226,7 @@ public sealed class ResolvedJobTests : IDisposable
 
     [Theory]
     [InlineData("members=forest", "--resolved…'forest'…")]
+    [InlineData("width=0", "--resolved…width=0…")]
     [InlineData("mlp-optimizer=sgd", "--resolved…mlp…")]
     [InlineData("trees-rounds=0", "--resolved…trees-rounds=0…")]
     public Task A_bad_value_of_a_blend_is_refused(string value, string message) => InProcess.RefusesAsync(
