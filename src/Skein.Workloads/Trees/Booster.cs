@@ -90,7 +90,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         if (text is not null && plan.Training.Groups is not null) text = text with { Trees = Prune(text.Trees) };
         Span<double> sums = [Measure(training, 0), Measure(stopping, 1)];
         network.Sum(sums);
-        if (text is not null && plan.Sites is not null)
+        if (text is not null)
         {
             // LightGBM writes the number of this rank's rows into a tree without splits.
             text = text with { Trees = [.. text.Trees.Select(static one => one.Splits.Count > 0 ? one : Tree.Constant(one.Leaves[0]))] };

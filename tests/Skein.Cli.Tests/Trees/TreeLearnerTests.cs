@@ -41,6 +41,18 @@ public sealed class TreeLearnerTests : IDisposable
     }
 
     [Fact]
+    public async Task A_class_that_has_no_split_left_gets_the_same_trees_on_any_ranks()
+    {
+        JobSpec job = TreeTable.Job(Repository.PathOf("data/penguins.csv")) with { Target = "species", Trees = 100 };
+        using TaskData data = await TreeTable.LoadAsync(job);
+
+        string one = TreeTable.Fit(job, data, 1).Text;
+
+        Assert.Contains(TreeText.Parse(one).Trees, static tree => tree.Splits.Count == 0);
+        Assert.Equal(one, TreeTable.Fit(job, data, 2).Text);
+    }
+
+    [Fact]
     public async Task A_column_keeps_its_name_when_another_one_must_be_respelled()
     {
         IEnumerable<string> rows = Enumerable.Range(0, 60).Select(static row => $"{row % 7}.5,{row}.5,{row}.25");
