@@ -74,8 +74,18 @@ public static class UserCache
     }
 
     // Code is loaded from here: nobody else may have put it there.
-    private static string MakePrivate(string folder) => SystemFiles.Current.TryClaimDirectory(folder)
-        ? folder
-        : throw new IOException(
-            $"the fallback cache directory {folder} belongs to another user: set XDG_CACHE_HOME to a writable directory");
+    private static string MakePrivate(string folder)
+    {
+        const string remedy = "set XDG_CACHE_HOME to a writable directory";
+        try
+        {
+            if (SystemFiles.Current.TryClaimDirectory(folder)) return folder;
+        }
+        catch (IOException error)
+        {
+            throw new IOException($"the fallback cache directory cannot be created ({error.Message}): {remedy}", error);
+        }
+
+        throw new IOException($"the fallback cache directory {folder} belongs to another user: {remedy}");
+    }
 }

@@ -97,7 +97,8 @@ public static class NativeLibTorch
             string directory = status.Directory ?? throw new DllNotFoundException(ExplainMissing());
             string binding = Path.Combine(
                 FindOwn(NativePlatform.BindingLibrary) ?? throw new DllNotFoundException(
-                    $"{Platform.FileName(NativePlatform.BindingLibrary)} of the package TorchSharp is not part of this program"),
+                    $"{Platform.FileName(NativePlatform.BindingLibrary)} of the package TorchSharp is not part of this program: "
+                    + "build or install the program again"),
                 Platform.FileName(NativePlatform.BindingLibrary));
             Preload(directory);
             (Binding, string loaded) = Platform.LoadBinding(binding);

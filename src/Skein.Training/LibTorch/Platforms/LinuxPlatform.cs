@@ -131,10 +131,13 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
         }
         catch (Exception e) when (e is DllNotFoundException or InvalidDataException or IOException or UnauthorizedAccessException)
         {
+            string cause = e is DllNotFoundException && e.Message.Contains("failed to map segment", StringComparison.Ordinal)
+                ? "the cache does not allow executable files, so set XDG_CACHE_HOME to a directory that is not mounted noexec"
+                : e.Message;
             throw new DllNotFoundException(
                 $"{binding} needs version {GlibcxxRewrite.MissingVersion} of libstdc++.so.6, which this system lacks "
                 + "(Debian 13, Ubuntu 24.04, Fedora 38, RHEL 10 and later have it), "
-                + $"and no copy could be made to do without: {e.Message}", e);
+                + $"and no copy could be made to do without: {cause}", e);
         }
     }
 
