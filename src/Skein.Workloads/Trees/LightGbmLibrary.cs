@@ -43,10 +43,34 @@ internal static unsafe class LightGbmLibrary
             _ = NativeLibrary.TryLoad(source, out library);
         }
 
-        if (library == 0) return $"{source} cannot be loaded on {RuntimeInformation.RuntimeIdentifier}";
+        if (library == 0)
+        {
+            string cause = FindMissingDependency(source, caller) is { } missing ? $" until you install {missing}" : "";
+            return $"{source} cannot be loaded on {RuntimeInformation.RuntimeIdentifier}{cause}";
+        }
+
         if (HashParameters(library) != KnownParameters) return $"{source} is not version {Version}";
         NativeLibrary.SetDllImportResolver(caller, (name, _, _) => name == Name ? library : 0);
         return null;
+    }
+
+    // TryLoad gives no reason. The exception has a line from Linux's loader for each path that was tried.
+    private static string? FindMissingDependency(string source, Assembly caller)
+    {
+        try
+        {
+            NativeLibrary.Load(source, caller, searchPath: null);
+            return null;
+        }
+        catch (Exception error) when (error is DllNotFoundException or BadImageFormatException)
+        {
+            IEnumerable<string> missing =
+                from line in error.Message.Split('\n')
+                let parts = line.Split(": cannot open shared object file")
+                where parts.Length > 1 && !parts[0].Contains(Name, StringComparison.Ordinal)
+                select parts[0];
+            return missing.FirstOrDefault();
+        }
     }
 
     private static string? HashParameters(nint library)

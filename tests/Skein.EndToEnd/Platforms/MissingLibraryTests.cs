@@ -39,6 +39,20 @@ public sealed class MissingLibraryTests : IDisposable
     }
 
     [Fact]
+    public async Task A_missing_dependency_of_the_library_is_named()
+    {
+        string original = Directory.GetFiles(AppContext.BaseDirectory, "lib_lightgbm.so", SearchOption.AllDirectories)[0];
+        byte[] library = await File.ReadAllBytesAsync(original);
+        "libnone.so.1"u8.CopyTo(library.AsSpan(library.AsSpan().IndexOf("libgomp.so.1"u8)));
+        await File.WriteAllBytesAsync(Path.Combine(folder, "rank1", Path.GetRelativePath(AppContext.BaseDirectory, original)), library);
+
+        await using SkeinProcess process = Start([Lacking, .. $"{Train} --model trees".Split(' ')]);
+
+        Assert.Equal(1, await process.ExitAsync());
+        MessageAssert.Names("LightGBM…install libnone.so.1", process.Errors[^1]);
+    }
+
+    [Fact]
     public async Task A_blend_leaves_out_trees_while_any_rank_lacks_the_library_and_resumes_where_it_is_present()
     {
         string rank = $"exec dotnet rank$RANK/Skein.Cli.dll {Train} --model auto --max-steps 3";
