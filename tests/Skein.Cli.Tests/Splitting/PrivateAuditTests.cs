@@ -1,6 +1,8 @@
+using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Schemas;
+using Skein.Federated.Privacy;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests.Splitting;
@@ -32,6 +34,18 @@ public sealed class PrivateAuditTests : IDisposable
         Assert.Equal([ExactFigures], ListFilesWith(overlapping, "7 of 14"));
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task The_published_intervals_follow_the_groups_of_the_test_data()
+    {
+        double[] once = await FindIntervalAsync(visits: 1);
+        double[] repeated = await FindIntervalAsync(visits: 16);
+
+        // Equal visits of a patient add no information. As independent rows, they would shrink the interval to a quarter.
+        Assert.Equal(once[0], repeated[0], 1e-4);
+        Assert.Equal(once[1], repeated[1], 1e-4);
+    }
+
     private static JsonObject ReadLast(string run, string file) =>
         JsonNode.Parse(File.ReadLines(Path.Combine(run, file)).Last())!.AsObject();
 
@@ -40,6 +54,34 @@ public sealed class PrivateAuditTests : IDisposable
 
     private static IEnumerable<string> ListFilesWith(string run, string text) => Directory.GetFiles(run, "*", SearchOption.AllDirectories)
         .Where(file => File.ReadAllText(file).Contains(text, StringComparison.Ordinal)).Select(static file => Path.GetFileName(file));
+
+    private async Task<double[]> FindIntervalAsync(int visits)
+    {
+        var dose = new SchemaColumn("dose", ColumnType.Number) { Minimum = 0, Maximum = 100 };
+        IEnumerable<int> tested = Enumerable.Range(0, 20).SelectMany(patient => Enumerable.Repeat(patient, visits));
+        var job = new SimulationJob
+        {
+            Schema = new() { Target = dose with { Name = "level" }, Columns = [dose] },
+            Data = WriteVisits("private.csv", Enumerable.Range(30, 60)),
+            TestData = WriteVisits("public.csv", tested),
+            GroupColumn = "patient",
+            Clients = 3,
+            Rounds = 1,
+            Privacy = new() { Scope = PrivacyScope.Updates, NoiseMultiplier = 1, NoiseSeed = 1 },
+            RunDirectory = Path.Combine(folder, $"{visits}"),
+        };
+
+        await job.RunAsync();
+
+        return ReadLast(job.RunDirectory, "summary.json")["test_intervals"]!["rmse"].Deserialize<double[]>()!;
+    }
+
+    private string WriteVisits(string name, IEnumerable<int> patients)
+    {
+        string path = Path.Combine(folder, name);
+        File.WriteAllLines(path, patients.Select(static one => $"p{one},{one}.5,{one * 37 % 100}.5").Prepend("patient,dose,level"));
+        return path;
+    }
 
     private async Task<(string Run, string Errors)> SimulateAsync(bool areImages, int firstTrained)
     {

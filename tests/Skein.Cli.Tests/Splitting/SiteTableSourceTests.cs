@@ -103,6 +103,52 @@ public sealed class SiteTableSourceTests : IDisposable
         Assert.Equal(Tested, sides[2]);
     }
 
+    [Theory]
+    [InlineData("")]
+    [InlineData("weight,sick\n")]
+    [InlineData("weight\n100.5\n")]
+    public void A_validation_file_without_labels_is_left_out(string content)
+    {
+        Write("train.csv", Trained);
+        Write("test.csv", Tested);
+        File.WriteAllText(federation.PathOf("data/val.csv"), content);
+
+        Assert.All(ReadEveryWay(new()), static sides =>
+        {
+            Assert.Equal(Trained, sides[0].Concat(sides[1]).Order());
+            Assert.Equal(Tested, sides[2]);
+        });
+    }
+
+    [Fact]
+    public void A_refit_trains_on_no_named_split()
+    {
+        Write("train.csv", Trained);
+        Write("val.csv", Validated);
+        Write("test.csv", Tested);
+
+        Assert.All(Read(new() { Refit = true }), static split => Assert.Equal(Trained, ListRows(split.All).Order()));
+    }
+
+    [Theory]
+    [InlineData("train.csv val.csv test.csv", 6, "test.csv")]
+    [InlineData("train.csv val.csv", 6, "val.csv")]
+    [InlineData("train.csv val.csv", 5, "train.csv")]
+    [InlineData("claims_train.csv claims_test.csv", 6, "claims_test.csv")]
+    [InlineData("train.csv archive.csv", 6, "train.csv")]
+    public void A_simulation_without_rounds_scores_the_held_out_file(string files, int rules, string scored)
+    {
+        string[] names = files.Split(' ');
+        foreach ((int number, string name) in names.Index()) Write(name, [number]);
+        var job = new SimulationJob { Schema = Schema };
+        var task = SchemaFederation.Of(job with { Spec = job.Spec with { DataRules = rules } });
+        var sources = new SiteSources(task, OwnFiles.Find(federation.PathOf("data"), test: null), job.TableOptions, task.Rules);
+
+        var rows = new Selection(task.Read(sources.ChooseScored(new(Schema.Target.Name))));
+
+        Assert.Equal([Array.IndexOf(names, scored)], ListRows(rows));
+    }
+
     [Fact]
     public void Under_the_privacy_of_samples_a_site_marks_the_test_rows_that_it_trains_on()
     {
@@ -115,9 +161,10 @@ public sealed class SiteTableSourceTests : IDisposable
         Assert.All(splits, static split => Assert.Equal(Trained, ListSides(split)[0]));
     }
 
-    private static int[][] ListSides(SiteSplit split) => Array.ConvertAll(
-        [split.Train, split.Validation, split.Test],
-        static side => side?.Rows.Select(row => (int)side.Samples.Rows!.Inputs[0].Numbers[row]).ToArray() ?? []);
+    private static int[][] ListSides(SiteSplit split) => [ListRows(split.Train), ListRows(split.Validation), ListRows(split.Test)];
+
+    private static int[] ListRows(Selection? side) =>
+        side?.Rows.Select(row => (int)side.Samples.Rows!.Inputs[0].Numbers[row]).ToArray() ?? [];
 
     private int[][][] ReadEveryWay(SimulationJob job) => Array.ConvertAll(Read(job), ListSides);
 

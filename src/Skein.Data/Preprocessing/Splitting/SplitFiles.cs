@@ -12,7 +12,11 @@ internal static class SplitFiles
     public static SplitSources<DataFile> CreateSources(IEnumerable<DataFile> files, bool anywhere, List<Notice> notices)
     {
         bool leavesTraining = files.Any(file => FindRole(file) == RowRole.Training);
-        return new(file => leavesTraining ? FindRole(file) : RowRole.Training, NameOf, notices.Add) { PlaceOf = PlaceOf };
+        return new(file => leavesTraining ? FindRole(file) : RowRole.Training, NameOf, notices.Add)
+        {
+            PlaceOf = PlaceOf,
+            FindDefect = FindEmptiness,
+        };
 
         RowRole FindRole(DataFile file) => RoleOf(file, anywhere) ?? RowRole.Training;
     }
@@ -28,10 +32,8 @@ internal static class SplitFiles
     {
         // Beside claims_train.csv, claims_test.csv is a split; on its own, blood_test.csv is not.
         bool hasTraining = listed.Any(static file => RoleOf(file, anywhere: true) == RowRole.Training);
-        SplitSources<DataFile> sources = CreateSources(ListUntested(listed, testData), hasTraining, notices) with
-        {
-            FindDefect = files => open(files).HasValues(plan.Roles.Target) ? null : $"it has no values of '{plan.Roles.Target}'",
-        };
+        SplitSources<DataFile> sources = CreateSources(ListUntested(listed, testData), hasTraining, notices);
+        sources = sources with { FindDefect = files => FindEmptiness(files) ?? FindMissingTarget(files) };
         string? drawingOption = plan switch
         {
             { Refit: true } => "--refit",
@@ -40,6 +42,9 @@ internal static class SplitFiles
             _ => null,
         };
         return sources.Choose(listed, testData, hasTest => hasTest ? drawingOption : null);
+
+        string? FindMissingTarget(DataFile[] files) =>
+            open(files).HasValues(plan.Roles.Target) ? null : $"it has no values of '{plan.Roles.Target}'";
     }
 
     /// <summary>Returns a text that is the same for all paths to a file.</summary>
@@ -91,6 +96,8 @@ internal static class SplitFiles
     /// <param name="anywhere">Whether a word counts among others too, as in claims_test.csv.</param>
     public static RowRole? RoleOf(DataFile file, bool anywhere) => file.Folder.Split('/').Append(Path.GetFileName(file.Name))
         .Select(name => anywhere ? SplitNames.LastIn(name) : SplitNames.HeldOut(name)).FirstOrDefault(static role => role is not null);
+
+    private static string? FindEmptiness(DataFile[] files) => files.Any(static file => file.Length > 0) ? null : "it is empty";
 
     private static IEnumerable<DataFile> ListUntested(IReadOnlyList<DataFile> listed, DataFile[]? testData)
     {

@@ -34,6 +34,21 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
         return Task.Schema.Image is null ? ReadTables(training) : ReadImages(training);
     }
 
+    /// <summary>Returns the data of a simulation that trains nothing: the test split, else the validation split, else all.</summary>
+    /// <exception cref="UsageException">The data is bad.</exception>
+    public PartyFile ChooseScored(ColumnRoles roles)
+    {
+        var file = new PartyFile(Files.Test ?? Files.Train, Options, SourceColumn, NoticeLog.Raise) { Roles = roles };
+        if (!Rules.SharesHoldOut || Named.Test is not null) return file;
+
+        // The reader of images chooses among their splits.
+        if (Task.Schema.Image is not null) return file with { Path = Named.Data };
+        SplitSides<DataFile> files = Usage.OfData(ListTables);
+        return files.Test is []
+            ? file with { Path = Files.Train, Files = files.Training }
+            : file with { Path = SplitFiles.NameOf(files.Test), Files = files.Test };
+    }
+
     private SiteSplit ReadTables(PartyFile training)
     {
         if (!Rules.SharesHoldOut)
@@ -87,7 +102,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
         List<Notice> notices = [];
         DataFile[] listed = Files.ListTableFiles(notices);
         DataFile[]? testData = Named.Test is null ? null : [.. LocalFiles.Find(Named.Test, [])];
-        var plan = new TablePlan(new(Task.Schema.Target.Name)) { ValidationSplit = Share };
+        var plan = new TablePlan(new(Task.Schema.Target.Name)) { ValidationSplit = Share, Refit = Task.Refits };
         return Settle(SplitFiles.Choose(listed, testData, plan, Open, notices), notices);
 
         Table Open(DataFile[] files) => Table.FromFiles(SplitFiles.NameOf(files), files, Task.Schema.Follow(Options));

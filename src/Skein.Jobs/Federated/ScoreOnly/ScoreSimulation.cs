@@ -6,7 +6,7 @@ using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
-/// <summary>Scores a model on all rows of a simulation, and on those of each client. It writes no model.</summary>
+/// <summary>Scores a model on the rows of a simulation, and on those of each client. It writes no model.</summary>
 /// <remarks>It does not mask the clients' sums, because masks change no total.</remarks>
 internal sealed class ScoreSimulation(SimulationJob job, ScoreRequest request, ClientSplit split)
 {
@@ -18,9 +18,12 @@ internal sealed class ScoreSimulation(SimulationJob job, ScoreRequest request, C
         var clock = Stopwatch.StartNew();
         var task = SchemaFederation.Of(job);
         using var model = new ScoringModel(task, request.Model);
-        var files = OwnFiles.Find(job.Data!, job.TestData);
-        var roles = new ColumnRoles(task.Schema.Target.Name) { Group = job.GroupColumn };
-        var scored = new Selection(task.Read(files.Test ?? files.Train, job.TableOptions, split.Column, roles));
+        var sources = new SiteSources(task, OwnFiles.Find(job.Data!, job.TestData), job.TableOptions, task.Rules)
+        {
+            SourceColumn = split.Column,
+        };
+        PartyFile file = sources.ChooseScored(new(task.Schema.Target.Name) { Group = job.GroupColumn });
+        var scored = new Selection(task.Read(file));
         (IReadOnlyList<IReadOnlyList<int>> clients, string[]? names) = Divide(task, scored);
         if (job.Privacy.SecureAggregation && clients.Count < FewestSecureClients)
         {
@@ -40,7 +43,7 @@ internal sealed class ScoreSimulation(SimulationJob job, ScoreRequest request, C
             Protection = job.Privacy,
         });
         foreach (Notice notice in request.Notices.Concat(TrainedSamples.CheckScored(request.Model, test))) NoticeLog.Raise(notice);
-        if (files.Test is not null) NoticeLog.Raise(NoticeCode.HeldOutRows, $"only {files.Test} is scored, and {files.Train} is not read");
+        if (file.Path != job.Data) NoticeLog.Raise(NoticeCode.HeldOutRows, $"only {file.Path} is scored, and no other data of {job.Data}");
 
         TaskScore score = model.Score(new(test, null, test) { TestBlocks = scored.ListGroupBlocks() });
         IReadOnlyDictionary<string, double>[] ofClients = [.. clients.Select(ScoreClient)];

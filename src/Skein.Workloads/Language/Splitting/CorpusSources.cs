@@ -30,10 +30,7 @@ internal sealed record CorpusSources(CorpusFiles Training, CorpusFiles? Validati
         RowRole?[] named = Array.ConvertAll(corpus.Files, static file => SplitFiles.RoleOf(file, anywhere: true));
         bool areTitles = corpus.IsText && 2 * named.Count(static role => role is null) > named.Length;
         bool hasTraining = named.Contains(RowRole.Training) && !areTitles;
-        return SplitFiles.CreateSources(corpus.Files, hasTraining, request.Notices) with
-        {
-            FindDefect = static files => files.Any(static file => file.Length > 0) ? null : "it is empty",
-        };
+        return SplitFiles.CreateSources(corpus.Files, hasTraining, request.Notices);
     }
 
     /// <summary>Says how the test samples are chosen.</summary>
