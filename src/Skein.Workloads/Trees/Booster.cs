@@ -54,6 +54,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     private float[] gradients = [], hessians = [];
     private nint handle;
     private int rounds, roundsOfHandle;
+    private int? loneWorkerRows;
 
     public TreeNetwork Network => network;
 
@@ -90,12 +91,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         if (text is not null && plan.Training.Groups is not null) text = text with { Trees = Prune(text.Trees) };
         Span<double> sums = [Measure(training, 0), Measure(stopping, 1)];
         network.Sum(sums);
-        if (text is not null && plan.Sites is not null)
-        {
-            // LightGBM writes the number of this rank's rows into a tree without splits.
-            text = text with { Trees = [.. text.Trees.Select(static one => one.Splits.Count > 0 ? one : Tree.Constant(one.Leaves[0]))] };
-        }
-
+        if (text is not null) text = text with { Trees = [.. text.Trees.Select(RemoveLocalCount)] };
         if (isFirst && firstScores is not null)
         {
             text = text! with { Trees = [.. text!.Trees.Zip(firstScores, static (tree, first) => tree.WithValues(x => x + first))] };
@@ -125,6 +121,17 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
             plan.Parameters($"{first} {objective} {layout} tree_learner=data pre_partition=true num_machines={network.Machines}");
         network.Check(LightGbm.CreateBooster(training.Dataset, parameters, out handle));
         if (stopping.Dataset != 0) network.Check(LightGbm.AddValidation(handle, stopping.Dataset));
+    }
+
+    // LightGBM writes the number of this rank's rows into a tree without splits, so the ranks' models would differ. Workers write the
+    // number of a lone worker's first booster instead, which gives them its checksum.
+    private Tree RemoveLocalCount(Tree tree)
+    {
+        if (tree.Splits.Count > 0) return tree;
+        if (plan.Sites is not null) return Tree.Constant(tree.Leaves[0]);
+        if (network.Size == 1) return tree;
+        loneWorkerRows ??= plan.Training.StretchesOf(rank: 0, ranks: 2).Count();
+        return tree.WithLeafCounts(loneWorkerRows.Value);
     }
 
     // LightGBM has already added the unpruned trees to its scores, and cannot replace them. So another booster continues.

@@ -88,6 +88,9 @@ internal sealed class Tree
     /// <summary>Returns this tree with other indices for its features.</summary>
     public Tree WithFeatures(Func<int, int> change) => With("split_feature", change);
 
+    /// <summary>Returns this tree with another number of rows in each leaf.</summary>
+    public Tree WithLeafCounts(int rows) => With<int>("leaf_count", _ => rows);
+
     /// <summary>Adds each row's leaf value to its score.</summary>
     /// <param name="features">The rows' features, [n, width].</param>
     /// <param name="width">The number of features.</param>

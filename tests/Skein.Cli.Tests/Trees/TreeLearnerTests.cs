@@ -31,6 +31,22 @@ public sealed class TreeLearnerTests : IDisposable
     }
 
     [Fact]
+    public async Task A_tree_without_splits_is_the_same_on_any_ranks()
+    {
+        // No split on x helps to find the class c.
+        IEnumerable<string> rows = Enumerable.Range(0, 301).Select(static x => $"{x}.5,{(x % 3 == 0 ? "c" : x < 150 ? "a" : "b")}");
+        string path = TaskSamples.Lines(table.PathOf(""), "rows.csv", rows.Prepend("x,y"));
+        JobSpec job = TreeTable.Job(path, "min_gain_to_split=20") with { Trees = 2 };
+        using TaskData data = await TreeTable.LoadAsync(job);
+
+        string one = TreeTable.Fit(job, data, 1).Text;
+
+        Assert.Contains("\nnum_leaves=1\n", one);
+        Assert.Equal(one, TreeTable.Fit(job, data, 2).Text);
+        Assert.Equal(one, TreeTable.Fit(job, data, 3).Text);
+    }
+
+    [Fact]
     public async Task More_workers_than_rows_give_the_same_trees()
     {
         JobSpec job = TreeTable.Job(TaskSamples.Lines(table.PathOf(""), "tiny.csv", ["x,y", "1.5,1.5", "2.5,2.5", "3.5,7.5", "4.5,9.5"]));
