@@ -1,6 +1,5 @@
 using System.Diagnostics;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 using Skein.Training.Data;
 using Skein.Workloads.Tasks;
 
