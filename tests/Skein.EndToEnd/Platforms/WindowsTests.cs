@@ -184,7 +184,9 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
 
         using var client = new HttpClient();
         Assert.Contains("<html", await client.GetStringAsync(new Uri(dashboard.Output[0])));
-        Assert.Equal(2, Directory.GetDirectories(PathOf("study")).Count(static trial => File.Exists($"{trial}/summary.json")));
+        string[] finished = [.. Directory.GetDirectories(PathOf("study")).Where(static run => File.Exists($"{run}/summary.json"))];
+        Assert.Contains(PathOf("study/defaults"), finished);
+        Assert.Equal(2, finished.Count(static run => Path.GetFileName(run) != "defaults"));
     }
 
     [Fact]
