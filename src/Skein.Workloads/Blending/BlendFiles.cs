@@ -36,7 +36,7 @@ internal static class BlendFiles
         };
     }
 
-    /// <summary>Returns a candidate with the sizes that it has in a saved blend; null if it is no part of that.</summary>
+    /// <summary>Returns a candidate with the sizes that it has in a saved blend; null if the blend lacks it.</summary>
     /// <exception cref="InvalidDataException">The list of candidates is damaged.</exception>
     public static Candidate? FindCandidate(ModelDescription description, string name)
     {

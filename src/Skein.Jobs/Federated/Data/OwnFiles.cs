@@ -54,7 +54,7 @@ public sealed record OwnFiles(string Train, string? Test)
     private static DataFile PlaceBelow(string entry, DataFile file) =>
         Directory.Exists(entry) ? file with { Folder = $"{Path.GetFileName(entry)}/{file.Folder}".TrimEnd('/') } : file;
 
-    // A script eval.py or a folder dev beside train.csv is no split.
+    // A script eval.py or a folder dev beside train.csv is not a split.
     private bool IsValidationTable(string entry)
     {
         if (SplitNames.Parse(StemOf(entry)) is not (RowRole.Validation, "")) return false;
