@@ -176,7 +176,7 @@ public sealed class JobReplay
 
     private void CheckFolds(TrainOptions options)
     {
-        bool hasUnrecordedFits = segments.Count > 1 || options.Strategy is AutoTraining || options.Spec.ElasticBatch is not null;
+        bool hasUnrecordedFits = segments.Count > 1 || options.Strategy.ChoosesMethod || options.Spec.ElasticBatch is not null;
         if (!hasUnrecordedFits || !File.Exists(Path.Combine(run, RunFiles.Folds))) return;
         throw new UsageException(
             "the run used --folds or --refit while its workers or its strategy changed, which only its final fit records, so it cannot be "

@@ -11,6 +11,8 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
 
     public static StrategyKind Kind { get; } = new(Auto, Strategies.Auto, static (spec, asked) => asked with { Strategy = Read(spec) });
 
+    public override bool ChoosesMethod => true;
+
     public override bool ScoresTogether => true;
 
     public override bool IsElastic => true;

@@ -16,6 +16,8 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
 
     public override bool SharesLosses => true;
 
+    public override bool AllowsSmallerTeam => true;
+
     public override bool ScoresTogether => backups == 0;
 
     public override bool DividesRows => backups == 0 && asked.Compression is null;

@@ -18,6 +18,13 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 
     public static StrategyKind Kind { get; } = new(ParameterServer, Strategies.ParameterServer, Read);
 
+    public override bool HasServers => true;
+
+    public override bool NeedsEveryWorker => false;
+
+    // The launcher needs the defaults that suit the data, for the servers' optimizer.
+    public override bool PreparesDataOnWorkers => false;
+
     public override bool HasGroup => server.Aggregate > 1;
 
     public override bool CanValidate => !server.Balance;

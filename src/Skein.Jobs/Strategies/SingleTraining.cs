@@ -13,6 +13,12 @@ internal sealed class SingleTraining() : TrainStrategy("single")
 
     public override bool HasGroup => false;
 
+    public override bool NeedsEveryWorker => true;
+
+    public override bool HoldsState => true;
+
+    public override bool ScoresInPlace => true;
+
     public override bool IsExact => true;
 
     public override string? WhyNotRepeatable => null;

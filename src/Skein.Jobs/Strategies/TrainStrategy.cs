@@ -5,7 +5,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>A strategy of <c>skein train</c> with its options, checked. Immutable.</summary>
+/// <summary>
+/// A strategy of <c>skein train</c> with its options, checked. Its properties declare what it supports: other code reads them instead of
+/// testing its type, and a test compares the support matrix with them. Immutable.
+/// </summary>
 /// <param name="name">As <c>--strategy</c> names it.</param>
 internal abstract class TrainStrategy(string name)
 {
@@ -23,6 +26,27 @@ internal abstract class TrainStrategy(string name)
 
     /// <summary>True when the workers are a process group.</summary>
     public virtual bool HasGroup => true;
+
+    /// <summary>True when the workers' ranks are fixed: the end of any of them ends a job that is not elastic.</summary>
+    public virtual bool NeedsEveryWorker => HasGroup;
+
+    /// <summary>True when the workers hold the training state, rather than servers or storage that may outlive them.</summary>
+    public virtual bool HoldsState => HasGroup;
+
+    /// <summary>True when the launcher also starts servers, which workers of other commands can join.</summary>
+    public virtual bool HasServers => false;
+
+    /// <summary>True when the workers can prepare the data together after their rendezvous, instead of their launcher.</summary>
+    public virtual bool PreparesDataOnWorkers => HasGroup;
+
+    /// <summary>True when each worker ends with the trained model in its own module.</summary>
+    public virtual bool ScoresInPlace => ScoresTogether;
+
+    /// <summary>True when a team of fewer workers can fit the model while the others wait.</summary>
+    public virtual bool AllowsSmallerTeam => false;
+
+    /// <summary>True when the strategy chooses its method by timing.</summary>
+    public virtual bool ChoosesMethod => false;
 
     /// <summary>False for a worker that keeps no records, checkpoints or results, because another process does.</summary>
     public virtual bool HasRunDirectory => true;

@@ -37,8 +37,8 @@ internal sealed class GenerationData(TrainOptions options, bool isElastic) : IDi
         if (ranks.Size > 1 && job.Data is { Options.Data.Length: > 0 } data) Usage.Refusing(Usage.IsBadData, () => data.CheckSame(ranks));
         if (job.Spec.LocalData) DataListing.GatherLocalFiles(ranks);
         bool spansHosts = worker.Place.LocalWorldSize < worker.Place.WorldSize;
-        bool hasReplicas = job.Strategy is DataParallelTraining or AutoTraining;
-        if (spansHosts && hasReplicas) SharedOptions.Check(job.Spec, ranks, hasJoiners: false);
+        bool choosesTogether = job.Strategy.AllowsSmallerTeam || job.Strategy.ChoosesMethod;
+        if (spansHosts && choosesTogether) SharedOptions.Check(job.Spec, ranks, hasJoiners: false);
     }
 
     public void Dispose()

@@ -102,7 +102,7 @@ internal sealed class MemoryAdvice(TrainOptions job, Func<MemoryUse, double> est
         yield return new("--activation-checkpointing", static use => use with { RecomputesActivations = true });
         bool mayShard = asked.Mesh[MeshShape.Data] > 1 && job.Compression is null;
         if (mayShard && job.StrategyKind == DataParallelTraining.Kind) yield return new("--strategy sharded", Shard);
-        if (mayShard && job.Strategy is MeshTraining) yield return new("--zero 3", Shard);
+        if (mayShard && job.StrategyKind.Accepts("--zero")) yield return new("--zero 3", Shard);
         foreach (Saving saving in ListAccumulations()) yield return saving;
         if (asked.Lora is null && asked.Mesh[MeshShape.Tensor] == 1)
         {

@@ -97,8 +97,7 @@ internal sealed class NetworkFit : WorkerFit
 
     public override long Steps => fit.Steps;
 
-    // Otherwise parameter servers or functions hold the state, and may outlive this worker.
-    public override bool HasState => fit.HasState && Options.Strategy is SingleTraining or { HasGroup: true };
+    public override bool HasState => fit.HasState && Options.Strategy.HoldsState;
 
     public override TrainingCheckpoints? Checkpoints => fit.Checkpoints;
 

@@ -140,7 +140,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
         var file = new StatusFile(WorkerOutcome.Locate(worker.Options, worker.Place, run)) { Continues = continues };
         if (OwnedDirectory is null)
         {
-            bool isNeeded = WorkerOutcome.NeedsEveryWorker(worker.Options.Strategy);
+            bool isNeeded = worker.Options.Strategy.NeedsEveryWorker;
             Status.Enter(file, worker.Place, isNeeded ? WorkerRole.Member : WorkerRole.Dispensable);
             return;
         }

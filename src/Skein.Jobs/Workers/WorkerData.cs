@@ -52,8 +52,7 @@ internal static class WorkerData
         foreach (Notice notice in DataReport.NoticesIn(report)) HostProcess.WriteNotice(notice);
     }
 
-    // The launcher of parameter servers needs the defaults that suit the data, for the servers' optimizer.
     private static bool IsLeftToRanks(TrainOptions job) => job.Task.Traits.DividesData
-        && job.Strategy is { HasGroup: true } and not (ServerTraining or FunctionTraining)
+        && job.Strategy.PreparesDataOnWorkers
         && (job.WorldSize > 1 || job.Elastic is not null);
 }

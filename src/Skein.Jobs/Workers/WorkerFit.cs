@@ -180,7 +180,7 @@ internal abstract class WorkerFit : IWorkerFit
     // On one host, ranks wait for each other's share of the cores, which fewer machines would not help.
     private void AdviseOnCommunication(RankUsage[] usage)
     {
-        bool fitsTogether = Options.Strategy is DataParallelTraining && (FitWorkers ?? usage.Length) == usage.Length;
+        bool fitsTogether = Options.Strategy.AllowsSmallerTeam && (FitWorkers ?? usage.Length) == usage.Length;
         if (fitsTogether && Worker.Group is { WorldSize: > 1 } group) CommunicationAdvice.NoteWaiting(Worker, group, usage);
     }
 }

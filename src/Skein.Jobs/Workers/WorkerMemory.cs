@@ -111,7 +111,7 @@ internal static class WorkerMemory
         {
             Model = job.Model,
             Workers = job.WorldSize,
-            DividesRows = job.Strategy is SingleTraining or { DividesRows: true },
+            DividesRows = job.WorldSize == 1 || job.Strategy.DividesRows,
             Lora = job.Lora,
             IsBFloat16 = job.Precision == "bf16",
             IsMixed = PrecisionSettings.MixedOf(job.Precision) is not null,

@@ -14,7 +14,7 @@ internal static class WorkerOutcome
         if (options.Strategy.HasRunDirectory && CheckpointSettings.RunOf(options.RunDirectory) is { } run)
         {
             ProcessGroupOptions place = LauncherEnvironment.Read();
-            WorkerRole role = NeedsEveryWorker(options.Strategy) ? WorkerRole.Starting : WorkerRole.Dispensable;
+            WorkerRole role = options.Strategy.NeedsEveryWorker ? WorkerRole.Starting : WorkerRole.Dispensable;
             status.Enter(new(Locate(options, place, run)), place, role);
         }
 
@@ -39,10 +39,6 @@ internal static class WorkerOutcome
 
         void OnExit(object? sender, EventArgs arguments) => status.Fail(StatusFile.Interrupted);
     }
-
-    /// <summary>Returns whether the end of any worker ends a job that is not elastic.</summary>
-    public static bool NeedsEveryWorker(TrainStrategy strategy) =>
-        strategy is SingleTraining or ({ HasGroup: true } and not ServerTraining);
 
     /// <summary>Returns where a job keeps its status, given this node's run directory.</summary>
     public static StatusPlace Locate(TrainOptions options, ProcessGroupOptions place, string directory)

@@ -40,12 +40,10 @@ internal sealed class TrainerCalls(TrainerState state)
         {
             return body(cancellationToken);
         }
-        catch (CollectiveMismatchException error) when (state.Strategy is ShardedDataParallel { Layout.ForwardIsCollective: true })
+        catch (CollectiveMismatchException error)
+            when (state.Strategy is { Traits.MismatchRemedy: { } remedy, Layout.ForwardIsCollective: true })
         {
-            throw new CollectiveMismatchException(
-                $"{error.Message}. Under ZeRO stage 3, all ranks must call the model equally often: decode for a fixed number of steps, "
-                + "or evaluate and predict inside a ShardedDataParallel.GatherParameters() scope",
-                error);
+            throw new CollectiveMismatchException($"{error.Message}. {remedy}", error);
         }
         catch (PeerLostException)
         {

@@ -44,7 +44,7 @@ public sealed class GradualPruning : ITrainerCallback, IDisposable
     public void OnFitStart(FitContext fit)
     {
         ArgumentNullException.ThrowIfNull(fit);
-        if (!fit.Strategy.StepsInLockstep)
+        if (!fit.Strategy.Traits.StepsInLockstep)
         {
             throw new NotSupportedException(
                 $"gradual pruning needs the same weights on all ranks in every step, which {fit.Strategy.GetType().Name} does not give: "

@@ -46,9 +46,7 @@ public sealed class QuantizationAwareTraining : ITrainerCallback
             fit.ExtraState.Register(name, () => ranges[index], saved => ranges[index] = saved);
         }
 
-        var running = fit.Strategy is PipelineParallel pipeline
-            ? pipeline.ModulesOfStage(fit.Model)
-            : ModuleTree.Named(fit.Model).Prepend(("", fit.Model));
+        var running = fit.Strategy.ListLocalModules(fit.Model);
         foreach ((string path, nn.Module<Tensor, Tensor> layer) in LayersOf(running))
         {
             int index = Array.IndexOf(paths, path);
@@ -61,7 +59,7 @@ public sealed class QuantizationAwareTraining : ITrainerCallback
     {
         ArgumentNullException.ThrowIfNull(fit);
         // Ranges change only between steps, so a step does not depend on how its batch is split among ranks and micro-batches.
-        if (fit.Strategy.StepsInLockstep) TakeLargest(fit.Strategy, observed);
+        if (fit.Strategy.Traits.StepsInLockstep) TakeLargest(fit.Strategy, observed);
 
         // A short memory at first, when the activations change quickly.
         double momentum = Math.Min(Momentum, updates / (updates + 10));
@@ -79,7 +77,7 @@ public sealed class QuantizationAwareTraining : ITrainerCallback
     {
         ArgumentNullException.ThrowIfNull(fit);
         Detach();
-        if (!fit.Strategy.StepsInLockstep) TakeLargest(fit.Strategy, ranges);
+        if (!fit.Strategy.Traits.StepsInLockstep) TakeLargest(fit.Strategy, ranges);
     }
 
     /// <inheritdoc/>

@@ -36,8 +36,8 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     public void OnComplete()
     {
         // Other strategies build one model from the ranks' parts or copies, so a comparison would show nothing.
-        bool sharesGradients = strategy.StepsInLockstep || strategy is AutoStrategy;
-        bool areReplicas = strategy is GroupStrategy { DividesParameters: false } && (sharesGradients || !hasStepped);
+        bool sharesGradients = strategy.Traits.StepsInLockstep || strategy.Traits.FallsBackToLockstep;
+        bool areReplicas = strategy.Traits.HasReplicas && (sharesGradients || !hasStepped);
         if (strategy.WorldSize == 1 || !areReplicas)
         {
             WarnIfNeverStepped();

@@ -30,6 +30,13 @@ public abstract partial class GroupStrategy
     /// <inheritdoc/>
     public sealed override int WorldSize => Group.WorldSize;
 
+    internal override StrategyTraits Traits => base.Traits with
+    {
+        StepsInLockstep = !AveragesParameters,
+        HasReplicas = !DividesParameters,
+        CanBeNested = !AveragesParameters,
+    };
+
     /// <summary>
     /// Lets the ranks meet after they have updated their parameters. A loss is told by the next step, since this one is done and counts.
     /// </summary>

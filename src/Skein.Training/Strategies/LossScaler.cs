@@ -25,11 +25,11 @@ internal sealed class LossScaler(MixedPrecision options)
     /// <exception cref="NotSupportedException">They do not.</exception>
     public static void CheckSupport(Strategy strategy)
     {
-        while (strategy is ModelParallelStrategy outer) strategy = outer.Inner;
+        while (strategy.NestedStrategy is { } inner) strategy = inner;
+        string? obstacle = null;
         // Error feedback would carry one step's scale into the next.
-        string? obstacle = !strategy.StepsInLockstep ? $"the ranks of {strategy.GetType().Name} do not share one gradient in every step"
-            : strategy is DataParallel { Compression: not null } ? "gradients are compressed"
-            : null;
+        if (strategy.Traits.CompressesGradients) obstacle = "gradients are compressed";
+        if (!strategy.Traits.StepsInLockstep) obstacle = $"the ranks of {strategy.GetType().Name} do not share one gradient in every step";
         if (obstacle is null) return;
         throw new NotSupportedException(
             $"float16 loss scaling is not supported, because {obstacle}: use {nameof(MixedPrecision)}.{nameof(MixedPrecision.BFloat16)}");

@@ -20,7 +20,7 @@ public abstract partial class ModelParallelStrategy
         Inner.CompleteGradients = Complete;
         Choices = Inner.Choices;
         Others = new RanksOfGroups([group, .. Inner.Others.Groups]);
-        if (Inner is SingleProcess or TensorParallel || (Inner is GroupStrategy && !Inner.AveragesParameters)) return;
+        if (Inner.Traits.CanBeNested) return;
         throw new ArgumentException(
             $"{Inner.GetType().Name} cannot be the inner strategy of a model-parallel strategy, because its ranks do not step in lockstep: "
             + $"use {nameof(DataParallel)} or another strategy that synchronizes gradients in every step",
@@ -41,6 +41,15 @@ public abstract partial class ModelParallelStrategy
 
     /// <summary>The ranks that divide a model.</summary>
     private protected ProcessGroup Group { get; }
+
+    internal override Strategy NestedStrategy => Inner;
+
+    internal override StrategyTraits Traits => base.Traits with
+    {
+        StepsInLockstep = true,
+        AcceptsNccl = true,
+        NeedsOneDevice = true,
+    };
 
     /// <summary>See <see cref="Strategy.CompleteGradients"/>.</summary>
     private protected virtual bool Complete(IEnumerable<Parameter> parameters) => CompleteGradients?.Invoke(parameters) ?? true;

@@ -11,6 +11,16 @@ public sealed partial class SingleProcess
     /// <inheritdoc/>
     public override int WorldSize => 1;
 
+    internal override StrategyTraits Traits => base.Traits with
+    {
+        StepsInLockstep = true,
+        AcceptsUnequalShares = true,
+        AcceptsSparseGradients = true,
+        AcceptsUnfreezing = true,
+        AcceptsAnyDefaultDevice = true,
+        CanBeNested = true,
+    };
+
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged) => ParameterData.CheckPresent(model);
 

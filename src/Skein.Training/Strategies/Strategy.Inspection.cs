@@ -16,12 +16,7 @@ public abstract partial class Strategy
     internal bool KeepsSparseGradients { get; private set; }
 
     /// <summary>The number of data-parallel ranks that run their passes at the same time, and so can call collectives in them.</summary>
-    internal int JointRanks => this switch
-    {
-        BackupWorkers => 1,
-        ParameterServerStrategy { Synchronous: true, AssignsSamplesDynamically: false } => WorldSize,
-        _ => Others.Groups.Count > 0 ? WorldSize : 1,
-    };
+    internal int JointRanks => Traits.RunsPassesTogether ? WorldSize : 1;
 
     /// <summary>Whether a trainer is attaching the model. Unlike a custom loop, it can repeat a step's passes.</summary>
     private protected bool IsAttachingForTrainer { get; private set; }
@@ -47,11 +42,11 @@ public abstract partial class Strategy
     private void Inspect(nn.Module attached, Parameter[] trained)
     {
         synchronizedNorms = BatchNormHooks.InstallAll(attached);
-        KeepsSparseGradients = this is SingleProcess or DataParallel { Compression: null }
+        KeepsSparseGradients = Traits.AcceptsSparseGradients
             && trained.All(static parameter => parameter.device_type == DeviceType.CPU && !MasterWeights.IsNeededFor(parameter));
         if (finiteCheck is not null) return;
         ParameterData.CheckPresent(attached);
-        if (this is DataParallel or AutoStrategy or ShardedDataParallel && WorldSize > 1) RenormalizedTables.Refuse(attached);
+        if (Traits.ExchangesOnlyGradients && WorldSize > 1) RenormalizedTables.Refuse(attached);
         finiteCheck = new FiniteModelCheck(this, attached);
         if (UninitializedNorms.Describe(attached) is { } warning) LoopCheck.Warn(warning);
     }
@@ -59,8 +54,7 @@ public abstract partial class Strategy
     private void CheckModel(TrainingStep step)
     {
         foreach ((string name, BatchNormHooks hooks) in synchronizedNorms) hooks.CheckCalled(name);
-        // These use whatever gradients a custom loop has computed.
-        bool followsUnfreezing = step.Batch is null && this is SingleProcess or ParameterServerStrategy;
+        bool followsUnfreezing = step.Batch is null && Traits.AcceptsUnfreezing;
         if (!followsUnfreezing) changeCheck?.CheckFrozen();
         changeCheck?.CheckWrites();
     }

@@ -26,12 +26,11 @@ public abstract partial class Strategy
     /// <summary>Whether the strategy reads <see cref="DeferredWeights"/> itself, so that attaching must not load them whole.</summary>
     protected virtual bool ReadsDeferredWeights => false;
 
-    /// <summary>Whether all ranks finish each step together, with the same model.</summary>
-    internal bool StepsInLockstep =>
-        this is SingleProcess or ModelParallelStrategy or (GroupStrategy and not BackupWorkers) && !AveragesParameters;
+    /// <summary>What this strategy supports and needs.</summary>
+    internal virtual StrategyTraits Traits => new() { RunsPassesTogether = Others.Groups.Count > 0 };
 
-    /// <summary>Whether the ranks may take unequal shares of a batch, because the step weights each rank by its share.</summary>
-    internal bool AcceptsUnequalShares => this is SingleProcess or DataParallel or ShardedDataParallel or LocalSgd or AutoStrategy;
+    /// <summary>The strategy that synchronizes this rank's partition of the model; null unless this one partitions it.</summary>
+    internal virtual Strategy? NestedStrategy => null;
 
     /// <summary>This rank's share of the batch divided by an equal share: the weight of its parameters in a mean over the ranks.</summary>
     internal double RelativeShare { get; set; } = 1;
@@ -55,7 +54,7 @@ public abstract partial class Strategy
     protected internal bool AveragesParameters { get; protected init; }
 
     /// <summary>Whether the ranks' parameters may differ now. A strategy that changes its method may average them only at times.</summary>
-    internal bool HasLocalParameters => this is AutoStrategy auto ? auto.Method.IsLocal : AveragesParameters;
+    internal virtual bool HasLocalParameters => AveragesParameters;
 
     /// <summary>Why the current fit would be harmed if the strategy chose local steps by itself; null if it would not.</summary>
     internal string? ObstacleToLocalSteps { get; set; }
@@ -200,6 +199,13 @@ public abstract partial class Strategy
     /// checkpoint. A strategy that remembers stop requests across steps must reset them here.
     /// </summary>
     protected internal virtual void ClearStopRequest() { }
+
+    /// <summary>Called on every rank before a restore, so that <see cref="State"/> can list the tensors that were saved.</summary>
+    internal virtual void PrepareToRestore(TrainingState saved) { }
+
+    /// <summary>Enumerates the model and its submodules by name, as far as this rank runs them.</summary>
+    internal virtual IEnumerable<(string Name, nn.Module Module)> ListLocalModules(nn.Module model) =>
+        ModuleTree.Named(model).Prepend(("", model));
 
     /// <summary>
     /// Called on every rank after the parameters and <see cref="State"/> were restored, to rebuild whatever is derived from them.

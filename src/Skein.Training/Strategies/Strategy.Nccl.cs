@@ -16,16 +16,16 @@ public abstract partial class Strategy
     private void ConnectNccl(nn.Module model)
     {
         if (Others.Groups is not [{ Backend: CollectiveBackend.Nccl } group, ..]) return;
-        if (this is not (DataParallel { Compression: null } or ShardedDataParallel or ModelParallelStrategy))
+        if (!Traits.AcceptsNccl)
         {
             throw new NotSupportedException(
-                $"{(this is DataParallel ? "gradient compression" : GetType().Name)} cannot use NCCL: use the host backend");
+                $"{(Traits.CompressesGradients ? "gradient compression" : GetType().Name)} cannot use NCCL: use the host backend");
         }
 
         if (this.model is not null) return;
         ModelParameters.CheckOneDevice(model, "NCCL");
         _ = TensorBackend.Of(group, model.parameters().FirstOrDefault()?.device ?? CPU);
-        if (group.Job.Options.Elastic is null || this is ModelParallelStrategy) return;
+        if (group.Job.Options.Elastic is null || NestedStrategy is not null) return;
         statistics =
         [
             .. model.named_buffers()

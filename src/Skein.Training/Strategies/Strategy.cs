@@ -318,15 +318,14 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     private void CheckDevices(nn.Module model)
     {
         // Buffers for collectives and checkpoints are created without a device, and must be in host memory.
-        if (this is not SingleProcess && get_default_device() is { type: not DeviceType.CPU } device)
+        if (!Traits.AcceptsAnyDefaultDevice && get_default_device() is { type: not DeviceType.CPU } device)
         {
             throw new NotSupportedException(
                 $"{GetType().Name} needs the CPU as the default device, but it is {device}: call model.to(device) instead of "
                 + "torch.set_default_device");
         }
 
-        bool needsOneDevice = this is ModelParallelStrategy or LocalSgd or LocalSgdDriver or AutoStrategy;
-        if (needsOneDevice) ModelParameters.CheckOneDevice(model, GetType().Name);
+        if (Traits.NeedsOneDevice) ModelParameters.CheckOneDevice(model, GetType().Name);
         // TorchSharp's Linear moves only its own parameters.
         foreach ((string name, LoraAdapter adapter) in Lora.Adapters(model))
         {
@@ -339,8 +338,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
 
     private void CheckAdapters(nn.Module model)
     {
-        if (this is TensorParallel or IServedModel) Lora.Refuse(model, GetType().Name);
-        (this as ModelParallelStrategy)?.Inner.CheckAdapters(model);
+        if (Traits.RefusesLora) Lora.Refuse(model, GetType().Name);
+        NestedStrategy?.CheckAdapters(model);
     }
 
     /// <summary>Leaves the job cleanly and frees the strategy's memory. A process group supplied by the caller stays open.</summary>

@@ -59,7 +59,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     /// <exception cref="NotSupportedException">Balancing was requested, and the strategy or the batch size rules it out.</exception>
     public void Open(int batchSize, int accumulation)
     {
-        if (!Strategy.AcceptsUnequalShares)
+        if (!Strategy.Traits.AcceptsUnequalShares)
         {
             RuleOut($"{Strategy.GetType().Name} needs equal shares: use DataParallel, AutoStrategy, ShardedDataParallel or LocalSgd");
             return;

@@ -68,6 +68,16 @@ public sealed class AutoStrategy : GroupStrategy
     /// <inheritdoc/>
     protected override bool ReplicasAreEqual => inner is not LocalSgd { HasUnsynchronizedSteps: true };
 
+    internal override bool HasLocalParameters => Method.IsLocal;
+
+    internal override StrategyTraits Traits => base.Traits with
+    {
+        FallsBackToLockstep = true,
+        ExchangesOnlyGradients = true,
+        AcceptsUnequalShares = true,
+        NeedsOneDevice = true,
+    };
+
     /// <inheritdoc/>
     public override IEnumerable<StateTensor> State(nn.Module model) =>
         [.. inner?.State(model) ?? base.State(model), StateTensor.OfNumbers(StateKind, Method.ToNumbers())];
@@ -90,7 +100,7 @@ public sealed class AutoStrategy : GroupStrategy
     }
 
     /// <summary>Changes to the saved method, so that <see cref="State"/> lists the tensors that were saved. Collective.</summary>
-    internal void PrepareToRestore(TrainingState saved)
+    internal override void PrepareToRestore(TrainingState saved)
     {
         long[] numbers = saved.Numbers(StateKind);
         SyncMethod method = numbers.Length == 0 ? SyncMethod.Exact : SyncMethod.FromNumbers(numbers);

@@ -52,6 +52,8 @@ public sealed class BackupWorkers : GroupStrategy
     /// <summary>The number of this rank's gradients that were dropped because they arrived too late.</summary>
     public long Dropped { get; private set; }
 
+    internal override StrategyTraits Traits => base.Traits with { StepsInLockstep = false, RunsPassesTogether = false };
+
     /// <summary>Creates the strategy. All ranks must call it.</summary>
     /// <param name="group">All ranks, including the backups. The caller disposes the group after the strategy.</param>
     /// <param name="backups">The number of gradients that each step may omit, from 1 to the world size minus 1.</param>

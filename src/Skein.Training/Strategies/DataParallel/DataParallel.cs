@@ -73,6 +73,15 @@ public sealed partial class DataParallel : GroupStrategy
     /// <inheritdoc/>
     protected internal override TimeSpan GradientCopyTime => copyTime;
 
+    internal override StrategyTraits Traits => base.Traits with
+    {
+        ExchangesOnlyGradients = true,
+        CompressesGradients = options.Compression is not null,
+        AcceptsUnequalShares = true,
+        AcceptsSparseGradients = options.Compression is null,
+        AcceptsNccl = options.Compression is null,
+    };
+
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged)
     {

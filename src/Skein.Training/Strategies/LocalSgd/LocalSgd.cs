@@ -44,6 +44,8 @@ public sealed class LocalSgd : GroupStrategy
     public CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. outer.Fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
 
+    internal override StrategyTraits Traits => base.Traits with { AcceptsUnequalShares = true, NeedsOneDevice = true };
+
     /// <summary>
     /// Records the current parameters as the baseline for the next synchronization. If the set of trainable parameters has changed, the
     /// outer optimizer is reset.

@@ -56,6 +56,8 @@ public sealed class LocalSgdDriver : GroupStrategy
         return $"{data.Count} {(data.Digest() is { Length: > 0 } digest ? digest : "samples")}";
     }
 
+    internal override StrategyTraits Traits => base.Traits with { NeedsOneDevice = true };
+
     /// <summary>Supplies a round that all workers have completed.</summary>
     /// <param name="outcomes">The first worker's result of each step.</param>
     /// <param name="duration">The round's wall time, which is spread evenly over its steps.</param>

@@ -53,6 +53,8 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     /// <summary>The strategy that communicates with the servers, on the host's first rank; null on the other ranks.</summary>
     public ParameterServerStrategy? Leader => leader;
 
+    internal override StrategyTraits Traits => base.Traits with { RefusesLora = true };
+
     /// <summary>Joins a job; every rank of <paramref name="world"/> calls it.</summary>
     /// <param name="world">All ranks. The caller disposes the group after the strategy.</param>
     /// <param name="ranksPerHost">How many consecutive ranks push as one; divides the world size.</param>

@@ -81,6 +81,13 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     /// <summary>Bytes sent to the servers so far.</summary>
     public long BytesSent => client?.BytesSent ?? 0;
 
+    internal override StrategyTraits Traits => base.Traits with
+    {
+        RunsPassesTogether = Synchronous && !AssignsSamplesDynamically,
+        AcceptsUnfreezing = true,
+        RefusesLora = true,
+    };
+
     /// <summary>Joins a parameter-server job, by default the one specified in the environment.</summary>
     /// <exception cref="RendezvousException">The coordinator is unreachable, or environment variables are missing.</exception>
     /// <exception cref="ParameterServerException">The job refused this worker, or has failed.</exception>

@@ -74,6 +74,15 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 
     private bool HasBlocks => units.Exists(static unit => unit.IsFoundBlock);
 
+    internal override StrategyTraits Traits => base.Traits with
+    {
+        ExchangesOnlyGradients = true,
+        AcceptsUnequalShares = true,
+        AcceptsNccl = true,
+        MismatchRemedy = "Under ZeRO stage 3, all ranks must call the model equally often: decode for a fixed number of steps, "
+            + "or evaluate and predict inside a ShardedDataParallel.GatherParameters() scope",
+    };
+
     /// <summary>Shards the model on the first call; later calls pick up changes to it.</summary>
     /// <exception cref="NotSupportedException">The model's dtype does not support sharding.</exception>
     protected override void Prepare(nn.Module model, bool isChanged)

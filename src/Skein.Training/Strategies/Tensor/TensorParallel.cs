@@ -59,6 +59,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
 
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite) => Inner.Layout.ExplainNonFinite(() => Agreement.All(Group, isFinite()));
 
+    internal override StrategyTraits Traits => base.Traits with { RefusesLora = true, CanBeNested = true };
+
     /// <summary>On the first call, broadcasts the model from the group's rank 0 and keeps only this rank's shards.</summary>
     /// <exception cref="ArgumentException">The plan does not fit the model; the message names the module and the sizes.</exception>
     /// <exception cref="InvalidOperationException">The ranks' models or random generators differ.</exception>

@@ -1,0 +1,53 @@
+namespace Skein.Training;
+
+/// <summary>
+/// What a strategy supports and needs. Each strategy declares it in <see cref="Strategy.Traits"/>, and other code reads a trait instead of
+/// testing the strategy's type. The default value describes a custom strategy of which nothing is known.
+/// </summary>
+internal readonly record struct StrategyTraits
+{
+    /// <summary>Whether all ranks finish each step together, with the same model.</summary>
+    public bool StepsInLockstep { get; init; }
+
+    /// <summary>Whether the strategy chooses its own method, and steps in lockstep whenever the training needs that.</summary>
+    public bool FallsBackToLockstep { get; init; }
+
+    /// <summary>Whether the ranks run their passes at the same time, and so can call collectives in them.</summary>
+    public bool RunsPassesTogether { get; init; }
+
+    /// <summary>Whether every rank of a process group holds the whole model.</summary>
+    public bool HasReplicas { get; init; }
+
+    /// <summary>Whether replicas stay equal only through equal gradients, so that a forward pass must not write to parameters.</summary>
+    public bool ExchangesOnlyGradients { get; init; }
+
+    /// <summary>Whether gradients are compressed.</summary>
+    public bool CompressesGradients { get; init; }
+
+    /// <summary>Whether the ranks may take unequal shares of a batch, because the step weights each rank by its share.</summary>
+    public bool AcceptsUnequalShares { get; init; }
+
+    /// <summary>Whether sparse gradients can stay sparse until the update.</summary>
+    public bool AcceptsSparseGradients { get; init; }
+
+    /// <summary>Whether a custom training loop may unfreeze parameters between steps.</summary>
+    public bool AcceptsUnfreezing { get; init; }
+
+    /// <summary>Whether torch's default device may be a GPU.</summary>
+    public bool AcceptsAnyDefaultDevice { get; init; }
+
+    /// <summary>Whether the strategy can send its tensors with NCCL.</summary>
+    public bool AcceptsNccl { get; init; }
+
+    /// <summary>Whether a model with LoRA adapters is refused.</summary>
+    public bool RefusesLora { get; init; }
+
+    /// <summary>Whether all parameters of a rank must be on one device.</summary>
+    public bool NeedsOneDevice { get; init; }
+
+    /// <summary>Whether it can be the inner strategy of a <see cref="ModelParallelStrategy"/>.</summary>
+    public bool CanBeNested { get; init; }
+
+    /// <summary>The advice when the collectives of the ranks' forward passes do not match; null if there is none.</summary>
+    public string? MismatchRemedy { get; init; }
+}
