@@ -123,11 +123,21 @@ internal sealed class InvocationTraining(Invocation request, RoundFiles files, F
     }
 
     /// <summary>The inner loop of <see cref="LocalSgd"/>: one rank's slice of each global batch, and no communication.</summary>
-    private sealed class LocalSteps(int rank, int worldSize, List<float> outcomes) : Strategy
+    private sealed class LocalSteps : Strategy
     {
-        public override int Rank => rank;
+        private readonly List<float> outcomes;
 
-        public override int WorldSize => worldSize;
+        public LocalSteps(int rank, int worldSize, List<float> outcomes)
+        {
+            Rank = rank;
+            WorldSize = worldSize;
+            this.outcomes = outcomes;
+            AveragesParameters = true;
+        }
+
+        public override int Rank { get; }
+
+        public override int WorldSize { get; }
 
         protected override StepOutcome Step(TrainingStep step)
         {

@@ -20,11 +20,13 @@ internal static class LearnedState
         Strategy strategy, nn.Module model, optim.Optimizer optimizer, TrainingState? saved = null)
     {
         if (saved is not null) strategy.PrepareToRestore(saved);
+        if (saved is not null && strategy.UpdatesLocally) strategy.GlobalBatch.PrepareToRestore(saved);
         IReadOnlyList<ParameterHolder> holders = strategy.LearnedHolders(model);
         return
         [
             .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)),
             .. strategy.State(model),
+            .. strategy.GlobalBatch.State(strategy),
             .. strategy.AddedState.SelectMany(static list => list()),
             .. strategy.FrozenBase is { } frozen ? [frozen.State()] : (StateTensor[])[],
             .. strategy is not IServedModel served ? OptimizerState.Of(optimizer, holders, saved?.OptimizerFields)

@@ -65,8 +65,7 @@ internal sealed class StepBatch<TBatch>(Objective<TBatch> objective) : StepBatch
         Restart();
     }
 
-    /// <summary>Lets the loss prepare a step. Collective.</summary>
-    public void BeginStep(Strategy strategy) => objective.BeginStep(strategy, this);
+    internal override void BeginStep(Strategy strategy) => objective.BeginStep(strategy, this);
 
     /// <summary>Returns a micro-batch; beyond the last one, a dummy.</summary>
     public TBatch Read(int index)

@@ -18,7 +18,7 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
 
     public override bool IsSum => false;
 
-    // Ranks that step independently divide by their local weights.
+    // Ranks that step independently estimate the global weights.
     private bool IsGlobal => strategy.WorldSize > 1 && !strategy.HasLocalParameters;
 
     public override void Begin(Strategy strategy)
@@ -87,6 +87,7 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
     // One sum in most steps. Its last value counts the ranks that have a new term.
     private Dictionary<string, double> AddUpOverRanks(Dictionary<string, double> local)
     {
+        if (strategy.UpdatesLocally) strategy.GlobalBatch.EstimateTermWeights(local, new(step.LocalSize, step.GlobalSize));
         if (!IsGlobal) return local;
         double[] sums = [.. names.Select(name => local.GetValueOrDefault(name)), local.Keys.All(names.Contains) ? 0 : 1];
         strategy.Sum(sums);

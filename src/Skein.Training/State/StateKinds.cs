@@ -14,8 +14,9 @@ internal static class StateKinds
     public const string Extra = "extra";
     public const string FrozenBase = "frozen-base";
     public const string LossScale = "loss-scale";
+    public const string RecentShares = "recent-shares";
 
     /// <summary>Returns whether <paramref name="kind"/> is one of these.</summary>
     public static bool IsOfTrainer(string kind) =>
-        kind is Losses or EpochLoss or Evaluations or Fits or Best or Schedule or Stream or Stopped or Extra or FrozenBase;
+        kind is Losses or EpochLoss or Evaluations or Fits or Best or Schedule or Stream or Stopped or Extra or FrozenBase or RecentShares;
 }

@@ -104,6 +104,9 @@ public abstract class StepBatch
     /// </summary>
     internal abstract IReadOnlyList<(Tensor Now, Tensor Next)> WithNext();
 
+    /// <summary>Lets the loss prepare a step, for the strategy's current method. Collective.</summary>
+    internal abstract void BeginStep(Strategy strategy);
+
     /// <summary>Runs the model on micro-batch <paramref name="index"/>.</summary>
     private protected abstract LossTerm Run(int index);
 

@@ -95,6 +95,9 @@ public class TrainingStep
     /// <summary>The part of the global batch that this rank has, where that is known.</summary>
     internal double Part => batch is null ? Math.Min(1, weight) : (double)batch.LocalSize / batch.GlobalSize;
 
+    // A custom training loop does not say how many samples it has, so its shares count as equal.
+    private BatchShare Share => batch is null ? new(1, Owner.WorldSize) : new(batch.LocalSize, batch.GlobalSize);
+
     /// <summary>True if gradients are those of a sum, and <see cref="StepOutcome.Weight"/> is what to divide them by.</summary>
     internal bool IsSum => batch?.IsSum ?? true;
 
@@ -187,7 +190,9 @@ public class TrainingStep
         StepPhase before = batch?.Clock?.Enter(StepPhase.Optimizer) ?? default;
         LossScaler? scaler = batch?.Scaler;
         if (Owner.KeepsSparseGradients) PrepareSparseGradients();
-        double divisor = (IsSum ? agreed.Weight : 1) * (scaler?.Scale ?? 1);
+        double batchWeight = IsSum ? agreed.Weight : 1;
+        if (IsSum && Owner.UpdatesLocally) batchWeight = Owner.GlobalBatch.EstimateWeight(batchWeight, Share);
+        double divisor = batchWeight * (scaler?.Scale ?? 1);
         if (!(divisor > 0))
         {
             foreach (Parameter parameter in updated) parameter.grad = null;
@@ -213,6 +218,7 @@ public class TrainingStep
     /// </summary>
     private void Optimize(double scale, double? squaredNorm)
     {
+        double normalization = scale;
         if (AdjustGradients is not null || MaxValue is not null)
         {
             Gradients.Scale(updated, scale);
@@ -225,6 +231,11 @@ public class TrainingStep
         {
             squaredNorm ??= Owner.DividesParameters ? Owner.Layout.SquaredGradientNorm(static _ => 1) : Gradients.SquaredNorm(updated);
             GradientNorm = scale * Math.Sqrt(squaredNorm.Value);
+            if (MaxNorm is not null && Owner.UpdatesLocally)
+            {
+                GradientNorm = normalization * Owner.GlobalBatch.EstimateNorm(updated, GradientNorm.Value / normalization, Share);
+            }
+
             // As in clip_grad_norm_, a NaN norm makes every gradient NaN.
             if (MaxNorm is { } limit) scale *= Math.Min(1, limit / (GradientNorm.Value + 1e-6));
         }

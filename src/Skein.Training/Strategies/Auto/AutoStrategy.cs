@@ -25,7 +25,7 @@ public sealed class AutoStrategy : GroupStrategy
     /// <summary>The name under which runs record the method.</summary>
     internal const string ChoiceName = "strategy";
 
-    private const string StateKind = "auto.method";
+    private const string StateKind = "auto.method", LossyStepsKind = "auto.lossy-steps";
 
     private nn.Module model = null!;
     private GroupStrategy? inner;
@@ -56,7 +56,7 @@ public sealed class AutoStrategy : GroupStrategy
 
     internal SyncMethod Method { get; private set; } = SyncMethod.Exact;
 
-    /// <summary>The number of this object's steps with compression or local SGD.</summary>
+    /// <summary>The number of steps with compression or local SGD, including those before a resume.</summary>
     internal long LossySteps { get; private set; }
 
     /// <summary>Replaces the measurement of the link, also for ranks on one host.</summary>
@@ -80,7 +80,11 @@ public sealed class AutoStrategy : GroupStrategy
 
     /// <inheritdoc/>
     public override IEnumerable<StateTensor> State(nn.Module model) =>
-        [.. inner?.State(model) ?? base.State(model), StateTensor.OfNumbers(StateKind, Method.ToNumbers())];
+    [
+        .. inner?.State(model) ?? base.State(model),
+        StateTensor.OfNumbers(StateKind, Method.ToNumbers()),
+        StateTensor.OfNumber(LossyStepsKind, "", LossySteps, Placement.Whole(), restored => LossySteps = restored),
+    ];
 
     /// <summary>Returns the costs of a model, without a link and a time.</summary>
     internal static SyncCosts DescribeModel(nn.Module model, int ranks)
@@ -171,13 +175,7 @@ public sealed class AutoStrategy : GroupStrategy
         long done = step.Position?.TotalSteps ?? steps;
         var fit = new FitTraits(FindObstacleToLocalSteps(step), HasPlainSgd: step.Optimizer is SGD);
         SyncMethod next = Choose(done, fit);
-        if (next != Method)
-        {
-            inner!.Finish();
-            if (Method.IsLocal && !next.IsLocal) AverageLocalState(step.Optimizer);
-            Use(next);
-        }
-
+        if (next != Method) Change(next, step);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         if (isRecorded) return;
         isRecorded = true;
@@ -186,6 +184,18 @@ public sealed class AutoStrategy : GroupStrategy
         Logger?.LogInformation(
             "After step {Step}, the strategy synchronizes every {LocalSteps} steps, with compression {Compression}", done, LocalSteps,
             Compression);
+    }
+
+    private void Change(SyncMethod next, TrainingStep step)
+    {
+        bool wasLocal = Method.IsLocal;
+        inner!.Finish();
+        if (wasLocal && !next.IsLocal) AverageLocalState(step.Optimizer);
+        Use(next);
+        if (wasLocal == next.IsLocal) return;
+        GlobalBatch.Clear();
+        // The loss has prepared this step's weights for the previous method.
+        step.Batch?.BeginStep(this);
     }
 
     // From now on, one rank's optimizer state and moving averages stand for all, also in checkpoints.
@@ -202,6 +212,7 @@ public sealed class AutoStrategy : GroupStrategy
     private string? FindObstacleToLocalSteps(TrainingStep step)
     {
         if (step.Batch is null) return "local steps need a Trainer";
+        if (step.MaxValue is not null) return "local steps cannot clip the global batch's gradient by value, only by its norm";
         return step.Optimizer is OptimizerHelper ? ObstacleToLocalSteps : "local steps need an optimizer whose state can be averaged";
     }
 

@@ -81,7 +81,9 @@ public sealed class AutoStrategyTests : IDisposable
         Task<float[][]> RunAsync(int steps, CheckpointOptions? checkpoints) => RankThreads.Run(2, async group =>
         {
             using AutoStrategy strategy = Follow(group, Ladder);
-            return await TrainAsync(strategy, steps, checkpoints);
+            float[] parameters = await TrainAsync(strategy, steps, checkpoints);
+            Assert.Equal(Math.Min(steps, 21) - 3, strategy.LossySteps);
+            return parameters;
         });
     }
 
@@ -201,6 +203,25 @@ public sealed class AutoStrategyTests : IDisposable
         if (expected is null) Assert.Null(strategy.ObstacleToLocalSteps);
         else Assert.Contains(expected, strategy.ObstacleToLocalSteps, StringComparison.Ordinal);
     }
+
+    [Fact]
+    public async Task Loss_terms_keep_their_scale_when_the_method_changes() => await RankThreads.Run(3, async group =>
+    {
+        using AutoStrategy strategy = Follow(group, (0, "none 1 0"), (1, "none 2 0"), (3, "none 1 0"));
+        using nn.Module<Tensor, Tensor> model = Models.Mlp();
+        using var optimizer = optim.SGD(model.parameters(), Rate);
+        var trainer = new Trainer<(Tensor Features, Tensor Labels)>(model, optimizer, batch => ComputeConstantLoss(batch.Features))
+        {
+            Strategy = strategy,
+            BatchSize = Batch,
+            GradientAccumulation = 2,
+        };
+        TrainingReport report = await trainer.FitAsync(data);
+        Models.AssertClose([2, 2, 2, 2], [.. report.LossHistory], 1e-6);
+        return true;
+
+        LossTerms ComputeConstantLoss(Tensor features) => new LossTerms().Add("two", new((model.call(features).sum() * 0) + 6, 3));
+    });
 
     private static AutoStrategy Follow(ProcessGroup group, params (int Step, string Method)[] script)
     {
