@@ -13,12 +13,14 @@ namespace Skein.Training;
 /// </summary>
 /// <remarks>
 /// A step's loss covers only this rank's samples, before the update, because averaging it would cost a round trip per step. A stop request
-/// takes effect at the next synchronization. Parameters are equal on all ranks whenever all fragments have just synchronized, and at the
-/// end of a fit. Not thread-safe.
+/// takes effect at the next synchronization, but a cancellation or a checkpoint also interrupts a round that lasts for seconds. Parameters
+/// are equal on all ranks whenever all fragments have just synchronized, and at the end of a fit. Not thread-safe.
 /// </remarks>
 public sealed class LocalSgd : GroupStrategy
 {
     private readonly OuterOptimizer outer;
+    private readonly bool isPaced;
+    private RoundPacer? pacer;
     private StepOutcome last;
     private bool stopRequested;
     private bool stopAgreed;
@@ -28,7 +30,9 @@ public sealed class LocalSgd : GroupStrategy
     public LocalSgd(ProcessGroup group, LocalSgdOptions? options = null)
         : base(group)
     {
-        outer = new OuterOptimizer(options ?? new LocalSgdOptions());
+        options ??= new LocalSgdOptions();
+        outer = new OuterOptimizer(options);
+        isPaced = options.LocalSteps >= RoundPacer.FewestLocalSteps;
         AveragesParameters = true;
     }
 
@@ -39,6 +43,9 @@ public sealed class LocalSgd : GroupStrategy
     internal bool HasUnsynchronizedSteps => outer.HasPending;
 
     internal bool IsStopAgreed => stopAgreed;
+
+    /// <summary>The clock that times the steps of a round.</summary>
+    internal TimeProvider Time { get; init; } = TimeProvider.System;
 
     /// <summary>Cumulative compression statistics of this rank: bytes sent, compute time and error.</summary>
     public CompressionStatistics CompressionStatistics =>
@@ -54,6 +61,7 @@ public sealed class LocalSgd : GroupStrategy
     {
         base.Prepare(model, isChanged);
         outer.Prepare(Group, model, OptimizedOf, isChanged);
+        pacer = null;
     }
 
     /// <inheritdoc/>
@@ -64,13 +72,19 @@ public sealed class LocalSgd : GroupStrategy
     {
         ArgumentNullException.ThrowIfNull(step);
         ThrowIfLost();
+        if (isPaced) pacer ??= new RoundPacer(Group, Time);
         stopRequested = step.StopRequested;
         bool stops = stopAgreed;
         if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
         else step.JoinOtherPasses();
         step.Update(last);
         List<ParameterFragment> due = outer.Advance();
-        MeetAfterUpdate(() => Synchronize(due));
+        pacer?.CountStep();
+        MeetAfterUpdate(() =>
+        {
+            Synchronize(due);
+            stops |= Pace(step);
+        });
         return last with { Stop = stops };
     }
 
@@ -84,6 +98,7 @@ public sealed class LocalSgd : GroupStrategy
         // A second synchronization after the same step would be an outer step of momentum alone.
         Synchronize(outer.Pending);
         ClearStopRequest();
+        pacer = null;
     }
 
     /// <inheritdoc/>
@@ -91,6 +106,18 @@ public sealed class LocalSgd : GroupStrategy
     {
         if (disposing) outer.Dispose();
         base.Dispose(disposing);
+    }
+
+    /// <summary>Returns whether the ranks interrupt the round after this step.</summary>
+    private bool Pace(TrainingStep step)
+    {
+        if (pacer is null) return false;
+        // A callback's stop waits for the synchronization, so that the final model does not depend on timing.
+        bool isUrgent = step.StopRequested && step.Batch?.Requests != ControlRequests.Finish;
+        long start = Stopwatch.GetTimestamp();
+        bool interrupts = pacer.Pace(isUrgent && !stopAgreed, outer);
+        CommunicationTime += Stopwatch.GetElapsedTime(start);
+        return interrupts;
     }
 
     private void Synchronize(List<ParameterFragment> due)

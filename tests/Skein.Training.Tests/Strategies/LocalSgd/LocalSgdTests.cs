@@ -59,7 +59,7 @@ public class LocalSgdTests
 
         static async Task<long> Sent(Collectives.ProcessGroup group, int localSteps, int steps)
         {
-            using var strategy = new LocalSgd(group, new LocalSgdOptions { LocalSteps = localSteps });
+            using var strategy = new LocalSgd(group, new LocalSgdOptions { LocalSteps = localSteps }) { Time = new StepTime() };
             using nn.Module<Tensor, Tensor> model = Models.Mlp();
             strategy.Attach(model);
             long before = group.BytesSent;
@@ -77,7 +77,7 @@ public class LocalSgdTests
             using nn.Module<Tensor, Tensor> model = Models.Mlp();
             using InMemoryDataset data = Models.Data();
             using var optimizer = optim.SGD(model.parameters(), Rate);
-            using var strategy = new LocalSgd(group, new LocalSgdOptions { LocalSteps = 4 });
+            using var strategy = new LocalSgd(group, new LocalSgdOptions { LocalSteps = 4 }) { Time = new StepTime() };
             int last = 0;
             var trainer = new Trainer(model, optimizer, Models.CrossEntropy)
             {
