@@ -54,10 +54,17 @@ public sealed class IterableDataset<TBatch>
 
     /// <summary>
     /// Declares that batch i of one fixed sequence goes to rank i % world size, which resuming mid-epoch with another world size requires.
-    /// By default the trainer verifies this by a checksum of the batches' tensors, and refuses to resume if it differs; set this for
-    /// batches that are randomly augmented. Must be the same on every rank.
+    /// By default the trainer verifies this by a checksum of the batches' tensors, and refuses to resume if it differs, or with the same
+    /// world size warns; set this for batches that are randomly augmented. Must be the same on every rank.
     /// </summary>
     public bool IsRoundRobin { get; init; }
+
+    /// <summary>
+    /// Declares that the stream cannot replay, because reading consumes its batches, as in a <c>Channel</c> or a message queue. A resumed
+    /// fit then skips nothing, on any number of ranks. Such a stream is not prefetched, so that a fit that stops has trained on every batch
+    /// that it took. Default false. Must be the same on every rank.
+    /// </summary>
+    public bool IsLive { get; init; }
 
     internal Func<TBatch, int> SizeOf { get; }
 

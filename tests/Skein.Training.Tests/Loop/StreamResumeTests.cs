@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using System.Threading.Channels;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -12,6 +13,7 @@ public sealed class StreamResumeTests : IDisposable
 
     private readonly string directory = Directory.CreateTempSubdirectory("skein-streams-").FullName;
     private readonly ConcurrentBag<int> trained = [];
+    private readonly ConcurrentBag<string> warnings = [];
 
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
@@ -27,6 +29,7 @@ public sealed class StreamResumeTests : IDisposable
         await RunAsync(laterRanks, laterAccumulation, stop + 2);
         await RunAsync(ranks, laterAccumulation, 100);
         Assert.Equal(Enumerable.Range(0, Batches), trained.Order());
+        Assert.DoesNotContain(warnings, IsAboutStream);
     }
 
     [Fact]
@@ -56,6 +59,70 @@ public sealed class StreamResumeTests : IDisposable
         Assert.Equal(Enumerable.Range(10, Batches - 10), trained.Order());
     }
 
+    [Fact]
+    public async Task A_live_queue_loses_no_batch_at_a_stop_or_a_resume()
+    {
+        ChannelReader<int> queue = FillQueue();
+        await ConsumeAsync(queue, ranks: 2, maxSteps: 3);
+        Assert.Equal(Batches - 12, queue.Count);
+        // The stop comes between the two micro-batches of a step.
+        await ConsumeAsync(queue, ranks: 1, maxSteps: 100, cancelsAt: 16);
+        Assert.Equal(Batches - 17, queue.Count);
+        await ConsumeAsync(queue, ranks: 3, maxSteps: 100);
+
+        Assert.Equal(Enumerable.Range(0, Batches), trained.Order());
+        Assert.DoesNotContain(warnings, IsAboutStream);
+    }
+
+    [Fact]
+    public async Task A_stream_that_has_changed_gets_a_warning()
+    {
+        ChannelReader<int> queue = FillQueue();
+        await ConsumeAsync(queue, ranks: 1, maxSteps: 3, isLive: false);
+        await ConsumeAsync(queue, ranks: 1, maxSteps: 100, isLive: false);
+
+        Assert.Contains("skipped 6 of its batches", Assert.Single(warnings, IsAboutStream));
+    }
+
+    private static bool IsAboutStream(string warning) => warning.Contains("IsLive", StringComparison.Ordinal);
+
+    private static ChannelReader<int> FillQueue()
+    {
+        var queue = Channel.CreateUnbounded<int>();
+        for (int i = 0; i < Batches; i++) queue.Writer.TryWrite(i);
+        queue.Writer.Complete();
+        return queue.Reader;
+    }
+
+    private Task<bool[]> ConsumeAsync(ChannelReader<int> queue, int ranks, int maxSteps, bool isLive = true, int? cancelsAt = null) =>
+        RankThreads.Run(ranks, async group =>
+        {
+            using var model = nn.Linear(1, 1);
+            using var strategy = new DataParallel(group);
+            using var stop = new CancellationTokenSource();
+            var trainer = new Trainer<Tensor>(model, static parameters => optim.SGD(parameters, 1e-5), batch =>
+            {
+                trained.Add((int)batch.item<float>());
+                return model.call(batch).square().mean();
+            })
+            {
+                Strategy = strategy,
+                MaxSteps = maxSteps,
+                GradientAccumulation = 2,
+                Checkpoints = new CheckpointOptions(directory) { EverySteps = 1, Resume = true, Warned = warnings.Add },
+            };
+            IAsyncEnumerable<Tensor> batches = queue.ReadAllAsync(CancellationToken.None).Select(Receive);
+            Task fit = trainer.FitAsync(new IterableDataset<Tensor>(batches, static _ => 1) { IsLive = isLive }, 1, stop.Token);
+            await (cancelsAt is null ? fit : Assert.ThrowsAsync<TrainingCanceledException>(() => fit));
+            return true;
+
+            Tensor Receive(int number)
+            {
+                if (number == cancelsAt) stop.Cancel();
+                return tensor([(float)number]);
+            }
+        });
+
     private Task<TrainingReport[]> RunAsync(
         int ranks, int accumulation, int maxSteps, bool inBlocks = false, bool isAugmented = false, TrainingPosition start = default) =>
         RankThreads.Run(ranks, async group =>
@@ -75,7 +142,7 @@ public sealed class StreamResumeTests : IDisposable
                 MaxSteps = maxSteps,
                 GradientAccumulation = accumulation,
                 Position = start,
-                Checkpoints = new CheckpointOptions(directory) { EverySteps = 100, Resume = true },
+                Checkpoints = new CheckpointOptions(directory) { EverySteps = 100, Resume = true, Warned = warnings.Add },
             };
             return await trainer.FitAsync(new IterableDataset<Tensor>(stream, static _ => 1) { IsRoundRobin = isAugmented });
         });

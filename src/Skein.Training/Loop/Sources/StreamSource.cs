@@ -22,7 +22,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         strategy,
         [
             ("the most steps", trainer.MaxSteps), ("the micro-batches", trainer.GradientAccumulation), ("uneven ends", data.Ends),
-            ("whether the streams are round-robin", data.IsRoundRobin), .. settings,
+            ("whether the streams are round-robin", data.IsRoundRobin), ("whether the streams are live", data.IsLive), .. settings,
         ]);
 
     public override FitProgress Start(int epochs)
@@ -36,7 +36,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     public override IEnumerable<StepSamples<TBatch>> ReadEpoch(FitState fit)
     {
         int accumulation = trainer.GradientAccumulation;
-        using var reader = new BatchReader<TBatch>(data, trainer.StepsAhead * accumulation, fit.CancellationToken);
+        int prefetch = data.IsLive ? 0 : trainer.StepsAhead * accumulation;
+        using var reader = new BatchReader<TBatch>(data, prefetch, fit.CancellationToken);
         (isExhausted, hasEnded, cursor) = (false, false, new StreamCursor(0, 0, new long[strategy.WorldSize]));
         // Kept for the dummy passes of a rank whose stream has ended.
         ReadBatch<TBatch>? last = null;
@@ -46,17 +47,23 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
             SkipTrained(reader, fit.CancellationToken, ref last);
             while (true)
             {
+                bool isAtLimit = fit.Steps >= trainer.MaxSteps;
+                // Any other stream is read once more, to see whether the epoch is complete.
+                if (isAtLimit && data.IsLive) yield break;
                 own = Take(reader, accumulation, fit.CancellationToken);
                 Round round = Exchange(own.Count, own.Sum(static batch => batch.Size), ChecksumOf(own), fit.CancellationToken);
-                bool isAtLimit = fit.Steps >= trainer.MaxSteps;
-                // A cancelled read may have been cut short, so its step must not count.
-                if (round.IsCancelled && !isAtLimit) fit.End = FitEnd.Cancellation;
+                // A cancelled read may have been cut short, so its step counts only if a resumed fit could not read it again.
+                bool ends = round.IsCancelled ? !MustTrain(round) : round.IsOver;
+                if (round.IsCancelled && ends && !isAtLimit) fit.End = FitEnd.Cancellation;
                 isExhausted = round.IsOver && !round.IsCancelled;
-                if (round.IsCancelled || round.IsOver || isAtLimit) yield break;
+                if (ends || isAtLimit) yield break;
                 cursor = cursor.After(round.Batches, round.Checksum);
                 int mostBatches = Math.Max(1, (int)round.Batches.Max());
                 yield return new StreamedSamples<TBatch>(own, Math.Max(1, (int)round.Samples.Sum()), mostBatches, last);
                 Release(own, ref last);
+                if (!round.IsCancelled) continue;
+                fit.End = FitEnd.Cancellation;
+                yield break;
             }
         }
         finally
@@ -72,11 +79,28 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         State.StreamCursor = cursor with { TotalSteps = State.Position.TotalSteps };
     }
 
+    // A rank that has never had a batch could not join the passes of a sharded model.
+    private bool MustTrain(Round cancelled)
+    {
+        bool allHaveBatch = cursor.After(cancelled.Batches, 0).Batches.Min() > 0;
+        return data.IsLive && cancelled.Batches.Sum() > 0 && (allHaveBatch || !strategy.Layout.ForwardIsCollective);
+    }
+
+    private void WarnOfChange(long trained)
+    {
+        if (!strategy.IsMain) return;
+        string warning = $"the stream has changed: the fit skipped {cursor.Batches.Sum()} of its batches, but they are not the {trained} "
+            + $"that it had trained on in this epoch. If the stream cannot replay, as a queue cannot, set {nameof(data.IsLive)}; if its "
+            + $"batches are randomly augmented, and batch i goes to rank i % world size, set {nameof(data.IsRoundRobin)}";
+        if (State.Checkpoints.Options is { } options) options.Warn(warning);
+        else strategy.LoopCheck.Warn(warning);
+    }
+
     /// <summary>Skips the batches of this epoch that were trained before the fit started. Collective.</summary>
     private void SkipTrained(BatchReader<TBatch> reader, CancellationToken cancellationToken, ref ReadBatch<TBatch>? last)
     {
         TrainingPosition at = State.Position;
-        if (at.Step == 0) return;
+        if (at.Step == 0 || data.IsLive) return;
         if (State.StreamCursor is not { } saved || saved.TotalSteps != at.TotalSteps)
         {
             SkipWithoutCursor(reader, at, cancellationToken, ref last);
@@ -93,14 +117,20 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
         Round round = Exchange(skipped, 0, checksum, cancellationToken);
         cursor = cursor.After(round.Batches, round.Checksum);
-        bool isTrusted = data.IsRoundRobin || saved.Batches.Length == strategy.WorldSize;
-        if (round.IsCancelled || isTrusted || saved.Checksum == cursor.Checksum) return;
+        bool isSame = data.IsRoundRobin ? cursor.Batches.Sum() == saved.Batches.Sum() : cursor.Checksum == saved.Checksum;
+        if (round.IsCancelled || isSame) return;
+        if (data.IsRoundRobin || saved.Batches.Length == strategy.WorldSize)
+        {
+            WarnOfChange(saved.Batches.Sum());
+            return;
+        }
+
         throw new InvalidDataException(
             $"cannot resume the stream on {Plural.Count(strategy.WorldSize, "rank")}: "
             + $"its first {saved.Batches.Sum()} batches are not those that {Plural.Count(saved.Batches.Length, "rank")} trained on in this "
             + $"epoch, so batches would be repeated or skipped. Resume with {Plural.Count(saved.Batches.Length, "rank")}, "
             + "or give batch i to rank i % world size; if the stream does so and its batches are randomly augmented, "
-            + $"set {nameof(data.IsRoundRobin)}");
+            + $"set {nameof(data.IsRoundRobin)}. If it cannot replay, set {nameof(data.IsLive)}");
     }
 
     /// <summary>Skips by the position alone, for checkpoints of earlier releases and positions that a program has set.</summary>
