@@ -139,8 +139,8 @@ def find_free_port() -> int:
         return int(listener.getsockname()[1])
 
 
-def measure_downloads(skein: str, folder: Path, cases: list[str]) -> None:
-    for name in cases:
+def measure_downloads(skein: str, folder: Path, cases: list[str], strategies: list[str]) -> None:
+    for name, strategy in itertools.product(cases, strategies):
         side, images, has_small_cache, has_memory = DOWNLOADS[name]
         work = folder / name
         work.mkdir()
@@ -153,13 +153,15 @@ def measure_downloads(skein: str, folder: Path, cases: list[str]) -> None:
         if not has_memory:
             variables["SKEIN_DATA_MEMORY"] = "1KiB"
         launch = f"launch -n 1 --nodes {RANKS} --rendezvous 127.0.0.1:{find_free_port()}".split()
-        train = f"train az://store/ --epochs 1 --image-size 16 --batch-size 256 --fit-workers {RANKS} --run-dir run".split()
+        train = f"train az://store/ --epochs 1 --image-size 16 --batch-size 256 --strategy {strategy} --run-dir run".split()
+        if strategy == "ddp":
+            train += ["--fit-workers", str(RANKS)]
         hosts = [
             ["env", f"XDG_CACHE_HOME={work}/cache{node}", skein, *launch, "--node-rank", str(node), "--", skein, *train]
             for node in range(RANKS)
         ]
         run(hosts, work, variables)
-        print(f"{name}: {sum(served) / size:.3f} times the {size / 1e6:.0f} MB, in {len(served)} requests", flush=True)
+        print(f"{name}, {strategy}: {sum(served) / size:.3f} times the {size / 1e6:.0f} MB, in {len(served)} requests", flush=True)
         shutil.rmtree(work)
 
 
@@ -194,10 +196,11 @@ def main() -> None:
     parser.add_argument("--layouts", nargs="+", choices=["shards", "folder"], default=["shards", "folder"], help="for memory")
     parser.add_argument("--sizes", nargs=2, type=int, default=[100_000, 1_000_000], help="the numbers of images, for memory")
     parser.add_argument("--cases", nargs="+", choices=list(DOWNLOADS), default=list(DOWNLOADS), help="for download")
+    parser.add_argument("--strategies", nargs="+", default=["ddp", "auto"], help="for download")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         if arguments.figure == "download":
-            measure_downloads(arguments.command, Path(folder), arguments.cases)
+            measure_downloads(arguments.command, Path(folder), arguments.cases, arguments.strategies)
         elif arguments.figure == "memory":
             measure_memory(arguments.command, Path(folder), arguments.layouts, arguments.sizes)
         else:

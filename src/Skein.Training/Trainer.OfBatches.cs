@@ -268,6 +268,9 @@ public class Trainer<TBatch>
     /// </summary>
     internal Func<BatchShares, Dataset<TBatch>?>? MoveRows { get; init; }
 
+    /// <summary>Mixes divided training data for lossy steps; null if it is undivided, or cannot be mixed.</summary>
+    internal SampleMixing<TBatch>? Mixing { get; init; }
+
     internal Objective<TBatch> Objective { get; }
 
     internal Evaluator<TBatch> Evaluator => new(Core, Objective, BatchSize, StepsAhead);

@@ -39,14 +39,18 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
         Assert.Equal(Auc(alone), Auc(two), 1e-4);
     }
 
-    [Fact]
-    public async Task Workers_that_train_apart_get_all_rows_with_a_note()
+    [Theory]
+    [InlineData("local-sgd", true)]
+    [InlineData("gossip", true)]
+    [InlineData("local-sgd --data-rules 5", false)]
+    [InlineData("ddp --backup-workers 1", false)]
+    public async Task Lossy_strategies_learn_a_sorted_table_and_note_if_it_is_undivided(string strategy, bool isDivided)
     {
-        JsonElement result = await TrainAsync("--max-steps 60 --workers 2 --strategy local-sgd");
+        JsonElement result = await TrainAsync($"--max-steps 60 --workers 2 --strategy {strategy}");
 
         // The best possible is 0.875.
         Assert.InRange(Auc(result), 0.85, 0.89);
-        Assert.Contains("undivided-rows", result.GetProperty("notices").GetRawText());
+        Assert.Equal(!isDivided, $"{result}".Contains("undivided-rows", StringComparison.Ordinal));
     }
 
     private static double Auc(JsonElement result) => result.GetProperty("test_metrics").GetProperty("auc").GetDouble();

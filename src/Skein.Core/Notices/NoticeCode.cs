@@ -59,6 +59,7 @@ internal enum NoticeCode
     [Warning] AlreadyTrained,
     [Warning] FewHeldOut,
     [Warning] RareClass,
+    [Warning] UnmixedRows,
     [Warning] SuspectLabels,
     [Warning] UnknownLabels,
     [Warning] MissingLabels,

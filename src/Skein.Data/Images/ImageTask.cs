@@ -58,6 +58,9 @@ public sealed record ImageTask
     /// <summary>Whether every rank must be able to read every image. Otherwise the ranks divide a large set.</summary>
     internal bool NeedsAllImages { get; init; } = true;
 
+    /// <summary>Whether the ranks divide a set only if their shares pass <see cref="ShareComparison"/>.</summary>
+    internal bool NeedsAlikeShares { get; init; }
+
     /// <summary>The number of images and the bytes of their pixels from which a set is large; null if no set is.</summary>
     internal (int Images, long Bytes)? Large { get; init; }
 

@@ -62,6 +62,7 @@ public sealed class PreparedImages
         Test = test.Length == 0 ? null : Labeled(test);
         long[] counts = ValidationSplit.CountClasses(Training.Classes.Select(static label => (double)label), target.Width);
         Target = target with { Shares = [.. counts.Select(count => (double)count / training.Length)] };
+        ShareDifference = CompareShares(classOf);
         Audit = RunAudit(task, classOf);
         NearCopies.Warn(training, test.Length > 0 ? test : validation, task.GroupColumn, group, notices);
 
@@ -108,6 +109,9 @@ public sealed class PreparedImages
     /// <summary>The ranks, if each is to use only the images that it owns; otherwise null.</summary>
     internal ReadingGroup? Owners { get; }
 
+    /// <inheritdoc cref="StreamedImages.ShareDifference"/>
+    internal string? ShareDifference { get; }
+
     /// <summary>The audit of the images that this rank uses.</summary>
     internal SplitAudit Audit { get; }
 
@@ -115,6 +119,14 @@ public sealed class PreparedImages
 
     private static SampleKeys CollectKeys(string name, ScannedImage[] images, Func<string, int> classOf) =>
         ImageKeys.Collect(name, images, at => classOf(images[at].Entry.Label!));
+
+    private string? CompareShares(Func<string, int> classOf)
+    {
+        if (Owners is null) return null;
+        IEnumerable<ScannedImage> owned = Training.Scanned.Where(image => image.Entry.Owner == Owners.Rank);
+        long[] counts = ValidationSplit.CountClasses(owned.Select(image => (double)classOf(image.Entry.Label!)), Target.Width);
+        return ShareComparison.FindDifference(counts, Training.Scanned, Owners);
+    }
 
     private SplitAudit RunAudit(ImageTask task, Func<string, int> classOf)
     {

@@ -108,14 +108,15 @@ internal static class JobResolver
         return Usage.Refusing(Usage.IsBadDataOrArgument, () =>
         {
             TaskOptions options = job.Spec.ToTaskOptions(HostData.GroupOf(group, job.Spec.LocalData, job.ProgramRows));
-            // A fold that learns the same on any team is sized for one worker, and lets its team divide the rows.
-            bool hasStrategy = fold is null || job.WorldSize > 1;
-            options = options with { NeedsAllRows = hasStrategy && !job.Strategy.DividesRows, Kept = kept };
+            options = options with { NeedsAlikeShares = job.Strategy.NeedsAlikeShares, Kept = kept };
             // Every worker that had trained may have failed, leaving only checkpoints.
             DataListing.Pin(job, options.Group, mayResume: job.Checkpoints.Resume || group?.Generation > 0);
             if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
             job = fold is null ? ResolveModel(job) : job with { Resolved = job.Resolved.CreateForFold() };
             options = options with { Resolved = ResolvedJob.OpenModel(job) };
+            // A fold that learns the same on any team is sized for one worker, and lets its team divide the rows.
+            bool hasStrategy = fold is null || job.WorldSize > 1;
+            options = options with { NeedsAllRows = hasStrategy && WorkerShare.FindWhyUndivided(job) is not null };
             options = options with { ReadResumedChecksum = () => job.Checkpoints.FindResumed(job.RunDirectory)?.Order?.Fingerprint };
             return FillDefaults(job with { Data = DefaultRefit.Prepare(job, Pinned(options, job)) });
         });

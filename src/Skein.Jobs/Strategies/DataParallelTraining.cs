@@ -20,7 +20,8 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
 
     public override bool ScoresTogether => backups == 0;
 
-    public override bool DividesRows => backups == 0 && asked.Compression is null;
+    public override string? WhyUndivided =>
+        backups == 0 ? null : "--backup-workers would never train a slow worker's share: use --balance instead";
 
     public override bool IsExact => asked.Compression is null;
 

@@ -72,7 +72,9 @@ internal sealed class MeshTraining : TrainStrategy
 
     public override bool LeavesOutNonFinite { get; }
 
-    public override bool DividesRows => schedule is null && !DividesLayers && spec.Compression is null;
+    public override string? WhyUndivided => schedule is null && !DividesLayers
+        ? null
+        : "the ranks of pipeline or tensor parallelism compute the same samples: to divide it, use --strategy sharded";
 
     public override bool IsExact => spec.Compression is null;
 

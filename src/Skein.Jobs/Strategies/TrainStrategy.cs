@@ -60,8 +60,20 @@ internal abstract class TrainStrategy(string name)
     /// <summary>True when every worker ends with the whole model and is still there, so that they can divide the scoring.</summary>
     public virtual bool ScoresTogether => false;
 
-    /// <summary>True when a step's result does not depend on which worker has which sample, so each can hold a range of rows.</summary>
-    public virtual bool DividesRows => false;
+    /// <summary>True when each worker needs only its share of large data.</summary>
+    public bool DividesRows => WhyUndivided is null;
+
+    /// <summary>The reason why every worker needs all samples, and the remedy; null if it does not.</summary>
+    public virtual string? WhyUndivided => this switch
+    {
+        { PreparesDataOnWorkers: false } =>
+            $"these workers of --strategy {Name} read independently: to divide it, use --strategy auto on processes",
+        { Partition: not null } => "--partition deals the samples by their labels: remove it",
+        _ => null,
+    };
+
+    /// <summary>True when each worker's share must be a fair sample of the data in every step.</summary>
+    public virtual bool NeedsAlikeShares => !IsExact && !ChoosesMethod;
 
     /// <summary>True when the workers learn what one process would, apart from rounding, dropout and batch norm.</summary>
     public virtual bool IsExact => false;

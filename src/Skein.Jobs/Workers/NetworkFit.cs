@@ -23,6 +23,7 @@ internal sealed class NetworkFit : WorkerFit
     private readonly QuantizationAwareTraining? quantization;
     private readonly GradualPruning? pruning;
     private readonly RowLoans? loans;
+    private readonly WorkerShare share;
     private readonly StartingScore? start;
     private readonly long parameterCount;
     private readonly long? trainableCount;
@@ -53,6 +54,8 @@ internal sealed class NetworkFit : WorkerFit
         bool isOnGpu = worker.Device.type == DeviceType.CUDA;
         if (watching is not null && !isOnGpu) objective = objective.Watched(watching.Watch);
         loans = worker.Fold is null ? WorkerBalance.CreateLoans(worker) : null;
+        share = new WorkerShare(worker);
+        if (Recording.OwnedDirectory is not null) WorkerShare.NoteUndivided(worker);
         bool measuresStart = Splits.BaseComparison is not null && options.Strategy.CanValidate;
         start = measuresStart ? new(Splits, (rows, token) => Trainer!.Evaluator.Measure(rows, token), AnsweringModel) : null;
         // The guard is last, so that the step that ends the run is recorded.
@@ -63,6 +66,7 @@ internal sealed class NetworkFit : WorkerFit
             Checkpoints = Saving,
             BatchSize = options.BatchSize,
             GradientAccumulation = options.GradientAccumulation,
+            Mixing = share.Mixing,
             MoveRows = loans is null ? null : loans.Move,
             MaxSteps = worker.MaxSteps,
             MaxGradientNorm = options.Strategy is ServerTraining ? null : options.Defaults!.MaxGradientNorm,
@@ -229,6 +233,7 @@ internal sealed class NetworkFit : WorkerFit
         Trainer.Optimizer?.Dispose();
         pruning?.Dispose();
         loans?.Dispose();
+        share.Dispose();
         start?.Dispose();
         return base.DisposeAsync();
     }

@@ -93,6 +93,12 @@ public abstract class Dataset<TBatch>
     /// <summary>The samples that each rank holds; null if this one holds all.</summary>
     internal virtual Division? Division => null;
 
+    /// <summary>True if each range of the <see cref="Division"/> is known to be a fair sample of the data.</summary>
+    internal bool HasAlikeShares { get; init; }
+
+    /// <summary>True if several ranks would divide the samples, given a strategy that allows it.</summary>
+    internal bool IsLarge { get; set; }
+
     /// <summary>The indices that this rank can gather; possibly none.</summary>
     internal (int First, int Count) Owned => Division is { } division ? division.RangeOf(division.Rank) : (0, Count);
 

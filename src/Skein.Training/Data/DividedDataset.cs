@@ -14,6 +14,16 @@ internal sealed record Division(long[] Starts, int Rank)
 
     public (int First, int Count) RangeOf(int rank) => ((int)Starts[rank], (int)(Starts[rank + 1] - Starts[rank]));
 
+    /// <summary>Returns the rank whose range has a sample.</summary>
+    public int FindOwner(long sample)
+    {
+        int found = Array.BinarySearch(Starts, sample);
+        int rank = found >= 0 ? found : ~found - 1;
+        // An empty range starts where the next one does.
+        while (Starts[rank + 1] == sample) rank++;
+        return rank;
+    }
+
     /// <summary>Returns the division of a subset, whose indices ascend.</summary>
     public Division Among(long[] indices) =>
         new(Array.ConvertAll(Starts, start => Array.BinarySearch(indices, start) is var at && at < 0 ? ~(long)at : at), Rank);
@@ -21,7 +31,7 @@ internal sealed record Division(long[] Starts, int Rank)
 
 /// <summary>
 /// A dataset of which each rank holds one range. Its count and indices are global, so global batch t holds the same samples on any number
-/// of ranks, and each rank computes those that it owns. That suits only strategies that sum exact gradients in every step.
+/// of ranks, and each rank computes those that it owns. Lossy strategies also need <see cref="SampleMixing{TBatch}"/>.
 /// </summary>
 /// <param name="own">
 /// This rank's samples, which this object owns. If the range is empty: null, or any one sample for the dummy passes of a sharded model.

@@ -94,6 +94,10 @@ internal sealed class SharedSamples<TBatch>(
         return indices.AsSpan(first, count);
     }
 
+    /// <summary>Returns the samples that a step reads of an undivided dataset of so many: its own, or else one for dummy passes.</summary>
+    public static long[] ListNeeded(EpochOrder order, SampleRange share, int count) =>
+        share.Count > 0 ? IndicesAt(order, share.Start, share.Count) : IndicesAt(order, Math.Clamp(share.Start - 1, 0, count - 1), 1);
+
     /// <summary>Begins to read all micro-batches on another thread, and for a GPU on another stream.</summary>
     public void BeginReading()
     {
@@ -114,7 +118,7 @@ internal sealed class SharedSamples<TBatch>(
     {
         if (Count > 0) return indices.AsSpan(0, 1);
         if (data.Division is not null) return (long[])[data.Owned.First];
-        return IndicesAt(order, Math.Clamp(share.Start - 1, 0, data.Count - 1), 1);
+        return ListNeeded(order, share, data.Count);
     }
 
     private void ReadAll()

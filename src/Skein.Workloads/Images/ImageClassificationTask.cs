@@ -47,6 +47,7 @@ internal sealed class ImageClassificationTask : LearningTask
         Table = TableOf(options),
         Rules = options.Rules,
         NeedsAllImages = options.NeedsAllRows,
+        NeedsAlikeShares = options.NeedsAlikeShares,
         Large = options.Rules.DividesLargeImageSets ? (LargeImages, LargeBytes) : null,
         Streamed = options.Rules.StreamsLargeImageSets ? Streamed : null,
         Workers = options.Workers,

@@ -24,6 +24,9 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
     /// <summary>Whether several ranks would each keep only their share of the images.</summary>
     public required bool IsDivided { get; init; }
 
+    /// <inheritdoc cref="StreamedImages.ShareDifference"/>
+    public string? ShareDifference { get; init; }
+
     /// <inheritdoc cref="PreparedImages.Audit"/>
     public required SplitAudit Audit { get; init; }
 
@@ -38,6 +41,17 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
     /// <exception cref="InvalidDataException">The images cannot be trained on.</exception>
     public static ImageData Open(string path, ImageTask task, ImageAugmentation augmentation)
     {
+        ImageData images = Read(path, task, augmentation);
+        if (!task.NeedsAlikeShares || images.ShareDifference is not { } difference) return images;
+        images = Read(path, task with { NeedsAllImages = true }, augmentation);
+        var note = new Notice(NoticeCode.UndividedRows,
+            $"every worker reads all of {images.Name}, because their shares would differ in {difference}, which harms this strategy: "
+            + "shuffle the images into several shards for each worker, or use --strategy auto");
+        return images with { Findings = [.. images.Findings, note], IsDivided = false };
+    }
+
+    private static ImageData Read(string path, ImageTask task, ImageAugmentation augmentation)
+    {
         if (StreamedImages.Open(path, task) is not { } images)
         {
             return Of(new PreparedImages(path, task), augmentation) with { CacheBytes = task.CacheBytes };
@@ -45,11 +59,18 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
 
         return new(images.Name, images.Target, images.Preprocessing, images.Findings)
         {
-            Training = new StreamedImageDataset(images, images.Training) { Augmentation = augmentation, Checksum = images.Checksum },
+            Training = new StreamedImageDataset(images, images.Training)
+            {
+                Augmentation = augmentation,
+                Checksum = images.Checksum,
+                IsLarge = true,
+                HasAlikeShares = images.ShareDifference is null,
+            },
             Validation = new StreamedImageDataset(images, images.Validation),
             Test = images.Test is null ? null : new StreamedImageDataset(images, images.Test),
             HasValidationFiles = images.HasValidationFiles,
             IsDivided = images.IsDealt,
+            ShareDifference = images.ShareDifference,
             Audit = images.Audit,
             Streamed = images.Memory,
             CacheBytes = task.CacheBytes,
@@ -63,11 +84,14 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
             {
                 Augmentation = augmentation,
                 Checksum = images.Training.Checksum(),
+                IsLarge = images.IsLarge,
+                HasAlikeShares = images.ShareDifference is null,
             },
             Validation = new PreparedImageDataset(images, images.Validation),
             Test = images.Test is null ? null : new PreparedImageDataset(images, images.Test),
             HasValidationFiles = images.HasValidationFiles,
             IsDivided = images.IsLarge,
+            ShareDifference = images.ShareDifference,
             Audit = images.Audit,
         };
 

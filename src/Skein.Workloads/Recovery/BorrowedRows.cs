@@ -1,5 +1,6 @@
 using Microsoft.Win32.SafeHandles;
 using Skein.Core.Platform;
+using Skein.Data;
 
 namespace Skein.Workloads;
 
@@ -15,7 +16,7 @@ internal sealed class BorrowedRows : IDisposable
 
     /// <summary>Reserves the disk space for the rows.</summary>
     /// <exception cref="IOException">The folder has no room.</exception>
-    public BorrowedRows(RowSpan[] spans, int rowBytes, string folder)
+    private BorrowedRows(RowSpan[] spans, int rowBytes, string folder)
     {
         this.spans = spans;
         this.rowBytes = rowBytes;
@@ -28,6 +29,27 @@ internal sealed class BorrowedRows : IDisposable
     }
 
     public IReadOnlyList<RowSpan> Spans => spans;
+
+    /// <summary>Returns room for the rows if every rank has it, and otherwise null, which rank 0 reports. Collective.</summary>
+    public static BorrowedRows? Reserve(RowSpan[] wanted, int rowBytes, string folder, ReadingGroup peers, Action<string> report)
+    {
+        BorrowedRows? room = null;
+        string? problem = null;
+        try
+        {
+            room = new BorrowedRows(wanted, rowBytes, folder);
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            problem = $"rank {peers.Rank} cannot store further rows in {folder} ({error.Message})";
+        }
+
+        string?[] problems = peers.AllGather(problem);
+        if (problems.OfType<string>().FirstOrDefault() is not { } first) return room;
+        room?.Dispose();
+        if (peers.Rank == 0) report($"{first}: set XDG_CACHE_HOME to a larger disk");
+        return null;
+    }
 
     public bool Contains(long row) => FindOffset(row) >= 0;
 

@@ -47,7 +47,7 @@ internal sealed class TensorRows(Dataset<(Tensor Features, Tensor Labels)> sourc
         byte[] row = ArrayPool<byte>.Shared.Rent(featureSize + labelSize);
         for (int i = 0; i < owned.Length; i++)
         {
-            if (owned[i] == samples[i]) continue;
+            if (!borrowed.Contains(samples[i])) continue;
             borrowed.Read(samples[i], row.AsSpan(0, featureSize + labelSize));
             row.AsSpan(0, featureSize).CopyTo(featureBytes[(i * featureSize)..]);
             row.AsSpan(featureSize, labelSize).CopyTo(labelBytes[(i * labelSize)..]);

@@ -26,6 +26,9 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
         return allHaveRows && (isFixed || rows is IMovableRows);
     }
 
+    public static void ReportNoRoom(string problem) =>
+        NoticeLog.Raise(NoticeCode.OptionEffect, $"balancing has stopped, because {problem}");
+
     /// <summary>Moves rows until each rank holds its share of them. The previous result must no longer be read. Collective.</summary>
     /// <returns>The data to train on; null, with the previous result intact, if a rank has no room.</returns>
     public Dataset<(Tensor Features, Tensor Labels)>? Move(BatchShares shares)
@@ -34,7 +37,7 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
         IMovableRows source = AsMovable(rows);
         int rowBytes = source.MeasureRow();
         BorrowedRows? previous = borrowed;
-        BorrowedRows? next = Reserve(wanted, rowBytes);
+        BorrowedRows? next = BorrowedRows.Reserve(wanted, rowBytes, folder, peers, ReportNoRoom);
         if (next is null) return null;
 
         using (previous)
@@ -86,28 +89,6 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
         }
 
         return (local with { Count = Math.Min(local.Count, targets[division.Rank]) }, [.. wanted]);
-    }
-
-    /// <summary>Returns room for the rows if every rank has it, and otherwise null. Collective.</summary>
-    private BorrowedRows? Reserve(RowSpan[] wanted, int rowBytes)
-    {
-        BorrowedRows? room = null;
-        string? problem = null;
-        try
-        {
-            room = new BorrowedRows(wanted, rowBytes, folder);
-        }
-        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
-        {
-            problem = $"rank {peers.Rank} cannot store further rows in {folder} ({error.Message})";
-        }
-
-        string?[] problems = peers.AllGather(problem);
-        if (problems.OfType<string>().FirstOrDefault() is not { } first) return room;
-        room?.Dispose();
-        if (peers.Rank > 0) return null;
-        NoticeLog.Raise(NoticeCode.OptionEffect, $"balancing has stopped, because {first}: set XDG_CACHE_HOME to a larger disk");
-        return null;
     }
 
     private sealed class BalancedRows(Dataset<(Tensor Features, Tensor Labels)> source, RowSpan kept, BorrowedRows borrowed)

@@ -128,6 +128,10 @@ internal sealed record TaskOptions
     /// <summary>Whether every rank must be able to read every row, so that datasets cannot be divided.</summary>
     public bool NeedsAllRows { get; init; }
 
+    /// <summary>Whether each rank's share of divided data must be a fair sample of all.</summary>
+    [JsonIgnore]
+    public bool NeedsAlikeShares { get; init; }
+
     /// <summary>Whether each rank loads only its own part of a pretrained model's weights.</summary>
     public bool DefersWeights { get; init; }
 

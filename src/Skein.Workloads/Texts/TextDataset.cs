@@ -10,6 +10,8 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>Texts as batches [n, 3, t] with labels [n]. Without a fixed length, t is that of the longest sample.</summary>
 internal sealed class TextDataset(CorpusSplit split, Target target, int? fixedLength) : TokenDataset(split)
 {
+    public override int LabelValues => 1;
+
     public InMemoryDataset ToMemory()
     {
         (Tensor features, Tensor labels) = Gather([.. Enumerable.Sequence(0L, Count - 1, 1)], CPU);
@@ -23,7 +25,7 @@ internal sealed class TextDataset(CorpusSplit split, Target target, int? fixedLe
         for (int row = 0; row < rows.Length; row++)
         {
             TokenRange text = Split.RangesOf(samples[row])[0];
-            int[] stored = Split.Corpus.Read(text with { Length = text.Length + 1 });
+            int[] stored = Split.Corpus.Read(text with { Length = text.Length + LabelValues });
             rows[row] = stored[..^1];
             targets[row] = BitConverter.Int32BitsToSingle(stored[^1]);
         }

@@ -218,9 +218,20 @@ public sealed class DividedCorpusTests : IDisposable
             Assert.Equal(ListLabels(alone), owners.SelectMany(ListLabels));
             Assert.All(ranks, rank => Assert.Equal((alone.Train.Checksum, report), (rank.Data.Train.Checksum, rank.Report)));
             Assert.All(ranks, rank => Assert.Equal(CorpusFolder.ListOrder(alone.Train), CorpusFolder.ListOrder(rank.Data.Train)));
+            if (!isDivided) continue;
+            string[] fetched = folder.Run(count, static _ => "unused", options => FetchAll(ranks[options.Group.Rank].Data, options))[0];
+            Assert.Equal(CorpusFolder.ListOwned(alone.Train), fetched);
         }
 
         if (alone.Split is not null) Assert.Equal(alone.Test.Count, ListLabels(alone).Length);
+
+        static string[] FetchAll(TrainingData data, CorpusOptions options)
+        {
+            bool fetches = options.Group.Rank == 0;
+            long[] samples = [.. Enumerable.Range(0, fetches ? data.Train.Count : 0)];
+            var fetched = new TokenExchange((TokenDataset)data.Train, options.Group).Fetch(samples);
+            return fetches ? CorpusFolder.ListOwned(fetched) : [];
+        }
 
         static short[] ListLabels(TrainingData data) => data.Split?.Of(RowRole.Test).Labels ?? [];
 

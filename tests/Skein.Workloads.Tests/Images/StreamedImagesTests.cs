@@ -225,6 +225,34 @@ public sealed class StreamedImagesTests : IDisposable
         }
     }
 
+    [Theory]
+    [InlineData(null)]
+    [InlineData("size")]
+    [InlineData("their classes")]
+    [InlineData("brightness")]
+    public void Ranks_that_step_independently_divide_only_shards_that_are_alike(string? difference)
+    {
+        int[] numbers = [.. Enumerable.Range(0, 512)];
+        // The numbers are pixels, so the shards are then like two sites.
+        if (difference == "brightness") numbers = [.. numbers.OrderBy(static number => number % 256)];
+        else new Random(1).Shuffle(numbers);
+        foreach ((int shard, int[] part) in numbers.Chunk(difference == "size" ? 420 : 256).Index())
+        {
+            var samples = part.Select(n => ($"{n}", TestShards.Encode(n), difference == "their classes" ? shard : n % 2));
+            TestShards.Write($"{root}/set/part-{shard}.tar", samples);
+        }
+
+        ImageData exact = ThreadGroup.Run(2, group => Open($"{root}/set", Streamed with { Group = group }))[0];
+        ImageData lossy = ThreadGroup.Run(2, group => Open($"{root}/set", Streamed with { Group = group, NeedsAlikeShares = true }))[0];
+
+        bool areAlike = difference is null;
+        Assert.NotNull(exact.Training.Division);
+        Assert.Equal(areAlike, exact.Training.HasAlikeShares);
+        Assert.Equal(areAlike, lossy.Training.Division is not null);
+        Assert.Equal(!areAlike, lossy.Findings.Any(notice => notice.Text.Contains($"differ in {difference}", StringComparison.Ordinal)));
+        Assert.Equal(exact.Training.Checksum, lossy.Training.Checksum);
+    }
+
     [Fact]
     public void Memory_estimate_counts_the_pixels_and_the_encoded_images_that_are_kept()
     {

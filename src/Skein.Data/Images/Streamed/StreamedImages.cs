@@ -32,6 +32,9 @@ internal sealed record StreamedImages(
     /// <summary>Whether the ranks have dealt the files; otherwise each has indexed all.</summary>
     public required bool IsDealt { get; init; }
 
+    /// <summary>What the ranks' training images differ in; null if they are alike, or not divided.</summary>
+    public required string? ShareDifference { get; init; }
+
     public required StreamedMemory Memory { get; init; }
 
     /// <inheritdoc cref="PreparedImages.Audit"/>
@@ -90,6 +93,8 @@ internal sealed record StreamedImages(
         var counts = new long[target.Width];
         foreach ((string label, long count) in training.CountLabels()) counts[classes[label]] += count;
         target = target with { Shares = [.. counts.Select(count => (double)count / training.Count)] };
+        long[] localCounts = ValidationSplit.CountClasses(training.Local.Select(image => (double)classes[image.Label!]), target.Width);
+        string? difference = ShareComparison.FindDifference(localCounts, sample.Images, training.Owners);
 
         // Held-out images come first, because they are read both after the last epoch and for the final score.
         long spareBytes = task.CacheBytes;
@@ -112,6 +117,7 @@ internal sealed record StreamedImages(
             HasValidationFiles = hasValidationFiles,
             Checksum = checksum,
             IsDealt = isDealt,
+            ShareDifference = difference,
             Memory = memory,
             Audit = audit,
         };

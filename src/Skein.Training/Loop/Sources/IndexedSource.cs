@@ -10,10 +10,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private readonly Strategy strategy = trainer.Strategy;
     private readonly BatchBalancer balancer = trainer.Core.Balancer;
     private readonly GeneratorWatch? watch = trainer.GivenStepsAhead is null && !data.IsInMemory ? new() : null;
+    private readonly SamplePlacement<TBatch> placement = new(trainer, data);
     private int count;
-
-    // The data after its rows have followed the batch shares; null if none has moved.
-    private Dataset<TBatch>? moved;
     private DistributedSampler sampler = null!;
     private OwnShare? ownShare;
     private FitStart start;
@@ -27,7 +25,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     // A resumed run may be further on than this fit goes. The next fit then starts where this one would have ended.
     public override TrainingPosition NextFitStart => start.Rank.TotalSteps > plannedEnd.TotalSteps ? plannedEnd : State.Position;
 
-    public override bool MixesSamples => trainer.Shuffle && data.Division is null && ownShare is null;
+    public override bool MixesSamples => trainer.Shuffle && placement.CanMix && ownShare is null;
 
     private bool IsDynamic => strategy.AssignsSamplesDynamically;
 
@@ -90,7 +88,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         do
         {
             // The steps that were prefetched for the old shares have been dropped, so nothing reads the rows while they move.
-            if (next is not null) ChangeShares(next);
+            placement.Update(next);
             next = null;
             foreach (SharedSamples<TBatch> step in ReadSteps(order))
             {
@@ -98,10 +96,10 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
                 yield return step;
                 if (fit.Steps == stepLimit) yield break;
                 next = ReviewShares(fit);
-                if (next is not null) break;
+                if (next is not null || placement.IsOutdated) break;
             }
         }
-        while (next is not null);
+        while (next is not null || placement.IsOutdated);
 
         // With dynamic assignment a step reads its own samples, so no later one may be left to carry their error.
         if (IsDynamic && data.DeferredError is { } late) throw late;
@@ -112,13 +110,15 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private IEnumerable<SharedSamples<TBatch>> ReadSteps(EpochOrder order)
     {
         var device = State.Device;
-        Dataset<TBatch> epochData = (moved ?? data).ForEpoch(trainer.Seed, sampler.Epoch);
+        Dataset<TBatch> epochData = placement.Held.ForEpoch(trainer.Seed, sampler.Epoch);
         // Of divided data, a rank takes the samples that it holds.
         BatchShares? shares = data.Division is null ? balancer.Shares : null;
         bool needsNext = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
         // With dynamic assignment, prefetching would take samples from ranks that are idle.
         int prefetch = IsDynamic ? 0 : !data.IsInMemory ? trainer.StepsAhead : needsNext ? 1 : 0;
-        return ReadAhead.Of(strategy.AssignSamples(sampler).Skip(State.Position.Step).Select(CreateStep), prefetch, watch);
+        IEnumerable<SampleRange> ranges = strategy.AssignSamples(sampler).Skip(State.Position.Step);
+        if (placement.FetchesSteps) return placement.FetchSteps(order, ranges).SelectMany(steps => ReadAhead.Of(steps, prefetch, watch));
+        return ReadAhead.Of(ranges.Select(CreateStep), prefetch, watch);
 
         SharedSamples<TBatch> CreateStep(SampleRange equal)
         {
@@ -131,33 +131,15 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private BatchShares? ReviewShares(FitState fit)
     {
         // Most of the rows that moved this late would not be read again.
-        bool isTooLate = data.Division is not null && fit.PlannedSteps - fit.Steps < sampler.BatchesPerEpoch / 2;
+        bool isTooLate = placement.MovesRows && fit.PlannedSteps - fit.Steps < sampler.BatchesPerEpoch / 2;
         return isTooLate && balancer.Mode == BalanceMode.Automatic ? null : balancer.Review();
-    }
-
-    private void ChangeShares(BatchShares next)
-    {
-        if (data.Division is not null)
-        {
-            Dataset<TBatch>? balanced = trainer.MoveRows!(next);
-            if (balanced is null)
-            {
-                balancer.Freeze();
-                return;
-            }
-
-            moved = balanced;
-        }
-
-        balancer.Apply(next);
     }
 
     private string? FindObstacleToBalance()
     {
         if (data.IsOfThisRank) return "each rank has a dataset of its own: pass the same dataset on every rank";
         if (trainer.Partition is not null) return $"{nameof(trainer.Partition)} fixes each rank's samples: remove it";
-        bool isImmovable = data.Division is not null && trainer.MoveRows is null;
-        return isImmovable ? "the rows of this divided data cannot move between ranks: use fewer ranks" : null;
+        return placement.CanBalance ? null : "the rows of this divided data cannot move between ranks: use fewer ranks";
     }
 
     /// <summary>The only place that decides the order of an epoch's samples.</summary>

@@ -44,8 +44,7 @@ internal sealed record CorpusOptions
             Group = job.Group,
             Threads = Math.Max(1, Math.Min(cores, allowed)),
             Progress = job.Progress,
-            // Unequal shares of a batch would have to move divided samples.
-            MayDivide = !job.NeedsAllRows && !job.Given.Contains("--balance"),
+            MayDivide = !job.NeedsAllRows,
             // One rank scores the initial model.
             NeedsAllTestSamples = job.Initial is not null,
         };

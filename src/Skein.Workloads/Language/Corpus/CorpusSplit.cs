@@ -90,13 +90,25 @@ internal abstract class TokenDataset : Dataset<(Tensor Features, Tensor Labels)>
     {
         Split = split;
         Checksum = split.Checksum;
+        IsLarge = split.IsLarge;
     }
 
     public override int Count => Split.Count;
 
     internal override Division? Division => Split.Division;
 
-    protected CorpusSplit Split { get; }
+    public CorpusSplit Split { get; private set; }
+
+    /// <summary>The number of values that a batch reads after the tokens of each sequence.</summary>
+    public virtual int LabelValues => 0;
+
+    /// <summary>Returns a dataset that collates the same samples from another store.</summary>
+    public TokenDataset With(CorpusSplit split)
+    {
+        var copy = (TokenDataset)MemberwiseClone();
+        copy.Split = split;
+        return copy;
+    }
 
     /// <summary>Returns the order of an epoch of a corpus that is not large; null for a uniform shuffle.</summary>
     protected abstract EpochOrder? ShuffleSmall(long seed, int epoch);

@@ -129,6 +129,7 @@ internal sealed class EncodedTable
         Dataset<(Tensor Features, Tensor Labels)>?[] splits = [.. source.Splits.Select(DatasetOf)];
         streaming.Kept?.Keep(source, checksum, [.. source.Splits.Select(ShareRows)], streaming);
         int patience = TableWorkload.IsLeastSquares(Preprocessor) ? Defaults.Epochs : Defaults.Patience();
+        splits[0]!.IsLarge = source.IsLarge;
         splits[0]!.PreprocessingDigest = TableModels.Describe(Preprocessor).DigestPreprocessing();
         return new TrainingData(splits[0]!, splits[^1] ?? splits[0]!)
         {

@@ -14,9 +14,6 @@ internal sealed record RowSource(
     TablePreprocessor Preprocessor, RowPlacement[] Splits, bool IsLarge, DataReport Report, SplitKeys Keys,
     Func<RowSink?, CancellationToken, uint> CopyTo)
 {
-    private const string Undivided =
-        "every worker holds all rows, because only --strategy ddp and sharded divide them, and neither with compression or backup workers";
-
     public RowFormat Format { get; } = new(Preprocessor);
 
     /// <summary>The rules that prepared the rows. They also choose the order in which an epoch reads them.</summary>
@@ -44,7 +41,6 @@ internal sealed record RowSource(
         {
             RowKeys[] moved = [.. splits.Select((rows, split) => rows.Move(table.Keys.Of((RowRole)split), group))];
             keys = new(role => moved[Math.Min((int)role, moved.Length - 1)]);
-            if (table.IsLarge && !streaming.MayDivide) report = report.With([new(NoticeCode.UndividedRows, Undivided)]);
         }
 
         RowIndex? index = streaming.Kept is null ? null : RowIndex.For(table);

@@ -1,0 +1,76 @@
+using System.Runtime.InteropServices;
+using Skein.Data;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>
+/// Sends the samples of a divided corpus to the ranks that are about to train on them. A token costs 4 bytes an epoch, which is little
+/// beside its computation, and every rank gets exactly its share of each batch, so its activations never outgrow their estimate.
+/// </summary>
+internal sealed class TokenExchange(TokenDataset data, ReadingGroup peers) : ISampleExchange<(Tensor Features, Tensor Labels)>
+{
+    private const long TokensPerRank = 1 << 20;
+
+    public long Capacity { get; init; } = TokensPerRank * peers.Size / Math.Max(1, data.Split.Tokens / data.Count);
+
+    public Dataset<(Tensor Features, Tensor Labels)> Fetch(long[] samples)
+    {
+        ILookup<int, long> byOwner = samples.ToLookup(data.Division!.FindOwner);
+        long[][] wanted = [.. Enumerable.Range(0, peers.Size).Select(rank => byOwner[rank].Order().ToArray())];
+        long[][] requests = peers.Exchange(wanted);
+        int[][] replies = peers.Exchange(Array.ConvertAll(requests, Pack));
+
+        int[] values = [.. replies.SelectMany(static reply => reply)];
+        Dictionary<long, TokenRange[]> index = Index(wanted.SelectMany(static ofRank => ofRank), values);
+        return data.With(data.Split with { Corpus = new FetchedTokens(values), Division = null, RangesOf = sample => index[sample] });
+    }
+
+    // A sample is its number of sequences, and then the length and the values of each.
+    private int[] Pack(long[] samples)
+    {
+        List<int> packed = [];
+        foreach (long sample in samples)
+        {
+            TokenRange[] sequences = data.Split.RangesOf(sample);
+            packed.Add(sequences.Length);
+            foreach (TokenRange sequence in sequences)
+            {
+                packed.Add(sequence.Length);
+                int start = packed.Count;
+                CollectionsMarshal.SetCount(packed, start + sequence.Length + data.LabelValues);
+                data.Split.Corpus.Read(sequence.Start, CollectionsMarshal.AsSpan(packed)[start..]);
+            }
+        }
+
+        return [.. packed];
+    }
+
+    private Dictionary<long, TokenRange[]> Index(IEnumerable<long> samples, int[] packed)
+    {
+        Dictionary<long, TokenRange[]> index = [];
+        int at = 0;
+        foreach (long sample in samples)
+        {
+            var sequences = new TokenRange[packed[at++]];
+            foreach (ref TokenRange sequence in sequences.AsSpan())
+            {
+                int length = packed[at++];
+                sequence = new(at, length);
+                at += length + data.LabelValues;
+            }
+
+            index[sample] = sequences;
+        }
+
+        return index;
+    }
+
+    private sealed class FetchedTokens(int[] tokens) : TokenSource
+    {
+        public override long Length => tokens.Length;
+
+        public override void Read(long start, Span<int> values) => tokens.AsSpan((int)start, values.Length).CopyTo(values);
+    }
+}
