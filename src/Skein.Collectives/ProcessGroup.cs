@@ -310,7 +310,9 @@ public sealed partial class ProcessGroup : IAsyncDisposable
             catch (PeerLostException) when (options.Elastic is not null && Stopwatch.GetElapsedTime(start) < options.Timeout)
             {
                 // Lost as soon as it had met the others: these meet once more, without waiting for more who may be gone.
-                if (job is not null) _ = job.DisposeAsync().AsTask();
+                if (job is null) continue;
+                await job.ReleasePortAsync().ConfigureAwait(false);
+                _ = job.DisposeAsync().AsTask();
             }
             catch
             {

@@ -3,6 +3,7 @@ using Skein.Cli.Servers;
 using Skein.Collectives;
 using Skein.Collectives.Chaos;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 using Skein.Hosting;
 using Skein.Hosting.Clusters;
 using Skein.Hosting.ParameterServers;
@@ -193,7 +194,9 @@ internal static class LaunchCommand
         launch = NodePorts.Resolve(launch);
         // Only programs that save on SIGTERM need a grace period.
         bool saves = size is not null || checkpoints.Count > 0 || NodeCommand.RunsTraining(program);
-        return saves || spec.Grace is not null ? launch with { Grace = LaunchSettings.ReadGrace(spec) } : launch;
+        if (!saves && spec.Grace is null) return launch;
+        TimeSpan grace = LaunchSettings.ReadGrace(spec);
+        return launch with { Grace = grace, Environment = launch.Environment.Append(LauncherGrace.ToVariable(grace)).ToDictionary() };
     }
 
     internal static PortRange? ReadPorts(ParseResult parsed) => parsed.GetValue(Ports) is { } range ? PortRange.Parse(range) : null;

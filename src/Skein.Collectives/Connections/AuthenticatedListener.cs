@@ -21,6 +21,9 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
     // One warning per address, for so many addresses: a stranger who keeps trying cannot fill the log.
     private const int MaximumWarnings = 1024;
 
+    // Two processes that try a port at the same moment may both be refused, and the free port moves while ranks change generations.
+    private const int PortPasses = 8;
+
     private readonly Socket socket;
     private readonly JobSecret secret;
     private readonly ILogger logger;
@@ -81,8 +84,7 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
         // From a random port on, so that a new process rarely gets the connections meant for one that has just ended.
         int offset = Random.Shared.Next(ports.Count);
         SocketException? refusal = null;
-        // Twice, because two processes that try a port at the same moment may both be refused.
-        for (int attempt = 0; attempt < 2 * ports.Count; attempt++)
+        for (int attempt = 0; attempt < PortPasses * ports.Count; attempt++)
         {
             try
             {

@@ -9,6 +9,9 @@ namespace Skein.Collectives.Rendezvous;
 /// </summary>
 internal sealed class FailureDetector : IAsyncDisposable
 {
+    /// <summary>The reason for the loss of a rank that has missed a roll call.</summary>
+    public const string Silence = "it does not answer (the process is frozen, or its host is gone)";
+
     // The hub first asks every rank whether it runs, and may be slow itself.
     private static readonly TimeSpan VerdictLimit = 2 * FailureDetectorHub.AnswerLimit;
 
@@ -21,6 +24,7 @@ internal sealed class FailureDetector : IAsyncDisposable
     private readonly Signal change = new();
     private volatile JobFailure? failure;
     private volatile bool disposed;
+    private int hubAnswers;
 
     private FailureDetector(int rank, int worldSize, FrameConnection? uplink)
     {
@@ -138,6 +142,19 @@ internal sealed class FailureDetector : IAsyncDisposable
         return failure!;
     }
 
+    /// <summary>Asks whether the other processes run: rank 0 asks all, and any other rank asks rank 0. Never blocks.</summary>
+    /// <returns>The action that declares those lost that have not answered by then.</returns>
+    public Action CallRoll()
+    {
+        if (hub is not null) return hub.CallRoll();
+        int before = Volatile.Read(ref hubAnswers);
+        Send(new FailureDetectorMessage.Ping());
+        return () =>
+        {
+            if (Volatile.Read(ref hubAnswers) == before) LoseHub(Silence);
+        };
+    }
+
     /// <summary>Ends the job on every rank with this message, unless it has failed already. Never blocks.</summary>
     public void ReportFailure(FailureKind kind, string message)
     {
@@ -218,6 +235,7 @@ internal sealed class FailureDetector : IAsyncDisposable
             {
                 FailureDetectorMessage message = FailureDetectorMessage.Decode(content, states.Length);
                 if (message is FailureDetectorMessage.Ping) Send(new FailureDetectorMessage.Pong());
+                else if (message is FailureDetectorMessage.Pong) Interlocked.Increment(ref hubAnswers);
                 else Apply(message);
             }
         }
@@ -226,6 +244,11 @@ internal sealed class FailureDetector : IAsyncDisposable
             reason = $"it sent a malformed message: {error.Message}";
         }
 
+        LoseHub(reason);
+    }
+
+    private void LoseHub(string reason)
+    {
         if (disposed || StateOf(rank) == PeerState.Left) return;
         if (ReasonOf(0) is { Length: > 0 } known) reason = $"{reason}, after an error: {known}";
         Apply(new FailureDetectorMessage.Failed(new JobFailure(FailureKind.PeerLost, 0, $"rank 0 was lost: {reason}")));

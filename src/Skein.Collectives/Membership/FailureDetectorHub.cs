@@ -18,6 +18,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
     private readonly Dictionary<(int Rank, int Group), WaitReport> waits = [];
     private readonly WaitReport?[] lastReports = new WaitReport?[worldSize];
     private readonly string[] reasons = [.. Enumerable.Repeat("", worldSize)];
+    private readonly int[] answers = new int[worldSize];
     private readonly HashSet<int> asked = [];
     private readonly TaskCompletionSource allAnswered = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private JobFailure? failure;
@@ -73,7 +74,11 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
                 case FailureDetectorMessage.Failed { Failure: { Kind: FailureKind.Timeout } waited }:
                     if (failure is null && !isAsking) _ = FailAfterAskingAsync(waited with { Rank = rank });
                     break;
+                case FailureDetectorMessage.Ping:
+                    _ = links[rank]?.SendAsync(new FailureDetectorMessage.Pong().Encode());
+                    break;
                 case FailureDetectorMessage.Pong:
+                    answers[rank]++;
                     if (asked.Remove(rank) && asked.Count == 0) allAnswered.TrySetResult();
                     break;
                 case FailureDetectorMessage.Failed { Failure: var reported }:
@@ -92,6 +97,16 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
                 default:
                     throw new InvalidDataException($"a rank must not send a {message.GetType().Name} message");
             }
+        }
+    }
+
+    /// <inheritdoc cref="FailureDetector.CallRoll"/>
+    public Action CallRoll()
+    {
+        lock (gate)
+        {
+            Dictionary<int, int> before = PingRanks().ToDictionary(static rank => rank, rank => answers[rank]);
+            return () => DropSilentRanks(before);
         }
     }
 
@@ -172,14 +187,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
     {
         isAsking = true;
         Task deadline = Task.Delay(AnswerLimit, clock);
-        byte[] ping = new FailureDetectorMessage.Ping().Encode();
-        for (int rank = 1; rank < worldSize; rank++)
-        {
-            if (links[rank] is not { } link || states[rank] != PeerState.Alive) continue;
-            asked.Add(rank);
-            _ = link.SendAsync(ping);
-        }
-
+        asked.UnionWith(PingRanks());
         await Task.WhenAny(allAnswered.Task, deadline).ConfigureAwait(false);
         lock (gate)
         {
@@ -187,6 +195,33 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
             {
                 Message = $"{waited.Message}; rank {string.Join(", ", asked.Order())} does not answer: it is frozen, or its host is lost",
             });
+        }
+    }
+
+    private List<int> PingRanks()
+    {
+        List<int> pinged = [];
+        byte[] ping = new FailureDetectorMessage.Ping().Encode();
+        for (int rank = 1; rank < worldSize; rank++)
+        {
+            if (links[rank] is not { } link || states[rank] != PeerState.Alive) continue;
+            pinged.Add(rank);
+            _ = link.SendAsync(ping);
+        }
+
+        return pinged;
+    }
+
+    private void DropSilentRanks(Dictionary<int, int> answersBefore)
+    {
+        lock (gate)
+        {
+            foreach ((int rank, int count) in answersBefore)
+            {
+                if (disposed || answers[rank] > count || states[rank] != PeerState.Alive) continue;
+                Fail(new JobFailure(FailureKind.PeerLost, rank, $"rank {rank} was lost: {FailureDetector.Silence}"));
+                ChangeState(rank, PeerState.Lost);
+            }
         }
     }
 

@@ -43,10 +43,10 @@ internal abstract record FailureDetectorMessage(FailureDetectorMessage.Tag Kind)
     /// <summary>Hub to all ranks.</summary>
     internal sealed record StateChanged(int Rank, PeerState State) : FailureDetectorMessage(Tag.StateChanged);
 
-    /// <summary>Hub to rank: do you run? A frozen process does not answer.</summary>
+    /// <summary>Hub to rank, or rank to hub: do you run? A frozen process does not answer.</summary>
     internal sealed record Ping() : FailureDetectorMessage(Tag.Ping);
 
-    /// <summary>Rank to hub.</summary>
+    /// <summary>The answer to a <see cref="Ping"/>.</summary>
     internal sealed record Pong() : FailureDetectorMessage(Tag.Pong);
 
     public byte[] Encode()

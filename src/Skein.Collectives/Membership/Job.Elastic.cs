@@ -18,6 +18,15 @@ internal sealed partial class Job
     /// <summary>Whether the ranks may see different file systems; the same on all of them.</summary>
     public bool SpansHosts => member.IsOnSeveralNodes || Addresses.DistinctBy(static address => address.HostId).Skip(1).Any();
 
+    /// <summary>
+    /// Stops listening if ports are limited, because the next generation needs this rank's port before this one is disposed. Open
+    /// connections stay, so no peer takes the rank for lost.
+    /// </summary>
+    public async Task ReleasePortAsync()
+    {
+        if (Options.Ports is not null && member.Listener is { } listener) await listener.DisposeAsync().ConfigureAwait(false);
+    }
+
     private static async Task<Job> JoinAsync(RankMembership member, CancellationToken cancellationToken)
     {
         (Generation generation, ElasticRendezvous meeting) = await member.MeetAsync(cancellationToken).ConfigureAwait(false);
@@ -76,7 +85,4 @@ internal sealed partial class Job
             }
         }
     }
-
-    // Whoever is alone has nobody to wait for.
-    private void Abandon(string reason) => detector?.ReportFailure(FailureKind.PeerLost, reason);
 }

@@ -78,6 +78,9 @@ internal sealed partial class Job : IAsyncDisposable
     /// <summary>Whether <see cref="ThrowIfFailed"/> would throw.</summary>
     public bool HasFailed => (failure ?? detector?.Failure) is not null;
 
+    /// <summary>Whether the job has failed because a rank is gone.</summary>
+    public bool HasLostRank => (failure ?? detector?.Failure) is { Kind: FailureKind.PeerLost };
+
     /// <summary>Whether this rank is leaving after an error. <see cref="ReasonOf"/> shows that only once the hub has replied.</summary>
     public bool IsLeavingAfterError { get; private set; }
 
@@ -157,6 +160,12 @@ internal sealed partial class Job : IAsyncDisposable
         return error is SkeinException own && own.Message == known.Message ? own : known.ToException();
     }
 
+    /// <summary>Ends the job on every rank as the loss of a rank does. A rank that is alone continues.</summary>
+    public void Abandon(string reason) => detector?.ReportFailure(FailureKind.PeerLost, reason);
+
+    /// <inheritdoc cref="FailureDetector.CallRoll"/>
+    public Action? CallRoll() => detector?.CallRoll();
+
     /// <summary>Waits briefly for the failure detector to say why a rank was not reached, since it knows who died.</summary>
     /// <returns>What has ended the job; null if nothing has.</returns>
     public SkeinException? AwaitFailure(int rank)
@@ -187,7 +196,7 @@ internal sealed partial class Job : IAsyncDisposable
     public PeerStream OpenLink(string group, int from, int toGlobalRank, TimeSpan timeout)
     {
         RankAddress address = Addresses[toGlobalRank];
-        byte[] hello = LinkAcceptor.Hello(group, from);
+        byte[] hello = LinkAcceptor.Hello(NameLinks(group), from);
         // A rank that is gone refuses every attempt: no need to try until the timeout.
         using var gone = CancellationTokenSource.CreateLinkedTokenSource(failed.Token);
         detector!.Changed += CancelWhenGone;
@@ -224,7 +233,7 @@ internal sealed partial class Job : IAsyncDisposable
     }
 
     /// <summary>Hands the connections that other ranks open for this group to <paramref name="adopt"/> from now on.</summary>
-    public void AcceptLinks(string group, Action<int, PeerStream> adopt) => acceptor.Serve(group, adopt);
+    public void AcceptLinks(string group, Action<int, PeerStream> adopt) => acceptor.Serve(NameLinks(group), adopt);
 
     /// <summary>Ends what was needed for joining. To be called once all ranks are connected: nobody can fail to join any more.</summary>
     public void AllJoined() => member.EndJoining();
@@ -273,6 +282,9 @@ internal sealed partial class Job : IAsyncDisposable
             // All have joined, or the job ended in another way.
         }
     }
+
+    // A rank that has missed the end of its generation may reach a listener of the next one, at the same port.
+    private string NameLinks(string group) => GenerationNumber == 0 ? group : $"{GenerationNumber}/{group}";
 
     private void CancelWhenFailed()
     {

@@ -39,7 +39,8 @@ public static class LaunchSettings
     }
 
     /// <summary>Returns the time allowed for saving after SIGTERM.</summary>
-    public static TimeSpan ReadGrace(JobSpec spec) => TimeSpan.FromSeconds(spec.Check("--grace").Grace ?? DefaultGrace);
+    public static TimeSpan ReadGrace(JobSpec spec) =>
+        TimeSpan.FromSeconds(spec.Check("--grace").Grace ?? LauncherGrace.Read()?.TotalSeconds ?? DefaultGrace);
 
     /// <summary>Returns the faults to inject into a job of <paramref name="ranks"/> ranks; null for none.</summary>
     public static FaultPlan? ReadFaults(JobSpec spec, int ranks)

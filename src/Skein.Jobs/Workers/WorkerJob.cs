@@ -27,7 +27,8 @@ internal sealed class WorkerJob : IAsyncDisposable
         bool isElastic = worker.Place.Elastic is not null;
         started = isElastic ? worker with { Scheduler = new() { OutlivesGroup = true }, Cache = new() } : worker;
         this.interruption = interruption;
-        supervisor = CreateSupervisor(worker, new() { IsTerminated = () => interruption.IsTerminated });
+        var control = new FitControl { IsTerminated = () => interruption.IsTerminated, Grace = worker.Options.Checkpoints.Grace };
+        supervisor = CreateSupervisor(worker, control);
         data = new(worker.Options, isElastic);
         folds = new(supervisor.Control, interruption.Token);
         supervisor.EndEarlierFits = folds.End;
@@ -148,6 +149,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         if (NeedsCheckpoint(worker))
         {
             supervisor.DropSurvivingState();
+            if (!worker.IsSuccessor) RecallLastStep(worker);
             worker = worker with { Options = worker.Options with { Checkpoints = worker.Options.Checkpoints with { Resume = true } } };
         }
 
@@ -171,6 +173,16 @@ internal sealed class WorkerJob : IAsyncDisposable
         if (worker.Options.Network is null || FitWorkerSettings.Read(worker.Options.Spec) is null) return false;
         long stored = supervisor.Saving is { } saving ? UnsavedSteps.FindStoredStep(saving) ?? 0 : 0;
         return group.GatherObjects(stored).Max() > (supervisor.SurvivingStep ?? 0);
+    }
+
+    /// <summary>Reads from the run's metrics how far the lost workers had trained. Collective.</summary>
+    private void RecallLastStep(Worker worker)
+    {
+        string? run = CheckpointSettings.RunOf(worker.Options.RunDirectory);
+        string? metrics = Directory.Exists(run) ? RunReader.MetricFiles(run).Values.FirstOrDefault() : null;
+        long recorded = metrics is not null && RunReader.ReadLastSteps(metrics) is [.., { Step: { } step }] ? step : 0;
+        long[] ofRanks = worker.Group!.GatherObjects(recorded);
+        supervisor.Log!.Recall(ofRanks.Max());
     }
 
     /// <summary>Takes the fit's figures with the ranks that have fitted. Afterwards all ranks are together again.</summary>

@@ -63,7 +63,7 @@ public sealed class ExponentialMovingAverage : ITrainerCallback, IDisposable
 
     /// <summary>
     /// Gives the model the averaged parameters until the result is disposed, to evaluate it or to save <see cref="Strategy.FullState"/>.
-    /// All ranks must call it and dispose the result, between steps.
+    /// All ranks must call it and dispose the result, between steps. Checkpoints still get the trained parameters.
     /// </summary>
     /// <exception cref="InvalidOperationException">Nothing has been averaged yet, or the average is already applied.</exception>
     public IDisposable Apply()
@@ -78,9 +78,13 @@ public sealed class ExponentialMovingAverage : ITrainerCallback, IDisposable
         });
         Publish();
         isApplied = true;
+        // If another average is applied already, that one has the trained values.
+        IReadOnlyDictionary<string, Tensor>? outer = strategy!.SetAsideValues;
+        strategy.SetAsideValues = outer ?? trained;
         return new Core.OnDispose(() =>
         {
             isApplied = false;
+            strategy?.SetAsideValues = outer;
             VisitParameters((parameter, _) =>
             {
                 using Tensor value = trained[parameter.Parameter];

@@ -50,6 +50,7 @@ internal sealed record EmergencyCheckpoint(
     private long? Write(TrainingState state, TrainingPosition position, bool hasRivals)
     {
         CheckpointIndex about = Describe(position) with { IsAutomatic = Options.IsAutomatic };
+        state = DropLostExpendables(state);
         if (FirstIncomplete(state) is { } name)
         {
             Options.Warn($"the checkpoint of step {about.Step} was not written: no surviving rank has all of '{name}'");
@@ -81,7 +82,16 @@ internal sealed record EmergencyCheckpoint(
     // Rotation would replace a good checkpoint by an incomplete one.
     private string? FirstIncomplete(TrainingState state) =>
         Parameters.Select(static name => StateTensor.NameOf("model", name)).FirstOrDefault(name => state[name].Count == 0)
-        ?? state.Names.FirstOrDefault(name => !Reshard.Covers(Placement.Whole(state[name][0].Placement.Slice.Shape), state[name]));
+        ?? state.Names.FirstOrDefault(name => !IsComplete(state[name]));
+
+    private static TrainingState DropLostExpendables(TrainingState state)
+    {
+        StateTensor[] kept = [.. state.InMemory.Where(part => !part.IsExpendable || IsComplete(state[part.Name]))];
+        return new([kept]);
+    }
+
+    private static bool IsComplete(IReadOnlyList<SavedPart> parts) =>
+        Reshard.Covers(Placement.Whole(parts[0].Placement.Slice.Shape), parts);
 
     private sealed record Template(CheckpointIndex Index, string[] Parameters, string[] Unstored);
 }

@@ -14,6 +14,7 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
     private ProcessGroup? group;
     private long trained = -1;
     private long reached;
+    private long furthestEarlier;
     private bool hasFinished;
     private TrainingReport? finished;
     private volatile TrainingGeneration? running;
@@ -33,6 +34,9 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
 
     /// <summary>The current generation once its fit has started, and the last step that it has completed. Thread-safe.</summary>
     public (TrainingGeneration? Generation, long Step) Progress => (running, Volatile.Read(ref reached));
+
+    /// <summary>The last step that any generation has completed, even if the job has gone back since. Thread-safe.</summary>
+    public long FurthestStep => Math.Max(Volatile.Read(ref furthestEarlier), Volatile.Read(ref reached));
 
     /// <summary>Gives all ranks of a new generation the same history. Collective.</summary>
     /// <param name="next">The ranks.</param>
@@ -57,11 +61,15 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
         generations.AddRange(news);
         Saved = informed[0].Saved;
         reached = informed.Max(static standing => standing.Reached);
+        furthestEarlier = generations.Select(static generation => generation.Step + generation.StepsLost).Append(reached).Max();
         (int lost, int joined) =
             latest < 0 ? (0, 0) : (generations[^1].WorldSize - survivors, next.WorldSize - survivors);
         string? reason = informed.Select(static standing => standing.Loss).OfType<string>().FirstOrDefault();
         change = (lost, joined, reason ?? (latest < 0 ? "all have come" : joined == 1 ? "a rank has come" : $"{joined} ranks have come"));
     }
+
+    /// <summary>Records the last step of a job that has lost all ranks that knew it, so that the lost steps are still counted.</summary>
+    public void Recall(long step) => furthestEarlier = reached = step;
 
     /// <summary>Records the position from which the generation trains.</summary>
     public void Begin(TrainingPosition position)

@@ -26,6 +26,7 @@ internal interface IFit : IAsyncDisposable
     Task<bool> RunAsync(Supervision supervision, CancellationToken cancellationToken);
 
     /// <summary>Returns this rank's state after its last whole step; null if it is partly updated, or wrong.</summary>
+    /// <remarks>It copies nothing, so any thread may call it to learn whether the state is whole.</remarks>
     /// <param name="cause">The error that has ended the fit, or null.</param>
     FitSnapshot? Capture(Exception? cause);
 }

@@ -45,17 +45,38 @@ internal sealed partial class Supervisor
         while (Control.IsTerminated() && await Task.WhenAny(job, Task.Delay(Patience, CancellationToken.None)).ConfigureAwait(false) != job)
         {
             if (resting.IsHeld) WorkerEvents.Report(WorkerEventKind.Saving);
-            if (resting.Save() is { } step && !isDelivered) throw new StateSavedException(step);
+            if (resting.Save() is not { } step || isDelivered) continue;
+            ReportRollback(step);
+            throw new StateSavedException(step);
         }
     }
 
     /// <summary>Says how many steps are lost because the job ends without a save; nothing if there are none. Thread-safe.</summary>
     public void ReportUnsavedSteps()
     {
-        if (!isDelivered && Emergency is { } emergency) progress.Add(fit).ReportCancellation(emergency.Options);
+        if (!isDelivered && Emergency is { } emergency) progress.Add(fit).ReportCancellation(emergency.Options, Control.IsTerminated());
     }
 
-    private static bool IsSaved(Exception error) => error is TrainingCanceledException { SavedStep: not null } or StateSavedException;
+    private static bool IsSaved(Exception error) => FindSavedStep(error) is not null;
+
+    private static long? FindSavedStep(Exception error) =>
+        error is StateSavedException saved ? saved.Step : (error as TrainingCanceledException)?.SavedStep;
+
+    /// <summary>Returns the group if this rank is training, and could save without the others. Thread-safe.</summary>
+    private ProcessGroup? FindDispensableGroup()
+    {
+        if (isDelivered || resting.IsHeld || kept.Mirror is not null) return null;
+        return fit is { HasState: true, Emergency: not null } running && running.Capture(null) is { IsWhole: true } ? Group : null;
+    }
+
+    /// <summary>Says so if the saved step is behind the furthest one, because a failure has sent the job back to a mirror.</summary>
+    private void ReportRollback(long savedStep)
+    {
+        if (Log is not null && resting.Rank == 0 && Emergency is { } emergency)
+        {
+            UnsavedSteps.ReportRollback(emergency.Options, Log.FurthestStep, savedStep);
+        }
+    }
 
     /// <summary>Saves whatever the error leaves to save, or says what is lost.</summary>
     /// <returns>The exception to throw instead, if the job was told to stop and has saved; otherwise null.</returns>
@@ -77,8 +98,15 @@ internal sealed partial class Supervisor
         if (!isStop || !saves) return null;
 
         if (SaveAlone(error) is { } step) return DescribeStop(resting.Read(), step, cancellationToken);
-        if (resting.Rank == 0 && !IsQuiet && Emergency is { } emergency) progress.ReportFailure(emergency.Options, progress.Stored);
+        ReportFailedStop(error);
         return hasSavedEarlierFits ? new StateSavedException(0) : null;
+    }
+
+    private void ReportFailedStop(Exception error)
+    {
+        // Rank 0 may be the one that is lost.
+        bool speaks = resting.Rank == 0 || error is PeerLostException;
+        if (speaks && !IsQuiet && Emergency is { } emergency) progress.ReportFailure(emergency.Options, progress.Stored);
     }
 
     private async Task SaveAfterFailureAsync(Exception error, bool isSound)

@@ -49,6 +49,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
     /// <param name="cancellationToken">Stops the job, after saving if the control says so.</param>
     public async Task RunAsync(Func<Task<bool>> runGeneration, CancellationToken cancellationToken)
     {
+        using var deadline = new StopDeadline(Control, FindDispensableGroup, cancellationToken);
         try
         {
             await RunGenerationsAsync(runGeneration, cancellationToken).ConfigureAwait(false);
@@ -59,7 +60,9 @@ internal sealed partial class Supervisor : IAsyncDisposable
         }
         catch (Exception error)
         {
-            if (await SaveLastAsync(error, cancellationToken).ConfigureAwait(false) is { } saved) throw saved;
+            OperationCanceledException? saved = await SaveLastAsync(error, cancellationToken).ConfigureAwait(false);
+            if (FindSavedStep(saved ?? error) is { } step) ReportRollback(step);
+            if (saved is not null) throw saved;
             throw;
         }
     }
@@ -157,6 +160,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
             return;
         }
 
+        if (Group is not null) await Group.Job.ReleasePortAsync().ConfigureAwait(false);
         ProcessGroup next = await RendezvousAsync(loss, cancellationToken).ConfigureAwait(false);
         // The failed group ends only now, so that no rank takes this one for lost as well.
         await ReleaseGenerationAsync().ConfigureAwait(false);

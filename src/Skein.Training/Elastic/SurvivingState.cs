@@ -52,15 +52,16 @@ internal static class SurvivingState
     }
 
     /// <summary>A <see cref="StateTensor"/> without its values.</summary>
-    internal sealed record Description(string Kind, string Parameter, bool Follows, HeldPart Held)
+    internal sealed record Description(string Kind, string Parameter, bool Follows, bool IsExpendable, HeldPart Held)
     {
         public static Description Of(StateTensor part) =>
-            new(part.Kind, part.Parameter, part.FollowsParameter, HeldPart.Of(part.Name, part.Type, part.Placement));
+            new(part.Kind, part.Parameter, part.FollowsParameter, part.IsExpendable, HeldPart.Of(part.Name, part.Type, part.Placement));
 
         public StateTensor With(Tensor value) =>
             new(Kind, Parameter, value, new Placement(Held.Box.Range(Held.First, Held.Count), Held.Rule, Held.Copy, Held.Copies))
             {
                 FollowsParameter = Follows,
+                IsExpendable = IsExpendable,
             };
     }
 }

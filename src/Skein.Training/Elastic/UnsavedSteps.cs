@@ -31,6 +31,14 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
         }
     }
 
+    /// <summary>Says how many steps are lost, if any, because a job has stopped before it had repeated them after a failure.</summary>
+    public static void ReportRollback(CheckpointOptions options, long furthest, long saved)
+    {
+        if (saved >= furthest) return;
+        string lost = new UnsavedSteps(furthest, 0, saved).DescribeLoss(saved);
+        options.Warn($"step {saved} is saved, but training had reached step {furthest} before a worker failed, so {lost}");
+    }
+
     /// <summary>Adds the step of a state that other ranks have sent.</summary>
     public UnsavedSteps Inherit(long? step) => this with { Reached = step ?? Reached };
 
@@ -60,10 +68,13 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
     }
 
     /// <summary>Says how many steps a cancellation without a save has lost, if any.</summary>
-    public void ReportCancellation(CheckpointOptions options)
+    /// <param name="options">The job's checkpoints.</param>
+    /// <param name="isTerminated">Whether the job has had SIGTERM, and so has tried to save.</param>
+    public void ReportCancellation(CheckpointOptions options, bool isTerminated)
     {
         if (Reached <= Math.Max(Stored, Resumed)) return;
-        string remedy = Stored > 0 ? $"--resume continues from the checkpoint of step {Stored}" : "SIGTERM saves before it stops a job";
+        string advice = isTerminated ? "raise --grace, or set --checkpoint-interval" : "SIGTERM saves before it stops a job";
+        string remedy = Stored > 0 ? $"--resume continues from the checkpoint of step {Stored}" : advice;
         options.Warn($"training was cancelled after step {Reached} without a checkpoint, so {DescribeLoss(Stored)}: {remedy}");
     }
 

@@ -17,6 +17,9 @@ internal sealed class FitControl
     /// <summary>Returns whether a cancellation must save first, as after SIGTERM.</summary>
     public Func<bool> IsTerminated { get; init; } = static () => false;
 
+    /// <summary>The time that such a cancellation has for saving; null if only a launcher limits it.</summary>
+    public TimeSpan? Grace { get; init; }
+
     /// <summary>Returns what this rank requests so that the process group can change: nothing, a pause, or a save and a pause.</summary>
     public Func<ControlRequests> ReadPause { get; set; } = static () => ControlRequests.None;
 

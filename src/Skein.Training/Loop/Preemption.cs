@@ -1,3 +1,4 @@
+using Skein.Collectives;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
@@ -44,6 +45,15 @@ internal static class Preemption
         return held is not null && emergency.Write(new TrainingState([state.Snapshot()])) is { } step
             ? Saved(state, "training was cancelled, and a rank failed", step, cancellationToken)
             : null;
+    }
+
+    /// <summary>Limits the wait for other ranks after a cancellation. Returns null if a supervisor does that.</summary>
+    public static IDisposable? StartDeadline(TrainerState state, CancellationToken cancellationToken)
+    {
+        return state.Control.IsSupervised ? null : new StopDeadline(state.Control, FindDispensableGroup, cancellationToken);
+
+        ProcessGroup? FindDispensableGroup() =>
+            state is { HasReplica: true, Checkpoints.Emergency: not null, Strategy.Others.Groups: [var group, ..] } ? group : null;
     }
 
     private static TrainingCanceledException Saved(TrainerState state, string message, long step, CancellationToken cancellationToken)

@@ -36,6 +36,7 @@ internal sealed class TrainerCalls(TrainerState state)
         hasExplained = false;
         // Afterwards the program may shuffle or split its data, which needs the same numbers on all ranks.
         using IDisposable? generator = state.RandomPerRank ? DeviceGenerator.Preserve() : null;
+        using IDisposable? deadline = Preemption.StartDeadline(state, cancellationToken);
         try
         {
             return body(cancellationToken);
@@ -45,7 +46,7 @@ internal sealed class TrainerCalls(TrainerState state)
         {
             throw new CollectiveMismatchException($"{error.Message}. {remedy}", error);
         }
-        catch (PeerLostException)
+        catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException)
         {
             if (Preemption.SaveAlone(state, cancellationToken) is { } saved) throw saved;
             throw;

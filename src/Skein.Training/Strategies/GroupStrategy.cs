@@ -11,7 +11,7 @@ namespace Skein.Training;
 public abstract partial class GroupStrategy
 {
     private nn.Module? model;
-    private PeerLostException? loss;
+    private SkeinException? loss;
 
     /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     protected GroupStrategy(ProcessGroup group)
@@ -46,15 +46,17 @@ public abstract partial class GroupStrategy
         {
             meet();
         }
-        catch (PeerLostException error)
+        catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException)
         {
             loss = error;
         }
     }
 
     /// <exception cref="PeerLostException">A rank was lost when they last met.</exception>
+    /// <exception cref="CollectiveTimeoutException">A rank did not come to that meeting.</exception>
     private protected void ThrowIfLost()
     {
+        if (loss is CollectiveTimeoutException) throw new CollectiveTimeoutException(loss.Message, loss);
         if (loss is not null) throw new PeerLostException(loss.Message, loss);
     }
 

@@ -95,6 +95,9 @@ public abstract partial class Strategy
     /// <summary>Lists state that is laid out like the parameters and saved with them, such as a moving average.</summary>
     internal List<Func<IEnumerable<StateTensor>>> AddedState { get; } = [];
 
+    /// <summary>The trained values of this rank's parameters, by name, while the model has a moving average instead; or null.</summary>
+    internal IReadOnlyDictionary<string, Tensor>? SetAsideValues { get; set; }
+
     /// <summary>Returns this rank's parameter holders that belong to the training state: all but those of a frozen LoRA base.</summary>
     internal IReadOnlyList<ParameterHolder> LearnedHolders(nn.Module model) => FrozenBase is { } frozen
         ? [.. Layout.Holders(model).Where(holder => !holder.Pieces.Any(piece => frozen.Contains(piece.Name)))]

@@ -268,6 +268,40 @@ public sealed class FailureDetectorTests : IAsyncLifetime
         Assert.Equal(new JobFailure(FailureKind.Timeout, 0, "waited"), await verdict);
     }
 
+    [Theory]
+    [InlineData(true)]
+    [InlineData(false)]
+    public async Task A_roll_call_drops_only_a_rank_that_has_not_answered(bool answers)
+    {
+        FailureDetector[] ranks = await StartAsync(2, except: 1);
+        await using FrameConnection other = await ConnectByHandAsync();
+        Action dropSilentRanks = ranks[0].CallRoll();
+        Assert.IsType<FailureDetectorMessage.Ping>(FailureDetectorMessage.Decode((await other.ReceiveAsync())!, 2));
+        if (answers) await other.SendAsync(new FailureDetectorMessage.Pong().Encode());
+        // The hub's own answer shows that it has read everything before.
+        await other.SendAsync(new FailureDetectorMessage.Ping().Encode());
+        Assert.IsType<FailureDetectorMessage.Pong>(FailureDetectorMessage.Decode((await other.ReceiveAsync())!, 2));
+
+        dropSilentRanks();
+
+        Assert.Equal(answers ? PeerState.Alive : PeerState.Lost, ranks[0].StateOf(1));
+        Assert.Equal(answers ? null : FailureKind.PeerLost, ranks[0].Failure?.Kind);
+    }
+
+    [Fact]
+    public async Task A_roll_call_keeps_a_hub_that_answers()
+    {
+        FailureDetector[] ranks = await StartAsync(2);
+        Action dropSilentRanks = ranks[1].CallRoll();
+        // The hub echoes this after its answer.
+        ranks[1].ReportLeaving("echo", hasDiverged: false);
+        await UntilAsync(ranks[1], () => ranks[1].ReasonOf(1) == "echo");
+
+        dropSilentRanks();
+
+        Assert.Null(ranks[1].Failure);
+    }
+
     private async Task<FrameConnection> ConnectByHandAsync()
     {
         var connection = new FrameConnection(

@@ -51,6 +51,52 @@ public sealed class ExponentialMovingAverageTests : IDisposable
         Models.AssertClose(TrainPlain().Average, ranks[0].Average, 0, 0.01);
     }
 
+    [Theory]
+    [InlineData("ddp")]
+    [InlineData("zero3")]
+    [InlineData("local")]
+    public async Task A_stop_while_it_is_applied_saves_the_trained_weights(string kind)
+    {
+        const int StopEpoch = 3;
+        (float[] weights, double[] losses) = (await RankThreads.Run(2, group => TrainAsync(group, "whole", stops: false)))[0];
+        await RankThreads.Run(2, group => Assert.ThrowsAsync<TrainingCanceledException>(() => TrainAsync(group, "stopped", stops: true)));
+
+        (float[] Weights, double[] Losses) resumed = (await RankThreads.Run(2, group => TrainAsync(group, "stopped", stops: false)))[0];
+
+        Assert.Equal(weights, resumed.Weights);
+        // The fits that the checkpoint has completed all leave its average.
+        Assert.Equal([.. Enumerable.Repeat(losses[StopEpoch], StopEpoch), .. losses[StopEpoch..]], resumed.Losses);
+
+        async Task<(float[], double[])> TrainAsync(ProcessGroup group, string run, bool stops)
+        {
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
+            using Strategy strategy = Create(kind, group);
+            using var average = new ExponentialMovingAverage(Decay);
+            using var signal = new CancellationTokenSource();
+            var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), Models.CrossEntropy)
+            {
+                Strategy = strategy,
+                BatchSize = Rows,
+                Callbacks = [average],
+                Checkpoints = new(Path.Combine(directory, run)) { Resume = true },
+            };
+            var scores = new double[Steps];
+            for (int epoch = 0; epoch < Steps; epoch++)
+            {
+                await trainer.FitAsync(data, 1, signal.Token);
+                if (stops && epoch == StopEpoch)
+                {
+                    trainer.RequestCheckpoint();
+                    await signal.CancelAsync();
+                }
+
+                using (average.Apply()) scores[epoch] = (await trainer.EvaluateAsync(data, signal.Token)).Loss;
+            }
+
+            return (Models.Parameters(strategy, model), scores);
+        }
+    }
+
     [Fact]
     public async Task A_custom_loop_saves_and_resumes_it_and_each_rank_holds_only_its_share()
     {
