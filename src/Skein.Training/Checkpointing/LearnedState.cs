@@ -24,7 +24,7 @@ internal static class LearnedState
         IReadOnlyList<ParameterHolder> holders = strategy.LearnedHolders(model);
         return
         [
-            .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)),
+            .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)).Select(part => AsTrained(part, strategy)),
             .. strategy.State(model),
             .. strategy.GlobalBatch.State(strategy),
             .. strategy.AddedState.SelectMany(static list => list()),
@@ -69,6 +69,14 @@ internal static class LearnedState
         (strategy as IServedModel)?.PushState(saved);
         strategy.OnRestored(model, restored);
         return restored;
+    }
+
+    /// <summary>Redirects a parameter's part to its trained value, so that saves and restores bypass an applied average.</summary>
+    private static StateTensor AsTrained(StateTensor part, Strategy strategy)
+    {
+        if (strategy.SetAsideValues?.GetValueOrDefault(part.Parameter) is not { } trained) return part;
+        part.Value.Dispose();
+        return part with { Value = trained.alias().DetachFromDisposeScope() };
     }
 
     /// <summary>The names of parameters and buffers that were saved and that no rank has. Collective.</summary>
