@@ -149,12 +149,6 @@ public sealed record JobRunner
         StrategyTable.ReportUnused(spec, options.StrategyKind);
         if (LaunchSettings.SpeaksForJob) PretrainedChoice.NoteUnusedFolder(options.Spec);
         if (!WorkerData.IsReadTogether(options)) options = WorkerData.Prepare(options);
-        if (options is { Strategy: ServerTraining, Defaults.MaxGradientNorm: { } norm } && LaunchSettings.SpeaksForJob)
-        {
-            NoticeLog.Raise(NoticeCode.UnusedOption,
-                $"parameter servers cannot clip gradients, so the workload's maximum gradient norm of {norm} has no effect");
-        }
-
         if (options.RunUrl is not { } url) return await StartAsync(options, cancellationToken);
 
         JobResult? result = null;

@@ -12,6 +12,12 @@ public sealed record JobSettings
     /// <summary>The rule by which a gradient's staleness scales its learning rate. It has no effect in synchronous jobs.</summary>
     public string StalenessWeighting { get; init; } = "none";
 
+    /// <summary>
+    /// Whether <c>ssp</c> and <c>async</c> servers step their optimizer on every push, which needs a lower learning rate. By default they
+    /// accumulate <see cref="Workers"/> pushes, which make a global batch.
+    /// </summary>
+    public bool StepsEveryPush { get; init; }
+
     /// <summary>The optimizer that the servers run.</summary>
     public ServerOptimizerOptions Optimizer { get; init; } = new();
 

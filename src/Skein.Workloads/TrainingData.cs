@@ -14,7 +14,7 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
 {
     /// <summary>
     /// The validation split and its early-stopping rule; null for none. <c>--evaluate-every</c> overrides its interval. Strategies whose
-    /// workers never synchronize skip it, and parameter servers ignore <see cref="Validation{TBatch}.KeepBest"/>.
+    /// workers never synchronize skip it, and models with remote tables ignore <see cref="Validation{TBatch}.KeepBest"/>.
     /// </summary>
     public Validation<(Tensor Features, Tensor Labels)>? Validation { get; init; }
 

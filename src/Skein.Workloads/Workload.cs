@@ -284,7 +284,7 @@ public sealed record ModelChoice(
 public sealed record Hyperparameters(
     int Epochs, int BatchSize, string Optimizer, double LearningRate, int WarmupSteps = 0, double? WeightDecay = null)
 {
-    /// <summary>The norm to which gradients are clipped, except with parameter servers. Null (the default): no clipping.</summary>
+    /// <summary>The norm to which gradients are clipped. Null (the default): no clipping.</summary>
     public double? MaxGradientNorm { get; init; }
 
     /// <summary>

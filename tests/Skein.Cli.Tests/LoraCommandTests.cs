@@ -47,7 +47,6 @@ public sealed class LoraCommandTests : IDisposable
     [InlineData("--lora 2 --lora-targets query", "…'query' matches no layer…'0', '2'")]
     [InlineData("--lora 2 --sparsity 0.5", "--sparsity does not work with --lora…")]
     [InlineData("--lora 2 --workers 2 --strategy tensor", "--lora does not work with tensor parallelism…")]
-    [InlineData("--lora 2 --strategy parameter-server", "--lora does not work with --strategy parameter-server…")]
     [InlineData("--precision fp16 --workers 2 --strategy local-sgd", "--precision fp16-mixed …use bf16-mixed")]
     [InlineData("--precision fp16 --workers 2 --compression int8", "--precision fp16-mixed …--compression…")]
     [InlineData("--lr-schedule step", "…'step'…cosine")]

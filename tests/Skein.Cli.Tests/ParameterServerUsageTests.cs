@@ -28,7 +28,7 @@ public sealed class ParameterServerUsageTests
     [InlineData(
         "--straggler is '9:2': … RANK:FACTOR, … 0 to 1 … 1 to 1000",
         "--straggler", "9:2", "--workers", "2")]
-    [InlineData("… adamw: … --server-optimizer sgd, momentum, adam or adagrad", "--optimizer", "adamw")]
+    [InlineData("… both set the weight decay: keep one", "--server-optimizer", "sgd,weight-decay=1", "--weight-decay", "2")]
     [InlineData(
         "--compression is powersgd:2: parameter servers take fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd, " +
         "for all parameters alike",

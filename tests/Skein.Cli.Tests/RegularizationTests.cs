@@ -59,21 +59,24 @@ public sealed class RegularizationTests : IDisposable
         Assert.Equal(0.25, configuration.GetProperty("weight_decay").GetDouble());
     }
 
-    [Fact]
-    public async Task Parameter_servers_name_the_clipping_of_a_workload()
+    [Theory]
+    [InlineData(null, null, "adamw", 0.002)]
+    [InlineData(null, 0.5, "adamw,weight-decay=0.5", 0.002)]
+    [InlineData("adam,beta1=0.8", null, "adam,beta1=0.8", 0.002)]
+    [InlineData("sgd", 0.5, "sgd,weight-decay=0.5", 0.01)]
+    public void Parameter_servers_take_the_recipe_of_a_workload(string? optimizer, double? decay, string expected, double rate)
     {
-        Workload.Register(Problem with { Name = "clipped", Defaults = Problem.Defaults with { MaxGradientNorm = 2 } });
-        var logger = new RecordingLogger();
-        // The warning precedes the launch, which a missing program ends at once.
-        var runner = new JobRunner { Logger = logger, Command = [federation.PathOf("missing")] };
-        var spec = new JobSpec { Workload = "clipped", Strategy = "parameter-server", RunDirectory = federation.PathOf("run") };
-        await Record.ExceptionAsync(() => runner.RunAsync(spec));
-        Assert.Contains(logger.Warnings, static line => line.EndsWith("gradient norm of 2 has no effect", StringComparison.Ordinal));
+        string name = $"recipe-{Guid.NewGuid():N}";
+        Workload.Register(Problem with { Name = name, Defaults = new(1, 8, "adamw", 0.002) { MaxGradientNorm = 2 } });
+        TrainOptions job = JobResolver.ValidateToRun(
+            new JobSpec { Workload = name, Strategy = "parameter-server", ServerOptimizer = optimizer, WeightDecay = decay });
+        var launch = new Hosting.LaunchOptions { Program = "skein", ProcessesPerNode = 1 };
+        Assert.Equal(expected, job.Strategy.Launch(["skein"], launch).Servers!.Settings.Optimizer.ToString());
+        Assert.Equal(rate, job.LearningRate);
+        Assert.Equal(2, job.Defaults!.MaxGradientNorm);
     }
 
     [Theory]
-    [InlineData("--weight-decay does not work with --strategy parameter-server: …", "--strategy parameter-server --weight-decay 1")]
-    [InlineData("--max-gradient-norm does not work with …", "--strategy parameter-server --max-gradient-norm 1")]
     [InlineData("--weight-decay is -1: it must be at least 0", "--weight-decay -1")]
     [InlineData("--max-gradient-norm is 0: it must be greater than 0", "--strategy federated --max-gradient-norm 0")]
     public Task Invalid_uses_are_refused_by_name(string message, string options) =>

@@ -119,8 +119,8 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
         "--tolerate-losses…--servers…--consistency async --balance",
         "--servers", "1", "--tolerate-losses")]
     [InlineData(
-        "unknown server optimizer 'adamw'; choose sgd, momentum, adam, amsgrad or adagrad",
-        "--servers", "1", "--server-optimizer", "adamw")]
+        "unknown server optimizer 'lion'; choose sgd, momentum, adam, adamw, amsgrad or adagrad",
+        "--servers", "1", "--server-optimizer", "lion")]
     [InlineData(
         "'beta1=0.5'…sgd…weight-decay=VALUE",
         "--servers", "1", "--server-optimizer", "sgd,beta1=0.5")]

@@ -159,7 +159,7 @@ internal sealed class JobWorker : IAsyncDisposable
         return payload;
     }
 
-    private StepPush Prepare(long clock, float[] gradient, double rate, double loss, (int, int)? work, RowGradients[] rows)
+    public StepPush Prepare(long clock, float[] gradient, double rate, double loss, (int, int)? work, RowGradients[] rows)
     {
         gradient.CopyTo(Gradients, 0);
         return new StepPush

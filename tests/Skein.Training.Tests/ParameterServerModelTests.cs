@@ -209,6 +209,46 @@ public sealed class ParameterServerModelTests
         Strategies.AssertSame(await training.Run(new SingleProcess()), workers, 1e-6);
     }
 
+    [Theory]
+    [InlineData("bsp", 3, false)]
+    [InlineData("bsp", 2, true)]
+    [InlineData("async", 1, false)]
+    public async Task A_weighted_and_clipped_loss_trains_as_in_one_process(string consistency, int workers, bool hosts)
+    {
+        Strategies.Training training = LossSumTests.Masked with { MaxGradientNorm = 0.05 };
+        Strategies.Outcome[] actual = await RunAsync(training, hosts, Settings("momentum", consistency, workers));
+        Strategies.AssertSame(await training.Run(new SingleProcess()), actual, 1e-6);
+    }
+
+    [Theory]
+    [MemberData(nameof(Both))]
+    public async Task Adapters_train_with_adamw_as_in_one_process_and_the_servers_hold_no_base(bool hosts)
+    {
+        Strategies.Training training = Freezing with
+        {
+            Model = static () => CreateAdapted(seed: 1),
+            Optimizer = static parameters => optim.AdamW(parameters, 0.01, weight_decay: 0.5),
+            Fits = [static (_, _) => { }, static (_, strategy) => AssertHoldsOnlyAdapters(strategy)],
+        };
+        Strategies.Outcome[] actual = await RunAsync(training, hosts, Settings("adamw,weight-decay=0.5"));
+        Strategies.AssertSame(await training.Run(new SingleProcess()), actual);
+
+        static void AssertHoldsOnlyAdapters(Strategy strategy)
+        {
+            if (strategy is not ParameterServerStrategy { ServerPlacement: { } placement }) return;
+            Assert.All(placement.On(0), static slice => Assert.Contains("lora", slice.Parameter, StringComparison.Ordinal));
+        }
+    }
+
+    [Fact]
+    public async Task A_worker_with_another_lora_base_is_refused()
+    {
+        int seed = 0;
+        Strategies.Training training = Freezing with { Model = () => CreateAdapted(Interlocked.Increment(ref seed)) };
+        var error = await Assert.ThrowsAsync<ParameterServerException>(() => RunAsync(training, hosts: false));
+        Assert.Contains("must load the same base weights", error.Message, StringComparison.Ordinal);
+    }
+
     [Fact]
     public async Task A_worker_without_samples_has_no_losses()
     {
@@ -223,6 +263,13 @@ public sealed class ParameterServerModelTests
         Strategies.Outcome[] workers = await RunAsync(training, hosts: false, Settings("momentum", "async", workers: 3));
         Assert.Equal([5, 5, 0], workers.Select(static worker => worker.Losses.Count));
         Assert.All(workers, static worker => Assert.Equal(10, worker.Evaluation.Samples));
+    }
+
+    private static nn.Module<Tensor, Tensor> CreateAdapted(int seed)
+    {
+        nn.Module<Tensor, Tensor> model = Models.Mlp(seed);
+        Lora.Apply(model, new LoraOptions { Rank = 2 });
+        return model;
     }
 
     private static Strategies.Training Freezing => new()

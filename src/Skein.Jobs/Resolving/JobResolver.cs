@@ -165,8 +165,7 @@ internal static class JobResolver
         Hyperparameters defaults = recipe.Settings;
         if (job.HasOwnData && defaults.Optimizer == "adamw")
         {
-            // Parameter servers have no AdamW, and its decoupled weight decay would be far too strong as another optimizer's L2 penalty.
-            if (job.StrategyKind == ServerTraining.Kind) defaults = defaults with { Optimizer = "adam" };
+            // A decoupled weight decay would be far too strong as another optimizer's L2 penalty.
             if ((spec.Optimizer ?? defaults.Optimizer) != "adamw") defaults = defaults with { WeightDecay = 0 };
         }
 

@@ -30,7 +30,7 @@ internal sealed record TrainConfiguration
     public string? LrSchedule => asked.Spec.LrSchedule;
     public LoraOptions? Lora => asked.Lora;
     public double? WeightDecay => asked.Defaults?.WeightDecay;
-    public double? MaxGradientNorm => asked.Strategy is ServerTraining ? null : asked.Defaults?.MaxGradientNorm;
+    public double? MaxGradientNorm => asked.Defaults?.MaxGradientNorm;
     public string Precision => asked.Precision;
     public bool? Tf32 => asked.Spec.Tf32 ? true : null;
     public bool? Deterministic => asked.Spec.Deterministic ? true : null;

@@ -136,13 +136,10 @@ public sealed record ShardServerOptions
         }
 
         string name = Optimizer ?? optimizer;
-        if (Optimizer is null && name == "adamw")
-        {
-            throw new UsageException("parameter servers do not support adamw: use --server-optimizer sgd, momentum, adam or adagrad");
-        }
-
         ServerOptimizerOptions rule = ServerOptimizerOptions.Parse(name);
         bool saysDecay = name.Contains("weight-decay", StringComparison.Ordinal);
+        // Another optimizer's L2 penalty says nothing about AdamW's decoupled decay.
+        saysDecay |= rule.Kind == ServerOptimizerKind.AdamW && optimizer != "adamw";
         return new JobSettings
         {
             Servers = Servers,

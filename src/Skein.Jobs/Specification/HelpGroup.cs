@@ -10,7 +10,7 @@ internal enum HelpGroup
     [Section("Learning-rate schedule")] Schedule,
     [Section("Trees and blends", Strategies.Train)] Trees,
     [Section("Recommendations")] Recommendations,
-    [Section("LoRA", Strategies.All & ~Strategies.ParameterServer)] Lora,
+    [Section("LoRA", Strategies.All)] Lora,
     [Section("Comparing runs")] Tuning,
     [Section("Smaller models")] Shrinking,
     [Section("Job files and custom workloads")] JobFiles,

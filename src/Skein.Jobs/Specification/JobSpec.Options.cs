@@ -86,13 +86,13 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Training, "--weight-decay", "W",
         "Weight decay: decoupled for adamw, an L2 penalty for other optimizers [default: set by the workload, or 0.01 for adamw]",
-        AtLeast = 0, For = Strategies.All & ~Strategies.ParameterServer)]
+        AtLeast = 0, For = Strategies.All)]
     public double? WeightDecay { get; init; }
 
     /// <summary>The norm, above 0, to which each step's gradient is clipped, as by PyTorch's <c>clip_grad_norm_</c>.</summary>
     [JobOption(
         HelpGroup.Training, "--max-gradient-norm", "N", "Clip each step's gradient to this norm [default: set by the workload, or none]",
-        Above = 0, For = Strategies.All & ~Strategies.ParameterServer)]
+        Above = 0, For = Strategies.All)]
     public double? MaxGradientNorm { get; init; }
 
     /// <summary>Compute precision: fp32, bf16-mixed, fp16-mixed, or bf16 with fp32 master weights.</summary>

@@ -260,12 +260,12 @@ public sealed partial record JobSpec
     public string? StalenessWeighting { get; init; }
 
     /// <summary>
-    /// Optimizer on the servers: sgd, momentum, adam, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01.
+    /// Optimizer on the servers: sgd, momentum, adam, adamw, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01.
     /// </summary>
     [JobOption(
         HelpGroup.ParameterServers, "--server-optimizer", "O",
-        "Optimizer on the servers: sgd, momentum, adam, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01 [default: "
-        + "the --optimizer of skein train, otherwise sgd]")]
+        "Optimizer on the servers: sgd, momentum, adam, adamw, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01 "
+        + "[default: the --optimizer of skein train, otherwise sgd]")]
     public string? ServerOptimizer { get; init; }
 
     /// <summary>Strength of delay compensation for stale gradients (DC-ASGD).</summary>

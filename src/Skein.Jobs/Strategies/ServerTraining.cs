@@ -83,7 +83,8 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 
     private static TrainOptions Read(JobSpec spec, TrainOptions asked)
     {
-        ShardServerOptions server = ReadServers(spec, ResolvedJob.OpenStrategy(asked, spec.Consistency));
+        ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, spec.Consistency);
+        ShardServerOptions server = ReadServers(spec, resolved);
         if (asked.Redundancy is { } redundancy)
         {
             server = redundancy is { Losses: 1, UseParity: false }
@@ -92,12 +93,9 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
                     $"--redundancy is {redundancy}, but a parameter server can have only one backup: use 1");
         }
 
-        // The servers' optimizer makes the step.
-        if (server.Optimizer is { } optimizer && spec.LearningRate is null)
-        {
-            asked = asked with { LearningRate = OptimizerChoice.LearningRateOf(optimizer, asked.Defaults!) };
-        }
-
+        bool hasWholeRecipe = resolved.Choose("whole-recipe", true, earlier: false);
+        if (!hasWholeRecipe) asked = ServerRecipe.ReduceAsReleased(asked);
+        asked = ServerRecipe.Adapt(asked);
         if (spec.Coordinator is { } coordinator) ShardServerOptions.ParseCoordinator(coordinator);
         if (asked.Transport is not (null or TransportKind.Auto or TransportKind.Tcp))
         {
@@ -111,8 +109,10 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 
         if (server.Balance) asked.RefuseEvaluations("--balance");
         JobSettings settings = server.ToSettings(
-            asked.WorldSize, asked.Optimizer, asked.Defaults!.WeightDecay ?? 0, asked.Seed, ShardServerOptions.ReadTimeout());
-        return asked with { Redundancy = null, Strategy = new ServerTraining(server, settings, asked) };
+            asked.WorldSize, ServerRecipe.NameOptimizer(asked), ServerRecipe.FindWeightDecay(asked), asked.Seed,
+            ShardServerOptions.ReadTimeout());
+        settings = settings with { StepsEveryPush = resolved.Choose("step-every-push", false, earlier: true) };
+        return asked with { Redundancy = null, Strategy = new ServerTraining(server, settings, asked) { KeepsBest = hasWholeRecipe } };
     }
 
     private static ShardServerOptions ReadServers(JobSpec spec, ResolvedGroup resolved)

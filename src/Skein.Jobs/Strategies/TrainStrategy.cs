@@ -54,6 +54,9 @@ internal abstract class TrainStrategy(string name)
     /// <summary>True when the workers can evaluate the model together during training.</summary>
     public virtual bool CanValidate => true;
 
+    /// <summary>False when the job keeps its last weights, even if the workload asks for the best ones.</summary>
+    public bool KeepsBest { get; init; } = true;
+
     /// <summary>True when every worker learns the losses of all in every step.</summary>
     public virtual bool SharesLosses => false;
 

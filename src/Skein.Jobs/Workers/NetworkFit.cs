@@ -69,7 +69,7 @@ internal sealed class NetworkFit : WorkerFit
             Mixing = share.Mixing,
             MoveRows = loans is null ? null : loans.Move,
             MaxSteps = worker.MaxSteps,
-            MaxGradientNorm = options.Strategy is ServerTraining ? null : options.Defaults!.MaxGradientNorm,
+            MaxGradientNorm = options.Defaults!.MaxGradientNorm,
             Seed = options.Seed,
             Partition = options.Strategy.Partition,
             Slowdown = options.Straggler is { } straggler && straggler.Rank == rank ? straggler.Factor : 1,
@@ -78,7 +78,7 @@ internal sealed class NetworkFit : WorkerFit
             PlannedStep = spec.PlannedStep is { } planned ? TimeSpan.FromSeconds(planned) : null,
             LearningRate = ScheduleSettings.Of(options, Splits.Train.Count),
             MixedPrecision = PrecisionSettings.MixedOf(options.Precision),
-            Validation = ValidationOf(options, Splits),
+            Validation = ValidationOf(options, Splits, worker.Model),
             StepCompleted = account is null ? null : account.Add,
             Callbacks = [.. callbacks.OfType<ITrainerCallback>()],
         };
@@ -132,14 +132,22 @@ internal sealed class NetworkFit : WorkerFit
     }
 
     /// <summary>Returns how a trainer validates during the fit; null if it does not.</summary>
-    private static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(TrainOptions options, TrainingData data)
+    private static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(TrainOptions options, TrainingData data, nn.Module model)
     {
         // After cross-validation no rows are held out.
         if (options.Data?.Options.ScoredFits is not null && data.Validation is null) return null;
         Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.CanValidate ? data.Validation : null;
         if (validation is not null) validation = validation with { Patience = options.Recipe!.Patience };
         if (validation is { IncludesEnds: true }) validation = ValidationPace.Apply(validation, options, data.Train.Count);
-        if (validation is not null && options.Strategy is ServerTraining) validation = validation with { KeepBest = false };
+        if (validation is not null && !options.Strategy.KeepsBest) validation = validation with { KeepBest = false };
+        if (validation is { KeepBest: true } && ModuleTree.OfType<RemoteEmbedding>(model).Any())
+        {
+            validation = validation with { KeepBest = false };
+            NoticeLog.Raise(NoticeCode.OptionEffect,
+                "this job keeps its last epoch, because the servers hold no earlier copy of their embedding tables: use --strategy ddp to "
+                + "keep the best one");
+        }
+
         // An earlier model has not reached the final sparsity.
         if (validation is not null && options.Spec.Sparsity is not null) validation = validation with { Patience = null, KeepBest = false };
         if (validation is { KeepBest: true }) validation = validation with { Judge = EpochChoice.For(options.Data!) };

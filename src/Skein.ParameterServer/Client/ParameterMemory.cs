@@ -53,6 +53,21 @@ public sealed record StepPush
     /// </summary>
     public double? Weight { get; init; }
 
+    /// <summary>
+    /// Whether <c>ssp</c> and <c>async</c> servers accumulate this push into a global batch, and divide by the batch's total
+    /// <see cref="Weight"/> (1 for a push without one). Otherwise the push is an update by itself.
+    /// </summary>
+    public bool IsPartOfBatch { get; init; }
+
+    /// <summary>
+    /// The norm to which the servers clip the global batch's gradient, the same on all workers; null for no limit. With <c>bsp</c> and
+    /// several shards, the push then waits for the other workers. Other consistencies need <see cref="IsPartOfBatch"/>.
+    /// </summary>
+    public double? MaxNorm { get; init; }
+
+    /// <summary>The absolute value to which each element is clipped before <see cref="MaxNorm"/> applies; null for no limit.</summary>
+    public double? MaxValue { get; init; }
+
     /// <summary>Asks all workers of a synchronous job to stop after this step.</summary>
     public bool Stop { get; init; }
 

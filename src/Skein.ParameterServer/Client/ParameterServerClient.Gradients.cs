@@ -48,7 +48,20 @@ public sealed partial class ParameterServerClient
         }
     }
 
-    private void RequestPush(ShardChannel channel, StepPush push, RowGradients[] rows)
+    /// <summary>Does all of a push but its last request, which it returns. Each shard acknowledges that request.</summary>
+    private Action<ShardChannel> BeginPush(StepPush push)
+    {
+        RowGradients[][] rows = SplitRows(push.Rows);
+        PushClipping[]? clipping = DescribeClipping(push, rows);
+        Encode(push);
+        if (!ExchangesNorms(push)) return Request;
+        double squaredNorm = PushForNorm(push.Clock, Request);
+        return channel => channel.Request(new MessageHeader { Kind = MessageKind.PushNorm, Clock = push.Clock, Weight = squaredNorm });
+
+        void Request(ShardChannel channel) => RequestPush(channel, push, rows[channel.Index], clipping?[channel.Index].ToBytes() ?? []);
+    }
+
+    private void RequestPush(ShardChannel channel, StepPush push, RowGradients[] rows, byte[] clipping)
     {
         IReadOnlyList<ParameterSlice> slices = channel.Layout.Slices;
         byte[] present = [.. slices.Select((slice, index) =>
@@ -68,18 +81,24 @@ public sealed partial class ParameterServerClient
         long sparse = rows.Sum(
             static gradients =>
                 (2L * sizeof(int)) + ((long)gradients.Ids.Length * sizeof(long)) + ((long)gradients.Gradients.Length * sizeof(float)));
+        MessageFlags flags = Coding;
+        if (partial) flags |= MessageFlags.Partial;
+        if (push.Stop) flags |= MessageFlags.Stop;
+        if (push.IsPartOfBatch) flags |= MessageFlags.PartOfBatch;
+        if (clipping.Length > 0) flags |= MessageFlags.Clipped;
         channel.Request(new MessageHeader
         {
             Kind = MessageKind.Push,
-            Flags = (partial ? MessageFlags.Partial : MessageFlags.None) | (push.Stop ? MessageFlags.Stop : MessageFlags.None) | Coding,
+            Flags = flags,
             Tables = (ushort)rows.Length,
             Clock = push.Clock,
             Chunk = push.Work is { } work ? AppliedChunks.Number(work.Epoch, work.Chunk) : -1,
             Loss = push.Loss,
             LearningRate = push.LearningRate,
-            Weight = push.Weight ?? double.NaN,
-            PayloadBytes = present.Length + dense + sparse,
+            Weight = push.Weight ?? (push.IsPartOfBatch && !isSynchronous ? 1 : double.NaN),
+            PayloadBytes = clipping.Length + present.Length + dense + sparse,
         });
+        channel.Stream.Write(clipping);
         channel.Stream.Write(present);
         if (encode is null) WriteDense(channel, push.Gradients, following);
         foreach (byte[] values in encoded) channel.Stream.Write(values);

@@ -19,6 +19,7 @@ public sealed partial class ParameterServerClient : IDisposable
     private readonly Dictionary<string, int> parameterIndex;
     private readonly IReadOnlyList<TableSpec> tables;
     private readonly GradientEncoder? encode;
+    private readonly bool isSynchronous;
 
     private ParameterServerClient(
         CoordinatorClient coordinator, IReadOnlyList<ParameterSpec> parameters, IReadOnlyList<TableSpec> tables, ShardChannel[] channels,
@@ -28,6 +29,7 @@ public sealed partial class ParameterServerClient : IDisposable
         this.coordinator = coordinator;
         this.tables = tables;
         this.channels = channels;
+        isSynchronous = Consistency.Parse(JobSettings.Parse(coordinator.View.Settings).Consistency).Synchronous;
         Placement = placement;
         parameterIndex = parameters.Index().ToDictionary(static parameter => parameter.Item.Name, static parameter => parameter.Index);
     }
@@ -126,11 +128,8 @@ public sealed partial class ParameterServerClient : IDisposable
     public void Push(StepPush push)
     {
         ArgumentNullException.ThrowIfNull(push);
-        RowGradients[][] rows = SplitRows(push.Rows);
-        Encode(push);
-        ForAll(
-            channel => RequestPush(channel, push, rows[channel.Index]),
-            static channel => channel.Receive(MessageKind.Acknowledged));
+        Action<ShardChannel> requestUpdate = BeginPush(push);
+        ForAll(requestUpdate, static channel => channel.Receive(MessageKind.Acknowledged));
         foreach (ShardChannel channel in channels) channel.Encoded.Clear();
     }
 
@@ -145,13 +144,12 @@ public sealed partial class ParameterServerClient : IDisposable
     {
         ArgumentNullException.ThrowIfNull(push);
         var reads = Reads(ahead);
-        RowGradients[][] rows = SplitRows(push.Rows);
-        Encode(push);
+        Action<ShardChannel> requestUpdate = BeginPush(push);
         var answer = default(PullAnswer);
         ForAll(
             channel =>
             {
-                RequestPush(channel, push, rows[channel.Index]);
+                requestUpdate(channel);
                 RequestPull(channel, push.Clock + 1, reads);
             },
             channel =>

@@ -3,8 +3,8 @@ using System.Globalization;
 namespace Skein.ParameterServer;
 
 /// <summary>
-/// The rule that down-weights a gradient by its staleness τ, the number of updates since its parameters were pulled. The default is
-/// <see cref="None"/>.
+/// The rule that down-weights a gradient by its staleness τ, the number of optimizer steps since its parameters were pulled. The default
+/// is <see cref="None"/>.
 /// </summary>
 public readonly record struct StalenessWeighting
 {

@@ -6,6 +6,8 @@ namespace Skein.ParameterServer;
 /// </summary>
 internal sealed class DenseOptimizer(UpdateRule rule, int length)
 {
+    private const int PreviewPiece = 2048;
+
     private readonly float[] state = new float[checked(rule.StateVectors * length)];
     private UpdateRule rule = rule;
     private double rateFactor = 1;
@@ -35,6 +37,22 @@ internal sealed class DenseOptimizer(UpdateRule rule, int length)
     /// <summary>Applies one update, which is counted.</summary>
     public void Apply(Span<float> parameters, ReadOnlySpan<float> gradient, double learningRate) =>
         rule.Apply(parameters, gradient, state, (float)(learningRate * rateFactor), ++Updates);
+
+    /// <summary>Writes the result of <see cref="Apply"/> to <paramref name="result"/>; parameters and state do not change.</summary>
+    public void Preview(ReadOnlySpan<float> parameters, ReadOnlySpan<float> gradient, double learningRate, Span<float> result)
+    {
+        Span<float> scratch = stackalloc float[(1 + rule.StateVectors) * PreviewPiece];
+        for (int start = 0; start < Length; start += PreviewPiece)
+        {
+            int count = Math.Min(PreviewPiece, Length - start);
+            Span<float> values = scratch[..count];
+            Span<float> vectors = scratch.Slice(count, rule.StateVectors * count);
+            parameters.Slice(start, count).CopyTo(values);
+            for (int i = 0; i < rule.StateVectors; i++) Vector(i).Slice(start, count).CopyTo(vectors[(i * count)..]);
+            rule.Apply(values, gradient.Slice(start, count), vectors, (float)(learningRate * rateFactor), Updates + 1);
+            values.CopyTo(result[start..]);
+        }
+    }
 
     /// <summary>One of the vectors of state.</summary>
     /// <exception cref="ArgumentOutOfRangeException">There are not as many.</exception>

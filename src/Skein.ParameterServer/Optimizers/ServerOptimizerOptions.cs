@@ -17,6 +17,9 @@ public enum ServerOptimizerKind
 
     /// <summary>Adagrad (Duchi et al. 2011).</summary>
     Adagrad,
+
+    /// <summary>Adam with decoupled weight decay (Loshchilov and Hutter 2019), without AMSGrad.</summary>
+    AdamW,
 }
 
 /// <summary>A server-side optimizer and its hyperparameters. Formulas and defaults are those of <c>torch.optim</c>.</summary>
@@ -32,15 +35,15 @@ public sealed record ServerOptimizerOptions
             static options => options.Momentum,
             static (options, value) => options with { Momentum = value }),
         ["beta1"] = new(
-            static kind => kind == ServerOptimizerKind.Adam,
+            static kind => kind is ServerOptimizerKind.Adam or ServerOptimizerKind.AdamW,
             static options => options.Beta1,
             static (options, value) => options with { Beta1 = value }),
         ["beta2"] = new(
-            static kind => kind == ServerOptimizerKind.Adam,
+            static kind => kind is ServerOptimizerKind.Adam or ServerOptimizerKind.AdamW,
             static options => options.Beta2,
             static (options, value) => options with { Beta2 = value }),
         ["epsilon"] = new(
-            static kind => kind is ServerOptimizerKind.Adam or ServerOptimizerKind.Adagrad,
+            static kind => kind is ServerOptimizerKind.Adam or ServerOptimizerKind.AdamW or ServerOptimizerKind.Adagrad,
             static options => options.Epsilon,
             static (options, value) => options with { Epsilon = value }),
         ["weight-decay"] = new(
@@ -76,7 +79,8 @@ public sealed record ServerOptimizerOptions
     public bool AmsGrad { get; init; }
 
     /// <summary>
-    /// The L2 weight decay added to the gradient, as in <c>torch.optim</c>; at least 0. Table rows decay only in updates that include them.
+    /// The weight decay, at least 0: decoupled for AdamW, and otherwise an L2 penalty. Default 0, but the name <c>adamw</c> parses to 0.01.
+    /// Table rows decay only in updates that include them.
     /// </summary>
     public double WeightDecay
     {
@@ -87,7 +91,7 @@ public sealed record ServerOptimizerOptions
     }
 
     /// <summary>
-    /// Parses <c>sgd</c>, <c>momentum</c>, <c>adam</c>, <c>amsgrad</c> (Adam with <see cref="AmsGrad"/>) or <c>adagrad</c>, with optional
+    /// Parses <c>sgd</c>, <c>momentum</c>, <c>adam</c>, <c>adamw</c>, <c>amsgrad</c> or <c>adagrad</c>, with optional
     /// settings as in <c>adam,beta1=0.95,weight-decay=0.01</c>. The settings are <c>momentum</c>, <c>beta1</c>, <c>beta2</c>,
     /// <c>epsilon</c> and <c>weight-decay</c>, where the optimizer has them.
     /// </summary>
@@ -105,7 +109,7 @@ public sealed record ServerOptimizerOptions
     public override string ToString()
     {
         string kind = Kind == ServerOptimizerKind.Adam && AmsGrad ? "amsgrad" : Kind.ToString().ToLowerInvariant();
-        ServerOptimizerOptions usual = new() { Kind = Kind };
+        ServerOptimizerOptions usual = Enum.IsDefined(Kind) ? ParseKind(kind) : this;
         return string.Concat(
         [
             kind, .. Settings.Where(setting => setting.Value.In(this) != setting.Value.In(usual))
@@ -141,9 +145,10 @@ public sealed record ServerOptimizerOptions
         "sgd" => new() { Kind = ServerOptimizerKind.Sgd },
         "momentum" => new() { Kind = ServerOptimizerKind.Momentum },
         "adam" => new() { Kind = ServerOptimizerKind.Adam },
+        "adamw" => new() { Kind = ServerOptimizerKind.AdamW, WeightDecay = 0.01 },
         "amsgrad" => new() { Kind = ServerOptimizerKind.Adam, AmsGrad = true },
         "adagrad" => new() { Kind = ServerOptimizerKind.Adagrad },
-        _ => throw new FormatException($"unknown server optimizer '{kind}'; choose sgd, momentum, adam, amsgrad or adagrad"),
+        _ => throw new FormatException($"unknown server optimizer '{kind}'; choose sgd, momentum, adam, adamw, amsgrad or adagrad"),
     };
 
     private static double Fraction(double value, [CallerMemberName] string name = "") =>

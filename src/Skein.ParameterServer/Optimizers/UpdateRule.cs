@@ -11,6 +11,7 @@ internal sealed class UpdateRule(ServerOptimizerOptions options)
         ServerOptimizerKind.Sgd => GradientDescent.StateVectors,
         ServerOptimizerKind.Momentum => MomentumDescent.StateVectors,
         ServerOptimizerKind.Adam => options.AmsGrad ? AmsGrad.StateVectors : Adam<float>.StateVectors,
+        ServerOptimizerKind.AdamW => Adam<float>.StateVectors,
         ServerOptimizerKind.Adagrad => Adagrad.StateVectors,
         _ => throw new ArgumentOutOfRangeException(nameof(options), options.Kind, "unknown server optimizer"),
     };
@@ -39,6 +40,10 @@ internal sealed class UpdateRule(ServerOptimizerOptions options)
                 break;
             case ServerOptimizerKind.Adagrad:
                 Decayed.Update(new Adagrad(learningRate, options.Epsilon), decay, parameters, gradient, state);
+                break;
+            case ServerOptimizerKind.AdamW:
+                var adamW = new Adam<float>(learningRate, options.Beta1, options.Beta2, options.Epsilon, decay, update);
+                OptimizerKernel.Update(adamW, parameters, gradient, state[..length], state[length..]);
                 break;
             default:
                 var adam = new Adam<float>(learningRate, options.Beta1, options.Beta2, options.Epsilon, 0, update);

@@ -78,6 +78,7 @@ internal sealed class ReplicaLink : IDisposable
 
     private void WritePush(StagedPush push)
     {
+        if (push.Header.Flags.HasFlag(MessageFlags.Clipped)) stream.Write(push.Clipping.ToBytes());
         stream.Write(push.Present);
         foreach ((long start, int length) in layout().Places(push.Present)) stream.Write(MemoryMarshal.AsBytes(push.Dense(start, length)));
 

@@ -167,7 +167,7 @@ internal sealed unsafe class ShardConnection : IDisposable
                 int bytes = Opened(header).Layout.Slices.Count * Unsafe.SizeOf<ParameterRule>();
                 Require(header.PayloadBytes == bytes, header, $"{bytes} bytes");
                 return new ShardRequest(header, this) { State = stream.ReadPayload(header, bytes) };
-            case MessageKind.Leave or MessageKind.Return:
+            case MessageKind.Leave or MessageKind.Return or MessageKind.PullNorm or MessageKind.PushNorm:
                 Require(header.PayloadBytes == 0, header, "no payload");
                 return new ShardRequest(header, this);
             default:
@@ -278,14 +278,16 @@ internal sealed unsafe class ShardConnection : IDisposable
         push.Header = header;
         try
         {
+            if (header.Flags.HasFlag(MessageFlags.Clipped)) push.Clipping = ReadClipping(header, ref left);
             if (partial) push.Present = ReadArray<byte>(known.Layout.Slices.Count, header, ref left);
+            long prefixBytes = header.PayloadBytes - left;
             byte[] following = TakeAhead(push, known.Layout);
             push.Finite &= ReadDense(known.Layout, following, push, header, ref left);
             // A backup gets all values as they are.
             push.Header = header with
             {
                 Flags = header.Flags & ~MessageFlags.Encoded,
-                PayloadBytes = push.Present.Length + known.Layout.BytesOf(push.Present) + left,
+                PayloadBytes = prefixBytes + known.Layout.BytesOf(push.Present) + left,
             };
             for (int i = 0; i < header.Tables; i++) push.Sparse.Add(ReadSparse(known.Layout, header, push, ref left));
             Require(left == 0, header, $"{header.PayloadBytes - left} bytes");
@@ -296,6 +298,14 @@ internal sealed unsafe class ShardConnection : IDisposable
             push.Release();
             throw;
         }
+    }
+
+    private PushClipping ReadClipping(in MessageHeader header, ref long left)
+    {
+        PushClipping clipping = ReadArray<PushClipping>(1, header, ref left)[0];
+        if (clipping is { MaxNorm: >= 0, MaxValue: >= 0 }) return clipping;
+        throw new InvalidDataException(
+            $"worker {header.Worker} clips gradients to norm {clipping.MaxNorm} and value {clipping.MaxValue}: both must be at least 0");
     }
 
     private SparseGradient ReadSparse(ShardLayout layout, in MessageHeader header, StagedPush push, ref long left)

@@ -1,4 +1,3 @@
-using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Skein.Collectives.Memory;
 using Skein.ParameterServer.Wire;
@@ -19,6 +18,8 @@ internal sealed unsafe class ShardModel : IDisposable
     private readonly EmbeddingTable[] tables;
     private readonly long[] offsets;
     private readonly long[] changed;
+    private readonly bool[] isPreviewed;
+    private readonly float[]?[] beforePreview;
 
     public ShardModel(ShardLayout layout, ServerOptimizerOptions optimizer)
     {
@@ -28,6 +29,8 @@ internal sealed unsafe class ShardModel : IDisposable
         tables = [.. layout.Tables.Select(table => new EmbeddingTable(table, optimizer))];
         offsets = new long[layout.Slices.Count];
         changed = new long[layout.Slices.Count];
+        isPreviewed = new bool[layout.Slices.Count];
+        beforePreview = new float[layout.Slices.Count][];
         for (int i = 1; i < offsets.Length; i++) offsets[i] = offsets[i - 1] + layout.Slices[i - 1].Length;
     }
 
@@ -36,7 +39,7 @@ internal sealed unsafe class ShardModel : IDisposable
     /// <summary>True once the dense parameters have their values.</summary>
     public bool Initialized { get; private set; }
 
-    /// <summary>The number of updates so far.</summary>
+    /// <summary>The number of updates so far: synchronous steps, or else pushes.</summary>
     public long Version { get; private set; }
 
     public float* Parameters => parameters;
@@ -52,48 +55,36 @@ internal sealed unsafe class ShardModel : IDisposable
     /// <summary>A byte for each slice: 1 where its values are not those of <paramref name="version"/> any more, -1 for none.</summary>
     public byte[] ChangedSince(long version) => [.. changed.Select(last => last > version ? (byte)1 : (byte)0)];
 
-    /// <summary>Makes one update with the gradients of <paramref name="push"/>.</summary>
+    /// <summary>Starts a new version, so that pulls receive the slices that change next.</summary>
+    public void BeginUpdate() => Version++;
+
+    /// <summary>Steps the optimizer with the gradients of <paramref name="push"/>, in place of any previews of its slices.</summary>
     public void Apply(StagedPush push, double learningRate)
     {
         for (int i = 0; i < offsets.Length; i++)
         {
             if (!push.HasSlice(i)) continue;
-            optimizers[i].Apply(Slice(i), push.Dense(offsets[i], Layout.Slices[i].Length), learningRate);
-            changed[i] = Version + 1;
+            Span<float> values = isPreviewed[i] ? beforePreview[i] : Slice(i);
+            optimizers[i].Apply(values, push.Dense(offsets[i], values.Length), learningRate);
+            if (isPreviewed[i]) values.CopyTo(Slice(i));
+            isPreviewed[i] = false;
+            changed[i] = Version;
         }
 
         foreach (SparseGradient sparse in push.Sparse) tables[sparse.Table].Push(sparse.Ids, sparse.Rows, (float)learningRate);
-        Version++;
     }
 
-    /// <summary>
-    /// Fills <paramref name="sum"/> with the sum of all pushes divided by <paramref name="weight"/>, in order: it is the same whichever
-    /// came first. The pushes stay as they are, since they may be on their way to the backup.
-    /// </summary>
-    public void Combine(IReadOnlyList<StagedPush> pushes, float weight, StagedPush sum)
+    /// <summary>Lets pulls read the dense values that <see cref="Apply"/> would give, without stepping the optimizer.</summary>
+    public void Preview(StagedPush push, double learningRate)
     {
-        var present = new byte[offsets.Length];
         for (int i = 0; i < offsets.Length; i++)
         {
-            Span<float> total = sum.Dense(offsets[i], Layout.Slices[i].Length);
-            foreach (StagedPush push in pushes.Where(push => push.HasSlice(i)))
-            {
-                Span<float> gradient = push.Dense(offsets[i], total.Length);
-                if (present[i] == 0) gradient.CopyTo(total);
-                else TensorPrimitives.Add(total, gradient, total);
-                present[i] = 1;
-            }
-
-            if (present[i] != 0 && weight != 1) TensorPrimitives.Divide(total, weight, total);
-        }
-
-        sum.Present = present;
-        IEnumerable<SparseGradient> all = pushes.SelectMany(static push => push.Sparse);
-        foreach (IGrouping<int, SparseGradient> table in all.GroupBy(static sparse => sparse.Table))
-        {
-            SparseGradient merged = Merge(table);
-            if (weight != 1) TensorPrimitives.Divide(merged.Rows, weight, merged.Rows);
-            sum.Sparse.Add(merged);
+            if (!push.HasSlice(i)) continue;
+            float[] values = beforePreview[i] ??= new float[Layout.Slices[i].Length];
+            if (!isPreviewed[i]) Slice(i).CopyTo(values);
+            optimizers[i].Preview(values, push.Dense(offsets[i], values.Length), learningRate, Slice(i));
+            isPreviewed[i] = true;
+            changed[i] = Version;
         }
     }
 
@@ -171,13 +162,4 @@ internal sealed unsafe class ShardModel : IDisposable
     }
 
     private Span<float> Slice(int index) => new(parameters + offsets[index], Layout.Slices[index].Length);
-
-    private SparseGradient Merge(IGrouping<int, SparseGradient> pushes)
-    {
-        int dimension = Layout.Tables[pushes.Key].Dimension;
-        long[] ids = [.. pushes.SelectMany(static push => push.Ids)];
-        float[] rows = [.. pushes.SelectMany(static push => push.Rows)];
-        int distinct = SparseRows.Combine(ids, rows, dimension);
-        return new SparseGradient(pushes.Key, ids[..distinct], rows[..(distinct * dimension)]);
-    }
 }

@@ -18,9 +18,11 @@ internal sealed class ShardProtocol : IDisposable
     private readonly AppliedChunks appliedChunks = new();
     private readonly ShardAnswers answers = new();
     private readonly ShardPulls pulls;
-    private readonly SynchronousStep step;
     private StagingPool? pool;
     private ShardModel? model;
+    private ShardGradients? gradients;
+    private SynchronousStep? step;
+    private AsynchronousStep? asynchronousStep;
     private string? divergence;
 
     public ShardProtocol(JobSettings settings, int shard)
@@ -31,7 +33,6 @@ internal sealed class ShardProtocol : IDisposable
         for (int worker = 0; worker < settings.Workers; worker++) clocks.Set(worker, 0);
         Counts = new ShardCounts(shard);
         pulls = new ShardPulls(settings, consistency, clocks, Counts, answers);
-        step = new SynchronousStep(clocks, Counts);
     }
 
     public ShardCounts Counts { get; }
@@ -65,7 +66,10 @@ internal sealed class ShardProtocol : IDisposable
             case MessageKind.Push:
                 Push(request, request.Push!);
                 break;
-            case MessageKind.Pull:
+            case MessageKind.PushNorm:
+                PushNorm(request);
+                break;
+            case MessageKind.Pull or MessageKind.PullNorm:
                 pulls.Add(request);
                 break;
             case MessageKind.PullRows:
@@ -107,6 +111,8 @@ internal sealed class ShardProtocol : IDisposable
 
     public void Dispose()
     {
+        step?.Dispose();
+        asynchronousStep?.Dispose();
         model?.Dispose();
         pool?.Dispose();
     }
@@ -130,6 +136,9 @@ internal sealed class ShardProtocol : IDisposable
             }
 
             pool = new StagingPool(asked.DenseLength);
+            gradients = new ShardGradients(asked, pool);
+            step = new SynchronousStep(model, gradients, clocks, Counts, isOnlyShard: settings.Servers == 1);
+            asynchronousStep = new AsynchronousStep(model, gradients, settings.StepsEveryPush ? 1 : settings.Workers);
         }
         else if (model.Layout.Difference(asked) is { } difference)
         {
@@ -183,6 +192,7 @@ internal sealed class ShardProtocol : IDisposable
         if (!model!.Initialized || request.Header.Flags.HasFlag(MessageFlags.Replacing))
         {
             Replica?.Forward(request.Header, push: values);
+            asynchronousStep!.Complete();
             model.Initialize(values);
         }
 
@@ -201,12 +211,12 @@ internal sealed class ShardProtocol : IDisposable
             return;
         }
 
-        bool repeated = header.Clock < clocks.Of(request.Worker) || step.Has(request.Worker);
+        bool repeated = header.Clock < clocks.Of(request.Worker) || step!.Has(request.Worker);
         if (!repeated)
         {
-            if (!request.Peer.FromPrimary && !consistency.Synchronous) header.LearningRate *= Weigh(push);
-            Replica?.Forward(header, push: push);
-            Apply(header, push);
+            if (!request.Peer.FromPrimary && !consistency.Synchronous) Weigh(push);
+            Replica?.Forward(push.Header, push: push);
+            Apply(push);
         }
         else
         {
@@ -214,6 +224,13 @@ internal sealed class ShardProtocol : IDisposable
         }
 
         answers.Answer(request, new MessageHeader { Kind = MessageKind.Acknowledged, Clock = header.Clock });
+    }
+
+    private void PushNorm(ShardRequest request)
+    {
+        Replica?.Forward(request.Header);
+        step!.Apply(request.Header.Clock, request.Header.Weight);
+        answers.Answer(request, new MessageHeader { Kind = MessageKind.Acknowledged });
     }
 
     private string? Objection(ShardRequest request, StagedPush push)
@@ -234,45 +251,67 @@ internal sealed class ShardProtocol : IDisposable
             return $"worker {request.Worker} pushed gradients, but it is no longer part of the job";
         }
 
+        if (request.Header.Clock == clock && !step!.ClipsAlike(push))
+        {
+            return $"worker {request.Worker} clips gradients differently from the others at clock {clock}: use the same limits everywhere";
+        }
+
         return consistency.Synchronous && request.Header.Clock > clock
             ? $"worker {request.Worker} pushed gradients for clock {request.Header.Clock}, but its clock (step count) is {clock}"
             : null;
     }
 
-    /// <summary>The factor of the learning rate, by how stale the gradient is; compensates its delay besides.</summary>
-    private double Weigh(StagedPush push)
+    /// <summary>Compensates the delay of a push, and weights it by its staleness in optimizer steps.</summary>
+    private void Weigh(StagedPush push)
     {
-        int worker = push.Header.Worker;
-        long staleness = pulls.Staleness(worker, model!);
+        MessageHeader header = push.Header;
+        bool isPart = header.Flags.HasFlag(MessageFlags.PartOfBatch);
+        long staleness = pulls.Staleness(header.Worker, model!);
         Counts.UpdateStaleness.Add(staleness);
-        if (pulls.Parameters(worker) is { } pulled) model!.Compensate(push, pulled, settings.DelayCompensation);
-        return weighting.Weight(staleness);
+        // The correction is quadratic in the gradient, and is defined for a mean.
+        float weight = isPart ? (float)header.Weight : 1;
+        if (weight > 0 && pulls.Parameters(header.Worker) is { } pulled)
+        {
+            model!.Compensate(push, pulled, settings.DelayCompensation / weight);
+        }
+
+        double factor = weighting.Weight(isPart ? staleness / asynchronousStep!.PushesPerStep : staleness);
+        // A stale part lowers both its share of the batch's mean and the batch's mean learning rate.
+        if (isPart) gradients!.Scale(push, (float)factor);
+        push.Header = header with { LearningRate = factor * header.LearningRate, Weight = factor * header.Weight };
     }
 
-    private void Apply(in MessageHeader header, StagedPush push)
+    private void Apply(StagedPush push)
     {
         Counts.Pushes++;
         if (consistency.Synchronous)
         {
-            push.Header = header;
-            step.Add(push);
+            step!.Add(push);
             ApplyWhenComplete();
             return;
         }
 
-        if (header.Chunk < 0 || appliedChunks.Add(header.Chunk)) model!.Apply(push, header.LearningRate);
+        MessageHeader header = push.Header;
+        if (header.Chunk < 0 || appliedChunks.Add(header.Chunk))
+        {
+            model!.BeginUpdate();
+            if (header.Flags.HasFlag(MessageFlags.PartOfBatch)) asynchronousStep!.Add(push);
+            else model.Apply(push, header.LearningRate);
+        }
+
         push.Release();
         if (clocks.Contains(header.Worker)) clocks.Set(header.Worker, header.Clock + 1);
     }
 
     private void ApplyWhenComplete()
     {
-        if (model is not null) step.ApplyWhenComplete(model, pool!);
+        step?.ApplyWhenComplete();
+        if (clocks.Workers.Count == 0) asynchronousStep?.Complete();
     }
 
     private void ServePulls()
     {
-        if (model is not null) pulls.Serve(model, step.Last);
+        if (model is not null) pulls.Serve(model, step!.Last);
     }
 
     private void Leave(ShardRequest request)
@@ -291,7 +330,7 @@ internal sealed class ShardProtocol : IDisposable
         clocks.Set(request.Worker, request.Header.Clock);
 
         // The worker that ended the training before did not mean this one.
-        step.ForgetStop();
+        step!.ForgetStop();
         answers.Answer(request, new MessageHeader { Kind = MessageKind.Acknowledged });
     }
 }

@@ -55,7 +55,8 @@ internal sealed unsafe class ShardPulls(
             if (pull.Header.Clock < 0 || consistency.Bound is not { } bound || pull.Header.Clock - bound <= minimum)
             {
                 waiting.RemoveAt(i);
-                Serve(pull, model, last, minimum);
+                if (pull.Header.Kind == MessageKind.Pull) Serve(pull, model, last, minimum);
+                else answers.Answer(pull, new MessageHeader { Kind = MessageKind.Norm, Weight = last.SquaredNorm });
             }
             else
             {

@@ -16,6 +16,9 @@ internal sealed unsafe class StagedPush(StagingPool pool, long length)
     /// <summary>The header that came before the gradients.</summary>
     public MessageHeader Header { get; set; }
 
+    /// <summary>The limits for the gradient of its step.</summary>
+    public PushClipping Clipping { get; set; }
+
     /// <summary>Called when the memory is free again.</summary>
     public Action? Released { get; set; }
 
@@ -55,6 +58,7 @@ internal sealed unsafe class StagedPush(StagingPool pool, long length)
         references = 1;
         Present = [];
         Ahead = [];
+        Clipping = PushClipping.None;
         Sparse.Clear();
         Finite = true;
         Released = null;

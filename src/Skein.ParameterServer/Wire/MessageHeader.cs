@@ -47,6 +47,15 @@ internal enum MessageKind : byte
     /// <summary>A rate and a weight decay for each slice. Answered by <see cref="Acknowledged"/>.</summary>
     SetRules,
 
+    /// <summary>
+    /// Waits like a synchronous <see cref="Pull"/>, but asks for the shard's part of the step's squared gradient norm. Answered by
+    /// <see cref="Norm"/>.
+    /// </summary>
+    PullNorm,
+
+    /// <summary>The squared norm over all shards, with which the step is applied. Answered by <see cref="Acknowledged"/>.</summary>
+    PushNorm,
+
     /// <summary>The answers.</summary>
     Opened = 64,
     Acknowledged,
@@ -61,6 +70,9 @@ internal enum MessageKind : byte
     /// A refusal like <see cref="Refused"/>, since the worker's view of the shards is outdated: it asks again with a newer one.
     /// </summary>
     Superseded,
+
+    /// <summary>The answer to <see cref="PullNorm"/>.</summary>
+    Norm,
 }
 
 /// <summary>Qualities of a message.</summary>
@@ -89,6 +101,12 @@ internal enum MessageFlags : byte
 
     /// <summary>Before each slice's gradients stands in how many bytes they are compressed; 0 for the values as they are.</summary>
     Encoded = 32,
+
+    /// <summary>The payload of this push starts with a <see cref="PushClipping"/>.</summary>
+    Clipped = 64,
+
+    /// <summary>See <see cref="StepPush.IsPartOfBatch"/>.</summary>
+    PartOfBatch = 128,
 }
 
 /// <summary>The 72 bytes before every payload, little-endian. Fields that a kind does not use are 0.</summary>
@@ -125,7 +143,7 @@ internal struct MessageHeader
 
     /// <summary>
     /// This worker's part of what the sum of all workers' gradients is to be divided by; not a number where it is a mean
-    /// already.
+    /// already. In a message about a norm, the squared norm.
     /// </summary>
     public double Weight;
 

@@ -46,7 +46,7 @@ public sealed record Validation<TBatch>(Dataset<TBatch> Data)
 
     /// <summary>
     /// Whether to restore the parameters and buffers of the best validation after the fit. A copy of this rank's part is kept in CPU
-    /// memory. Not supported with parameter servers.
+    /// memory. Not supported with a <see cref="RemoteEmbedding"/>.
     /// </summary>
     public bool KeepBest { get; init; }
 

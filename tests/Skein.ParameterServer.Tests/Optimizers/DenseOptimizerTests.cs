@@ -66,7 +66,7 @@ public class DenseOptimizerTests
         Assert.Throws<ArgumentOutOfRangeException>(() => new ServerOptimizerOptions { Beta2 = double.NaN });
         Assert.Throws<ArgumentOutOfRangeException>(() => new ServerOptimizerOptions { Epsilon = -1 });
         Assert.Contains(
-            "'adamw'; choose sgd", Assert.Throws<FormatException>(() => ServerOptimizerOptions.Parse("adamw")).Message,
+            "'lion'; choose sgd", Assert.Throws<FormatException>(() => ServerOptimizerOptions.Parse("lion")).Message,
             StringComparison.Ordinal);
     }
 

@@ -68,6 +68,7 @@ public sealed class ProtocolFuzzTests : IDisposable
             Message(new() { Kind = MessageKind.PullRows, Tables = 1 }, ids),
             Message(new() { Kind = MessageKind.PushState, Chunk = -1 }, new byte[24]),
             Message(new() { Kind = MessageKind.SetRules }, Bytes(default(ParameterRule), default(ParameterRule))),
+            Message(new() { Kind = MessageKind.Push, Flags = MessageFlags.Clipped }, [.. Bytes(new PushClipping(1, 2)), .. new byte[16]]),
             Message(new() { Kind = MessageKind.Leave }, []),
         ];
         using var pool = new StagingPool(Layout.DenseLength);
@@ -76,7 +77,7 @@ public sealed class ProtocolFuzzTests : IDisposable
             List<ShardRequest> requests = Receive(bytes, pool);
             if (requests.Count == 0) throw new InvalidDataException("refused or incomplete");
             Assert.InRange(requests.Sum(static request => request.State.Length), 0, bytes.Length);
-            Assert.All(requests, static request => Assert.InRange(request.Header.Kind, MessageKind.Open, MessageKind.SetRules));
+            Assert.All(requests, static request => Assert.InRange(request.Header.Kind, MessageKind.Open, MessageKind.PushNorm));
         });
     }
 

@@ -256,34 +256,69 @@ public sealed class ValidationTests
             Assert.Equal((FitEnd.Cancellation, 4L, 0), (report.End, report.Steps, report.Evaluations.Count)));
     }
 
-    [Fact]
-    public async Task Workers_of_parameter_servers_stop_together_but_cannot_keep_the_best()
+    [Theory]
+    [InlineData("bsp", 2, 1)]
+    [InlineData("async", 1, 2)]
+    public async Task Parameter_servers_keep_the_best_model_across_a_resume(string consistency, int workers, int ranksPerWorker)
     {
-        (Measured[] expected, _, _) = await Baseline.OnceAsync(static () => ByHand(static () => Models.Mlp()));
-        await using TestServers servers = await TestServers.StartAsync(new JobSettings
+        (Measured[] expected, int best, _) = await Baseline.OnceAsync(static () => ByHand(static () => Models.Mlp()));
+        var optimizer = ServerOptimizerOptions.Parse("momentum");
+        var settings = new JobSettings { Servers = 2, Workers = workers, Consistency = consistency, Optimizer = optimizer };
+        DirectoryInfo folder = Directory.CreateTempSubdirectory("skein-best-");
+        try
         {
-            Servers = 1,
-            Workers = 2,
-            Consistency = "bsp",
-            Optimizer = ServerOptimizerOptions.Parse("momentum"),
-            TimeoutSeconds = 60,
-        });
-        TrainingReport[] reports = await Task.WhenAll(Enumerable.Range(0, 2).Select(rank => Task.Run(async () =>
+            // An epoch has four steps, so this stops between the best one and the next.
+            await RunAsync(steps: (4 * (best + 1)) + 2);
+            foreach (TrainingReport report in await RunAsync(steps: null))
+            {
+                Assert.Equal(FitEnd.Patience, report.End);
+                Models.AssertClose(
+                    [.. expected.Select(static entry => (float)entry.Report.Loss)],
+                    [.. report.Evaluations.Select(static entry => (float)entry.Value)], 1e-4);
+            }
+        }
+        finally
+        {
+            folder.Delete(recursive: true);
+        }
+
+        async Task<TrainingReport[]> RunAsync(long? steps)
+        {
+            await using TestServers servers = await TestServers.StartAsync(settings);
+            return await RankThreads.Run(2, async world =>
+            {
+                await using Strategy strategy = ranksPerWorker == 1
+                    ? await ParameterServerStrategy.JoinAsync(servers.Options(world.Rank))
+                    : await HostAggregatedServers.JoinAsync(world, ranksPerWorker, servers.Options(0));
+                return await FitAsync(strategy, steps);
+            });
+        }
+
+        async Task<TrainingReport> FitAsync(Strategy strategy, long? steps)
         {
             using InMemoryDataset data = Data(), others = Others();
             using nn.Module<Tensor, Tensor> model = Models.Mlp();
-            await using ParameterServerStrategy strategy = await ParameterServerStrategy.JoinAsync(servers.Options(rank));
-            var error = await Assert.ThrowsAsync<NotSupportedException>(
-                () => Make(model, strategy, new(others) { KeepBest = true }).FitAsync(data));
-            Assert.Contains("KeepBest", error.Message, StringComparison.Ordinal);
-            return await Make(model, strategy, new(others) { Patience = Patience }).FitAsync(data, Epochs);
-        })));
-        foreach (TrainingReport report in reports)
-        {
-            Assert.Equal(FitEnd.Patience, report.End);
-            Models.AssertClose(
-                [.. expected.Select(static entry => (float)entry.Report.Loss)],
-                [.. report.Evaluations.Select(static entry => (float)entry.Value)], 1e-4);
+            var trainer = new Trainer(model, parameters => JobOptimizer.Create(optimizer, parameters, 0.1), Models.CrossEntropy)
+            {
+                Strategy = strategy,
+                BatchSize = 24,
+                MaxSteps = steps,
+                Validation = new(others) { Patience = Patience, KeepBest = true },
+                Checkpoints = new(folder.FullName) { EverySteps = 2, Resume = true },
+            };
+            TrainingReport report = await trainer.FitAsync(data, Epochs);
+            Assert.Equal(steps is null, trainer.ResumedFromStep > 0);
+            Models.AssertClose(expected[best].State, Whole(strategy, model), 1e-4, 1e-5);
+
+            // A further fit starts from the best weights on the servers too.
+            var idle = new Trainer(model, parameters => JobOptimizer.Create(optimizer, parameters, 0), Models.CrossEntropy)
+            {
+                Strategy = strategy,
+                BatchSize = 96,
+            };
+            await idle.FitAsync(data);
+            Models.AssertClose(expected[best].State, Whole(strategy, model), 1e-4, 1e-5);
+            return report;
         }
     }
 

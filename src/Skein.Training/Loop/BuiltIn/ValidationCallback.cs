@@ -12,10 +12,10 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     {
         (this.settings, this.evaluator, this.state) = (settings, evaluator, state);
         state.Fit?.CommonModel?.Dispose();
-        if (settings.KeepBest && state.Strategy is IServedModel)
+        if (settings.KeepBest && ModuleTree.OfType<RemoteEmbedding>(state.Model).FirstOrDefault() is { } table)
         {
             throw new NotSupportedException(
-                $"{state.Strategy.GetType().Name} keeps the parameters on its servers, so the best model cannot be restored: do not set "
+                $"only the servers hold the table '{table.Spec.Name}', so the best model cannot be restored: do not set "
                 + $"{nameof(settings.KeepBest)}, and save the best model in {nameof(Trainer.EvaluationCompleted)} instead");
         }
 

@@ -46,7 +46,8 @@ internal sealed class FixedState : IDisposable
         ModelParameters.Of(model).Where(static entry => !HeldParameters.CanBe(entry.Parameter))
             .Select(static entry => (entry.Name, (Tensor)entry.Parameter))
             .Concat(model.named_buffers().Select(static entry => (entry.name, entry.buffer))),
-        held.All.Where(static entry => !entry.Parameter.requires_grad).Select(static entry => $"{entry.Name} frozen"));
+        held.All.Where(static entry => !entry.Parameter.requires_grad).Select(static entry => $"{entry.Name} frozen")
+            .Concat(DescribeLoraBase(model)));
 
     /// <summary>A model's buffers.</summary>
     public static FixedState OfBuffers(nn.Module model, int worker) =>
@@ -151,6 +152,21 @@ internal sealed class FixedState : IDisposable
 
     private static string Describe((string Name, Tensor Value) entry) =>
         $"{entry.Name} {entry.Value.dtype} [{string.Join(", ", entry.Value.shape)}]";
+
+    // A base model is too large to send through the coordinator, so a worker with another one is refused.
+    private static string[] DescribeLoraBase(nn.Module model)
+    {
+        IReadOnlySet<string> names = Lora.BaseNames(model);
+        if (names.Count == 0) return [];
+        using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
+        foreach ((string name, Tensor value) in ModelParameters.Of(model))
+        {
+            if (names.Contains(name)) hash.AppendData(TensorBytes.Read(value));
+        }
+
+        string digest = Convert.ToHexStringLower(hash.GetHashAndReset(), 0, sizeof(long));
+        return [$"a LoRA base with the digest {digest} (every worker must load the same base weights)"];
+    }
 
     private static string Piece(int index) => $"{Kept} {index}";
 }

@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// <summary>
 /// The parameters of a model that servers hold, each once: those in single precision, and copies in single precision of those in
 /// half precision; also frozen ones, which may be trained in a later fit. What is frozen has no gradient there, so that it neither changes
-/// nor travels. Valid until parameters move or are exchanged.
+/// nor travels. The frozen base under LoRA adapters stays on the workers. Valid until parameters move or are exchanged.
 /// </summary>
 internal sealed class HeldParameters
 {
@@ -38,7 +38,8 @@ internal sealed class HeldParameters
             }
         }
 
-        NamedParameter[] held = [.. parameters.Where(static entry => CanBe(entry.Parameter))];
+        IReadOnlySet<string> frozenBase = Lora.BaseNames(model);
+        NamedParameter[] held = [.. parameters.Where(entry => CanBe(entry.Parameter) && !frozenBase.Contains(entry.Name))];
         IReadOnlyList<Parameter> values = copies([.. held.Select(static entry => entry.Parameter)]);
         return new HeldParameters([.. held.Zip(values, static (entry, value) => entry with { Parameter = value })]);
     }

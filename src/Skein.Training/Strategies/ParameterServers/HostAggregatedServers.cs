@@ -53,8 +53,6 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     /// <summary>The strategy that communicates with the servers, on the host's first rank; null on the other ranks.</summary>
     public ParameterServerStrategy? Leader => leader;
 
-    internal override StrategyTraits Traits => base.Traits with { RefusesLora = true };
-
     /// <summary>Joins a job; every rank of <paramref name="world"/> calls it.</summary>
     /// <param name="world">All ranks. The caller disposes the group after the strategy.</param>
     /// <param name="ranksPerHost">How many consecutive ranks push as one; divides the world size.</param>
@@ -129,15 +127,14 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     /// <inheritdoc/>
     protected internal override void ClearStopRequest() => leader?.ClearStopRequest();
 
-    // Synchronous servers divide by the weight of all hosts' samples; otherwise each host divides by that of its own.
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
-        step.RefuseClipping();
         leader?.BeginFit();
         double rate = leader?.Accept(step.Optimizer) ?? 0;
         float loss = step.Backward(1).Loss;
+        step.Probe?.Check();
         TakeGradients();
         step.HasChanged = true;
         long start = Stopwatch.GetTimestamp();
@@ -152,18 +149,17 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         (float weight, float part, bool stop) = (scalars[1], scalars[2], scalars[3] > 0);
         var outcome = new StepOutcome(scalars[0], stop, step.IsSum ? weight : 1);
 
-        // Where hosts do not add up, each one's update is the mean over its own samples.
+        // Where hosts do not add up, each reports the mean loss of its own samples.
         if (!synchronous)
         {
-            Divide(values, present, step.IsSum ? weight : part);
+            if (weight == 0) present.Clear();
             if (part > 0) last = outcome with { Loss = outcome.Loss / part, Weight = step.IsSum ? weight / part : 1 };
             outcome = last with { Stop = stop };
         }
 
         if (leader is not null)
         {
-            outcome = leader.Exchange(
-                Memory(present), [], rate, outcome, step.IsSum ? weight : null, sentAhead: new HashSet<int>());
+            outcome = leader.Exchange(step, Memory(present), [], rate, outcome, weight, sentAhead: new HashSet<int>());
         }
 
         Span<float> agreed = [outcome.Loss, outcome.Weight, outcome.Stop ? 1 : 0];
@@ -199,12 +195,6 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
 
     // After the gradients and how many ranks have one of each: the loss, its weight, the part of the global batch, and the wish to stop.
     private const int Extra = 4;
-
-    private static void Divide(Span<float> values, Span<float> present, float weight)
-    {
-        if (weight > 0) System.Numerics.Tensors.TensorPrimitives.Divide(values, weight, values);
-        else present.Clear();
-    }
 
     /// <summary>The sums of gradients, one for each parameter that servers hold.</summary>
     private ParameterMemory[] Memory(ReadOnlySpan<float> present)

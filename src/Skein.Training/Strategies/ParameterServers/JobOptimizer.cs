@@ -27,6 +27,8 @@ public static class JobOptimizer
             ServerOptimizerKind.Momentum => optim.SGD(parameters, learningRate, momentum: job.Momentum, weight_decay: job.WeightDecay),
             ServerOptimizerKind.Adam => optim.Adam(
                 parameters, learningRate, job.Beta1, job.Beta2, job.Epsilon, weight_decay: job.WeightDecay, amsgrad: job.AmsGrad),
+            ServerOptimizerKind.AdamW => optim.AdamW(
+                parameters, learningRate, job.Beta1, job.Beta2, job.Epsilon, weight_decay: job.WeightDecay),
             ServerOptimizerKind.Adagrad => optim.Adagrad(parameters, learningRate, weight_decay: job.WeightDecay, eps: job.Epsilon),
             _ => throw new ArgumentOutOfRangeException(nameof(job), job.Kind, "unknown server optimizer"),
         };
@@ -58,9 +60,12 @@ public static class JobOptimizer
                 throw new InvalidOperationException(
                     $"the Trainer's optimizer is {name} {obstacle}, which parameter servers do not support, and the servers of this job "
                     + $"run {job}: use {job} in the Trainer too, or choose a supported optimizer for both the Trainer and "
-                    + "--server-optimizer (sgd, momentum, adam, amsgrad or adagrad)");
+                    + "--server-optimizer (sgd, momentum, adam, adamw, amsgrad or adagrad)");
             }
 
+            // Without weight decay, Adam and AdamW are the same.
+            bool isPlainAdam = options is { Kind: ServerOptimizerKind.Adam, AmsGrad: false, WeightDecay: 0 };
+            if (isPlainAdam && job.Kind == ServerOptimizerKind.AdamW) options = options! with { Kind = job.Kind };
             // One group has the job's weight decay; of several, each brings its own.
             if (groups.Length > 1) options = options! with { WeightDecay = job.WeightDecay };
             if (options!.ToString() != job.ToString())
@@ -111,9 +116,12 @@ public static class JobOptimizer
                 OfAdam(adam.beta1, adam.beta2, adam.eps, adam.amsgrad, adam.weight_decay),
                 adam.maximize == true ? "with maximize enabled" : null),
             ParamGroup<AdamW.Options> { Options: var adamW } => (
-                OfAdam(adamW.beta1, adamW.beta2, adamW.eps, adamW.amsgrad, 0),
+                OfAdam(adamW.beta1, adamW.beta2, adamW.eps, adamW.amsgrad, adamW.weight_decay) with
+                {
+                    Kind = adamW.weight_decay is > 0 ? ServerOptimizerKind.AdamW : ServerOptimizerKind.Adam,
+                },
                 adamW.maximize == true ? "with maximize enabled"
-                    : adamW.weight_decay is > 0 and var decay ? $"with a decoupled weight decay of {Text(decay)} (AdamW)" : null),
+                    : adamW is { amsgrad: true, weight_decay: > 0 } ? "with AMSGrad" : null),
             ParamGroup<Adagrad.Options> { Options: var adagrad } => (
                 new ServerOptimizerOptions
                 {

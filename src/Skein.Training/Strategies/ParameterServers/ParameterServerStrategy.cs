@@ -12,7 +12,7 @@ namespace Skein.Training;
 /// Parameter-server training: servers hold the parameters and update them with the gradients that workers push (Li et al. 2014, "Scaling
 /// distributed machine learning with the parameter server"). With bulk-synchronous consistency the result equals
 /// <see cref="DataParallel"/>. With bounded staleness (Ho et al. 2013) or asynchronous consistency, workers do not wait for stragglers, and
-/// each worker's step is a separate update with the mean gradient of its own samples.
+/// the servers accumulate each global batch from whichever pushes come first.
 /// </summary>
 /// <remarks>
 /// The optimizer runs on the servers. The <see cref="Trainer"/>'s optimizer must match it (see <see cref="JobOptimizer"/>) and supplies the
@@ -85,7 +85,6 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     {
         RunsPassesTogether = Synchronous && !AssignsSamplesDynamically,
         AcceptsUnfreezing = true,
-        RefusesLora = true,
     };
 
     /// <summary>Joins a parameter-server job, by default the one specified in the environment.</summary>
@@ -190,7 +189,6 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         return member.Guard(() => Push(step));
     }
 
-    // A synchronous server divides by the weight of all workers' samples; otherwise each divides by that of its own.
     private StepOutcome Push(TrainingStep step)
     {
         if (work is not null && step.Batch is null)
@@ -200,24 +198,24 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
                 + "is not supported");
         }
 
-        step.RefuseClipping();
         BeginFit();
         double rate = Accept(step.Optimizer);
 
-        // A synchronous server adds the workers' parts of the mean up; otherwise each worker's mean is an update.
         (StepOutcome own, IReadOnlySet<int> sent) = Backward(step);
+        step.Probe?.Check();
         TakeGradients();
         using var gradients = new StepGradients(held!, embeddings);
-        if (step.IsSum && !Synchronous) gradients.Divide(step.Weight);
+        if (step.Weight == 0 && !Synchronous) gradients.Clear();
         step.HasChanged = true;
         LookAhead(step.Batch);
         long pulled = client!.Updates;
-        StepOutcome outcome = Exchange(gradients.Memory, gradients.Rows, rate, own, step.IsSum ? step.Weight : null, sent);
+        StepOutcome outcome = Exchange(step, gradients.Memory, gradients.Rows, rate, own, step.Weight, sent);
 
         // Where every worker tells its own loss, one without samples has none in this step.
         if (Synchronous) return outcome;
         staleness = pulled < 0 ? null : Math.Max(0, client.Updates - pulled - 1);
-        if (step.HasSamples) last = own;
+        float scale = (float)step.ScaleOfOwn;
+        if (step.HasSamples) last = own with { Loss = scale * own.Loss, Weight = scale * own.Weight };
         return last with { Stop = outcome.Stop || member.IsPreempted };
     }
 
@@ -231,15 +229,14 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
 
     private (StepOutcome Own, IReadOnlySet<int> SentAhead) Backward(TrainingStep step)
     {
-        double scale = Synchronous ? 1 : step.ScaleOfOwn;
-        // A layer that is computed again during the backward pass would pull rows then; and a sum is divided after it.
-        if (!overlaps || embeddings.Length > 0 || (step.IsSum && !Synchronous)) return (step.Backward(scale), new HashSet<int>());
+        // A layer that is computed again during the backward pass would pull rows then, and a probed LoRA base looks trainable.
+        if (!overlaps || embeddings.Length > 0 || step.Probe is not null) return (step.Backward(1), new HashSet<int>());
         early ??= new EarlyGradients(model!, held!, client!);
         IReadOnlySet<int> sent;
         StepOutcome own;
         try
         {
-            own = step.Backward(scale, early.Begin);
+            own = step.Backward(1, early.Begin);
         }
         finally
         {
@@ -252,24 +249,27 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     }
 
     /// <summary>Pushes one step's gradients, and pulls the parameters into the model.</summary>
+    /// <param name="step">Supplies the clipping limits.</param>
     /// <param name="gradients">One for each of <see cref="HeldParameters.All"/>.</param>
     /// <param name="rows">Those of tables.</param>
     /// <param name="learningRate">The step's.</param>
     /// <param name="own">What this worker found.</param>
-    /// <param name="weight">
-    /// What a synchronous server divides by, this worker's part of it; null where gradients are parts of a mean.
-    /// </param>
+    /// <param name="weight">This push's part of the weight by which the servers divide a global batch's gradient.</param>
     /// <param name="sentAhead">See <see cref="StepPush.SentAhead"/>.</param>
     internal StepOutcome Exchange(
-        IReadOnlyList<ParameterMemory> gradients, IReadOnlyList<RowGradients> rows, double learningRate, StepOutcome own, double? weight,
-        IReadOnlySet<int> sentAhead)
+        TrainingStep step, IReadOnlyList<ParameterMemory> gradients, IReadOnlyList<RowGradients> rows, double learningRate,
+        StepOutcome own, double weight, IReadOnlySet<int> sentAhead)
     {
+        bool addsUpToMean = Synchronous && !step.IsSum;
         var push = new StepPush
         {
             Clock = clock++,
             LearningRate = learningRate,
             Loss = own.Loss,
-            Weight = weight,
+            Weight = addsUpToMean ? null : weight,
+            IsPartOfBatch = true,
+            MaxNorm = step.MaxNorm,
+            MaxValue = step.MaxValue,
             Stop = own.Stop,
             Work = work?.Current,
             Gradients = gradients,
@@ -283,7 +283,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         work?.Pushed();
         StepOutcome outcome = Synchronous
-            ? new StepOutcome((float)answer.Loss, answer.Stop, weight is null ? 1 : (float)answer.Weight)
+            ? new StepOutcome((float)answer.Loss, answer.Stop, addsUpToMean ? 1 : (float)answer.Weight)
             : own;
         // A fit that was cancelled has not ended well; a loop of one's own ends as it wants to.
         member.Failed |= outcome.Stop && IsFitting;

@@ -23,12 +23,12 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
     {
         ServerOptimizerKind.Momentum => ["momentum_buffer"],
         ServerOptimizerKind.Adam when optimizer.AmsGrad => ["exp_avg", "exp_avg_sq", "max_exp_avg_sq"],
-        ServerOptimizerKind.Adam => ["exp_avg", "exp_avg_sq"],
+        ServerOptimizerKind.Adam or ServerOptimizerKind.AdamW => ["exp_avg", "exp_avg_sq"],
         ServerOptimizerKind.Adagrad => ["sum"],
         _ => [],
     };
 
-    private bool CountsSteps => optimizer.Kind is ServerOptimizerKind.Adam or ServerOptimizerKind.Adagrad;
+    private bool CountsSteps => optimizer.Kind is ServerOptimizerKind.Adam or ServerOptimizerKind.AdamW or ServerOptimizerKind.Adagrad;
 
     /// <summary>Returns the names of the tables whose rows a saved state holds.</summary>
     public static IEnumerable<string> TablesIn(TrainingState saved)

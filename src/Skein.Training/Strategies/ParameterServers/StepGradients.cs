@@ -18,20 +18,12 @@ internal sealed class StepGradients(HeldParameters held, IEnumerable<RemoteEmbed
 
     public IReadOnlyList<RowGradients> Rows { get; private set; } = [.. tables.SelectMany(static table => table.TakeGradients())];
 
-    /// <summary>Divides all by a weight, where that is 0 there are none.</summary>
-    public void Divide(double weight)
+    /// <summary>Drops all gradients, for a push without samples.</summary>
+    public void Clear()
     {
-        if (weight == 0)
-        {
-            Dispose();
-            Array.Clear(gradients);
-            Rows = [];
-            return;
-        }
-
-        using var noGradient = no_grad();
-        foreach (Tensor? gradient in gradients) gradient?.div_(weight);
-        foreach (RowGradients row in Rows) System.Numerics.Tensors.TensorPrimitives.Divide(row.Gradients, (float)weight, row.Gradients);
+        Dispose();
+        Array.Clear(gradients);
+        Rows = [];
     }
 
     public void Dispose()

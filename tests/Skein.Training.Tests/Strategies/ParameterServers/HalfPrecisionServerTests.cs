@@ -77,8 +77,8 @@ public sealed class HalfPrecisionServerTests : IDisposable
                 return Task.FromResult(model.parameters().Single().ToDouble());
             }
         });
-        // Next to 1, bfloat16 has steps of 1/256 downwards. Workers that do not wait for one another make a step each.
-        Assert.All(weights, weight => Assert.Equal(consistency == "bsp" ? 0.98 : 0.96, weight, 0.002));
+        // Next to 1, bfloat16 has steps of 1/256 downwards.
+        Assert.All(weights, weight => Assert.Equal(0.98, weight, 0.002));
     }
 
     [Theory]

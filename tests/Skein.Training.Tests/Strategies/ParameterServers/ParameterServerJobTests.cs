@@ -146,7 +146,9 @@ public sealed class ParameterServerJobTests
     {
         { "sgd", "--server-optimizer adam, or use sgd", p => optim.Adam(p, 0.1) },
         { "sgd", "is adam, but", p => optim.AdamW(p, 0.1) },
-        { "adam", "is adam with a decoupled weight decay of 0.01 (AdamW), which", p => optim.AdamW(p, 0.1, weight_decay: 0.01) },
+        { "adam", "is adamw, but", p => optim.AdamW(p, 0.1, weight_decay: 0.01) },
+        { "adamw", "is adam,weight-decay=0.01, but", p => optim.Adam(p, 0.1, weight_decay: 0.01) },
+        { "adamw", "is adamw with AMSGrad, which", p => optim.AdamW(p, 0.1, weight_decay: 0.01, amsgrad: true) },
         { "momentum", "is sgd, but", p => optim.SGD(p, 0.1) },
         { "momentum", "is momentum,momentum=0.8, but", p => optim.SGD(p, 0.1, momentum: 0.8) },
         { "momentum", "Nesterov", p => optim.SGD(p, 0.1, momentum: 0.9, nesterov: true) },
@@ -175,6 +177,7 @@ public sealed class ParameterServerJobTests
     [InlineData("momentum,momentum=0.8")]
     [InlineData("adam")]
     [InlineData("amsgrad,beta1=0.8,beta2=0.99,epsilon=1E-06,weight-decay=0.02")]
+    [InlineData("adamw,weight-decay=0")]
     [InlineData("adagrad,epsilon=1E-08")]
     public async Task The_jobs_own_optimizer_gives_one_processs_losses(string job)
     {
