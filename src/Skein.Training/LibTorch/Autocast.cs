@@ -57,6 +57,13 @@ public sealed unsafe class Autocast : IDisposable
     /// <exception cref="NotSupportedException">This build of LibTorch does not export autocast.</exception>
     internal static void Probe() => _ = Exports.Instance.Value;
 
+    /// <summary>Turns this scope off until the result is disposed.</summary>
+    internal IDisposable Suspend()
+    {
+        Set(false, Type, caches: false);
+        return new Core.OnDispose(() => Set(true, Type, caches: false));
+    }
+
     private void Set(bool isEnabled, ScalarType type, bool caches)
     {
         Exports.Instance.Value.SetCaching(caches ? 1 : 0);

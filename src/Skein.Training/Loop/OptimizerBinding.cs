@@ -32,7 +32,8 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
     /// <summary>Creates the optimizer or adds newly unfrozen parameters to it, and checks that it fits the attached model.</summary>
     public void Bind(Strategy strategy, nn.Module model)
     {
-        if (redirect is not null) (factory, Current, redirect) = (redirect, null, null);
+        bool isRedirected = redirect is not null;
+        if (isRedirected) (factory, Current, redirect) = (redirect, null, null);
         Parameter[] trained = ModelParameters.Trainable(model);
         if (trained.Length == 0 && !ModuleTree.OfType<RemoteEmbedding>(model).Any())
         {
@@ -43,7 +44,7 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
         bool isNew = Current is null;
         Current ??= factory!(offered!);
         IReadOnlyList<Parameter> now = offered is null ? trained : [.. offered];
-        if (offered is not null && !isNew) OptimizerParameters.Add(Current, [.. now.Where(parameter => !known.Contains(parameter))]);
+        if (offered is not null && !isNew) OptimizerParameters.Add(Current, [.. now.Where(one => !known.Contains(one))], offered);
         if (factory is null && OptimizerParameters.HasDisposed(Current))
         {
             throw new InvalidOperationException(
@@ -60,6 +61,9 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
                 $"the optimizer holds a parameter of shape [{string.Join(", ", foreign.shape)}] that the strategy does not train: create "
                 + "the optimizer from the model's parameters, and move any parameters of the loss into the model");
         }
+
+        strategy.OptimizerCheck.Run(Current, model, isRedirected);
+        if (isNew) strategy.OptimizerCheck.InspectFactory(factory!);
 
         // Otherwise the stale gradient of a parameter frozen since the last fit would be applied in every step.
         foreach (Parameter parameter in updated.Concat(model.parameters())) parameter.grad = null;

@@ -3,6 +3,9 @@ using System.Reflection.Emit;
 
 namespace Skein.Training;
 
+/// <summary>An instruction at an offset of a method's body, with the member that it names or the offset that it jumps to.</summary>
+internal readonly record struct Instruction(int Offset, OpCode Code, MemberInfo? Member = null, int? Target = null);
+
 /// <summary>Reads the intermediate language of methods.</summary>
 internal static class CompiledCode
 {
@@ -10,7 +13,11 @@ internal static class CompiledCode
         .Select(static field => (OpCode)field.GetValue(null)!).ToDictionary(static instruction => instruction.Value);
 
     /// <summary>Enumerates the methods, fields and types that a method's body names, each with its instruction.</summary>
-    public static IEnumerable<(OpCode Instruction, MemberInfo Member)> ListMembers(MethodBase method)
+    public static IEnumerable<(OpCode Instruction, MemberInfo Member)> ListMembers(MethodBase method) =>
+        ListInstructions(method).Where(static one => one.Member is not null).Select(static one => (one.Code, one.Member!));
+
+    /// <summary>Enumerates the instructions of a method's body.</summary>
+    public static IEnumerable<Instruction> ListInstructions(MethodBase method)
     {
         byte[] code = method.GetMethodBody()?.GetILAsByteArray() ?? [];
         Type[]? typeArguments = method.DeclaringType?.GetGenericArguments();
@@ -18,12 +25,17 @@ internal static class CompiledCode
         for (int at = 0; at < code.Length;)
         {
             OpCode instruction = Instructions[code[at] == OpCodes.Prefix1.Value ? (short)((code[at] << 8) | code[at + 1]) : code[at]];
+            var found = new Instruction(at, instruction);
             at += instruction.Size;
             OperandType operand = instruction.OperandType;
-            if (operand is OperandType.InlineMethod or OperandType.InlineField or OperandType.InlineType or OperandType.InlineTok)
+            yield return operand switch
             {
-                yield return (instruction, method.Module.ResolveMember(BitConverter.ToInt32(code, at), typeArguments, methodArguments)!);
-            }
+                OperandType.InlineMethod or OperandType.InlineField or OperandType.InlineType or OperandType.InlineTok =>
+                    found with { Member = method.Module.ResolveMember(BitConverter.ToInt32(code, at), typeArguments, methodArguments) },
+                OperandType.ShortInlineBrTarget => found with { Target = at + 1 + (sbyte)code[at] },
+                OperandType.InlineBrTarget => found with { Target = at + 4 + BitConverter.ToInt32(code, at) },
+                _ => found,
+            };
 
             at += operand switch
             {

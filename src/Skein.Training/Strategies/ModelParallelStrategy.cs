@@ -49,6 +49,8 @@ public abstract partial class ModelParallelStrategy
         StepsInLockstep = true,
         AcceptsNccl = true,
         NeedsOneDevice = true,
+        OptimizerInput = Inner.Traits.OptimizerInput,
+        ObstacleToMuon = Inner.Traits.ObstacleToMuon,
     };
 
     /// <summary>See <see cref="Strategy.CompleteGradients"/>.</summary>
@@ -79,6 +81,10 @@ public abstract partial class ModelParallelStrategy
 
         internal override bool CanAll(bool own) => Outer.CanAll(own);
 
-        internal override StepOutcome Apply(StepOutcome agreed) => Outer.Apply(agreed);
+        internal override StepOutcome Apply(StepOutcome agreed)
+        {
+            Outer.Orthogonalizer = Orthogonalizer;
+            return Outer.Apply(agreed);
+        }
     }
 }

@@ -46,6 +46,9 @@ public sealed class OptimizedParameters : IReadOnlyList<Parameter>
     public IEnumerator<Parameter> GetEnumerator() => all.GetEnumerator();
 
     IEnumerator IEnumerable.GetEnumerator() => GetEnumerator();
+
+    /// <summary>Returns the names of the full model's parameters that Muon orthogonalizes.</summary>
+    internal IReadOnlySet<string> FindHiddenMatrices() => strategy.FindHiddenMatrices(model);
 }
 
 /// <summary>A model parameter, or this rank's shard of it, as seen by the optimizer.</summary>

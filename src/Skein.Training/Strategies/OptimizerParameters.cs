@@ -28,7 +28,7 @@ internal static class OptimizerParameters
 
     /// <summary>Adds parameters that an optimizer does not have yet to its first group, with fresh state.</summary>
     /// <exception cref="NotSupportedException">It takes no more.</exception>
-    public static void Add(optim.Optimizer optimizer, Parameter[] added)
+    public static void Add(optim.Optimizer optimizer, Parameter[] added, OptimizedParameters all)
     {
         if (added.Length == 0) return;
         if (optimizer is not OptimizerHelper || optimizer.ParamGroups is not IList<ParamGroup> groups)
@@ -38,6 +38,7 @@ internal static class OptimizerParameters
                 + "make a new Trainer");
         }
 
+        (optimizer as Muon)?.MarkMatrices(Muon.Classify(all)[true].Intersect<Parameter>(added, ModelParameters.Identity));
         TakeOn(optimizer, groups, groups[0], added);
         groups[0].Parameters = [.. groups[0].Parameters, .. added];
     }
@@ -67,7 +68,9 @@ internal static class OptimizerParameters
                 group.Parameters.SelectMany(parameter => names[parameter]).ToArray(),
                 group.Parameters.Where(parameter => !names.Contains(parameter)).ToArray())),
         ];
-        bool isWhole = groups.Length == 1
+        var muon = optimizer as Muon;
+        string[] matrices = [.. own.Where(entry => muon?.IsMatrix(entry.Parameter) == true).Select(static entry => entry.Name)];
+        bool isWhole = muon is null && groups.Length == 1
             && own.All(entry => !entry.Parameter.requires_grad || groups[0].Names.Contains(entry.Name));
 
         return parameters =>
@@ -84,6 +87,7 @@ internal static class OptimizerParameters
             foreach (Tensor whole in states.SelectMany(ValuesOf).OfType<Tensor>()) whole.Dispose();
             ILookup<string, Parameter>? parts = isWhole ? null
                 : parameters.ByName().ToLookup(static entry => entry.Name, static entry => entry.Parameter);
+            muon?.MarkMatrices(matrices.SelectMany(name => parts![name]));
             foreach ((ParamGroup group, string[] had, Parameter[] foreign) in groups)
             {
                 Parameter[] now = [.. parts is null ? parameters : had.SelectMany(name => parts[name]), .. foreign];
@@ -96,7 +100,8 @@ internal static class OptimizerParameters
     }
 
     private static bool HasMadeSteps(TorchSharp.Modules.OptimizerState state) =>
-        state is SGD.State { momentum_buffer: not null } || ValuesOf(state).Any(static value => value is long and not 0);
+        state is SGD.State { momentum_buffer: not null } or MomentumState { momentum_buffer: not null }
+        || ValuesOf(state).Any(static value => value is long and not 0);
 
     private static IEnumerable<object?> ValuesOf(TorchSharp.Modules.OptimizerState state) =>
         state.GetType().GetFields().Select(field => field.GetValue(state));

@@ -127,6 +127,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         Parameter[] trained = ModelParameters.Trainable(model);
         masters?.Of(trained);
         if (CompleteGradients is null) Inspect(model, trained);
+        if (DividesParameters && CompleteGradients is null) FindHiddenMatrices(model);
         Prepare(model, this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));
         Trained = ModelParameters.Trainable(model);
         this.model = model;
@@ -158,6 +159,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         Func<OptimizedParameters, optim.Optimizer>? move = DividesParameters ? OptimizerParameters.Move(optimizer, model) : null;
         Attach(model);
         move?.Invoke(OptimizedParameters(model));
+        OptimizerCheck.Run(optimizer, model, isRedirected: true);
         AttachedOptimizer = optimizer;
         Layout.WatchOptimizer(optimizer);
     }
@@ -239,6 +241,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         LoopCheck.OnStep(isCustom: true);
+        OptimizerCheck.Run(optimizer, model, isRedirected: false);
         Layout.BeginCustomStep();
         if (weight > 0) probe?.CheckAnyCalled();
         if (!KeepsSparseGradients) DenseGradients.Make(Trained);

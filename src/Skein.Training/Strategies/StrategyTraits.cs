@@ -48,6 +48,12 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether it can be the inner strategy of a <see cref="ModelParallelStrategy"/>.</summary>
     public bool CanBeNested { get; init; }
 
+    /// <summary>The tensors that the optimizer's step receives.</summary>
+    public OptimizerInput OptimizerInput { get; init; }
+
+    /// <summary>The feature that rules out the Muon optimizer, with the reason; null if there is none.</summary>
+    public string? ObstacleToMuon { get; init; }
+
     /// <summary>The advice when the collectives of the ranks' forward passes do not match; null if there is none.</summary>
     public string? MismatchRemedy { get; init; }
 }

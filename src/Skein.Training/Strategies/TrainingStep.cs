@@ -76,6 +76,9 @@ public class TrainingStep
     /// <summary>The norm before it was clipped; null where it is neither clipped nor measured.</summary>
     internal double? GradientNorm { get; private set; }
 
+    /// <summary>Set by a strategy whose ranks apply one gradient, to divide Muon's work among them.</summary>
+    internal IOrthogonalizer? Orthogonalizer { get; set; }
+
     /// <summary>True if parameters may have changed.</summary>
     internal virtual bool HasChanged { get; set; }
 
@@ -242,6 +245,13 @@ public class TrainingStep
 
         // After the norm: if that was read, the collectives have ended, and the host need not wait again.
         Owner.ConfirmCollectives();
+        if (Optimizer is Muon muon)
+        {
+            Gradients.Scale(updated, scale);
+            muon.Step(Orthogonalizer, () => HasChanged = true);
+            return;
+        }
+
         HasChanged = true;
         FusedOptimizer.Step(Optimizer, updated, scale);
     }

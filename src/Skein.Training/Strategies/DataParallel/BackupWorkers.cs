@@ -52,7 +52,12 @@ public sealed class BackupWorkers : GroupStrategy
     /// <summary>The number of this rank's gradients that were dropped because they arrived too late.</summary>
     public long Dropped { get; private set; }
 
-    internal override StrategyTraits Traits => base.Traits with { StepsInLockstep = false, RunsPassesTogether = false };
+    internal override StrategyTraits Traits => base.Traits with
+    {
+        StepsInLockstep = false,
+        RunsPassesTogether = false,
+        ObstacleToMuon = "backup workers, whose replicas would drift apart on unequal processors",
+    };
 
     /// <summary>Creates the strategy. All ranks must call it.</summary>
     /// <param name="group">All ranks, including the backups. The caller disposes the group after the strategy.</param>

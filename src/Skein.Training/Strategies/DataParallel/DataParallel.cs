@@ -34,6 +34,7 @@ public sealed partial class DataParallel : GroupStrategy
     private bool isPrepared;
     private CompressionChoice? choice;
     private BackwardObserver? observer;
+    private ReplicaOrthogonalizer? orthogonalizer;
     private bool overlaps;
     private bool isLastBackward;
     private int started;
@@ -122,6 +123,7 @@ public sealed partial class DataParallel : GroupStrategy
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
+        step.Orthogonalizer = orthogonalizer ??= new(Group, waited => CommunicationTime += waited);
         // The average over ranks divides by the world size; scaling each share by it leaves the mean over samples.
         return step.Update(Agree(step, step.Backward(WorldSize, () => isLastBackward = true)));
     }

@@ -163,6 +163,7 @@ public sealed partial class ShardedDataParallel
     private StepOutcome Update(TrainingStep step, StepOutcome outcome)
     {
         foreach (ShardedUnit unit in units) unit.TakeWrites();
+        step.Orthogonalizer = orthogonalizer ??= new(Group, units, waited => CommunicationTime += waited);
         unused!.Spare(step.Optimizer, () => outcome = step.Update(outcome));
         return outcome;
     }

@@ -33,6 +33,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
     private IReadOnlyList<(string Name, ShardedUnit Unit, Parameter Parameter)> names = [];
     private UnitPasses? passes;
     private UnusedParameters? unused;
+    private ShardOrthogonalizer? orthogonalizer;
     private nn.Module? model;
     private IReadOnlyList<NamedParameter> attached = [];
     private bool returnsMemory;
@@ -79,6 +80,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         ExchangesOnlyGradients = true,
         AcceptsUnequalShares = true,
         AcceptsNccl = true,
+        OptimizerInput = OptimizerInput.FlatShards,
         MismatchRemedy = "Under ZeRO stage 3, all ranks must call the model equally often: decode for a fixed number of steps, "
             + "or evaluate and predict inside a ShardedDataParallel.GatherParameters() scope",
     };

@@ -111,6 +111,9 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>True if <see cref="Gather"/> would start no collective.</summary>
     public bool IsGatheredOrGathering => IsGathered || gathering is not null;
 
+    /// <inheritdoc cref="UnitLayout.CountInShard"/>
+    public long CountInShard(int parameter, int shard) => layout.CountInShard(parameter, shard);
+
     /// <summary>Makes a block follow the modules of the unit that it was split from. The hooks must then be made anew.</summary>
     public void RejoinOuter()
     {

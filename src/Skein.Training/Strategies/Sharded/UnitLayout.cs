@@ -41,6 +41,13 @@ internal sealed class UnitLayout
     /// <summary>Returns the element at which the values of a parameter, by its index, begin.</summary>
     public long OffsetOf(int parameter) => places[parameter].Offset;
 
+    /// <summary>Returns how many elements of a parameter, by its index, lie in a rank's shard.</summary>
+    public long CountInShard(int parameter, int shard)
+    {
+        (long offset, long length) = places[parameter];
+        return Math.Max(0, Math.Min(offset + length, (shard + 1) * ShardLength) - Math.Max(offset, shard * ShardLength));
+    }
+
     /// <summary>The parts that lie in this rank's shard.</summary>
     public IEnumerable<UnitPart> OwnParts => Parts(rank * ShardLength, ShardLength);
 

@@ -25,6 +25,9 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
     /// <summary>True if the optimizer updates it: else it has no gradient.</summary>
     public bool IsTrained { get; set; }
 
+    /// <summary>Whether the optimizer has a piece for each parameter, after <see cref="Split"/>.</summary>
+    public bool IsSplit => pieces is not null;
+
     /// <summary>True if gradients have been reduced to it since they were last cleared.</summary>
     public bool HasGradient { get; private set; }
 

@@ -59,7 +59,13 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
 
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite) => Inner.Layout.ExplainNonFinite(() => Agreement.All(Group, isFinite()));
 
-    internal override StrategyTraits Traits => base.Traits with { RefusesLora = true, CanBeNested = true };
+    internal override StrategyTraits Traits => base.Traits with
+    {
+        RefusesLora = true,
+        CanBeNested = true,
+        OptimizerInput = Group.WorldSize > 1 && !Layout.OptimizesPieces ? OptimizerInput.Slices : Inner.Traits.OptimizerInput,
+        ObstacleToMuon = "tensor parallelism, which splits the matrices",
+    };
 
     /// <summary>On the first call, broadcasts the model from the group's rank 0 and keeps only this rank's shards.</summary>
     /// <exception cref="ArgumentException">The plan does not fit the model; the message names the module and the sizes.</exception>

@@ -1,0 +1,121 @@
+using System.Reflection;
+using System.Runtime.CompilerServices;
+using Skein.Training.Optimizers;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>The tensors that a strategy gives to the optimizer's step.</summary>
+internal enum OptimizerInput
+{
+    /// <summary>Whole parameters, as in one process.</summary>
+    Parameters,
+
+    /// <summary>Some rows or columns of each weight.</summary>
+    Slices,
+
+    /// <summary>Vectors that hold parts of one or more parameters.</summary>
+    FlatShards,
+}
+
+/// <summary>
+/// Refuses an optimizer that would update the model differently under a strategy than in one process. It does not communicate: all ranks
+/// run the same code, and so reach the same verdict.
+/// </summary>
+internal sealed class OptimizerCheck(Strategy strategy)
+{
+    private const string Declaration = "if shards do not change its result, mark its class [ShardableOptimizer]";
+
+    private readonly ConditionalWeakTable<optim.Optimizer, object?> accepted = [];
+
+    private OptimizerInput Input => strategy.Traits.OptimizerInput;
+
+    private string Division => Input == OptimizerInput.FlatShards
+        ? "ZeRO gives the optimizer flat shards of the parameters"
+        : "tensor parallelism gives the optimizer slices of the weights";
+
+    /// <summary>Checks an optimizer, unless it has passed before.</summary>
+    /// <param name="optimizer">The optimizer, over the tensors that this rank updates.</param>
+    /// <param name="model">The attached model.</param>
+    /// <param name="isRedirected">Whether it was created over the model's whole parameters.</param>
+    /// <exception cref="NotSupportedException">The strategy cannot run it.</exception>
+    public void Run(optim.Optimizer optimizer, nn.Module model, bool isRedirected)
+    {
+        if (accepted.TryGetValue(optimizer, out _)) return;
+        if (strategy is IServedModel) CheckUncalledStep(optimizer);
+        else if (optimizer is Muon) CheckMuon();
+        else if (Input != OptimizerInput.Parameters) CheckElementwise(optimizer, model, isRedirected);
+        accepted.Add(optimizer, null);
+    }
+
+    /// <summary>Warns about a factory that seems to group flat shards by their dimensions. It may be reading the model's instead.</summary>
+    public void InspectFactory(Delegate factory)
+    {
+        if (Input != OptimizerInput.FlatShards) return;
+        if (new OptimizerCode(ReachableCode.Find(factory)).FindDimensionCount() is not { } use) return;
+        strategy.LoopCheck.Warn(
+            $"{use} to create the optimizer, but {Division}, which have one dimension: choose parameter groups by the Name or "
+            + "Placement.Slice.Shape of parameters.ByName()");
+    }
+
+    private static ReachableCode ReadStep(optim.Optimizer optimizer) =>
+        ReachableCode.Find(optimizer, new Func<Func<Tensor>, Tensor>(optimizer.step).Method);
+
+    private void CheckMuon()
+    {
+        if (strategy.Traits.ObstacleToMuon is not { } obstacle) return;
+        throw new NotSupportedException($"Muon cannot be used with {obstacle}: use AdamW, or another strategy");
+    }
+
+    private void CheckUncalledStep(optim.Optimizer optimizer)
+    {
+        ReachableCode step = ReadStep(optimizer);
+        if (step.Bodies.Count == 0 && optimizer is not Muon) return;
+        string problem = $"parameter servers apply the updates themselves, so they never call the step of {optimizer.GetType().Name}";
+        if (!new OptimizerCode(step).OnlyObserves)
+        {
+            throw new NotSupportedException($"{problem}: use an optimizer that the servers have, or {nameof(DataParallel)}");
+        }
+
+        strategy.LoopCheck.Warn($"{problem}: move its own code into a callback");
+    }
+
+    private void CheckElementwise(optim.Optimizer optimizer, nn.Module model, bool isRedirected)
+    {
+        Type type = optimizer.GetType();
+        if (!ReachableCode.IsCustom(type) || type.IsDefined(typeof(ShardableOptimizerAttribute))) return;
+        ReachableCode step = ReadStep(optimizer);
+        var code = new OptimizerCode(step);
+        string? use = code.OnlyObserves ? null : FindDependence(code);
+        if (!isRedirected) use ??= FindDependence(new OptimizerCode(ReachableCode.Find(optimizer, type.GetConstructors())));
+        if (step.Objects.OfType<Muon>().Any()) use ??= "it wraps Muon";
+        if (use is not null)
+        {
+            throw new NotSupportedException(
+                $"the optimizer {type.Name} needs whole parameters ({use}), but {Division}: use {nameof(DataParallel)} or an "
+                + $"elementwise optimizer; {Declaration}");
+        }
+
+        if (!code.ReadsParameterGroups && HoldsReplacedParameters(step, model))
+        {
+            throw new NotSupportedException(
+                $"the optimizer {type.Name} keeps its own list of the model's parameters, but {Division}: loop over parameters() in "
+                + "its step, pass the Trainer an optimizer factory, or create it over strategy.OptimizedParameters(model)");
+        }
+
+        if (code.OnlyObserves || code.FindUnclearUse() is not { } unclear) return;
+        strategy.LoopCheck.Warn(
+            $"the optimizer {type.Name} may need whole parameters ({unclear}), but {Division}: compare it with one process through "
+            + $"StrategyCheck; {Declaration}");
+    }
+
+    private string? FindDependence(OptimizerCode code) =>
+        code.FindWholeTensorUse() ?? (Input == OptimizerInput.FlatShards ? code.FindDimensionCount() : null);
+
+    private bool HoldsReplacedParameters(ReachableCode step, nn.Module model)
+    {
+        IEnumerable<Tensor> updated = strategy.Layout.Holders(model).Select(static holder => holder.Parameter);
+        return step.Objects.OfType<Parameter>().Except(updated, ModelParameters.Identity).Any();
+    }
+}
