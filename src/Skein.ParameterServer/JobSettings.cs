@@ -57,6 +57,9 @@ public sealed record JobSettings
     /// <summary>Whether workers may join and leave during training.</summary>
     public bool Elastic { get; init; }
 
+    /// <summary>Whether every asynchronous worker trains an equal part of each batch. By default, faster workers train more.</summary>
+    public bool EqualShares { get; init; }
+
     /// <summary>The timeout for waiting on another process, in seconds.</summary>
     public double TimeoutSeconds { get; init; } = 300;
 

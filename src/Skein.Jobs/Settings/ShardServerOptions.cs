@@ -34,6 +34,9 @@ public sealed record ShardServerOptions
     /// <summary>True when data are handed out from a queue.</summary>
     public bool Balance { get; init; }
 
+    /// <summary>Whether <c>--balance</c> is false, and not merely left out.</summary>
+    internal bool EqualShares { get; init; }
+
     /// <summary>The number of consecutive workers that push as one, 1 or more; it divides the number of workers.</summary>
     public int Aggregate { get; init; } = 1;
 
@@ -60,6 +63,7 @@ public sealed record ShardServerOptions
         Optimizer = spec.ServerOptimizer,
         DelayCompensation = spec.DelayCompensation ?? 0,
         Balance = spec.Balance,
+        EqualShares = spec.RequestedBalance == false,
         Aggregate = spec.Aggregate ?? 1,
         AllowNonFinite = spec.AllowNonFinite,
         Compression = spec.Compression ?? "none",
@@ -149,6 +153,7 @@ public sealed record ShardServerOptions
             Optimizer = saysDecay ? rule : rule with { WeightDecay = weightDecay },
             DelayCompensation = DelayCompensation,
             Elastic = Balance,
+            EqualShares = EqualShares,
             AllowNonFinite = AllowNonFinite,
             Compression = ReadCompression(),
             Seed = seed,

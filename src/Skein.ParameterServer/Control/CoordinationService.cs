@@ -2,6 +2,7 @@ using System.Threading.Channels;
 using Google.Protobuf;
 using Grpc.Core;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 
 namespace Skein.ParameterServer.Control;
 
@@ -68,9 +69,24 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
             WorkItem item = await state.TakeWorkAsync(
                 request.Worker, request.Epoch, request.Chunks, request.Completed, request.Last,
                 context.CancellationToken).ConfigureAwait(false);
-            var reply = new Protocol.TakeWorkReply { Left = item.Left };
+            var reply = new Protocol.TakeWorkReply { Left = item.Left, Next = item.Next, Unfinished = { item.Unfinished } };
             if (item.Chunk is { } chunk) reply.Chunk = chunk;
             return reply;
+        });
+
+    public override Task<Protocol.TakeChunkReply> TakeChunk(Protocol.TakeChunkRequest request, ServerCallContext context) =>
+        GuardAsync(() =>
+        {
+            Identify(request.Worker, context);
+            var asked = new ChunkRequest(request.Step, request.FirstUnfinished, request.WantsMeeting);
+            ChunkGrant grant = state.TakeChunk(request.Worker, request.Fit, request.IsPinned, asked);
+            return Task.FromResult(new Protocol.TakeChunkReply
+            {
+                Chunk = grant.Chunk,
+                MeetingStep = grant.MeetingStep,
+                Next = { grant.Next },
+                Held = { grant.Held },
+            });
         });
 
     public override Task<Protocol.KeepReply> Keep(Protocol.KeepRequest request, ServerCallContext context) => GuardAsync(() =>
@@ -129,6 +145,9 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
                 state.Hear(member);
                 switch (messages.Current.ContentCase)
                 {
+                    case Protocol.MemberMessage.ContentOneofCase.Heartbeat when messages.Current.Heartbeat.HasProgressed:
+                        state.RecordProgress();
+                        break;
                     case Protocol.MemberMessage.ContentOneofCase.Leave:
                         state.Leave(member);
                         return;

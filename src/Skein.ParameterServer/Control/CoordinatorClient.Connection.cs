@@ -36,6 +36,7 @@ public sealed partial class CoordinatorClient
         {
             while (await timer.WaitForNextTickAsync(lifetime.Token).ConfigureAwait(false) && !leaving)
             {
+                heartbeat.Heartbeat.HasProgressed = Interlocked.Exchange(ref hasProgressed, false);
                 if (!await SayAsync(heartbeat).ConfigureAwait(false)) return;
             }
         }
@@ -84,7 +85,10 @@ public sealed partial class CoordinatorClient
     private async Task<TReply> CallAsync<TRequest, TReply>(
         Func<TRequest, CallOptions, AsyncUnaryCall<TReply>> call, TRequest request, CancellationToken cancellationToken)
     {
-        using var either = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken, JobEnded, lifetime.Token);
+        using var either = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken, lifetime.Token);
+        if (JobEnded.IsCancellationRequested) await either.CancelAsync().ConfigureAwait(false);
+        // A cancelled worker fails the job by leaving after its last sum, whose reply may still be on its way to the others.
+        using CancellationTokenRegistration ending = JobEnded.Register(() => either.CancelAfter(GoodbyeTimeout));
         try
         {
             using AsyncUnaryCall<TReply> running = call(request, new CallOptions(headers, cancellationToken: either.Token));

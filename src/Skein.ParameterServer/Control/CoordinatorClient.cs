@@ -44,6 +44,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     private volatile JobView view;
     private volatile bool leaving;
     private volatile bool hasReason;
+    private bool hasProgressed;
 
     private CoordinatorClient(
         string address, JobSecret secret, GrpcChannel channel, Protocol.Coordination.CoordinationClient calls,
@@ -190,6 +191,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         var request = new Protocol.SumRequest { Name = name, Worker = Id };
         foreach (double value in values.Span) request.Values.Add(value);
         Protocol.SumReply reply = await CallAsync(calls.SumAsync, request, cancellationToken).ConfigureAwait(false);
+        if (!reply.Workers.Contains(Id)) throw new ParameterServerException(view.Failure ?? $"worker {Id} is no longer part of the job");
         return new SumResult([.. reply.Sums], [.. reply.Workers]);
     }
 
@@ -205,12 +207,35 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     /// <exception cref="ParameterServerException">
     /// The job failed, the workers disagree, or a held chunk was not completed in time.
     /// </exception>
-    public async Task<int?> TakeWorkAsync(int epoch, int chunks, int? completed, CancellationToken cancellationToken = default)
+    public async Task<int?> TakeWorkAsync(int epoch, int chunks, int? completed, CancellationToken cancellationToken = default) =>
+        (await TakeWorkItemAsync(epoch, chunks, completed, cancellationToken).ConfigureAwait(false)).Chunk;
+
+    /// <summary>Like <see cref="TakeWorkAsync"/>, and also returns which chunks are complete.</summary>
+    internal async Task<WorkItem> TakeWorkItemAsync(int epoch, int chunks, int? completed, CancellationToken cancellationToken = default)
     {
         var request = new Protocol.TakeWorkRequest { Worker = Id, Epoch = epoch, Chunks = chunks, Completed = completed ?? -1 };
         Protocol.TakeWorkReply reply = await CallAsync(calls.TakeWorkAsync, request, cancellationToken).ConfigureAwait(false);
-        return reply.HasChunk ? reply.Chunk : null;
+        return new WorkItem(reply.HasChunk ? reply.Chunk : null, reply.Left) { Next = reply.Next, Unfinished = reply.Unfinished };
     }
+
+    /// <inheritdoc cref="CoordinatorState.TakeChunk"/>
+    internal async Task<ChunkGrant> TakeChunkAsync(int fit, bool isPinned, ChunkRequest asked)
+    {
+        var request = new Protocol.TakeChunkRequest
+        {
+            Worker = Id,
+            Fit = fit,
+            IsPinned = isPinned,
+            Step = asked.Step,
+            FirstUnfinished = asked.FirstUnfinished,
+            WantsMeeting = asked.WantsMeeting,
+        };
+        Protocol.TakeChunkReply reply = await CallAsync(calls.TakeChunkAsync, request, CancellationToken.None).ConfigureAwait(false);
+        return new ChunkGrant(reply.Chunk, reply.MeetingStep, [.. reply.Next], [.. reply.Held]);
+    }
+
+    /// <summary>Makes the next heartbeat restart the timeouts of the workers that wait for this one.</summary>
+    internal void ReportProgress() => Volatile.Write(ref hasProgressed, true);
 
     /// <summary>Reports a data chunk as completed without taking another. Workers only.</summary>
     /// <exception cref="ParameterServerException">The job failed, or the workers disagree.</exception>

@@ -24,8 +24,8 @@ public sealed partial record CoordinatorOptions
     public string Settings { get; init; } = "";
 
     /// <summary>
-    /// The timeout for registration, for contributions to a sum, and for chunks held by other workers. Default:
-    /// <c>SKEIN_TIMEOUT_SECONDS</c>, or 300 s.
+    /// The timeout for registration, for contributions to a sum, and for chunks held by other workers. The last two restart whenever a
+    /// worker trains or evaluates a batch. Default: <c>SKEIN_TIMEOUT_SECONDS</c>, or 300 s.
     /// </summary>
     public TimeSpan Timeout { get; init; } = LauncherEnvironment.ReadTimeout() ?? TimeSpan.FromSeconds(300);
 

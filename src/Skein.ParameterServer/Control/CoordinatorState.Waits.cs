@@ -10,6 +10,32 @@ internal sealed partial class CoordinatorState
     private readonly Dictionary<int, WorkQueue> work = [];
     private readonly Dictionary<string, ByteString> kept = [];
     private readonly Signal changed = new();
+    private (int Fit, ChunkQueue Queue)? chunksOfFit;
+    private TimeSpan lastProgress;
+
+    /// <summary>Restarts the timeouts of all waits. A worker that waits makes no progress, so this one is being waited for.</summary>
+    public void RecordProgress()
+    {
+        lock (gate) lastProgress = Now;
+    }
+
+    /// <summary>Gives a worker its next chunk of a fit. The fit's first request creates the queue.</summary>
+    /// <exception cref="ParameterServerException">The job failed or is elastic, or the workers are in different fits.</exception>
+    public ChunkGrant TakeChunk(int worker, int fit, bool isPinned, ChunkRequest request)
+    {
+        lock (gate)
+        {
+            ThrowUnlessAlive(worker);
+            if (options.Elastic || fit < chunksOfFit?.Fit)
+            {
+                throw new ParameterServerException(
+                    $"worker {worker} asked for a chunk of fit {fit}, which the job does not share: every worker must make the same calls");
+            }
+
+            if (chunksOfFit?.Fit != fit) chunksOfFit = (fit, new ChunkQueue(options.Workers, isPinned));
+            return chunksOfFit.Value.Queue.Take(worker, request);
+        }
+    }
 
     /// <summary>Adds a worker's values to those that the other workers contribute under the same name, and waits for them.</summary>
     /// <exception cref="ParameterServerException">The job failed, the workers disagree, or one did not contribute in time.</exception>
@@ -85,7 +111,8 @@ internal sealed partial class CoordinatorState
             {
                 if (queue.IsComplete) return new WorkItem(null, 0);
                 ThrowUnlessAlive(worker);
-                return queue.Take(worker) is { } chunk ? new WorkItem(chunk, queue.Left) : null;
+                if (queue.Take(worker) is not { } chunk) return null;
+                return new WorkItem(chunk, queue.Left) { Next = queue.Next, Unfinished = [.. queue.Unfinished] };
             },
             () =>
             {
@@ -122,28 +149,29 @@ internal sealed partial class CoordinatorState
         cancellationToken);
 
     /// <summary>
-    /// Asks <paramref name="poll"/>, under the lock, after every change until it has a result. After the timeout, asks
-    /// <paramref name="explain"/> who waited for whom.
+    /// Asks <paramref name="poll"/>, under the lock, after every change until it has a result. Once no worker has made progress for
+    /// the timeout, asks <paramref name="explain"/> who waited for whom.
     /// </summary>
     private async Task<T> WaitAsync<T>(Func<T?> poll, Func<string> explain, CancellationToken cancellationToken)
         where T : class
     {
-        long start = options.Clock.GetTimestamp();
+        TimeSpan start = Now;
         while (true)
         {
             Task change;
+            TimeSpan left;
             lock (gate)
             {
-                if (membership.View.Failure is { } failure) throw new ParameterServerException(failure);
                 if (poll() is { } result) return result;
-                if (options.Clock.GetElapsedTime(start) >= options.Timeout) throw new ParameterServerException(explain());
+                if (membership.View.Failure is { } failure) throw new ParameterServerException(failure);
+                if (lastProgress > start) start = lastProgress;
+                left = start + options.Timeout - Now;
+                if (left <= TimeSpan.Zero) throw new ParameterServerException(explain());
                 change = changed.Next;
             }
 
-            TimeSpan left = options.Timeout - options.Clock.GetElapsedTime(start);
             // After a timeout, the next round looks once more, and then says who waited for whom.
-            await Signal.WaitAsync(change, left > TimeSpan.Zero ? left : TimeSpan.Zero, options.Clock, cancellationToken)
-                .ConfigureAwait(false);
+            await Signal.WaitAsync(change, left, options.Clock, cancellationToken).ConfigureAwait(false);
         }
     }
 
@@ -158,6 +186,8 @@ internal sealed partial class CoordinatorState
 
     private void UpdateSums()
     {
+        // A sum that the failure has interrupted must not end without the lost worker.
+        if (membership.View.Failure is not null) return;
         IReadOnlyCollection<int> awaited = membership.AwaitedWorkers;
         foreach ((string name, SumRound round) in sums.ToArray())
         {
@@ -178,4 +208,11 @@ internal sealed partial class CoordinatorState
 /// <summary>The work that a worker gets: a chunk, or none because its epoch is complete or it asked for none.</summary>
 /// <param name="Chunk">The chunk.</param>
 /// <param name="Left">How many chunks of the epoch are not complete.</param>
-internal sealed record WorkItem(int? Chunk, int Left);
+internal sealed record WorkItem(int? Chunk, int Left)
+{
+    /// <inheritdoc cref="WorkQueue.Next"/>
+    public int Next { get; init; }
+
+    /// <inheritdoc cref="WorkQueue.Unfinished"/>
+    public IReadOnlyList<int> Unfinished { get; init; } = [];
+}

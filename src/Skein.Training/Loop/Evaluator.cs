@@ -34,6 +34,9 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         objective.Begin(Strategy);
         Device device = state.Device;
         int[] counts = TrainingAgreement.CountsOfRanks(Strategy, data);
+        bool isReplicated = data is { IsOfThisRank: false, Division: null };
+        (int First, int Count)? bySpeed = isReplicated ? state.SharedWork?.DivideBySpeed(data.Count) : null;
+        IEnumerable<SampleRange> shares = bySpeed is { } range ? Cut(range, range.Count) : Shares(data, counts.Max());
         var totals = new EvaluationTotals();
         bool canJoin = Strategy.JointRanks > 1 && data.Division is null;
         var collectives = new PassCollectives { AreCalled = canJoin ? state.CallsCollectives : false };
@@ -46,6 +49,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
             if (step.Count == 0 && !NeedsAllRanks()) continue;
             if (judge is not null) totals.OutputsComputed = (outputs, labels) => judge.Add(step.Indices, outputs, labels);
             Measure(step, totals);
+            Strategy.Others.ReportProgress();
         }
 
         // A rank that was cancelled says so here, or the others would wait for it.
@@ -66,7 +70,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
 
         bool NeedsAllRanks() => Strategy.Layout.ForwardIsCollective || collectives.AreCalled != false;
 
-        IEnumerable<SharedSamples<TBatch>> Steps() => Shares(data, counts.Max())
+        IEnumerable<SharedSamples<TBatch>> Steps() => shares
             .Where(share => share.Count > 0 || mayNeedDummies)
             .Select(share => new SharedSamples<TBatch>(data, device, EpochOrders.Sequential, share, 1));
 
@@ -95,7 +99,12 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
             return Enumerable.Range(0, sampler.BatchesPerEpoch).Select(sampler.Share);
         }
 
-        ((int first, int count), int size) = (data.Owned, OwnBatchSize);
-        return Enumerable.Sequence(0, most - 1, size).Select(at => new SampleRange(first + at, Math.Clamp(count - at, 0, size), size));
+        return Cut(data.Owned, most);
+    }
+
+    private IEnumerable<SampleRange> Cut((int First, int Count) range, int most)
+    {
+        int size = OwnBatchSize;
+        for (int at = 0; at < most; at += size) yield return new SampleRange(range.First + at, Math.Clamp(range.Count - at, 0, size), size);
     }
 }

@@ -16,6 +16,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
     /// <exception cref="TrainingCanceledException">Some rank's token was cancelled.</exception>
     public TrainingReport? Run(bool mayResize, CancellationToken cancellationToken)
     {
+        state.SharedWork = null;
         source.Open();
         CheckPrecision();
         state.Attach();
@@ -49,7 +50,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         batch.Anomalies = anomalies;
         ValidationCallback<TBatch>? validation = trainer.Validation is { } settings ? new(settings, trainer.Evaluator, state) : null;
         FitProgress progress = source.Start(epochs);
-        state.Schedules.GoTo(state.Optimizer.Current!, state.Position);
+        state.Schedules.GoTo(state.Optimizer.Current!, source.JobPosition);
         state.Strategy.ObstacleToLocalSteps = FindObstacleToLocalSteps();
         var fit = new FitState(state, epochs, progress, new FitTally(state.Strategy, trainer.Objective.IsSum), clock, cancellationToken)
         {
@@ -106,6 +107,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         }
         catch (Exception error)
         {
+            state.SharedWork?.Rewind();
             foreach (ITrainerCallback callback in fit.Callbacks) callback.OnFitInterrupted(fit, error);
             throw;
         }
@@ -136,6 +138,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
 
     private TrainingReport Complete(FitState fit, ValidationCallback<TBatch>? validation)
     {
+        source.Finish(fit);
         state.NextFitStart = source.NextFitStart;
         // Saved before the strategy completes the fit, because a resumed fit completes it again.
         state.Checkpoints.SaveFinal(fit);

@@ -64,6 +64,9 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     /// <summary>Applies <see cref="Rate"/> for the step after <paramref name="position"/>.</summary>
     public void BeginStep(optim.Optimizer optimizer, TrainingPosition position)
     {
+        // Other workers may have taken steps since this one's last.
+        for (long done = at.TotalSteps; step is not null && done < position.TotalSteps; done++) step.step();
+        at = position;
         if (Rate?.Invoke(position.TotalSteps) is not { } rate) return;
         foreach (optim.ILearningRateController group in optimizer.ParamGroups) group.LearningRate = rate;
     }
@@ -74,7 +77,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     /// <summary>A step is done.</summary>
     public void EndStep(TrainingPosition position, double loss)
     {
-        step?.step(loss);
+        if (position.TotalSteps > at.TotalSteps) step?.step(loss);
         at = position;
     }
 

@@ -51,6 +51,9 @@ internal sealed class TrainerState
     /// <summary>The position in the ranks' streams; null unless the last step read from streams.</summary>
     public StreamCursor? StreamCursor { get; set; }
 
+    /// <summary>This rank's part in the running or last fit; null unless its chunks came from <see cref="Strategy.Queue"/>.</summary>
+    public SharedWork? SharedWork { get; set; }
+
     public Schedules Schedules { get; } = new(null, null);
 
     /// <summary>The loss scale; null unless training in float16.</summary>
@@ -103,7 +106,8 @@ internal sealed class TrainerState
     public void Resume(TrainingState? snapshot) => (pending, Resumed, IsContinuation) = (snapshot, snapshot, true);
 
     /// <summary>Returns views of this rank's model, optimizer, strategy and schedule state, and the position.</summary>
-    public IReadOnlyList<StateTensor> State() => [.. Parts(), .. Schedules.State(), .. StreamCursor?.State(Position) ?? []];
+    public IReadOnlyList<StateTensor> State() =>
+        [.. Parts(), .. Schedules.State(), .. Strategy.TrainedAhead.State(), .. StreamCursor?.State(Position) ?? []];
 
     /// <summary>Returns <see cref="State"/>, plus what a fit needs to continue exactly as if it had not been interrupted.</summary>
     public IReadOnlyList<StateTensor> Snapshot() => [.. State(), .. Fit?.State() ?? [], .. History.State(), RankGenerator.State(Strategy)];
@@ -127,6 +131,7 @@ internal sealed class TrainerState
         if (Checkpoints.Current is { } checkpoints) checkpoints.Take(saved, parts, Model);
         else LearnedState.Take(saved, parts, Strategy, Model);
         Schedules.Restore(saved);
+        Strategy.TrainedAhead.Restore(saved);
         (StreamCursor, Extra.Restored) = (StreamCursor.Of(saved), saved);
     }
 

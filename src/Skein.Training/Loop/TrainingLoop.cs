@@ -50,13 +50,13 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepStart(fit);
         step.Batch.Requests = fit.OwnRequests();
         (long start, TimeSpan waitedBefore) = (Stopwatch.GetTimestamp(), state.Strategy.CommunicationTime);
-        state.Schedules.BeginStep(step.Optimizer, state.Position);
+        state.Schedules.BeginStep(step.Optimizer, source.JobPosition);
 
-        StepOutcome outcome = step.Run(state.Position);
+        (StepOutcome outcome, int localSamples) = source.Train(fit, step);
 
         source.Advance(samples);
         fit.Tally.Add(outcome, samples.GlobalCount);
-        StepInfo info = Describe(outcome, Stopwatch.GetElapsedTime(start), state.Strategy.CommunicationTime - waitedBefore);
+        StepInfo info = Describe(outcome, localSamples, Stopwatch.GetElapsedTime(start), state.Strategy.CommunicationTime - waitedBefore);
         if (!samples.IsComparable) info = info with { OwnLoss = null };
         try
         {
@@ -68,7 +68,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         }
 
         state.Metrics.Clear();
-        state.Schedules.EndStep(state.Position, outcome.Loss);
+        state.Schedules.EndStep(source.JobPosition, outcome.Loss);
         if (outcome.Stop) fit.AgreeOnRequests();
     }
 
@@ -77,7 +77,8 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         var epoch = new EpochInfo(state.Position.Epoch, fit.Steps, fit.Tally.EpochLoss);
         fit.CompletedEpochs++;
         state.Position = state.Position.AtEpoch(epoch.Epoch + 1);
-        state.Schedules.EndEpoch(state.Position);
+        state.Strategy.TrainedAhead.Forget(epoch.Epoch);
+        state.Schedules.EndEpoch(source.JobPosition);
         if (fit.Evaluations is null) state.Schedules.Measured(epoch.Loss);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEpochEnd(fit, epoch);
     }
@@ -88,7 +89,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         fit.ThrowDeferredError();
     }
 
-    private StepInfo Describe(StepOutcome outcome, TimeSpan elapsed, TimeSpan waited)
+    private StepInfo Describe(StepOutcome outcome, int localSamples, TimeSpan elapsed, TimeSpan waited)
     {
         StepPhases phases = fit.Clock.Take();
         StepInfo info = state.Strategy.WithMeasurements(new StepInfo(
@@ -99,7 +100,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
             TimesPlanned = phases.Total / fit.PlannedStepTime,
             OwnLossIsFinite = step.Batch.OwnLossIsFinite,
             OwnLoss = step.Batch.OwnLoss,
-            OwnSamples = step.Batch.LocalSize,
+            OwnSamples = localSamples,
         });
         state.Metrics.SetAll(info.Metrics);
         if (state.Scaler is { } scaler) state.Metrics.Set("loss_scale", scaler.Scale);

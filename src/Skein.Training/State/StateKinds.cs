@@ -10,6 +10,7 @@ internal static class StateKinds
     public const string Best = "best";
     public const string Schedule = "schedule";
     public const string Stream = "stream";
+    public const string TrainedRanges = "trained-ranges";
     public const string Stopped = "stopped";
     public const string Extra = "extra";
     public const string FrozenBase = "frozen-base";
@@ -18,5 +19,6 @@ internal static class StateKinds
 
     /// <summary>Returns whether <paramref name="kind"/> is one of these.</summary>
     public static bool IsOfTrainer(string kind) =>
-        kind is Losses or EpochLoss or Evaluations or Fits or Best or Schedule or Stream or Stopped or Extra or FrozenBase or RecentShares;
+        kind is Losses or EpochLoss or Evaluations or Fits or Best or Schedule or Stream or TrainedRanges or Stopped or Extra
+            or FrozenBase or RecentShares;
 }

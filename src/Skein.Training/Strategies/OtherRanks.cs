@@ -45,6 +45,9 @@ internal interface IOtherRanks
 
     /// <summary>The requests of all ranks together, after a step in which one had any. Collective.</summary>
     ControlRequests OfAny(ControlRequests own);
+
+    /// <summary>Tells the ranks that may be waiting for this one that it is still at work. Does not block.</summary>
+    void ReportProgress() { }
 }
 
 /// <summary>The others in process groups.</summary>

@@ -65,6 +65,12 @@ public abstract partial class Strategy
     /// </summary>
     protected internal bool AssignsSamplesDynamically { get; protected init; }
 
+    /// <summary>The queue from which a trainer takes a dataset's samples; null if the ranks' steps synchronize.</summary>
+    internal IStepQueue? Queue { get; private protected set; }
+
+    /// <summary>The samples that the job has trained beyond the trainer's position.</summary>
+    internal TrainedRanges TrainedAhead { get; } = new();
+
     /// <summary>Whether a step inspects the next step's batch, so that even in-memory data must be prefetched.</summary>
     internal bool UsesNextBatch { get; private protected set; }
 

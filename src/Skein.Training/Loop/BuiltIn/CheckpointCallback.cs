@@ -148,7 +148,10 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         {
             StepPhase before = fit.Clock.Enter(StepPhase.Checkpoint);
             Current.IsStopping = state.Control.IsSavingToStop;
+            state.SharedWork?.Meet();
             Current.Save(state.Snapshot, state.Position);
+            // No worker may train until the state has been copied.
+            state.SharedWork?.Meet();
             fit.Clock.Enter(before);
         }
 

@@ -14,6 +14,9 @@ internal abstract class BatchSource<TBatch>(TrainerState state)
     /// <summary>Whether the ranks draw from one shuffled dataset, and so have like samples; after <see cref="Start"/>.</summary>
     public virtual bool MixesSamples => false;
 
+    /// <summary>The position that schedules follow. It differs where the trainer's position counts only this rank's steps.</summary>
+    public virtual TrainingPosition JobPosition => state.Position;
+
     protected TrainerState State => state;
 
     /// <summary>Called first, before the model is attached.</summary>
@@ -29,6 +32,13 @@ internal abstract class BatchSource<TBatch>(TrainerState state)
 
     /// <summary>Enumerates the rest of the current epoch, up to the fit's step limit. An item is valid until the next one.</summary>
     public abstract IEnumerable<StepSamples<TBatch>> ReadEpoch(FitState fit);
+
+    /// <summary>Trains the step that <see cref="ReadEpoch"/> has just yielded, and that the step's batch has been moved to.</summary>
+    public virtual (StepOutcome Outcome, int LocalSamples) Train(FitState fit, OptimizerStep<TBatch> step) =>
+        (step.Run(state.Position), step.Batch.LocalSize);
+
+    /// <summary>Called after the fit's last step. Collective.</summary>
+    public virtual void Finish(FitState fit) { }
 
     /// <summary>Moves the position past a step that has been trained.</summary>
     public virtual void Advance(StepSamples<TBatch> samples) => state.Position = state.Position.Next(samples.GlobalCount);

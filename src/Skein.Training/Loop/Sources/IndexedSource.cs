@@ -14,9 +14,11 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private int count;
     private DistributedSampler sampler = null!;
     private OwnShare? ownShare;
+    private ChunkedSteps<TBatch>? chunked;
     private FitStart start;
     private TrainingPosition plannedEnd;
     private long stepLimit;
+    private long jobSteps;
     private bool isExhausted;
 
     // With dynamic assignment, a rank's number of steps in an epoch is not known in advance.
@@ -26,6 +28,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     public override TrainingPosition NextFitStart => start.Rank.TotalSteps > plannedEnd.TotalSteps ? plannedEnd : State.Position;
 
     public override bool MixesSamples => trainer.Shuffle && placement.CanMix && ownShare is null;
+
+    public override TrainingPosition JobPosition => IsDynamic ? State.Position with { TotalSteps = jobSteps } : State.Position;
 
     private bool IsDynamic => strategy.AssignsSamplesDynamically;
 
@@ -64,10 +68,13 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
         // With other data, the epoch may have fewer steps than were done. It is then over, unless earlier batches were smaller.
         TrainingPosition at = State.Position;
-        bool isOver = at.Step >= sampler.BatchesPerEpoch && (IsDynamic || at.Samples == 0 || at.Samples >= sampler.Length);
+        bool isOver = at.Step >= sampler.BatchesPerEpoch && (at.Samples == 0 || at.Samples >= sampler.Length);
+        strategy.TrainedAhead.Expect(sampler.Length);
         start = strategy.StartFit(isOver ? at.AtEpoch(at.Epoch + 1) : at, sampler);
         if (State.IsContinuation) start = start with { Fit = State.NextFitStart };
         State.Position = start.Rank;
+        jobSteps = (long)start.Rank.Epoch * sampler.BatchesPerEpoch;
+        if (strategy.Queue is { } queue && data.Division is null) BeginSharing(queue);
 
         long planned = (long)epochs * sampler.BatchesPerEpoch, done = start.Rank.TotalSteps - start.Fit.TotalSteps;
         stepLimit = Math.Min(trainer.MaxSteps ?? long.MaxValue, StartsMidEpoch ? planned : long.MaxValue);
@@ -106,6 +113,25 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         isExhausted = true;
     }
 
+    public override (StepOutcome Outcome, int LocalSamples) Train(FitState fit, OptimizerStep<TBatch> step) =>
+        chunked?.Train(fit, step) ?? base.Train(fit, step);
+
+    public override void Finish(FitState fit)
+    {
+        if (State.SharedWork is not { } work) return;
+        work.Meet();
+        // The error was found too late for a meeting within the fit.
+        if (fit.End is null && data.DeferredError is { } late) throw late;
+    }
+
+    private void BeginSharing(IStepQueue queue)
+    {
+        bool isPinned = !queue.AllowsSharing || ownShare is not null || trainer.BatchSize < queue.Workers;
+        queue.Begin(isPinned);
+        State.SharedWork = new SharedWork(State, queue, sampler.Length, trainer.BatchSize, isPinned);
+        chunked = new ChunkedSteps<TBatch>(State.SharedWork);
+    }
+
     /// <summary>Enumerates the rest of the epoch with the current shares.</summary>
     private IEnumerable<SharedSamples<TBatch>> ReadSteps(EpochOrder order)
     {
@@ -118,10 +144,16 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         int prefetch = IsDynamic ? 0 : !data.IsInMemory ? trainer.StepsAhead : needsNext ? 1 : 0;
         IEnumerable<SampleRange> ranges = strategy.AssignSamples(sampler).Skip(State.Position.Step);
         if (placement.FetchesSteps) return placement.FetchSteps(order, ranges).SelectMany(steps => ReadAhead.Of(steps, prefetch, watch));
-        return ReadAhead.Of(ranges.Select(CreateStep), prefetch, watch);
+        if (chunked is null) return ReadAhead.Of(ranges.Select(CreateStep), prefetch, watch);
+
+        long stepsLeft = Math.Min(sampler.BatchesPerEpoch - State.Position.Step, stepLimit - State.Fit!.Steps);
+        IEnumerable<SharedSamples<TBatch>> chunks = ReadAhead.Of(State.SharedWork!.Take(stepsLeft).Select(CreateStep), prefetch, watch);
+        return chunked.Read(ranges.Select(range => CreateStep(new SampleRange(range.Start, 0, range.GlobalBatchSize))), chunks);
 
         SharedSamples<TBatch> CreateStep(SampleRange equal)
         {
+            // A failed worker's samples are handed out again, and must not turn the schedules back.
+            jobSteps = Math.Max(jobSteps, ((long)sampler.Epoch * sampler.BatchesPerEpoch) + (equal.Start / trainer.BatchSize));
             BatchShares? ofStep = shares?.ScaleTo(equal.GlobalBatchSize);
             SampleRange range = ofStep?.Replace(equal, strategy.Rank) ?? equal;
             return new(epochData, device, order, range, trainer.GradientAccumulation) { LargestShare = ofStep?.Largest };

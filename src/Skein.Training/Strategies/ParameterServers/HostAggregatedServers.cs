@@ -39,6 +39,10 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         Settings = settings;
         synchronous = Consistency.Parse(settings.Consistency).Synchronous;
         Others = new RanksOfGroups([world], leader is null ? null : leader.Others.ExplainLeaving);
+        if (CoordinatorQueue.IsUsed(settings))
+        {
+            Queue = new HostQueue(world, host, leader?.Queue, ShareParameters) { AllowsSharing = CoordinatorQueue.IsShared(settings) };
+        }
     }
 
     /// <inheritdoc/>
@@ -164,8 +168,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
 
         Span<float> agreed = [outcome.Loss, outcome.Weight, outcome.Stop ? 1 : 0];
         host.Broadcast(agreed);
-        Replicas.Broadcast(host, trained);
-        GiveParameters();
+        ShareParameters();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         return new StepOutcome(agreed[0], agreed[2] > 0, agreed[1]);
     }
@@ -195,6 +198,12 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
 
     // After the gradients and how many ranks have one of each: the loss, its weight, the part of the global batch, and the wish to stop.
     private const int Extra = 4;
+
+    private void ShareParameters()
+    {
+        Replicas.Broadcast(host, trained);
+        GiveParameters();
+    }
 
     /// <summary>The sums of gradients, one for each parameter that servers hold.</summary>
     private ParameterMemory[] Memory(ReadOnlySpan<float> present)

@@ -29,6 +29,9 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     /// <summary>True if this worker has not done what it is there for: then it does not leave, but counts as lost.</summary>
     public bool Failed { get; set; }
 
+    /// <summary>Whether a queue brings all workers to the same step for <see cref="OfAny"/>.</summary>
+    public bool MeetsForRequests { get; set; }
+
     /// <summary>
     /// True if a worker that the job cannot do without has asked all to save and end; for workers that do not meet in their steps.
     /// </summary>
@@ -75,7 +78,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
     public ControlRequests OfAny(ControlRequests own)
     {
-        if (!Consistency.Parse(settings.Consistency).Synchronous)
+        if (!MeetsForRequests && !Consistency.Parse(settings.Consistency).Synchronous)
         {
             // Workers that do not wait for one another share no other request than this.
             if (own == SaveAndStop) coordinator.KeepAsync(CoordinatorClient.Preemption, default).Block();
@@ -84,10 +87,15 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
         var counts = AddUp(
             [(int)(own & ControlRequests.Cancel), (int)(own & ControlRequests.Save), (int)(own & ControlRequests.Finish)]).Sums;
+        // A cancelled fit has not ended well, but one that a callback stops has.
+        if (counts[0] > 0) Failed = true;
+        else if (counts[2] > 0) Failed = false;
         return (counts[0] > 0 ? ControlRequests.Cancel : ControlRequests.None)
             | (counts[1] > 0 ? ControlRequests.Save : ControlRequests.None)
             | (counts[2] > 0 ? ControlRequests.Finish : ControlRequests.None);
     }
+
+    public void ReportProgress() => coordinator.ReportProgress();
 
     public void ExplainLeaving(Exception? error) => coordinator.ExplainLeavingAsync(error).Block();
 

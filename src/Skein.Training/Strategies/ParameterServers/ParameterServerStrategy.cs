@@ -56,9 +56,10 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         Settings = JobSettings.Parse(coordinator.View.Settings);
         timeout = TimeSpan.FromSeconds(Settings.TimeoutSeconds);
         Synchronous = Consistency.Parse(Settings.Consistency).Synchronous;
-        work = Settings.Elastic ? new WorkChunks(coordinator, Settings.Workers) : null;
+        work = Settings.Elastic ? new WorkChunks(coordinator, Settings.Workers, TrainedAhead) : null;
         member = new JobMember(coordinator, Settings);
         Others = member;
+        if (CoordinatorQueue.IsUsed(Settings)) Queue = new CoordinatorQueue(coordinator, member, Settings, PullLatest, AddWait);
         AssignsSamplesDynamically = work is not null;
     }
 
@@ -167,7 +168,13 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     });
 
     /// <inheritdoc/>
-    protected internal override StepInfo WithMeasurements(StepInfo step) => step with { UpdateStaleness = staleness };
+    protected internal override StepInfo WithMeasurements(StepInfo step)
+    {
+        step = step with { UpdateStaleness = staleness };
+        // Other workers may train all of the next step.
+        staleness = null;
+        return step;
+    }
 
     /// <inheritdoc/>
     protected internal override void ClearStopRequest()
@@ -180,7 +187,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     // An elastic job's workers take chunks of the epoch from the coordinator's queue, each counted once.
     /// <inheritdoc/>
     protected internal override IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler) =>
-        work is null ? base.AssignSamples(sampler) : work.Take(sampler, waited => CommunicationTime += waited);
+        work is null ? base.AssignSamples(sampler) : work.Take(sampler, AddWait);
 
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
@@ -282,6 +289,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         compression?.Settle();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         work?.Pushed();
+        member.ReportProgress();
         StepOutcome outcome = Synchronous
             ? new StepOutcome((float)answer.Loss, answer.Stop, addsUpToMean ? 1 : (float)answer.Weight)
             : own;
@@ -343,9 +351,9 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         LookAhead(null);
         client!.Leave();
         member.Meet();
-        client.Pull(-1, values!.Memory);
-        served = values.Digest();
-        TakePulled();
+        member.MeetsForRequests = false;
+        PullLatest();
+        served = values!.Digest();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         IsFitting = taking = false;
     }
@@ -371,6 +379,14 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         client?.Dispose();
         values?.Dispose();
         await member.DisposeAsync().ConfigureAwait(false);
+    }
+
+    private void AddWait(TimeSpan waited) => CommunicationTime += waited;
+
+    private void PullLatest()
+    {
+        client!.Pull(-1, values!.Memory);
+        TakePulled();
     }
 
     private void TakePulled()

@@ -9,10 +9,11 @@ namespace Skein.Training;
 /// The work of a worker of an elastic job: chunks of an epoch, which the coordinator hands out one by one, each counted once. What is left
 /// of an epoch only the coordinator knows, so that a fit begins with the first epoch of which something is, whatever this worker did of it.
 /// </summary>
-internal sealed class WorkChunks(CoordinatorClient coordinator, int workers)
+internal sealed class WorkChunks(CoordinatorClient coordinator, int workers, TrainedRanges trained)
 {
     private int epoch;
     private (int Epoch, int Samples) skipped;
+    private SampleRange samples;
     private int? pushed;
 
     /// <summary>The chunk that the next push comes from.</summary>
@@ -24,7 +25,10 @@ internal sealed class WorkChunks(CoordinatorClient coordinator, int workers)
     public TrainingPosition Begin(TrainingPosition at, DistributedSampler sampler)
     {
         epoch = at.Epoch;
-        skipped = (epoch, at.Step * sampler.GlobalBatchSize(0));
+        long prefix = (long)at.Step * sampler.GlobalBatchSize(0);
+        // An elastic job's position counts the chunks of one worker, which are scattered over the epoch.
+        bool isPrefix = at.Samples == 0 || at.Samples == prefix;
+        skipped = (epoch, isPrefix ? (int)prefix : 0);
         return at.AtEpoch(epoch);
     }
 
@@ -50,13 +54,16 @@ internal sealed class WorkChunks(CoordinatorClient coordinator, int workers)
             while (true)
             {
                 long asked = Stopwatch.GetTimestamp();
-                int? chunk = coordinator.TakeWorkAsync(epoch, chunks, pushed).Block();
+                WorkItem item = coordinator.TakeWorkItemAsync(epoch, chunks, pushed).Block();
                 waited(Stopwatch.GetElapsedTime(asked));
                 pushed = null;
-                if (chunk is not { } taken) break;
+                if (item.Chunk is not { } taken) break;
                 Current = (epoch, taken);
                 int first = start + (taken * size), count = Math.Min(size, sampler.Length - first);
-                yield return new SampleRange(first, count, count);
+                samples = new SampleRange(first, count, count);
+                RecordCompleted(item, chunk => Math.Min(start + (chunk * size), sampler.Length));
+                if (trained.Covers(epoch, samples)) Pushed();
+                else yield return samples;
             }
         }
         finally
@@ -68,7 +75,21 @@ internal sealed class WorkChunks(CoordinatorClient coordinator, int workers)
     }
 
     /// <summary>The servers have the gradients of <see cref="Current"/>.</summary>
-    public void Pushed() => pushed = Current?.Chunk;
+    public void Pushed()
+    {
+        pushed = Current?.Chunk;
+        if (pushed is not null) trained.Add(epoch, samples.Start, samples.Start + samples.Count);
+    }
+
+    private void RecordCompleted(WorkItem item, Func<int, int> startOf)
+    {
+        int from = 0;
+        foreach (int gap in item.Unfinished.Append(item.Next))
+        {
+            trained.Add(epoch, from, startOf(gap));
+            from = startOf(gap + 1);
+        }
+    }
 
     private (int Start, int Size, int Chunks) Divide(DistributedSampler sampler, int of)
     {

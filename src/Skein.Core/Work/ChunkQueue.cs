@@ -1,0 +1,57 @@
+namespace Skein.Core;
+
+/// <summary>
+/// Hands out the work of one fit to workers that do not wait for each other. Each step's global batch has as many chunks as there are
+/// workers, so chunk <c>step * workers + part</c> is that part of that step. Steps count from 0 at the start of the fit. Worker w holds
+/// chunk w from the start. The queue is endless: a worker stops at its first chunk beyond the fit. Not thread-safe.
+/// </summary>
+/// <remarks>
+/// A worker ends a step only when it holds a chunk of a later one. So nobody has ended the step of the highest chunk, and everyone asks
+/// again before ending it. That is the step after which the workers meet when one of them wants to save or stop.
+/// </remarks>
+internal sealed class ChunkQueue
+{
+    private readonly Queue<long>[] held;
+    private readonly long[] next;
+    private long highestStep;
+    private long meetingStep = -1;
+
+    /// <param name="workers">The number of workers.</param>
+    /// <param name="isPinned">Whether worker w gets part w of every step, instead of the next free chunk.</param>
+    public ChunkQueue(int workers, bool isPinned)
+    {
+        held = [.. Enumerable.Range(0, workers).Select(static worker => new Queue<long>([worker]))];
+        next = [.. Enumerable.Range(workers, isPinned ? workers : 1).Select(static chunk => (long)chunk)];
+    }
+
+    /// <summary>Records a worker's progress, and gives it another chunk.</summary>
+    public ChunkGrant Take(int worker, ChunkRequest request)
+    {
+        Queue<long> local = held[worker];
+        while (local.Count > 0 && local.Peek() < request.FirstUnfinished) local.Dequeue();
+        if (request.WantsMeeting && meetingStep < request.Step) meetingStep = highestStep;
+
+        int lane = worker % next.Length;
+        long chunk = next[lane];
+        next[lane] += next.Length;
+        local.Enqueue(chunk);
+        highestStep = Math.Max(highestStep, chunk / held.Length);
+        return new ChunkGrant(chunk, meetingStep, [.. next], [.. held.SelectMany(static chunks => chunks)]);
+    }
+}
+
+/// <summary>A worker's request for its next chunk.</summary>
+/// <param name="Step">The step that the worker has not ended yet.</param>
+/// <param name="FirstUnfinished">The worker has trained all of its chunks below this one.</param>
+/// <param name="WantsMeeting">Whether the worker has a request for all workers, such as to save or stop.</param>
+internal readonly record struct ChunkRequest(long Step, long FirstUnfinished, bool WantsMeeting);
+
+/// <summary>A worker's next chunk, and the job's progress at that moment.</summary>
+/// <param name="Chunk">The chunk.</param>
+/// <param name="MeetingStep">The latest step after which the workers agree on their requests; -1 for none.</param>
+/// <param name="Next">The first chunk that has not been handed out; for pinned chunks, that of each worker.</param>
+/// <param name="Held">The chunks that have been handed out, and are not known to be trained.</param>
+internal sealed record ChunkGrant(long Chunk, long MeetingStep, long[] Next, long[] Held)
+{
+    public bool IsTrained(long chunk) => chunk < Next[chunk % Next.Length] && !Held.Contains(chunk);
+}

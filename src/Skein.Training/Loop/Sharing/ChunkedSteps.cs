@@ -1,0 +1,50 @@
+using Skein.Training.Data;
+using Skein.Training.Telemetry;
+
+namespace Skein.Training;
+
+/// <summary>Trains each of the job's steps as one strategy step for each chunk that this rank has taken of it.</summary>
+internal sealed class ChunkedSteps<TBatch>(SharedWork work)
+{
+    private IEnumerator<SharedSamples<TBatch>>? reader;
+
+    // A step without local samples repeats the last loss.
+    private StepOutcome last;
+
+    /// <summary>Yields the job's steps, which have no local samples, and meanwhile reads the chunks for <see cref="Train"/>.</summary>
+    public IEnumerable<SharedSamples<TBatch>> Read(IEnumerable<SharedSamples<TBatch>> steps, IEnumerable<SharedSamples<TBatch>> chunks)
+    {
+        using (reader = chunks.GetEnumerator())
+        {
+            reader.MoveNext();
+            foreach (SharedSamples<TBatch> step in steps) yield return step;
+        }
+    }
+
+    /// <inheritdoc cref="BatchSource{TBatch}.Train"/>
+    public (StepOutcome Outcome, int LocalSamples) Train(FitState fit, OptimizerStep<TBatch> step)
+    {
+        double loss = 0;
+        double weight = 0;
+        int samples = 0;
+        while (work.HasChunkOfStep)
+        {
+            SharedSamples<TBatch> chunk = reader!.Current;
+            step.Batch.MoveTo(chunk);
+            // Requests travel through the queue.
+            step.Batch.Requests = ControlRequests.None;
+            last = step.Run(fit.Position);
+            work.FinishChunk();
+            loss += (double)last.Loss * last.Weight * chunk.Count;
+            weight += (double)last.Weight * chunk.Count;
+            samples += chunk.Count;
+
+            StepPhase before = fit.Clock.Enter(StepPhase.Data);
+            reader.MoveNext();
+            fit.Clock.Enter(before);
+        }
+
+        if (weight > 0) last = new StepOutcome((float)(loss / weight), Stop: false, (float)(weight / samples));
+        return (last with { Stop = work.IsMeetingStep }, samples);
+    }
+}

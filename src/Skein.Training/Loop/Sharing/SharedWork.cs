@@ -1,0 +1,152 @@
+using Skein.Core;
+using Skein.Training.Data;
+
+namespace Skein.Training;
+
+/// <summary>
+/// One rank's part in a fit whose chunks come from a <see cref="ChunkQueue"/>. Every rank passes through every step of the job, and trains
+/// those of the step's chunks that it has taken, which may be none. Schedules, validations, checkpoints and callbacks therefore count the
+/// job's steps, as in synchronous training. Not thread-safe.
+/// </summary>
+/// <param name="state">The trainer's state, at the fit's first step.</param>
+/// <param name="queue">The strategy's queue, which has begun.</param>
+/// <param name="epochLength">The number of samples in an epoch.</param>
+/// <param name="batchSize">The global batch size.</param>
+/// <param name="isPinned">Whether each worker trains its own part of every step.</param>
+internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epochLength, int batchSize, bool isPinned)
+{
+    private readonly TrainingPosition origin = state.Position;
+
+    // The chunks that are being read or trained.
+    private readonly Queue<long> unfinished = new();
+
+    // The chunks that were trained after the latest grant, which still lists them as held.
+    private readonly List<long> unreported = [];
+
+    // A chunk that is taken, but whose epoch has not begun here.
+    private long? waiting = queue.Worker;
+    private ChunkGrant? grant;
+    private long metAt;
+    private long trainedChunks;
+
+    /// <summary>Whether the next chunk to train belongs to the current step.</summary>
+    public bool HasChunkOfStep => unfinished.TryPeek(out long chunk) && chunk / queue.Workers == Step;
+
+    /// <summary>Whether the workers agree on their requests after the current step. Valid once its chunks are trained.</summary>
+    public bool IsMeetingStep => grant?.MeetingStep == Step;
+
+    private long Step => state.Position.TotalSteps - origin.TotalSteps;
+
+    /// <summary>Takes chunks of the next <paramref name="steps"/> steps on demand, and yields this rank's samples of each.</summary>
+    public IEnumerable<SampleRange> Take(long steps)
+    {
+        long end = (Step + steps) * queue.Workers;
+        while (true)
+        {
+            long chunk = waiting ??= TakeChunk();
+            if (chunk >= end) yield break;
+            waiting = null;
+
+            SampleRange range = Locate(chunk);
+            if (state.Strategy.TrainedAhead.Covers(state.Position.Epoch, range))
+            {
+                // A strategy may synchronize in its first step, and bounded staleness counts the steps of each worker.
+                bool needsStep = chunk < queue.Workers || isPinned;
+                if (!needsStep) continue;
+                range = new SampleRange(range.Start, 0, range.GlobalBatchSize);
+            }
+
+            unfinished.Enqueue(chunk);
+            int place = state.Strategy.Rank % queue.RanksPerWorker;
+            (int first, int count) = DistributedSampler.Split(range.Count, queue.RanksPerWorker, place);
+            yield return new SampleRange(range.Start + first, count, range.GlobalBatchSize);
+        }
+    }
+
+    /// <summary>Records that the oldest chunk from <see cref="Take"/> is trained.</summary>
+    public void FinishChunk()
+    {
+        unreported.Add(unfinished.Dequeue());
+        trainedChunks++;
+    }
+
+    /// <summary>Waits between two steps until all chunks before the position are trained. Collective.</summary>
+    public void Meet()
+    {
+        queue.Meet();
+        metAt = Step;
+    }
+
+    /// <summary>Returns this rank's range of so many samples to evaluate, in proportion to the chunks it has trained. Collective.</summary>
+    /// <returns>Null if nothing is known about the ranks' speeds.</returns>
+    public (int First, int Count)? DivideBySpeed(int samples)
+    {
+        if (isPinned) return null;
+        long[] chunks = [.. state.Strategy.Gather([trainedChunks]).Select(static rank => (long)rank[0])];
+        long total = chunks.Sum();
+        if (total == 0) return null;
+        long before = chunks.Take(state.Strategy.Rank).Sum();
+        int first = (int)(samples * before / total);
+        int end = (int)(samples * (before + trainedChunks) / total);
+        return (first, end - first);
+    }
+
+    /// <summary>
+    /// After a failure, moves the position back to the job's first unfinished step, and records the samples that are trained beyond it.
+    /// </summary>
+    public void Rewind()
+    {
+        if (grant is null) return;
+        ChunkGrant known = grant with { Held = [.. grant.Held.Except(unreported)] };
+        long firstUnfinished = known.Held.Concat(known.Next).Min();
+        long step = Math.Clamp(firstUnfinished / queue.Workers, metAt, Step);
+        long end = known.Next.Max();
+        for (long chunk = step * queue.Workers; chunk < end; chunk++)
+        {
+            if (!known.IsTrained(chunk)) continue;
+            SampleRange range = Locate(chunk);
+            state.Strategy.TrainedAhead.Add(FindPosition(chunk / queue.Workers).Epoch, range.Start, range.Start + range.Count);
+        }
+
+        state.Position = FindPosition(step);
+    }
+
+    private long TakeChunk()
+    {
+        long firstUnfinished = unfinished.Count > 0 ? unfinished.Peek() : long.MaxValue;
+        bool wantsMeeting = state.Fit!.OwnRequests() != ControlRequests.None;
+        grant = queue.Take(new ChunkRequest(Step, firstUnfinished, wantsMeeting));
+        unreported.Clear();
+        return grant.Chunk;
+    }
+
+    private SampleRange Locate(long chunk)
+    {
+        (long step, long part) = Math.DivRem(chunk, queue.Workers);
+        int start = (int)FindPosition(step).Samples;
+        int size = Math.Min(batchSize, epochLength - start);
+        int ranks = queue.Workers * queue.RanksPerWorker;
+        int first = DistributedSampler.Split(size, ranks, (int)part * queue.RanksPerWorker).Start;
+        int end = DistributedSampler.Split(size, ranks, ((int)part + 1) * queue.RanksPerWorker).Start;
+        return new SampleRange(start + first, end - first, size);
+    }
+
+    /// <summary>Returns the position before a step. The first epoch may have begun with another batch size.</summary>
+    private TrainingPosition FindPosition(long step)
+    {
+        // A position may name its step alone.
+        long done = origin.Samples > 0 && origin.Samples < epochLength ? origin.Samples : (long)origin.Step * batchSize;
+        long stepsOfFirstEpoch = CountBatches(epochLength - done);
+        TrainingPosition position = origin with { Step = (int)(origin.Step + step), Samples = done + (step * batchSize) };
+        if (step >= stepsOfFirstEpoch)
+        {
+            (long epochs, long ofEpoch) = Math.DivRem(step - stepsOfFirstEpoch, CountBatches(epochLength));
+            position = new() { Epoch = origin.Epoch + 1 + (int)epochs, Step = (int)ofEpoch, Samples = ofEpoch * batchSize };
+        }
+
+        long samples = ((long)(position.Epoch - origin.Epoch) * epochLength) + position.Samples - done;
+        return position with { TotalSteps = origin.TotalSteps + step, TotalSamples = origin.TotalSamples + samples };
+    }
+
+    private long CountBatches(long samples) => (samples + batchSize - 1) / batchSize;
+}

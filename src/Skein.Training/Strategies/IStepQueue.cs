@@ -1,0 +1,27 @@
+using Skein.Core;
+
+namespace Skein.Training;
+
+/// <summary>A strategy's connection to the job's <see cref="ChunkQueue"/>, for workers whose steps do not synchronize.</summary>
+internal interface IStepQueue
+{
+    /// <summary>This rank's worker, from 0.</summary>
+    int Worker { get; }
+
+    int Workers { get; }
+
+    /// <summary>The number of consecutive ranks that form a worker, and divide its chunks.</summary>
+    int RanksPerWorker => 1;
+
+    /// <summary>Whether a worker may train more chunks than another.</summary>
+    bool AllowsSharing { get; }
+
+    /// <summary>Starts a new queue for a fit. Until the fit ends, <see cref="IOtherRanks.OfAny"/> must be a collective.</summary>
+    void Begin(bool isPinned);
+
+    /// <inheritdoc cref="ChunkQueue.Take"/>
+    ChunkGrant Take(ChunkRequest request);
+
+    /// <summary>Waits until all workers are here. Afterwards this rank's state includes the chunks that they have trained.</summary>
+    void Meet();
+}

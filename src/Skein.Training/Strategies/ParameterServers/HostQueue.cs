@@ -1,0 +1,38 @@
+using Skein.Collectives;
+using Skein.Core;
+
+namespace Skein.Training;
+
+/// <summary>Lets the ranks of a host take chunks as one worker. All of them make every call.</summary>
+/// <param name="world">All ranks.</param>
+/// <param name="host">The ranks of this host.</param>
+/// <param name="leader">The queue of the host's first rank; null on the others.</param>
+/// <param name="shareParameters">Copies the first rank's parameters to the others.</param>
+internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueue? leader, Action shareParameters) : IStepQueue
+{
+    public int Worker => world.Rank / host.WorldSize;
+
+    public int Workers => world.WorldSize / host.WorldSize;
+
+    public int RanksPerWorker => host.WorldSize;
+
+    public required bool AllowsSharing { get; init; }
+
+    public void Begin(bool isPinned) => leader?.Begin(isPinned);
+
+    public ChunkGrant Take(ChunkRequest request)
+    {
+        bool wantsMeeting = !Agreement.All(host, !request.WantsMeeting);
+        ChunkGrant? grant = leader?.Take(request with { WantsMeeting = wantsMeeting });
+        Span<long> numbers = [grant?.Chunk ?? 0, grant?.MeetingStep ?? 0];
+        host.Broadcast(numbers);
+        // Only the first rank can save alone, so the others need not know which chunks are trained.
+        return grant ?? new ChunkGrant(numbers[0], numbers[1], Next: [0], Held: []);
+    }
+
+    public void Meet()
+    {
+        leader?.Meet();
+        shareParameters();
+    }
+}
