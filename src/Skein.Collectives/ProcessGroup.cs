@@ -106,14 +106,14 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// </summary>
     public string TransportName => connections?.Transport.Name ?? "none";
 
-    /// <summary>Whether the group's collectives use shared memory alone, and no sockets.</summary>
-    internal bool SharesMemory => connections is null or { Direct: not null };
+    /// <summary>Whether the group's collectives use shared memory alone, and neither use nor stand in for sockets.</summary>
+    internal bool SharesMemory => connections is null || (connections.Direct is not null && !job.Options.StandsForCluster);
 
     /// <summary>
     /// Whether the group's collectives wait for a real or emulated link. Containers of one machine look like one host, but have launchers
     /// of their own.
     /// </summary>
-    internal bool UsesNetwork => !SharesMemory && (JobSpansHosts || job.Options.Emulation is not null);
+    internal bool UsesNetwork => !SharesMemory && (JobSpansHosts || job.Options.Emulation is not null || job.Options.StandsForCluster);
 
     /// <summary>The job's <see cref="ProcessGroupOptions.Backend"/>.</summary>
     public CollectiveBackend Backend => job.Options.Backend;

@@ -132,6 +132,9 @@ public sealed record ProcessGroupOptions
     /// <summary>Whether a failure leaves no flight recorder in the temporary directory, because the caller expects failures.</summary>
     internal bool DiscardsFlightRecorder { get; init; }
 
+    /// <summary>Whether ranks in one process take the code paths of ranks on several hosts, in order to check them.</summary>
+    internal bool StandsForCluster { get; init; }
+
     /// <summary>Times heartbeats and the decisions that a rank is late or frozen. Tests replace it. Waits for I/O ignore it.</summary>
     internal TimeProvider Clock { get; init; } = TimeProvider.System;
 

@@ -2,7 +2,7 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
-/// <summary>Runs the ranks of a job as threads of this process.</summary>
+/// <summary>Runs the ranks of a job as threads of this process, on the code paths of ranks on several hosts.</summary>
 internal static class InProcessRanks
 {
     /// <summary>Runs <paramref name="body"/> on every rank, and returns the ranks' completed tasks, which may have failed.</summary>
@@ -12,7 +12,7 @@ internal static class InProcessRanks
     {
         cancellationToken.ThrowIfCancellationRequested();
         // The collectives' own timeout must not come first, or a slow training would look like a refusal.
-        var options = new ProcessGroupOptions { Timeout = 2 * timeout, DiscardsFlightRecorder = true };
+        var options = new ProcessGroupOptions { Timeout = 2 * timeout, DiscardsFlightRecorder = true, StandsForCluster = true };
         ProcessGroup[] groups = await ProcessGroup.CreateInProcessAsync(ranks, options).ConfigureAwait(false);
         Task<T>[] runs = [.. groups.Select(group => TrainingThread.Run($"skein-check-{group.Rank}", () => RunRank(group, body)))];
         await WaitAsync(groups, runs, timeout, cancellationToken).ConfigureAwait(false);

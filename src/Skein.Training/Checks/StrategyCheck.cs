@@ -11,6 +11,11 @@ namespace Skein.Training;
 /// Train for a few steps, including an incomplete last batch, and prefer SGD: Adam magnifies the rounding errors of gradients near zero.
 /// The threads share LibTorch's random generator, so create the data beforehand, and turn off dropout and other random draws. Batch norm
 /// equals one process only as <see cref="SyncBatchNorm"/>. The process needs memory for all ranks.
+/// <para>
+/// The ranks overlap communication with the backward pass, as on several hosts. An <see cref="AutoStrategy"/> trains once more with each
+/// kind of lossy method: <c>int8</c> and local steps must stay within <see cref="StrategyCheckOptions.LossyTolerance"/>, and the noisy
+/// <c>qsgd:4</c> must stay finite.
+/// </para>
 /// </remarks>
 public static class StrategyCheck
 {
@@ -68,8 +73,8 @@ public static class StrategyCheck
                 + "the launcher's checkpoint options");
         }
 
-        var training = new CheckedTraining<TModel>(createModel, train, options ?? new StrategyCheckOptions());
-        return training.CompareAsync(shape, createStrategy, cancellationToken);
+        var training = new CheckedTraining<TModel>(shape, createStrategy, createModel, train, options ?? new StrategyCheckOptions());
+        return training.CompareAsync(cancellationToken);
     }
 }
 
@@ -91,7 +96,22 @@ public sealed record StrategyCheckOptions
         }
     } = 1e-3;
 
-    /// <summary>The time allowed for each of the two trainings, greater than 0. Default 5 minutes.</summary>
+    /// <summary>
+    /// The error that a lossy method of an <see cref="AutoStrategy"/> may cause, as a fraction of the change that training made to all
+    /// parameters, both by their L2 norm; 0 or more. Default 0.25.
+    /// </summary>
+    /// <exception cref="ArgumentOutOfRangeException">The value is negative or NaN.</exception>
+    public double LossyTolerance
+    {
+        get;
+        init
+        {
+            ArgumentOutOfRangeException.ThrowIfLessThan(value, 0, nameof(LossyTolerance));
+            field = value;
+        }
+    } = 0.25;
+
+    /// <summary>The time allowed for each training, greater than 0. Default 5 minutes.</summary>
     /// <exception cref="ArgumentOutOfRangeException">The value is not positive.</exception>
     public TimeSpan Timeout
     {

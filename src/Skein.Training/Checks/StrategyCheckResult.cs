@@ -13,6 +13,9 @@ public enum StrategyVerdict
     Refused,
 }
 
+/// <summary>The <see cref="StateComparison"/> of the worst rank under a lossy method.</summary>
+internal sealed record LossyDeviation(string Method, Deviation Worst, double UpdateError);
+
 /// <summary>The result of a <see cref="StrategyCheck"/>. Immutable.</summary>
 public sealed class StrategyCheckResult
 {
@@ -30,11 +33,23 @@ public sealed class StrategyCheckResult
         }
     }
 
-    internal StrategyCheckResult(Exception error)
+    internal StrategyCheckResult(StrategyCheckResult exact, IReadOnlyList<LossyDeviation> lossy, double tolerance)
+    {
+        LossyDeviation largest = lossy.MaxBy(static one => one.UpdateError)!;
+        bool differs = largest.UpdateError > tolerance;
+        Verdict = differs ? StrategyVerdict.Different : StrategyVerdict.Equal;
+        WorstTensor = differs ? largest.Worst.Name : exact.WorstTensor;
+        Difference = differs ? largest.Worst.Value : exact.Difference;
+        string start = differs ? $"{Verdict}: with {largest.Method}, '{WorstTensor}' differs by {Difference:G3}" : exact.summary;
+        string errors = string.Join(", ", lossy.Select(static one => $"{one.UpdateError:0.#%} with {one.Method}"));
+        summary = $"{start}; on a slow network, the update differs by {errors}, and {tolerance:0.#%} is allowed";
+    }
+
+    internal StrategyCheckResult(Exception error, string? lossyMethod = null)
     {
         Verdict = StrategyVerdict.Refused;
         Error = error;
-        summary = $"{Verdict}: {error.Message}";
+        summary = lossyMethod is null ? $"{Verdict}: {error.Message}" : $"{Verdict}: with {lossyMethod}, {error.Message}";
     }
 
     /// <summary>Whether the strategy gave the result of one process, gave another, or refused.</summary>

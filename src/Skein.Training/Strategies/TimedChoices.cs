@@ -27,6 +27,9 @@ internal sealed class TimedChoices
     /// <summary>Whether the choices are those of an earlier run, so that nothing may be timed.</summary>
     public bool IsFollowing => followed is not null;
 
+    /// <summary>A value that its owner takes without timing, wherever timing could have chosen it. Checks set it.</summary>
+    public TimedChoice? Proposal { get; set; }
+
     /// <summary>Follows the log of an earlier run. Of steps that the run repeated, only the last attempt counts.</summary>
     public void Follow(IEnumerable<TimedChoice> log)
     {
@@ -52,6 +55,9 @@ internal sealed class TimedChoices
 
     /// <summary>Returns the followed run's first value of a setting that does not change; null if it has none.</summary>
     public string? FindFirst(string name) => followed!.Find(choice => choice.Name == name)?.Value;
+
+    /// <summary>Returns a setting's last recorded value; null if it has none.</summary>
+    public string? FindLatest(string name) => current.GetValueOrDefault(name);
 
     /// <summary>Records the value that applies after <paramref name="step"/> complete steps, unless the setting already has it.</summary>
     public void Record(long step, string name, string value)

@@ -221,8 +221,15 @@ public sealed class AutoStrategy : GroupStrategy
         if (Choices.IsFollowing) return Choices.Find(done, ChoiceName) is { } text ? SyncMethod.Parse(text) : SyncMethod.Exact;
         // A new strategy would forget an agreed stop, and so delay it by a round.
         if (!ReplicasAreEqual || inner is LocalSgd { IsStopAgreed: true }) return Method;
+        if (Choices.Proposal is { Name: ChoiceName, Value: { } proposed }) return AcceptIfAllowed(SyncMethod.Parse(proposed), fit);
         // A job can resume on one host, where nothing is gained from a lossy method.
         return chooser?.Review(Method, done, fit) ?? SyncMethod.Exact;
+    }
+
+    private SyncMethod AcceptIfAllowed(SyncMethod proposed, FitTraits fit)
+    {
+        bool isAllowed = proposed.IsLocal ? fit.Obstacle is null : DescribeModel(model, WorldSize).CanCompress;
+        return isAllowed ? proposed : SyncMethod.Exact;
     }
 
     /// <summary>Replaces the nested strategy. What the old one's compression has not sent yet is dropped.</summary>

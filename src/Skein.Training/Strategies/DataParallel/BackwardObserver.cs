@@ -22,6 +22,7 @@ internal sealed class BackwardObserver : IDisposable
     private readonly Action<int> reached;
     private readonly int[] firstCall;
     private readonly int[][] owners;
+    private readonly EarlierGradients earlier = new();
     private Action? unhook;
     private int calls;
     private int generation;
@@ -59,15 +60,34 @@ internal sealed class BackwardObserver : IDisposable
     }
 
     /// <summary>
+    /// Call it between a step's last forward and backward pass. Otherwise <see cref="IsComplete"/> takes the gradient of an earlier
+    /// micro-batch for that pass's, and the caller must expect a late part. <see cref="RestoreEarlierGradients()"/> ends it.
+    /// </summary>
+    public void SetEarlierGradientsAside()
+    {
+        // Buckets that cannot complete during the pass keep accumulating in place, which takes less memory.
+        for (int bucket = 0; bucket < buckets.Count - 1 && AreOwnersPassed(bucket, call: 0); bucket++)
+        {
+            foreach (NamedParameter entry in buckets[bucket]) earlier.SetAside(entry.Parameter);
+        }
+    }
+
+    /// <summary>Gives a complete bucket the sums of all micro-batches.</summary>
+    public void RestoreEarlierGradients(int bucket)
+    {
+        foreach (NamedParameter entry in buckets[bucket]) earlier.AddBack(entry.Parameter);
+    }
+
+    /// <summary>Gives all remaining buckets their sums, after the pass.</summary>
+    public void RestoreEarlierGradients() => earlier.AddAllBack();
+
+    /// <summary>
     /// Tells whether every gradient of bucket <paramref name="bucket"/> is there once the backward pass has reached
     /// <paramref name="call"/>.
     /// </summary>
     public bool IsComplete(int bucket, int call)
     {
-        foreach (int owner in owners[bucket])
-        {
-            if (firstCall[owner] < call) return false;
-        }
+        if (!AreOwnersPassed(bucket, call)) return false;
 
         // A parameter that was also used before its module's call gets its whole gradient later.
         foreach (NamedParameter entry in buckets[bucket])
@@ -80,6 +100,16 @@ internal sealed class BackwardObserver : IDisposable
     }
 
     public void Dispose() => unhook?.Invoke();
+
+    private bool AreOwnersPassed(int bucket, int call)
+    {
+        foreach (int owner in owners[bucket])
+        {
+            if (firstCall[owner] < call) return false;
+        }
+
+        return true;
+    }
 
     private void Hook(nn.Module module, int index, bool boundary)
     {

@@ -124,8 +124,8 @@ public sealed partial class DataParallel : GroupStrategy
     {
         ArgumentNullException.ThrowIfNull(step);
         step.Orthogonalizer = orthogonalizer ??= new(Group, waited => CommunicationTime += waited);
-        // The average over ranks divides by the world size; scaling each share by it leaves the mean over samples.
-        return step.Update(Agree(step, step.Backward(WorldSize, () => isLastBackward = true)));
+        StepOutcome local = RunPasses(step);
+        return step.Update(Agree(step, local));
     }
 
     /// <inheritdoc/>
@@ -133,6 +133,25 @@ public sealed partial class DataParallel : GroupStrategy
     {
         if (disposing) DropBuckets();
         base.Dispose(disposing);
+    }
+
+    private StepOutcome RunPasses(TrainingStep step)
+    {
+        try
+        {
+            // The average over ranks divides by the world size; scaling each share by it leaves the mean over samples.
+            return step.Backward(WorldSize, BeginLastBackward);
+        }
+        finally
+        {
+            observer?.RestoreEarlierGradients();
+        }
+    }
+
+    private void BeginLastBackward()
+    {
+        isLastBackward = true;
+        observer?.SetEarlierGradientsAside();
     }
 
     private void MakeBuckets(nn.Module model)
@@ -300,7 +319,11 @@ public sealed partial class DataParallel : GroupStrategy
         try
         {
             using var noGradient = no_grad();
-            while (started < buckets.Count - 1 && observer!.IsComplete(started, call)) Start(inBackground: true);
+            while (started < buckets.Count - 1 && observer!.IsComplete(started, call))
+            {
+                observer.RestoreEarlierGradients(started);
+                Start(inBackground: true);
+            }
         }
         catch (Exception error)
         {
