@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Skein.Core;
 using Skein.Data;
 using Skein.Training;
 using Skein.Training.Checkpointing;
@@ -9,8 +10,8 @@ using static TorchSharp.torch;
 namespace Skein.Jobs.Functions;
 
 /// <summary>
-/// Runs invocations, one at a time because LibTorch's random generator is global. It keeps the last job's data for the next invocation, but
-/// no result depends on that. Thread-safe.
+/// Runs invocations, one at a time because LibTorch's random generator is global. It keeps the last job's data and base model for the next
+/// invocation, but no result depends on that. Thread-safe.
 /// </summary>
 internal sealed class FunctionWorker : IDisposable
 {
@@ -19,6 +20,7 @@ internal sealed class FunctionWorker : IDisposable
 
     private readonly SemaphoreSlim turn = new(1);
     private LoadedJob? last;
+    private TemporaryDirectory? baseCopy;
 
     /// <summary>Answers an authenticated request. A failure is an answer too.</summary>
     /// <param name="body">The request, as JSON.</param>
@@ -52,7 +54,7 @@ internal sealed class FunctionWorker : IDisposable
 
     public void Dispose()
     {
-        last?.Data.Dispose();
+        Unload();
         turn.Dispose();
     }
 
@@ -85,15 +87,21 @@ internal sealed class FunctionWorker : IDisposable
             return last;
         }
 
-        last?.Data.Dispose();
-        last = null;
+        Unload();
 
         // No specification can name an assembly. Its run directory and listeners are dropped, and the driver checks the losses.
         JobSpec spec = JobSpec.Parse(request.Job, "the request's job").ToRepeatable() with { EvaluateEvery = null, AllowNonFinite = true };
         FunctionSettings.CheckSupported(spec);
         if (spec.Strategy != LocalSgdTraining.Kind.Name) throw new UsageException("a function runs only --strategy local-sgd");
         CheckpointStorage storage = CheckpointLocation.Open(request.Storage, request.S3Endpoint);
-        byte[]? listing = request.HasListing ? new RoundFiles(storage, request.JobId).ReadListing() : null;
+        var files = new RoundFiles(storage, request.JobId);
+        byte[]? listing = request.HasListing ? files.ReadListing() : null;
+        if (request.BaseFiles is { } stored && !stored.IsOnThisMachine())
+        {
+            baseCopy = new TemporaryDirectory("skein-base-");
+            spec = stored.Download(spec, files, baseCopy.FullPath);
+        }
+
         LakeTables.BeginJob();
         PinnedFiles.BeginJob();
         TrainOptions options = Inspect(spec, listing, request.DataVersion);
@@ -110,6 +118,14 @@ internal sealed class FunctionWorker : IDisposable
         }
 
         return last = new LoadedJob(key, options, data, storage);
+    }
+
+    private void Unload()
+    {
+        last?.Data.Dispose();
+        last = null;
+        baseCopy?.Dispose();
+        baseCopy = null;
     }
 
     // Every invocation reads the weights again.

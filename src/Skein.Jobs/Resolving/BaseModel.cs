@@ -45,10 +45,10 @@ internal static class BaseModel
     public static string? FindPath(JobSpec spec) =>
         spec.InitFrom is { } initial ? Path.GetFullPath(ModelFolder.Find(initial)) : PretrainedChoice.PathOf(spec);
 
-    private static ResolvedGroup Open(ResolvedValues values, JobSpec spec) => values.Open("base", FindPath(spec));
-
-    private static bool DefinesModel(string file) => Path.GetExtension(file) is ".safetensors" or ".pth"
+    public static bool DefinesModel(string file) => Path.GetExtension(file) is ".safetensors" or ".pth"
         || Path.GetFileName(file) is "config.json" or ModelFolder.DescriptionFile;
+
+    private static ResolvedGroup Open(ResolvedValues values, JobSpec spec) => values.Open("base", FindPath(spec));
 
     private static void Append(IncrementalHash hash, string path)
     {

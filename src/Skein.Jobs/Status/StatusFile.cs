@@ -80,6 +80,9 @@ internal sealed class StatusFile(StatusPlace place)
         return Create(RunStanding.Failed, IsOwn(stored) ? Math.Max(step, stored!.Step) : step, message);
     });
 
+    /// <summary>Puts the previous run's status back, because the job is refused.</summary>
+    public void Restore(RunStatus previous) => End(stored => IsOwn(stored) ? previous : null);
+
     private bool IsOwn(RunStatus? stored) => stored?.Job == place.Job;
 
     private bool IsLive(RunStatus? stored) => stored is { State: RunStanding.Running }

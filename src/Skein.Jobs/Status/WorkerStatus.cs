@@ -18,6 +18,9 @@ internal sealed class WorkerStatus
     /// <summary>The last completed step.</summary>
     public long Step { get => Interlocked.Read(ref step); set => Interlocked.Exchange(ref step, value); }
 
+    /// <summary>The status; null until <see cref="Enter"/>.</summary>
+    public StatusFile? File => Volatile.Read(ref file);
+
     /// <summary>Returns the name by which the status tells this job from others.</summary>
     public string NameJob(ProcessGroupOptions place) => LauncherEnvironment.HasRank() || place.JobId != Unnamed ? place.JobId : processName;
 

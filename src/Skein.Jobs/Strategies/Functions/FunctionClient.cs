@@ -1,4 +1,6 @@
+using System.Net;
 using System.Net.Http.Headers;
+using System.Net.Sockets;
 using System.Text.Json;
 using System.Text.RegularExpressions;
 using Amazon;
@@ -6,6 +8,7 @@ using Amazon.Runtime;
 using Amazon.Runtime.Credentials;
 using Amazon.Runtime.Signing;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 
 namespace Skein.Jobs.Functions;
 
@@ -27,7 +30,13 @@ internal sealed partial class FunctionClient : IDisposable
     {
         (this.url, this.secret, signs) = (url, secret, signing is not null);
         // A redirect would pass the secret on.
-        transport ??= new SocketsHttpHandler { AllowAutoRedirect = false, UseProxy = !url.IsLoopback, ConnectTimeout = ConnectTimeout };
+        transport ??= new SocketsHttpHandler
+        {
+            AllowAutoRedirect = false,
+            UseProxy = !url.IsLoopback,
+            ConnectTimeout = ConnectTimeout,
+            ConnectCallback = static async (context, token) => await ConnectAsync(context.DnsEndPoint, token),
+        };
         client = new HttpClient(signing is null ? transport : new SigV4SigningHandler(signing, transport))
         {
             Timeout = Timeout.InfiniteTimeSpan,
@@ -66,6 +75,24 @@ internal sealed partial class FunctionClient : IDisposable
 
     public static AWSSigV4Parameters Signing(string region, AWSCredentials credentials) =>
         new() { Credentials = credentials, Region = RegionEndpoint.GetBySystemName(region), Service = "lambda" };
+
+    /// <summary>Connects with TCP keep-alive. An invocation is silent while it trains, and NATs drop idle connections.</summary>
+    public static async Task<NetworkStream> ConnectAsync(EndPoint endpoint, CancellationToken cancellationToken)
+    {
+        var socket = new Socket(SocketType.Stream, ProtocolType.Tcp) { NoDelay = true };
+        try
+        {
+            await socket.ConnectAsync(endpoint, cancellationToken);
+            // Only now: on Unix, a socket with these options cannot try a name's further addresses.
+            SystemSockets.Current.KeepAlive(socket, idle: 30, interval: 15, probes: 4);
+            return new NetworkStream(socket, ownsSocket: true);
+        }
+        catch
+        {
+            socket.Dispose();
+            throw;
+        }
+    }
 
     /// <summary>Makes one attempt. A failure of the network or the platform is returned as a result.</summary>
     public async Task<InvocationResult> SendAsync(Invocation invocation, CancellationToken cancellationToken)

@@ -28,7 +28,7 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
     private Trainer trainer = null!;
     private Invocation template = null!;
     private RoundFiles files = null!;
-    private byte[]? unsentListing;
+    private bool hasStoredInputs;
     private long jobId, writerId, savedStep;
     private int savedWorkers, checkpoints;
     private double processSeconds;
@@ -72,12 +72,10 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
 
         if (savedStep == 0) jobId = ownId;
         files = new RoundFiles(settings.Storage, jobId);
-        unsentListing = DataListing.Serialize();
         template = new Invocation
         {
             Job = worker.Options.ToRecord(worker.Options.RunDirectory!).ToJson(),
             Data = LocalSgdDriver.Identify(worker.Data),
-            HasListing = unsentListing is not null,
             DataVersion = worker.Options.Data!.Options.DataVersion,
             BaseChecksum = worker.Options.BaseChecksum,
             Storage = settings.Storage.Name,
@@ -85,7 +83,7 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
             JobId = jobId,
             Seconds = settings.TimeLimit.TotalSeconds,
         };
-        if (savedStep == 0) RunFirstRound(fit);
+        if (savedStep == 0) TentativeStatus.Run(worker.Options.Status.File, () => RunFirstRound(fit));
     }
 
     public void OnStepStart(FitContext fit)
@@ -145,11 +143,20 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
         }
     }
 
+    /// <summary>Stores what a new instance of the function needs besides the data: the list of its files, and the base model.</summary>
+    private void StoreInputs()
+    {
+        byte[]? listing = DataListing.Serialize();
+        if (listing is not null) files.WriteListing(listing);
+        BaseModelFiles? baseFiles = BaseModelFiles.Upload(worker.Options, files, cancellationToken);
+        template = template with { HasListing = listing is not null, BaseFiles = baseFiles };
+        hasStoredInputs = true;
+    }
+
     private void RunRound(FitContext fit)
     {
+        if (!hasStoredInputs) StoreInputs();
         long start = Stopwatch.GetTimestamp(), step = fit.Position.TotalSteps;
-        if (unsentListing is not null) files.WriteListing(unsentListing);
-        unsentListing = null;
         bool isSynchronized = Strategy.Synchronized.Any();
         if (isSynchronized) files.Write(RoundFiles.Synchronized(new(step, ownId)), Strategy.Synchronized);
         Invocation round = template with

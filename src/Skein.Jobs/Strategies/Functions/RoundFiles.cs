@@ -12,7 +12,7 @@ namespace Skein.Jobs.Functions;
 /// </summary>
 internal sealed class RoundFiles(CheckpointStorage storage, long jobId)
 {
-    private const string StepPrefix = "step-";
+    private const string StepPrefix = "step-", BasePrefix = "base-";
 
     // A read ends with its file.
     private const long WholeFile = 1L << 42;
@@ -57,6 +57,25 @@ internal sealed class RoundFiles(CheckpointStorage storage, long jobId)
         string path = temporary.PathOf(DataListing.FileName);
         Download(DataListing.FileName, path);
         return BoundedFile.ReadAllBytes(path, DataListing.LargestFile);
+    }
+
+    /// <summary>Stores a file of the base model under its SHA-256, unless an earlier start of the job has.</summary>
+    public void WriteBaseFile(string checksum, string path)
+    {
+        if (storage.Files(folder).ContainsKey(BasePrefix + checksum)) return;
+        using FileStream content = File.OpenRead(path);
+        storage.Write(folder, BasePrefix + checksum, content);
+    }
+
+    /// <summary>Downloads a file of the base model.</summary>
+    /// <exception cref="InvalidDataException">It has another SHA-256.</exception>
+    public void ReadBaseFile(string checksum, string path)
+    {
+        Download(BasePrefix + checksum, path);
+        if (ModelFiles.Sha256(path) == checksum) return;
+        throw new InvalidDataException(
+            $"{storage.Name}/{folder}/{BasePrefix}{checksum}, the base model's {Path.GetFileName(path)}, does not have that checksum: "
+            + "delete it, and pass --resume to store it again");
     }
 
     public void DeleteAll() => storage.Delete(folder, [.. storage.Files(folder).Keys]);
