@@ -11,10 +11,14 @@ namespace Skein.Hosting.Observability;
 internal sealed record CollectiveCost(double Latency, double BytesPerSecond, double Bytes)
 {
     private const int FewestCalls = 20;
+    private const long Tiny = 256;
     private const long Small = 4 << 10;
     private const long Large = 64 << 10;
 
-    /// <summary>Learns it from the last calls of all ranks; null where too few are recorded, or none that is large.</summary>
+    /// <summary>Whether enough calls were large to tell the bandwidth from the latency reliably.</summary>
+    public bool HasLargeCalls { get; private init; }
+
+    /// <summary>Learns it from the last calls of all ranks; null where too few are recorded.</summary>
     public static CollectiveCost? Of(IReadOnlyList<FlightRecording> recordings)
     {
         // Who comes last waits for nobody.
@@ -24,12 +28,15 @@ internal sealed record CollectiveCost(double Latency, double BytesPerSecond, dou
                 .GroupBy(static call => (call.Group, call.Sequence)).Where(static ranks => ranks.Count() > 1)
                 .Select(static ranks => ((double)ranks.First().Bytes, ranks.Min(static call => (call.Ended!.Value - call.Began) / 1e9))),
         ];
-        (double Bytes, double Seconds)[] large = [.. calls.Where(static call => call.Bytes >= Large)];
-        if (large.Length < FewestCalls) return null;
-        double latency = Median(calls.Where(static call => call.Bytes <= Small).Select(static call => call.Seconds));
-        double seconds = large.Sum(call => Math.Max(call.Seconds - latency, call.Seconds / 10));
-        double bytes = large.Sum(static call => call.Bytes);
-        return new CollectiveCost(latency, bytes / seconds, bytes / large.Length);
+        bool hasLargeCalls = calls.Count(static call => call.Bytes >= Large) >= FewestCalls;
+        // Compressed buckets, and those of a small model, are never large.
+        long small = hasLargeCalls ? Small : Tiny;
+        (double Bytes, double Seconds)[] loaded = [.. calls.Where(call => hasLargeCalls ? call.Bytes >= Large : call.Bytes > small)];
+        if (loaded.Length < FewestCalls) return null;
+        double latency = Median(calls.Where(call => call.Bytes <= small).Select(static call => call.Seconds));
+        double seconds = loaded.Sum(call => Math.Max(call.Seconds - latency, call.Seconds / 10));
+        double bytes = loaded.Sum(static call => call.Bytes);
+        return new CollectiveCost(latency, bytes / seconds, bytes / loaded.Length) { HasLargeCalls = hasLargeCalls };
     }
 
     /// <summary>Returns the part of the time that is left with so many times the calls, and so many times the bytes.</summary>

@@ -35,10 +35,17 @@ public static class Diagnosis
         StepReplay? replay = StepReplay.Of(run);
         Finding[] slow =
             replay is null ? [] : [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(run, replay)];
+        if (OutcomeChecks.Find(run) is { } outcome && !Array.Exists(found, static end => end.Cause == "non-finite-loss"))
+        {
+            long? since = Array.Find(slow, trend => trend.Cause == outcome.Cause)?.SinceStep;
+            found = [.. found, outcome with { SinceStep = since }];
+        }
+
         if (found.Length + slow.Length == 0)
         {
             notes.AddRange(CompletionChecks.Unjudged(run));
             if (replay is not null && SpeedChecks.SharedCores(replay) is { } remark) notes.Add(remark);
+            if (replay is not null && new CommunicationCheck(run, replay).DescribeDoubt() is { } doubt) notes.Add(doubt);
             if (replay is null && run.Rounds.Count == 0) notes.Add("too few steps are recorded to judge speed, memory and loss");
             foreach (string note in notes) leftOut?.Invoke(note);
         }

@@ -99,8 +99,10 @@ internal static partial class EndChecks
         return new Finding(
             "non-finite-loss",
             $"the loss is NaN or infinite from step {step} on, starting on {(isCommon ? "every rank" : $"rank {string.Join(", ", own)}")}",
-            "lower the learning rate, or clip gradients; if only one rank is affected, check its samples for NaN, infinity or out-of-range "
-            + "labels")
+            OutcomeChecks.AddLossyMethods(
+                run,
+                "lower the learning rate, or clip gradients; if only one rank is affected, check its samples for NaN, infinity or "
+                + "out-of-range labels"))
         {
             Rank = own.Length == 1 && !isCommon ? own[0] : null,
             SinceStep = step,

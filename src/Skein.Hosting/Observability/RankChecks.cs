@@ -18,9 +18,7 @@ internal static class RankChecks
     // One long step is no habit.
     private const double MostOfOneStep = 5;
 
-    private const string SeeHost =
-        "check the rank's host for competing processes, a lower clock speed or fewer cores; or exclude the rank (--elastic, "
-        + "--backup-workers), or give it less work (--balance)";
+    private const string SeeHost = "check the rank's host for competing processes, a lower clock speed or fewer cores";
 
     private static readonly (string Name, Func<StepLine, double> Seconds, string Remedy)[] Phases =
     [
@@ -34,13 +32,23 @@ internal static class RankChecks
 
     /// <param name="replay">The run's steps.</param>
     /// <param name="haveOwnCores">False where ranks have to share their cores with each other.</param>
-    public static IEnumerable<Finding> Find(StepReplay replay, bool haveOwnCores)
+    /// <param name="methods">Decide which remedies apply.</param>
+    public static IEnumerable<Finding> Find(StepReplay replay, bool haveOwnCores, RunMethods methods)
     {
         if (replay.Ranks.Count < 2) return [];
         // The first that is found explains the rest: who has more samples is slower too.
         Finding? found = (replay.DividesModel ? null : UnevenBatch(replay) ?? BusyCore(replay, haveOwnCores)) ?? Straggler(replay);
+        if (found is { Remedy: SeeHost }) found = found with { Remedy = $"{SeeHost}; or {AdviseOnSlowRank(methods)}" };
         return found is null ? [] : [found];
     }
+
+    private static string AdviseOnSlowRank(RunMethods methods) => methods switch
+    {
+        { IsBalanced: true } => "train without that host or with a larger --batch-size, since the shares are already balanced",
+        { Strategy: "ddp" } => "exclude the rank (--elastic, --backup-workers), or give it less work (--balance)",
+        { Strategy: "auto" or "local-sgd" or "sharded" } => "give it less work (--balance)",
+        _ => "train without that host",
+    };
 
     private static Finding? UnevenBatch(StepReplay replay)
     {

@@ -42,6 +42,8 @@ internal sealed record RunRecord(
         return new RunRecord(directory, recordings, steps, rounds, RunReader.ReadObject(directory, RunFiles.Configuration));
     }
 
+    public RunMethods Methods => field ??= RunMethods.Read(Directory);
+
     /// <summary>A word of the configuration.</summary>
     public string? Text(string name) => Configuration.Text(name);
 

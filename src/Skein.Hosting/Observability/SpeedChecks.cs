@@ -6,12 +6,13 @@ namespace Skein.Hosting.Observability;
 /// <summary>Finds what makes every rank of a run slower than it has to be.</summary>
 internal static class SpeedChecks
 {
+    /// <summary>The share of the time from which a rank's waits for a core matter.</summary>
+    public const double CoreWaitShare = 0.15;
+
     private const double LeastSeconds = 0.5;
     private const double LeastGain = 0.1;
     private const double InputShare = 0.25;
-    private const double CommunicationShare = 0.25;
     private const double CheckpointShare = 0.2;
-    private const double CoreWaitShare = 0.15;
 
     // Passes that take less, in seconds, gain little from more threads.
     private const double DividedWork = 0.02;
@@ -24,7 +25,7 @@ internal static class SpeedChecks
     {
         Finding[] found =
         [
-            .. RankChecks.Find(replay, HaveOwnCores(run, replay)),
+            .. RankChecks.Find(replay, HaveOwnCores(run, replay), run.Methods),
             .. new[]
             {
                 SlowLink(run, replay), SlowInput(replay), SlowCheckpoints(run, replay), TooManyThreads(run, replay),
@@ -32,7 +33,7 @@ internal static class SpeedChecks
             }.OfType<Finding>(),
         ];
         // What ranks wait for each other has its reason in any of these.
-        return found.Length > 0 || SlowCommunication(run, replay) is not { } communication ? found : [communication];
+        return found.Length > 0 || new CommunicationCheck(run, replay).Find() is not { } communication ? found : [communication];
     }
 
     /// <summary>Says so if all ranks have waited for their cores, which is no fault of the run; else null.</summary>
@@ -74,7 +75,8 @@ internal static class SpeedChecks
         if (part * SlowerLink > 1) return null;
         double cost = replay.CommunicationSeconds * (1 - part);
         // What a collective takes besides its bytes is the same over any link.
-        double gain = replay.Gain(static line => line.OwnSeconds, CollectiveCost.Of(run.Recordings)?.Left(1, part) ?? part);
+        double left = CollectiveCost.Of(run.Recordings) is { HasLargeCalls: true } calls ? calls.Left(1, part) : part;
+        double gain = replay.Gain(static line => line.OwnSeconds, left);
         return cost < LeastSeconds || gain < LeastGain
             ? null
             : new Finding(
@@ -89,35 +91,6 @@ internal static class SpeedChecks
                 CostSeconds = cost,
                 ExpectedGain = gain,
             };
-    }
-
-    private static Finding? SlowCommunication(RunRecord run, StepReplay replay)
-    {
-        if (replay.DividesModel || CollectiveCost.Of(run.Recordings) is not { } cost) return null;
-        double seconds = replay.CommunicationSeconds, share = seconds / replay.Seconds;
-        if (share < CommunicationShare || seconds < LeastSeconds) return null;
-        // Ranks that share cores wait for these, and no network would help.
-        if (replay.CoreWaits.Min(static rank => rank.Share) > CoreWaitShare) return null;
-        (string Remedy, double Left)[] ways =
-        [
-            ("compress gradients to 16 bits (--compression bf16)", cost.Left(1, 0.5)),
-            ("compress gradients to 8 bits (--compression int8)", cost.Left(1, 0.25)),
-            ("synchronize only every eighth step (--strategy local-sgd)", 0.125),
-            ("double the batch size (--batch-size)", 0.5),
-        ];
-        Remedy[] remedies = [.. ways.Select(way => new Remedy(way.Remedy, replay.Gain(static line => line.OwnSeconds, way.Left)))];
-        return new Finding(
-            "communication-bound",
-            $"all ranks spend at least {share:0%} of the time on communication that does not overlap with computation; a collective has a "
-            + $"latency of {cost.Latency * 1e6:0} µs and a bandwidth of {Rate(cost.BytesPerSecond)}",
-            $"{remedies[0].What}; or one of the other remedies")
-        {
-            Phase = "communication",
-            SinceStep = replay.Lines[0][0].Step,
-            CostSeconds = seconds,
-            ExpectedGain = remedies[0].ExpectedGain,
-            Remedies = remedies,
-        };
     }
 
     private static Finding? SlowCheckpoints(RunRecord run, StepReplay replay)
@@ -185,5 +158,5 @@ internal static class SpeedChecks
     private static bool HaveOwnCores(RunRecord run, StepReplay replay) =>
         RanksOfHost(run) * replay.Lines[0][^1].Threads <= replay.Lines[0][^1].Cores;
 
-    private static string Rate(double bytesPerSecond) => $"{bytesPerSecond / 1e6:0.#} MB/s";
+    public static string Rate(double bytesPerSecond) => $"{bytesPerSecond / 1e6:0.#} MB/s";
 }

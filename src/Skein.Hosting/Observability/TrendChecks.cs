@@ -5,6 +5,8 @@ namespace Skein.Hosting.Observability;
 /// <summary>Finds what comes slowly or once, and shows only beside other steps: memory or a loss that grows, and wrong samples.</summary>
 internal static class TrendChecks
 {
+    public const string DivergingLoss = "diverging-loss";
+
     private const int FewestSteps = 40;
 
     // What compilers, allocators and caches take at first is no leak.
@@ -74,10 +76,11 @@ internal static class TrendChecks
         int since = Array.FindLastIndex(lines, line => line.Loss <= limit) + 1;
         if (lines.Length - since < StepsBefore) return null;
         return new Finding(
-            "diverging-loss",
+            DivergingLoss,
             $"the loss reached {reached:g3}, but has been above {limit:g3} in every step since {lines[since].Step}, and was "
             + $"{lines[^1].Loss:g3} in step {lines[^1].Step}",
-            "lower the learning rate, add a warm-up, or clip gradients; then resume from an earlier checkpoint")
+            OutcomeChecks.AddLossyMethods(
+                run, "lower the learning rate, add a warm-up, or clip gradients; then resume from an earlier checkpoint"))
         {
             SinceStep = lines[since].Step,
         };

@@ -1,6 +1,5 @@
 using System.Globalization;
 using System.Text.Json;
-using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
@@ -24,7 +23,7 @@ public sealed class JobReplay
     // Marks a folder as a replay's, whose results the next replay may replace.
     private const string Mark = "replay-of";
 
-    private readonly string run, directory;
+    private readonly string run, directory, checksum;
     private readonly int threads;
     private readonly List<Segment> segments;
     private readonly JobSpec[] jobs;
@@ -63,6 +62,9 @@ public sealed class JobReplay
         {
             throw new UsageException($"{this.directory} has files that are not from a replay: choose another --run-dir");
         }
+
+        checksum = RunReader.ReadObject(run, RunFiles.Summary).Text("parameter_checksum") ?? throw new UsageException(
+            $"{run} has not finished, so it has no checksum in {RunFiles.Summary} to compare a replay with: finish it with --resume");
 
         // Only a batch size that follows the world size has to be known here.
         if (spec.ElasticBatch is not null) options = JobResolver.PrepareData(options);
@@ -126,13 +128,11 @@ public sealed class JobReplay
 
     private JobResult Compare(JobResult result)
     {
-        string summary = Path.Combine(run, RunFiles.Summary);
-        string? original = File.Exists(summary) ? (string?)JsonNode.Parse(BoundedFile.ReadAllBytes(summary))?["parameter_checksum"] : null;
         string? replayed = result.Summary?.ParameterChecksum;
-        if (original is null || original == replayed) return result;
+        if (replayed == checksum) return result;
         string advice = ExplainDifference(jobs[0], spansHosts: segments.Any(static segment => segment.Transport == "shm+tcp"));
         if (jobs[0].LocalData) advice = $"the run used --local-data, so this machine needs all hosts' files, in their order; and {advice}";
-        string failure = $"the replay's parameter checksum is {replayed}, but the run's is {original}: {advice}";
+        string failure = $"the replay's parameter checksum is {replayed}, but the run's is {checksum}: {advice}";
         Messages.Report(failure);
         return result with { ExitCode = ExitCodes.Failed, Failure = failure };
     }

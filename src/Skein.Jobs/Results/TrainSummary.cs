@@ -398,6 +398,12 @@ public sealed record TrainSummary
     public double? BaselineLoss { get; init; }
 
     /// <summary>
+    /// The <see cref="TestLoss"/> of predicting only how frequent each class or token is. Null unless the model is a network that
+    /// classifies, or a built-in language model; also null for a custom workload.
+    /// </summary>
+    public double? GuessingLoss { get; init; }
+
+    /// <summary>
     /// Whether a fine-tuned language model's <see cref="TestLoss"/> is below the <see cref="BaselineLoss"/>. Examples of
     /// <see cref="JobSpec.TestData"/> that were trained on do not count; if all were, a lower loss gives null.
     /// </summary>

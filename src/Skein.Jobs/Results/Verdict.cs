@@ -12,6 +12,11 @@ internal static class Verdict
     // If one class has more than this share of the rows, accuracy rewards ignoring the others.
     private const double DominantShare = 0.8;
 
+    // A log loss of this many times that of guessing outweighs a good ranking.
+    private const double FarAboveGuessing = 1.5;
+
+    public static bool HasLossFarAboveGuessing(TrainSummary run) => run.TestLoss > FarAboveGuessing * run.GuessingLoss;
+
     /// <summary>Returns one sentence; null if there is nothing to compare.</summary>
     public static string? Describe(TrainSummary run)
     {
@@ -40,6 +45,12 @@ internal static class Verdict
         bool mayBeChance = run.TestIntervals?.GetValueOrDefault(metric) is [var low, var high] && low <= baseline && baseline <= high;
         string figures = $"{metric} {MetricTable.Text(value)} against {MetricTable.Text(baseline)}";
         if (!isBetter) return $"The model does not beat the baseline: {figures}.";
+        if (HasLossFarAboveGuessing(run))
+        {
+            string losses = $"log loss {MetricTable.Text(run.TestLoss)} against {MetricTable.Text(run.GuessingLoss!.Value)}";
+            return $"The model's probabilities are worse than the baseline's: {losses}, despite {figures}.";
+        }
+
         return mayBeChance
             ? $"The model does not clearly beat the baseline: {figures}, which could be chance."
             : $"The model beats the baseline: {figures}.";

@@ -16,6 +16,9 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
     /// <summary>Called with a step that a non-finite loss ends early.</summary>
     public Action<long>? Diverging { get; init; }
 
+    /// <summary>Names the job's lossy methods with their remedies, or returns null if it has none.</summary>
+    public Func<string?>? BlameLossyMethods { get; init; }
+
     private bool began;
     private long steps;
 
@@ -59,7 +62,8 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
         throw new DivergenceException($"the loss on the test data is {evaluation.Loss} after step {steps}; {Remedy}");
     }
 
-    private string Remedy => RemedyFor(learningRate, allowsNonFinite: false)!;
+    private string Remedy => RemedyFor(learningRate, allowsNonFinite: false)
+        + (BlameLossyMethods?.Invoke() is { } blame ? $"; the cause may also be {blame}" : "");
 
     private DivergenceException Error(double value, long step) =>
         new($"the loss is {value} in step {step}{Where()}; {Remedy}");

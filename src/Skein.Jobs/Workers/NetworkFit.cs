@@ -43,7 +43,7 @@ internal sealed class NetworkFit : WorkerFit
             ? null
             : new DivergenceGuard(
                 options.Strategy.SharesLosses ? worker.Group : null, rank, options.LearningRate, options.Strategy.LeavesOutNonFinite)
-            { Diverging = Recording.AddUnfinished };
+            { Diverging = Recording.AddUnfinished, BlameLossyMethods = () => TrainingOutcome.BlameOptions(options) };
         quantization = spec.QuantizationAware ? new() : null;
         pruning = spec.Sparsity is { } sparsity ? new(sparsity) : null;
         PlannedPause? pause = spec.PauseAt is { } fraction ? new(fraction) : null;

@@ -216,18 +216,58 @@ public sealed class DiagnosisTests : IDisposable
     [Fact]
     public void Ranks_that_all_wait_for_the_network_are_told_what_half_the_bytes_would_gain()
     {
-        string run = Write("slow", 1, static _ => { }, communication: 0.02);
-        for (int rank = 0; rank < 3; rank++)
-        {
-            var recorder = new MadeUpRecorder(rank, 3);
-            for (int call = 0; call < 30; call++) recorder.AllReduce(call, call + 0.02, 500_000);
-            recorder.Write(run, 30);
-        }
-
+        string run = WriteNetworkBound(static _ => { }, seconds: 0.02, elements: 500_000);
         Finding found = Assert.Single(Diagnosis.Of(run));
-        Assert.Equal(("communication-bound", 4), (found.Cause, found.Remedies.Count));
+        Assert.Equal(("communication-bound", 5), (found.Cause, found.Remedies.Count));
         Write("half", 2, static _ => { }, communication: 0.01);
         Assert.InRange(SecondsOf("slow") * (1 - found.ExpectedGain!.Value) / SecondsOf("half"), 0.98, 1.02);
+    }
+
+    [Theory]
+    [InlineData("ddp", true)]
+    [InlineData("auto", false)]
+    public void Small_buckets_on_a_slow_network_get_the_remedies_that_their_strategy_accepts(string strategy, bool mayChange)
+    {
+        string run = WriteNetworkBound(static _ => { }, seconds: 0.1, elements: 500);
+        File.WriteAllText(Path.Combine(run, "config.json"), JsonSerializer.Serialize(new { strategy }));
+
+        Finding found = Assert.Single(Diagnosis.Of(run));
+
+        Assert.Equal("communication-bound", found.Cause);
+        string advice = string.Join('\n', found.Remedies.Select(static remedy => remedy.What).Append(found.Remedy));
+        Assert.Equal(mayChange, advice.Contains("--compression", StringComparison.Ordinal));
+        Assert.Equal(mayChange, advice.Contains("--strategy auto", StringComparison.Ordinal));
+    }
+
+    [Fact]
+    public void Ranks_that_wait_for_both_the_network_and_their_cores_are_not_called_healthy()
+    {
+        var notes = new List<string>();
+        Assert.Empty(Diagnosis.Of(WriteNetworkBound(static line => line.WaitForCore(1), seconds: 0.02, elements: 500_000), notes.Add));
+        MessageAssert.Names("communication…network…cores", Assert.Single(notes));
+    }
+
+    [Fact]
+    public void Long_waits_for_parameter_servers_are_found_without_recorded_calls() =>
+        Assert.Equal("communication-bound", Assert.Single(Diagnosis.Of(Write("slow", 1, static _ => { }, communication: 0.1))).Cause);
+
+    [Fact]
+    public void A_balanced_run_is_not_told_to_balance()
+    {
+        string run = Write("slow", 1, static line => line.Backward *= line.Rank == 1 ? 5 : 1);
+        Assert.Contains("--balance", Assert.Single(Diagnosis.Of(run)).Remedy, StringComparison.Ordinal);
+        File.WriteAllLines(Path.Combine(run, "choices.jsonl"), ["""{"step":9,"name":"batch_shares","value":"32,1,31"}"""]);
+        Assert.DoesNotContain("--balance", Assert.Single(Diagnosis.Of(run)).Remedy, StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData("none 1 0", false)]
+    [InlineData("int8 8 0", true)]
+    public void A_growing_loss_is_blamed_on_auto_only_if_it_chose_a_lossy_method(string value, bool isBlamed)
+    {
+        string run = Write("grows", 1, static line => line.Loss += line.Step >= 200 ? line.Step : 0);
+        File.WriteAllLines(Path.Combine(run, "choices.jsonl"), [JsonSerializer.Serialize(new { step = 9, name = "strategy", value })]);
+        Assert.Equal(isBlamed, Assert.Single(Diagnosis.Of(run)).Remedy.Contains("--strategy auto", StringComparison.Ordinal));
     }
 
     [Fact]
@@ -270,6 +310,19 @@ public sealed class DiagnosisTests : IDisposable
 
     private double SecondsOf(string run) => File.ReadLines(Path.Combine(directory, run, "metrics.jsonl"))
         .Sum(static line => JsonDocument.Parse(line).RootElement.GetProperty("step_seconds").GetDouble());
+
+    private string WriteNetworkBound(Action<Line> change, double seconds, int elements)
+    {
+        string run = Write("slow", 1, change, communication: seconds);
+        for (int rank = 0; rank < 3; rank++)
+        {
+            var recorder = new MadeUpRecorder(rank, 3);
+            for (int call = 0; call < 30; call++) recorder.AllReduce(call, call + seconds, elements);
+            recorder.Write(run, 30);
+        }
+
+        return run;
+    }
 
     /// <summary>Writes what three ranks would, which compute for about 10 ms a step and wait for each other.</summary>
     private string Write(string name, int seed, Action<Line> change, double communication = 0.0005)

@@ -15,7 +15,7 @@ import { sentCards, unitOfEpsilon } from './sent.js';
  *   test_metrics?: Metrics, baseline_metrics?: Metrics, initial_metrics?: Metrics, test_intervals?: Record<string, number[]>,
  *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
  *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
- *   units?: Record<string, string>,
+ *   units?: Record<string, string>, guessing_loss?: number,
  *   own_metrics?: Metrics | Metrics[], refitted?: boolean, privacy_unit?: string, sent?: import('./sent.js').Sent,
  *   unseen_test_metrics?: Metrics, test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
  *   mistakes?: import('./mistakes.js').Mistakes, forecast?: import('./quality.js').ForecastChart },
@@ -49,6 +49,9 @@ const errorMetrics = ['rmse', 'mae', 'mase'];
 
 // If one class has more than this share of the rows, accuracy rewards ignoring the others.
 const dominantShare = 0.8;
+
+// A log loss of this many times that of guessing outweighs a good ranking.
+const farAboveGuessing = 1.5;
 
 const mostImportances = 15;
 
@@ -155,18 +158,22 @@ function overviewCard(detail, result, main) {
       fact(metricTitle(main), value, interval && `95 % interval: ${intervalText(interval)}`),
       fact('Baseline', baseline, result.baseline ?? `predicts the ${main === 'rmse' ? 'mean' : 'most frequent class'}`),
       fact('Previous model', initial, `on the same ${result.test_unit ?? 'rows'}`), fact('Threshold', classes === 2 ? result.decision_threshold ?? 0.5 : undefined)),
-    baseline == null || !interval || main === 'false_alarm_rate' ? '' : verdictLine(main, interval, baseline),
+    baseline == null || !interval || main === 'false_alarm_rate' ? '' : verdictLine(result, main, interval, baseline),
     ...fineTuningVerdict(result),
     htmlNode('p', '', heldOutText(detail, result)), htmlNode('p', 'hint', Object.hasOwn(metricMeanings, main) ? metricMeanings[main] : ''));
 }
 
 /**
+ * @param {Summary} result
  * @param {string} metric
  * @param {number[]} interval
  * @param {number} baseline
  */
-function verdictLine(metric, [low, high], baseline) {
+function verdictLine(result, metric, [low, high], baseline) {
   const [isBetter, isWorse] = errorMetrics.includes(metric) ? [high < baseline, low > baseline] : [low > baseline, high < baseline];
+  if (isBetter && (result.test_loss ?? 0) > farAboveGuessing * (result.guessing_loss ?? Infinity)) {
+    return htmlNode('p', 'verdict doubtful', 'The model’s probabilities are worse than the baseline’s.');
+  }
   return htmlNode('p', isBetter ? 'verdict' : 'verdict doubtful', isBetter ? 'The model is better than the baseline.'
     : isWorse ? 'The model is worse than the baseline.' : 'These rows do not show that the model is better than the baseline.');
 }

@@ -1,0 +1,130 @@
+using Skein.Hosting.Observability;
+using Skein.TestKit;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>A run that diverged or ended at chance says so with the likely cause, and no other run does.</summary>
+[Trait("Tier", "Full")]
+public sealed class TrainingOutcomeTests : IDisposable
+{
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-outcome-").FullName;
+
+    private string Run => Path.Combine(folder, "run");
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [InlineData("--learning-rate 5", "guessing…accuracy…--learning-rate below 5")]
+    [InlineData("--learning-rate 1e-7", "guessing…accuracy…raise --learning-rate")]
+    public async Task A_failed_training_is_named_by_the_terminal_the_summary_and_the_diagnosis(string options, string expected)
+    {
+        string[] lines = await InProcess.SucceedsAsync(["train", "digits", "--max-steps", "90", "--run-dir", Run, .. options.Split(' ')]);
+
+        Notice warning = Assert.Single(TrainSummary.Read(Run)!.Notices);
+        MessageAssert.Names(expected, warning.Text);
+        Assert.Single(lines, $"warning: {warning.Text}");
+        Finding found = Assert.Single(Diagnosis.Of(Run), finding => finding.Cause == warning.Code);
+        Assert.Equal(warning.Text, $"{found.Evidence}; {found.Remedy}");
+    }
+
+    [Theory]
+    [InlineData(1)]
+    [InlineData(5)]
+    [InlineData(90)]
+    public async Task A_healthy_run_of_any_length_has_no_warning(int steps)
+    {
+        TrainSummary run = await NewTaskTests.TrainAsync(new() { Workload = "digits", MaxSteps = steps, RunDirectory = Run });
+
+        Assert.Empty(run.Notices);
+        Assert.Equal(Math.Log(10), run.GuessingLoss!.Value, 0.05);
+    }
+
+    [Fact]
+    public async Task A_language_model_is_compared_with_the_frequencies_of_its_tokens()
+    {
+        string text = Path.Combine(folder, "text.txt");
+        var random = new Random(1);
+        await File.WriteAllTextAsync(text, random.GetString("abcd", 4000));
+        string[] options = "--context 4 --batch-size 4 --max-steps 20 --optimizer sgd --learning-rate 3000".Split(' ');
+
+        await InProcess.SucceedsAsync(["train", "language-model", "--text", text, "--run-dir", Run, .. options]);
+
+        TrainSummary run = TrainSummary.Read(Run)!;
+        Assert.Equal(Math.Log(4), run.GuessingLoss!.Value, 0.02);
+        MessageAssert.Names("token frequencies…--learning-rate below 3000", Assert.Single(run.Warnings!));
+    }
+
+    [Fact]
+    public async Task A_good_ranking_with_a_log_loss_far_above_guessing_does_not_beat_the_baseline()
+    {
+        // Training teaches certainty, and every fifth test label contradicts it.
+        var job = new JobSpec
+        {
+            Workload = WriteTable("train.csv", first: 0, static _ => false),
+            TestData = WriteTable("test.csv", first: 1000, static row => row % 5 == 0),
+            Target = "y",
+            Model = "mlp",
+            BatchSize = 16,
+            Epochs = 8,
+            LearningRate = 0.03,
+            RunDirectory = Run,
+        };
+
+        TrainSummary run = await NewTaskTests.TrainAsync(job);
+
+        Assert.Equal(Math.Log(2), run.GuessingLoss!.Value, 0.01);
+        Assert.InRange(run.TestMetrics!["auc"], 0.7, 0.9);
+        Assert.DoesNotContain("beats the baseline", run.ForPeople(), StringComparison.Ordinal);
+        Assert.Single(run.Notices, static notice => notice.Code == "overconfident");
+    }
+
+    [Theory]
+    [InlineData("parameter-server", "--consistency", "async", "staleness…async")]
+    [InlineData("parameter-server", "--consistency", "ssp:3", "staleness…ssp:3")]
+    [InlineData("parameter-server", "--consistency", "bsp", null)]
+    [InlineData("local-sgd", "--local-steps", "40", "40 local steps…--local-steps")]
+    [InlineData("local-sgd", "--outer", "diloco", "--outer-learning-rate")]
+    [InlineData("gossip", "--topology", "ring", "gossip…--topology")]
+    [InlineData("ddp", "--compression", "signsgd", "--compression signsgd")]
+    [InlineData("ddp", "--compression", "none", null)]
+    public void The_likely_cause_follows_from_the_configuration(string strategy, string option, string value, string? expected)
+    {
+        TrainOptions job = JobResolver.Validate(new JobSpec { Strategy = strategy }.With(option, value), worldSize: 4);
+
+        string? blame = TrainingOutcome.BlameOptions(job);
+
+        if (expected is null) Assert.Null(blame);
+        else MessageAssert.Names(expected, blame!);
+    }
+
+    [Theory]
+    [InlineData(300, 400, true)]
+    [InlineData(200, 300, false)]
+    [InlineData(395, 400, false)]
+    public void A_loss_that_returns_to_its_start_has_diverged_only_if_it_stays_there(int from, int until, bool hasDiverged)
+    {
+        var random = new Random(1);
+        IEnumerable<float> losses = Enumerable.Range(0, 400)
+            .Select(step => step >= from && step < until ? 2.3f : 2.3f * MathF.Exp(-0.02f * step) * (0.5f + random.NextSingle()));
+
+        Assert.Equal(hasDiverged, new LossCurve(losses, guessingLoss: 2.3).FindRise() is not null);
+    }
+
+    [Fact]
+    public async Task A_run_without_a_result_cannot_be_replayed()
+    {
+        await NewTaskTests.TrainAsync(new() { Workload = "digits", MaxSteps = 1, RunDirectory = Run });
+        File.Delete(Path.Combine(Run, "summary.json"));
+
+        await InProcess.RefusesAsync($"{Run} has not finished…--resume", ["replay", Run]);
+    }
+
+    private string WriteTable(string name, int first, Func<int, bool> isFlipped)
+    {
+        string path = Path.Combine(folder, name);
+        IEnumerable<string> rows = Enumerable.Range(first, 200)
+            .Select(row => $"{(4 * (row % 2)) + Math.Sin(row)},{(row % 2 == 1) != isFlipped(row)}");
+        File.WriteAllLines(path, ["x,y", .. rows]);
+        return path;
+    }
+}
