@@ -56,4 +56,8 @@ internal sealed record Supervision(FitControl Control, RestingState Resting)
 /// <param name="Position">The step.</param>
 /// <param name="IsWhole">Whether it is the state of the whole job, so that this rank can save it alone.</param>
 /// <param name="Read">Returns the parts, which the caller disposes.</param>
-internal sealed record FitSnapshot(TrainingPosition Position, bool IsWhole, Func<IReadOnlyList<StateTensor>> Read);
+internal sealed record FitSnapshot(TrainingPosition Position, bool IsWhole, Func<IReadOnlyList<StateTensor>> Read)
+{
+    /// <summary>Returns the <see cref="SurvivingWeights"/>, if they are all that a failure would leave of the job; or null.</summary>
+    public Func<IReadOnlyList<StateTensor>>? ReadWeights { get; init; }
+}

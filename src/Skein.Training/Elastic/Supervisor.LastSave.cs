@@ -62,11 +62,12 @@ internal sealed partial class Supervisor
     private static long? FindSavedStep(Exception error) =>
         error is StateSavedException saved ? saved.Step : (error as TrainingCanceledException)?.SavedStep;
 
-    /// <summary>Returns the group if this rank is training, and could save without the others. Thread-safe.</summary>
-    private ProcessGroup? FindDispensableGroup()
+    /// <summary>Returns what this rank could save of a running fit without the others; null for nothing. Thread-safe.</summary>
+    private LoneSave? FindLoneSave()
     {
-        if (isDelivered || resting.IsHeld || kept.Mirror is not null) return null;
-        return fit is { HasState: true, Emergency: not null } running && running.Capture(null) is { IsWhole: true } ? Group : null;
+        if (isDelivered || resting.IsHeld || kept.Mirror is not null || Group is not { } group) return null;
+        FitSnapshot? snapshot = fit is { HasState: true, Emergency: not null } running ? running.Capture(null) : null;
+        return snapshot is { IsWhole: true } or { ReadWeights: not null } ? new(group.Job, snapshot.IsWhole) : null;
     }
 
     /// <summary>Says so if the saved step is behind the furthest one, because a failure has sent the job back to a mirror.</summary>
@@ -136,9 +137,19 @@ internal sealed partial class Supervisor
 
     private bool Hold(Exception? cause)
     {
-        if (isCaptured || fit is not { HasState: true } || fit.Capture(cause) is not { IsWhole: true } snapshot) return false;
-        resting.Hold(Emergency, snapshot.Position, () => new([snapshot.Read()]));
+        if (isCaptured || fit is not { HasState: true } || fit.Capture(cause) is not { } snapshot) return false;
+        if (snapshot.IsWhole) resting.Hold(Emergency, snapshot.Position, () => new([snapshot.Read()]));
+        else if (cause is SkeinException && snapshot.ReadWeights is { } read) HoldWeights(snapshot.Position, read);
         return resting.IsHeld;
+    }
+
+    private void HoldWeights(TrainingPosition position, Func<IReadOnlyList<StateTensor>> read)
+    {
+        resting.Hold(Emergency, position, () => new([read()]));
+        if (!resting.IsHeld) return;
+        Emergency!.Options.Warn(
+            "a shard of the optimizer's state is lost, so only the weights can be saved: a resume starts the optimizer and the choice of "
+            + "the best epoch again; --elastic keeps both");
     }
 
     /// <summary>Combines divided state after a vain wait for replacements, which all survivors give up at the same time.</summary>

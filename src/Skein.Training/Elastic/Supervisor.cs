@@ -49,7 +49,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
     /// <param name="cancellationToken">Stops the job, after saving if the control says so.</param>
     public async Task RunAsync(Func<Task<bool>> runGeneration, CancellationToken cancellationToken)
     {
-        using var deadline = new StopDeadline(Control, FindDispensableGroup, cancellationToken);
+        using var deadline = new StopDeadline(Control, FindLoneSave, cancellationToken);
         try
         {
             await RunGenerationsAsync(runGeneration, cancellationToken).ConfigureAwait(false);

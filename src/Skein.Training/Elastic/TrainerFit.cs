@@ -54,7 +54,13 @@ internal sealed class TrainerFit<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch
             return new(EmergencyCheckpoint.PositionOf(new([verified.Parts])), IsWhole: true, () => verified.Parts);
         }
 
-        return isConsistent ? new(core.Position, core.HasReplica, core.Snapshot) : null;
+        if (!isConsistent) return null;
+        // A mirror or an earlier checkpoint continues the run exactly, which the weights alone do not.
+        bool hasNoFallback = log is null && Checkpoints is { Stored: null, ResumedFrom: null };
+        bool offersWeights = hasNoFallback && trainer.Strategy.Traits.KeepsParametersGathered && core.Replicas.IsTrusted;
+        return new(core.Position, core.HasReplica, core.Snapshot) { ReadWeights = offersWeights ? ReadWeights : null };
+
+        IReadOnlyList<StateTensor> ReadWeights() => SurvivingWeights.Read(core);
     }
 
     public ValueTask DisposeAsync()

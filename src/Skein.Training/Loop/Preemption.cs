@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
@@ -50,10 +49,12 @@ internal static class Preemption
     /// <summary>Limits the wait for other ranks after a cancellation. Returns null if a supervisor does that.</summary>
     public static IDisposable? StartDeadline(TrainerState state, CancellationToken cancellationToken)
     {
-        return state.Control.IsSupervised ? null : new StopDeadline(state.Control, FindDispensableGroup, cancellationToken);
+        return state.Control.IsSupervised ? null : new StopDeadline(state.Control, FindLoneSave, cancellationToken);
 
-        ProcessGroup? FindDispensableGroup() =>
-            state is { HasReplica: true, Checkpoints.Emergency: not null, Strategy.Others.Groups: [var group, ..] } ? group : null;
+        LoneSave? FindLoneSave() =>
+            state is { HasReplica: true, Checkpoints.Emergency: not null, Strategy.Others.Groups: [var group, ..] }
+                ? new(group.Job, IsWhole: true)
+                : null;
     }
 
     private static TrainingCanceledException Saved(TrainerState state, string message, long step, CancellationToken cancellationToken)

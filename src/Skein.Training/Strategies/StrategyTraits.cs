@@ -18,6 +18,9 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether every rank of a process group holds the whole model.</summary>
     public bool HasReplicas { get; init; }
 
+    /// <summary>Whether each rank's model has all parameters between steps, although the optimizer's state is sharded.</summary>
+    public bool KeepsParametersGathered { get; init; }
+
     /// <summary>Whether replicas stay equal only through equal gradients, so that a forward pass must not write to parameters.</summary>
     public bool ExchangesOnlyGradients { get; init; }
 

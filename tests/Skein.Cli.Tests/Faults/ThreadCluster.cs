@@ -18,6 +18,9 @@ internal sealed class ThreadCluster : IAsyncDisposable
     private readonly JobSpec job;
     private readonly ProcessGroupOptions place;
     private readonly TcpStoreServer store;
+    private readonly AsyncLocal<int> current = new();
+    private ThreadServers? servers;
+    private PortRange? ports;
     private volatile bool isTerminated;
     private long steps;
 
@@ -55,12 +58,20 @@ internal sealed class ThreadCluster : IAsyncDisposable
     /// <summary>Called on the thread that logs a line, with its worker's number. Rank 0 logs every step, also those of folds.</summary>
     public Action<int, string>? Logged { get; set; }
 
+    /// <summary>Whether the job has only as many ports as its launcher would demand.</summary>
+    public bool HasFewestPorts { get; init; }
+
+    /// <summary>The number of the worker whose thread asks.</summary>
+    public int CurrentWorker => current.Value;
+
     /// <summary>The last step that was completed.</summary>
     public long Steps => Interlocked.Read(ref steps);
 
     /// <summary>Runs the job until the workers that started it have ended. Returns how each ended; null if it succeeded.</summary>
     public async Task<Exception?[]> RunAsync()
     {
+        if (HasFewestPorts) ports = SmallestPortRange.Find(DescribeLaunch());
+        if (job.Strategy == ServerTraining.Kind.Name) servers = await ThreadServers.StartAsync(DescribeLaunch().Servers!, ports);
         for (int process = 0; process < place.WorldSize; process++) Start(process, job);
         return await Task.WhenAll(Enumerable.Range(0, place.WorldSize).Select(EndOfAsync));
     }
@@ -97,14 +108,24 @@ internal sealed class ThreadCluster : IAsyncDisposable
         throw new KilledException();
     }
 
+    /// <summary>Blocks the worker whose thread calls it until all others have ended. Its connections stay open and answer.</summary>
+    public void Freeze(int process) => Task.WaitAll(members.Keys.Except([process]).Select(EndOfAsync));
+
     public async ValueTask DisposeAsync()
     {
         // Those who still wait to join.
         foreach (Member member in members.Values) await member.Stop.CancelAsync();
         await Task.WhenAll(members.Keys.Select(EndOfAsync));
         foreach (Member member in members.Values) member.Dispose();
+        if (servers is not null) await servers.DisposeAsync();
         await store.DisposeAsync();
         Environment.SetEnvironmentVariable(RunFiles.DirectoryVariable, null);
+    }
+
+    private Hosting.LaunchOptions DescribeLaunch()
+    {
+        var launch = new Hosting.LaunchOptions { Program = "skein", ProcessesPerNode = place.WorldSize, Elastic = place.Elastic };
+        return JobResolver.Validate(job, place.WorldSize).Strategy.Launch([launch.Program], launch);
     }
 
     private void ReportEnded(int process) => Roster.ReportEndedAsync(store.Store, place.JobId, process, 0).GetAwaiter().GetResult();
@@ -118,6 +139,7 @@ internal sealed class ThreadCluster : IAsyncDisposable
 
     private async Task WorkAsync(int process, JobSpec spec)
     {
+        current.Value = process;
         var runner = new JobRunner { Progress = new StepWatch(this, process), HandleSignals = false };
         if (Logged is { } logged) runner = runner with { Logger = new LineWatch(line => logged(process, line)), Verbose = true };
         NoticeLog.Begin();
@@ -125,6 +147,8 @@ internal sealed class ThreadCluster : IAsyncDisposable
         PinnedFiles.BeginJob();
         TrainOptions options = JobResolver.ValidateToRun(spec, place.WorldSize) with { Runner = runner };
         if (process == 0) StrategyTable.ReportUnused(spec, options.StrategyKind);
+        bool isWorkload = Workloads.Workload.Find(spec.Workload!) is not null;
+        if (isWorkload) options = await WorkerData.LoadAsync(WorkerData.Prepare(options), CancellationToken.None);
         options.Phases.Entering = phase => Entering?.Invoke(process, phase);
         Interruption interruption = members[process].Interruption = new(cancellationToken: members[process].Stop.Token);
         if (isTerminated) interruption.Terminate();
@@ -132,7 +156,7 @@ internal sealed class ThreadCluster : IAsyncDisposable
         ProcessGroupOptions own = place with { Rank = process, LocalRank = process, WorldSize = workers, LocalWorldSize = workers };
         try
         {
-            await WorkerJob.RunAsync(new(options, own, null, CPU), interruption);
+            await WorkerJob.RunAsync(new(options, own with { Ports = ports }, null, CPU), interruption);
         }
         catch (RendezvousException) when (members[process].IsKilled)
         {

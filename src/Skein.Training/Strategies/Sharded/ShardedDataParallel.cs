@@ -77,6 +77,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 
     internal override StrategyTraits Traits => base.Traits with
     {
+        KeepsParametersGathered = !FreesParameters,
         ExchangesOnlyGradients = true,
         AcceptsUnequalShares = true,
         AcceptsNccl = true,

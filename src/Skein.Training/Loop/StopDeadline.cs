@@ -1,7 +1,7 @@
 using Skein.Collectives;
 using Skein.Core;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training;
 
 /// <summary>
 /// Keeps a rank that must save and stop from waiting for the others until it is killed. It fails the process group, after which the rank
@@ -18,15 +18,15 @@ internal sealed class StopDeadline : IDisposable
     private readonly CancellationTokenSource ended = new();
     private readonly CancellationTokenRegistration registration;
     private readonly FitControl control;
-    private readonly Func<ProcessGroup?> findGroup;
+    private readonly Func<LoneSave?> findSave;
 
     /// <param name="control">Has the grace period, and says whether a cancellation saves.</param>
-    /// <param name="findGroup">Returns this rank's group if the rank could save without it, and otherwise null. Thread-safe.</param>
+    /// <param name="findSave">Returns what this rank could save without the others; null for nothing. Thread-safe.</param>
     /// <param name="cancellationToken">Starts the grace period.</param>
-    public StopDeadline(FitControl control, Func<ProcessGroup?> findGroup, CancellationToken cancellationToken)
+    public StopDeadline(FitControl control, Func<LoneSave?> findSave, CancellationToken cancellationToken)
     {
         this.control = control;
-        this.findGroup = findGroup;
+        this.findSave = findSave;
         TimeSpan?[] periods = [(control.Parent ?? control).Grace, LauncherGrace.Read()];
         if (periods.Min() is not { } grace) return;
         registration = cancellationToken.Register(() =>
@@ -45,17 +45,22 @@ internal sealed class StopDeadline : IDisposable
     private async Task WatchAsync(TimeSpan grace, CancellationToken cancellationToken)
     {
         // The launcher of a failed job waits only for announced saves, and this rank may be in the middle of a long step.
-        if (findGroup()?.Job.HasLostRank == true) WorkerEvents.Report(WorkerEventKind.Saving);
+        if (findSave()?.Job.HasLostRank == true) WorkerEvents.Report(WorkerEventKind.Saving);
         for (int quarter = 1; quarter < Quarters; quarter++)
         {
-            Job? job = findGroup()?.Job;
+            Job? job = findSave()?.Job;
             Action? dropSilentRanks = job?.CallRoll();
             await Task.Delay(grace / Quarters, cancellationToken).ConfigureAwait(false);
-            if (job is null || job != findGroup()?.Job) continue;
+            if (findSave() is not { } save || save.Job != job) continue;
 
             dropSilentRanks?.Invoke();
-            if (quarter < Quarters / 2 || control.IsSavingToStop) continue;
+            if (quarter < Quarters / 2 || control.IsSavingToStop || !save.IsWhole) continue;
             job.Abandon($"rank {job.Rank} saves alone: the ranks had not all stopped after half of --grace {grace.TotalSeconds:0.###}");
         }
     }
 }
+
+/// <summary>A save that one rank could make without the others.</summary>
+/// <param name="Job">The ranks that it would stop waiting for.</param>
+/// <param name="IsWhole">Whether it has the whole state. Otherwise the rank waits for every process that still answers.</param>
+internal sealed record LoneSave(Job Job, bool IsWhole);
