@@ -19,6 +19,9 @@ internal enum WorkerEventKind
 
     /// <summary>The process does not have the job's workload.</summary>
     UnknownWorkload,
+
+    /// <summary>The ranks that the worker has given up as frozen, separated by spaces. They may never end by themselves.</summary>
+    DroppedRanks,
 }
 
 /// <summary>

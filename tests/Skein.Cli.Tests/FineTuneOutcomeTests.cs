@@ -74,7 +74,6 @@ public sealed class FineTuneOutcomeTests : IDisposable
         await File.WriteAllTextAsync(unseen, """{"text": "the lazy dogx k laykswpaypay xv brxpayvvvvvvvvv"}""");
         await File.WriteAllLinesAsync(test, [.. File.ReadLines(job.Workload), .. File.ReadLines(unseen)]);
 
-        // Workers that never synchronize load the base model again to score it.
         TrainSummary run =
             await (gossip is null ? TrainAsync(job) : TrainOnTwoWorkersAsync(job with { Strategy = "gossip", Gossip = gossip }));
 

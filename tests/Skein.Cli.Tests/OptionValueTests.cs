@@ -55,7 +55,6 @@ public sealed class OptionValueTests
     [InlineData("--elastic is 1:2, … --strategy pipeline … 2:2 …", "train --strategy pipeline --elastic 1:2")]
     [InlineData("--redundancy is 2, … 1", "train --strategy parameter-server --redundancy 2")]
     [InlineData("--evaluate-every is 0: …", "train --evaluate-every 0")]
-    [InlineData("--evaluate-every is 9, but with --gossip push …", "train --strategy gossip --gossip push --workers 2 --evaluate-every 9")]
     [InlineData(
         "--evaluate-every is 9, but with --balance …",
         "train --strategy parameter-server --consistency async --balance --evaluate-every 9")]

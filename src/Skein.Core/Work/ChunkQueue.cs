@@ -38,6 +38,9 @@ internal sealed class ChunkQueue
         highestStep = Math.Max(highestStep, chunk / held.Length);
         return new ChunkGrant(chunk, meetingStep, [.. next], [.. held.SelectMany(static chunks => chunks)]);
     }
+
+    /// <summary>Forgets the chunks of a worker that the job continues without. Their steps may be over, so nobody trains them.</summary>
+    public void Drop(int worker) => held[worker].Clear();
 }
 
 /// <summary>A worker's request for its next chunk.</summary>

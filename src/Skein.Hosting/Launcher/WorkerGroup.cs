@@ -170,6 +170,7 @@ internal sealed partial class WorkerGroup(TimeProvider clock) : IDisposable
             running.RemoveAll(ended.Contains);
             foreach (var worker in ended)
             {
+                KillDropped(worker, running, options);
                 // One that has ended for a checkpoint is not lost: all others are about to.
                 var lost = failed.Contains(worker) && worker.Exited.Result != Signals.TryAgain;
                 var again = lost && restarts < options.Restarts && (!hasIndispensable || running.Exists(IsIndispensable));
@@ -196,6 +197,16 @@ internal sealed partial class WorkerGroup(TimeProvider clock) : IDisposable
         return await FinishAsync(nodes, options, interruption).ConfigureAwait(false);
 
         bool IsIndispensable(WorkerProcess worker) => !options.SurvivesLossOf(worker.Rank!.Value);
+    }
+
+    private static void KillDropped(WorkerProcess witness, List<WorkerProcess> running, LaunchOptions options)
+    {
+        string[] dropped = witness.ReadEvents().FindText(WorkerEventKind.DroppedRanks)?.Split(' ') ?? [];
+        foreach (WorkerProcess worker in running.Where(worker => dropped.Contains($"{worker.Rank}")))
+        {
+            options.LossSurvived($"{worker.Name} has stopped responding, and is killed");
+            worker.Signal(ProcessSignal.Kill);
+        }
     }
 
     private async Task<LaunchOutcome> FinishAsync(NodeRendezvous nodes, LaunchOptions options, Interruption interruption)

@@ -65,6 +65,7 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
             ConsensusStep = spec.ConsensusStep ?? consensusStep,
             Seed = asked.Seed,
             MeasureEvery = MeasureEvery,
+            EqualShares = spec.RequestedBalance == false,
         };
         DataPartition? partition = spec.Partition is { } text ? DataPartition.Parse(text) : null;
         if (pushes) return new PushTraining(options, partition, spec.Restarts ?? 0, asked);

@@ -6,7 +6,7 @@ using Skein.Training.Data;
 namespace Skein.Jobs;
 
 /// <summary>
-/// The strategy <c>gossip</c> with <c>--gossip push</c>: nobody waits, and workers other than rank 0 may be lost and come back.
+/// The strategy <c>gossip</c> with <c>--gossip push</c>: no step waits, and workers other than rank 0 may be lost and come back.
 /// </summary>
 internal sealed class PushTraining : GossipTraining
 {
@@ -33,14 +33,11 @@ internal sealed class PushTraining : GossipTraining
                 $"--algorithm is {OptionNames.Of(asked.Algorithm.Value)}, but --gossip push does not use all-reduce: remove the option");
         }
 
-        asked.RefuseEvaluations("--gossip push");
         options.Validate(asked.WorldSize);
         this.restarts = restarts;
     }
 
     public override bool HasGroup => false;
-
-    public override bool CanValidate => false;
 
     public override bool IsElastic => false;
 

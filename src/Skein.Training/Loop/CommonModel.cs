@@ -31,8 +31,8 @@ internal sealed class CommonModel : IDisposable
         }
     }
 
-    // Looked up each time, because a strategy may change its method during a fit.
-    private bool ReplicasDiffer => strategy.Layout.Holders(model)
+    // Looked up each time, because a strategy may change its method during a fit. Ranks with a queue validate only after they have met.
+    private bool ReplicasDiffer => strategy.Queue is null && strategy.Layout.Holders(model)
         .Any(static holder => holder.Pieces.Any(static piece => piece.Placement.Rule == StateRule.Averaged));
 
     /// <summary>

@@ -37,6 +37,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         bool isReplicated = data is { IsOfThisRank: false, Division: null };
         (int First, int Count)? bySpeed = isReplicated ? state.SharedWork?.DivideBySpeed(data.Count) : null;
         IEnumerable<SampleRange> shares = bySpeed is { } range ? Cut(range, range.Count) : Shares(data, counts.Max());
+        int ranks = Strategy.WorldSize;
         var totals = new EvaluationTotals();
         bool canJoin = Strategy.JointRanks > 1 && data.Division is null;
         var collectives = new PassCollectives { AreCalled = canJoin ? state.CallsCollectives : false };
@@ -56,6 +57,8 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         bool isCancelled = cancellationToken.IsCancellationRequested;
         totals.AddUp(Strategy, ref isCancelled);
         if (isCancelled) return null;
+        // The strategy has survived the loss of a rank, whose samples the others must now cover.
+        if (Strategy.WorldSize < ranks) return this.Measure(data, cancellationToken, judge);
         if (totals.Samples < counts.Sum())
         {
             throw new InvalidOperationException(

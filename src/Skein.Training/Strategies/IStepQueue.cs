@@ -24,4 +24,7 @@ internal interface IStepQueue
 
     /// <summary>Waits until all workers are here. Afterwards this rank's state includes the chunks that they have trained.</summary>
     void Meet();
+
+    /// <summary>After a fit, gives rank 0's best model to the ranks that may have rejoined too late to keep it. Collective.</summary>
+    void UpdateRejoinedRanks() { }
 }

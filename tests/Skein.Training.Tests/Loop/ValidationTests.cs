@@ -1,6 +1,5 @@
 using Microsoft.Extensions.Logging;
 using Skein.ParameterServer;
-using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -321,17 +320,6 @@ public sealed class ValidationTests
             return report;
         }
     }
-
-    [Fact]
-    public async Task Ranks_that_do_not_meet_while_they_train_say_so() => await Peers.Run(2, async place =>
-    {
-        using InMemoryDataset data = Models.Data();
-        using nn.Module<Tensor, Tensor> model = Models.Mlp();
-        using GossipPush strategy = await GossipPush.JoinAsync(place);
-        var error = await Assert.ThrowsAsync<NotSupportedException>(() => Make(model, strategy, new(data)).FitAsync(data));
-        MessageAssert.Names("GossipPush…Validation", error.Message);
-        return true;
-    });
 
     private sealed class Told : ILogger
     {

@@ -78,14 +78,6 @@ public sealed class FailedStepTests
         return true;
     });
 
-    // The others go on without any other rank.
-    [Fact]
-    public async Task Without_rank_0_a_push_has_the_parameters_of_the_last_whole_step() => await Peers.Run(2, async place =>
-    {
-        using GossipPush strategy = await GossipPush.JoinAsync(place);
-        return await TrainUntilLoss(strategy, leaves: place.Rank == 0);
-    });
-
     [Fact]
     public async Task What_was_pushed_to_servers_may_have_changed_them()
     {

@@ -79,6 +79,11 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
         if (IsStepDue) Validate(fit.Position.Epoch);
     }
 
+    public void OnFitEnd(FitContext fit, TrainingReport report)
+    {
+        if (settings.KeepBest && !state.Control.IsSavingToStop) fit.Strategy.Queue?.UpdateRejoinedRanks();
+    }
+
     private void Validate(int epoch)
     {
         FitState fit = state.Fit!;
@@ -97,6 +102,8 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
         if (info.IsBest && settings.KeepBest) CommonModel.Keep();
         state.Schedules.Measured(value);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEvaluation(fit, info);
-        return Evaluations.IsOver ? FitEnd.Patience : state.LargestOfRanks(fit.IsStopRequested ? 1 : 0) > 0 ? FitEnd.Requested : null;
+        // A rank that has rejoined lacks the earlier evaluations.
+        bool isOver = state.SharedWork is null ? Evaluations.IsOver : state.Strategy.Gather([Evaluations.IsOver ? 1 : 0])[0][0] > 0;
+        return isOver ? FitEnd.Patience : state.LargestOfRanks(fit.IsStopRequested ? 1 : 0) > 0 ? FitEnd.Requested : null;
     }
 }

@@ -32,6 +32,12 @@ public sealed record GossipOptions
     /// </summary>
     public double ConsensusStep { get; init; } = 0.1;
 
+    /// <summary>
+    /// Whether every rank of a <see cref="GossipPush"/> trains an equal part of each batch, as those of <see cref="Gossip"/> always do. By
+    /// default, faster ranks take over the work of slower ones.
+    /// </summary>
+    public bool EqualShares { get; init; }
+
     /// <summary>The maximum number of entries in the history of consensus distances.</summary>
     public const int HistoryLimit = 200;
 

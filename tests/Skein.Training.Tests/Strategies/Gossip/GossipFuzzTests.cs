@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 using Skein.TestKit;
 
 namespace Skein.Training.Tests;
@@ -38,6 +39,14 @@ public sealed class GossipFuzzTests
         Assert.Equal(3, average.Mean.Length);
         Assert.All(average.Finished, static rank => Assert.InRange(rank, 0, 1));
     });
+
+    [Fact]
+    public void Requests_for_chunks() => Fuzz.Run([ChunkMessages.Encode(new ChunkRequest(1, 2, true))], Mutants, static bytes =>
+        Assert.True(ChunkMessages.ReadRequest(bytes) is { Step: >= 0, FirstUnfinished: >= 0 }));
+
+    [Fact]
+    public void Grants_of_chunks() => Fuzz.Run([ChunkMessages.Encode(new ChunkGrant(3, -1, [4], [1, 3]))], Mutants, static bytes =>
+        Assert.True(ChunkMessages.ReadGrant(bytes) is { Chunk: >= 0, Next.Length: > 0 }));
 
     // These two are read into buffers of a fixed length.
     [Fact]

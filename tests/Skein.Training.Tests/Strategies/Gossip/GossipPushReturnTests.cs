@@ -1,4 +1,3 @@
-using Microsoft.Extensions.Logging;
 using Skein.Collectives;
 using Skein.TestKit;
 using Skein.Training.Data;
@@ -25,7 +24,7 @@ public class GossipPushReturnTests
         const int Steps = 16;
         var trains = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         var left = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
-        var log = new Signals(Asks);
+        var log = new LogSignals(Asks);
         float[] initial = Models.Parameters(Models.Mlp(1));
         Run[] runs = await Peers.Run(4, async place =>
         {
@@ -37,7 +36,8 @@ public class GossipPushReturnTests
                 await trains.Task.WaitAsync(Patience);
             }
 
-            using GossipPush strategy = await GossipPush.JoinAsync(place.Rank == 0 ? place with { Logger = log } : place);
+            // With equal shares, rank 0 trains in every step, and so admits at a known one.
+            using GossipPush strategy = await GossipPush.JoinAsync(place with { Logger = log }, new() { EqualShares = true });
             using nn.Module<Tensor, Tensor> model = Models.Mlp(1 + place.Rank);
             if (place.Rank != Back) strategy.Attach(model);
             await left.Task.WaitAsync(Patience);
@@ -54,9 +54,9 @@ public class GossipPushReturnTests
         Assert.All(runs, run => Assert.Equal((4, 4), (run.Finished, run.Rows)));
         Assert.Equal([1, 0, 0, 0], runs.Select(static run => run.Restarts));
 
-        // Let in after rank 0's fourth step, so that it begins with the fifth, which is the second epoch's first.
+        // Let in during rank 0's fourth step, with which it begins.
         StepInfo first = runs[Back].FirstStep!.Value;
-        Assert.Equal((5, 1), (first.Step, first.Epoch));
+        Assert.Equal((4, 0), (first.Step, first.Epoch));
         Assert.Equal(Steps, runs[Back].Steps);
     }
 
@@ -153,7 +153,7 @@ public class GossipPushReturnTests
                 if (former.IsCompleted) cancellation.Cancel();
             }, cancellation.Token);
             PeerLostException error = await Assert.ThrowsAsync<PeerLostException>(() => former);
-            Assert.StartsWith("rank 0 was lost (its connection ended)", error.Message, StringComparison.Ordinal);
+            Assert.StartsWith("rank 2 was dropped", error.Message, StringComparison.Ordinal);
             return run;
         });
         Assert.Equal(1, runs[0].Restarts);
@@ -165,7 +165,7 @@ public class GossipPushReturnTests
     public async Task One_that_is_lost_while_it_comes_back_holds_up_nobody()
     {
         const string Gone = "rank 2 disconnected before it could rejoin";
-        var log = new Signals(Asks, Gone);
+        var log = new LogSignals(Asks, Gone);
         var waits = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         Run?[] runs = await Peers.Run(3, async place =>
         {
@@ -342,29 +342,5 @@ public class GossipPushReturnTests
 
         int rows = strategy.Gather([1]).Length;
         return new Run(Models.Parameters(model), strategy.Weight, strategy.WorldSize, rows, strategy.Restarts, first, last);
-    }
-
-    /// <summary>Lets a test wait for log messages that start with one of the given texts.</summary>
-    private sealed class Signals(params string[] messages) : ILogger
-    {
-        private readonly Dictionary<string, TaskCompletionSource> logged = messages.ToDictionary(
-            static message => message, static _ => new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously));
-
-        public void WaitFor(string message) => logged[message].Task.WaitAsync(Patience).GetAwaiter().GetResult();
-
-        public IDisposable? BeginScope<TState>(TState state)
-            where TState : notnull => null;
-
-        public bool IsEnabled(LogLevel logLevel) => true;
-
-        public void Log<TState>(
-            LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter)
-        {
-            string line = formatter(state, exception);
-            foreach ((string message, TaskCompletionSource signal) in logged)
-            {
-                if (line.StartsWith(message, StringComparison.Ordinal)) signal.TrySetResult();
-            }
-        }
     }
 }

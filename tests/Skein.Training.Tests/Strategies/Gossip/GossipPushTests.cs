@@ -143,7 +143,7 @@ public class GossipPushTests
             await Assert.ThrowsAnyAsync<OperationCanceledException>(() => trainer.FitAsync(data, 1_000_000, cancellation.Token));
             return steps;
         });
-        Assert.Equal(8, last[1]);
+        Assert.InRange(Assert.Single(last.Distinct()), 8, long.MaxValue);
     }
 
     [Fact]

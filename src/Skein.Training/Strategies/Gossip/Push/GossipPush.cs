@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
@@ -7,7 +6,6 @@ using Skein.Collectives.Rendezvous;
 using Skein.Training.Compression;
 using Skein.Training.Data;
 using static TorchSharp.torch;
-using LeavingReason = Skein.Collectives.Rendezvous.LeavingReason;
 using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
 namespace Skein.Training;
@@ -15,78 +13,78 @@ namespace Skein.Training;
 /// <summary>
 /// Asynchronous stochastic gradient push (Assran et al. 2019, algorithm 1, with overlap). Every rank has its own optimizer, parameters x
 /// and push-sum weight w. After each step it sends half of both to one peer in the background, adds what it has received, and computes the
-/// next gradients at x / w. Ranks never wait for each other during training.
+/// next gradients at x / w. Ranks wait for each other only to validate, to save and to finish, and then average their models exactly.
 /// </summary>
 /// <remarks>
-/// Training survives the failure of any rank except rank 0, which coordinates the final average; a failed rank's x and w are lost. A
-/// restarted rank rejoins the first fit at rank 0's step, with rank 0's model and half of its x and w (which preserves the sums), and with
-/// a fresh optimizer. After a fit, <see cref="Rank"/> and <see cref="WorldSize"/> count only the ranks that finished, which all have the
-/// same parameters. A step's loss covers only this rank's samples, before the update. Use one instance per process. Checkpoints do not
-/// block: they hold rank 0's x / w, optimizer and step, and all ranks resume from them with w = 1. Not deterministic. Not thread-safe.
-/// <para>The weight w starts at 1. A rank scales its optimizer's update by w before adding it to x; the paper omits this factor, without
-/// which a rank with little weight takes oversized steps. A rank skips sending while its previous message is in flight or w is below 0.75.
-/// An undelivered message returns to its sender, so Σx and Σw are conserved, and the final model is Σx / Σw.</para>
-/// <para>After a failure, ranks send to their next surviving neighbour. To make up for lost weight, a rank whose w stays below 0.75 for at
-/// least 16 steps and one second rescales x and w so that w = 1. A restarted rank replaces any earlier process of that rank, even a hung
-/// one. With a Redis store, a rank that is too late to rejoin waits until the timeout.</para>
+/// Under a <see cref="Trainer"/>, each rank takes its next part of a global batch from a queue on rank 0, so faster ranks train more, and
+/// steps and schedules count the whole job's batches. A step's loss covers only this rank's samples, before the update. Checkpoints hold
+/// the mean model and rank 0's optimizer. Use one instance per process. Not deterministic. Not thread-safe.
+/// <para>The weight w starts at 1. A rank skips sending while its previous message is in flight or w is below 0.75. While w is below 1, it
+/// defers a part of each update until more weight arrives; in the paper, such a rank takes oversized steps. An undelivered message returns
+/// to its sender, so Σx and Σw are conserved, and the mean model is Σx / Σw.</para>
+/// <para>Training survives the failure of any rank except rank 0, and drops a rank that keeps the others waiting for the timeout without
+/// progress. A failed rank's x and w are lost. To make up for that, a rank whose w stays below 0.75 for at least 16 steps and one second
+/// rescales x and w so that w = 1. <see cref="Rank"/> and <see cref="WorldSize"/> count the ranks that were alive when they last met.
+/// </para>
+/// <para>A restarted rank rejoins the first fit at rank 0's step, with rank 0's model and half of its x and w, and with a fresh optimizer.
+/// It replaces any earlier process of that rank, even a hung one. With a Redis store, a rank that is too late to rejoin waits until the
+/// timeout.</para>
 /// </remarks>
-public sealed class GossipPush : Strategy
+public sealed partial class GossipPush : Strategy
 {
-    // While nobody is lost, a low weight passes: the rest of the mass is somewhere, and comes.
-    private const int MostStepsWithLittle = 16;
-    private static readonly TimeSpan LongestWithLittle = TimeSpan.FromSeconds(1);
+    // A longer sum takes several rounds, because a frame's length is limited.
+    private const int MostValuesPerRound = 1 << 17;
 
     private readonly PushNetwork network;
     private readonly GossipOptions options;
-    private readonly IReadOnlyList<int> neighbours;
     private nn.Module? model;
     private FlatParameters? parameters;
-    private PushSum? sum;
-    private PushReceiver? receiver;
-    private PushSender? sender;
+    private PushExchange? exchange;
     private Meeting? meeting;
     private MeetingHost? host;
     private float[] own = [];
     private float[] change = [];
-    private int[] finished;
+
+    // The ranks at the latest meeting, and at the start of the latest fit.
+    private int[] living;
+    private int[] workers;
     private StepOutcome last;
-    private long steps;
-    private long beganAt;
-    private int stepsWithLittle;
-    private long littleSince;
+
+    // The job's step at which this rank has begun the latest fit.
+    private long firstStep;
     private bool comesBack;
     private bool isOwnLoop;
+    private bool hasUpdates;
     private volatile bool training;
-    private volatile bool anyLost;
 
     private GossipPush(PushNetwork network, GossipOptions options)
     {
         this.network = network;
         this.options = options;
-        neighbours = options.Topology.Neighbours(network.WorldSize, options.Seed)[network.Rank];
-        finished = [.. Enumerable.Range(0, network.WorldSize)];
+        living = workers = [.. Enumerable.Range(0, network.WorldSize)];
         network.PeerLost += Report;
         AveragesParameters = true;
         Others = new Peers(this);
+        Queue = new StepQueue(this);
     }
 
     /// <inheritdoc/>
-    public override int Rank => Array.IndexOf(finished, network.Rank);
+    public override int Rank => Array.IndexOf(living, network.Rank);
 
     /// <inheritdoc/>
-    public override int WorldSize => finished.Length;
+    public override int WorldSize => living.Length;
 
     /// <summary>The bytes that this rank has pushed to others.</summary>
-    public long BytesSent => sender?.BytesSent ?? 0;
+    public long BytesSent => exchange?.BytesSent ?? 0;
 
     /// <summary>
-    /// The RMS distance of the ranks' parameters (each divided by its push-sum weight) from their mean at the end of the last fit; NaN
-    /// until a fit has ended.
+    /// The RMS distance of the ranks' parameters (each divided by its push-sum weight) from their mean before the latest exact average,
+    /// as at the end of a fit; NaN until then.
     /// </summary>
     public double ConsensusDistance { get; private set; } = double.NaN;
 
     /// <summary>
-    /// The sum of the push-sum weights at the end of the last fit, which equals the world size if no rank failed; NaN until then.
+    /// The sum of the push-sum weights at the latest exact average, which equals the world size if no rank failed; NaN until then.
     /// </summary>
     public double Weight { get; private set; } = double.NaN;
 
@@ -132,19 +130,16 @@ public sealed class GossipPush : Strategy
         parameters = new FlatParameters(model, OptimizedOf);
         own = parameters.NewVector();
         change = parameters.NewVector();
-        sum = new PushSum(own);
-        receiver = new PushReceiver(network, sum);
-        sender = new PushSender(network, sum, step => options.Topology.OutNeighbour(network.Rank, step, network.WorldSize, neighbours));
-        int longest = Math.Max(FinalAverage.MaximumLength(parameters.Length, network.WorldSize), ModelState.MaximumLength(model));
-        longest = Math.Max(longest, checked((1 << 20) + (network.WorldSize * network.WorldSize * Unsafe.SizeOf<Delivery>())));
-        network.Accept(ConnectionPurpose.Gossip, receiver.ServeAsync);
+        exchange = new PushExchange(network, options, parameters.Length);
+        int longest = Math.Max(exchange.MaximumLength, ModelState.MaximumLength(model));
+        longest = Math.Max(longest, (MostValuesPerRound + network.WorldSize) * sizeof(double));
         host = network.Rank == 0 ? new MeetingHost(network, longest) : null;
         meeting = host ?? (Meeting)MeetingGuest.JoinAsync(network, longest, CancellationToken.None).Block();
-        (steps, double weight) = ModelState.Unify(meeting, model);
+        (firstStep, double weight) = ModelState.Unify(meeting, model);
         parameters.Read(own);
-        sum.Begin(own, weight);
+        exchange.Sum.Begin(own, weight);
         // The others wait for who was let in at the end, even when no step is left.
-        if (steps > 0) training = comesBack = anyLost = true;
+        if (firstStep > 0) training = comesBack = true;
         this.model = model;
     }
 
@@ -152,9 +147,10 @@ public sealed class GossipPush : Strategy
     protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
         // Who comes back is told rank 0's step from the beginning of the training, which may have gone on from a checkpoint.
-        if (!comesBack) beganAt = steps - at.TotalSteps;
-        meeting?.ForgetFinish();
-        return new FitStart(at, at.After(comesBack ? steps - at.TotalSteps : 0, sampler));
+        if (comesBack) return new FitStart(at, at.After(firstStep - at.TotalSteps, sampler));
+        firstStep = at.TotalSteps;
+        workers = living;
+        return new FitStart(at, at);
     }
 
     /// <inheritdoc/>
@@ -178,9 +174,9 @@ public sealed class GossipPush : Strategy
         comesBack = false;
         isOwnLoop = step.Batch is null;
         meeting!.ThrowIfLost();
-        if (step.StopRequested) meeting.Request(step.Batch?.Requests ?? ControlRequests.Cancel);
+        if (step.StopRequested && isOwnLoop) meeting.RequestStop();
         if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
-        bool stop = meeting.Requests != ControlRequests.None;
+        bool stop = step.StopRequested || meeting.IsStopRequested;
         long start = Stopwatch.GetTimestamp();
         parameters!.Read(own);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
@@ -188,14 +184,12 @@ public sealed class GossipPush : Strategy
         start = Stopwatch.GetTimestamp();
         parameters.Read(change);
         TensorPrimitives.Subtract(change, own, change);
-        sum!.Step(change);
-        if (network.WorldSize > 1) sender!.Push(steps);
-        steps++;
-        if (anyLost) TakeCareOfLittle();
-        sum.Fold(own);
+        exchange!.Mix(change, own);
+        hasUpdates = true;
         parameters.Write(own);
         GiveParameters();
-        if (host is { IsAsked: true }) host.Admit(Welcome);
+        meeting.ReportProgress();
+        if (isOwnLoop && host is { IsAsked: true }) host.Admit((peer, fingerprint) => Welcome(peer, fingerprint, StartedSteps));
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         return last with { Stop = stop };
     }
@@ -204,29 +198,42 @@ public sealed class GossipPush : Strategy
     protected internal override void Finish()
     {
         if (!training) return;
-        long start = Stopwatch.GetTimestamp();
-        AverageAll();
-        parameters!.Write(own);
-        GiveParameters();
-        sum!.Begin(own);
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
+        EndAdmission();
+        AverageModels();
+        training = false;
     }
 
-    /// <summary>Leaves the mean of those that finish in <see cref="own"/>.</summary>
-    private void AverageAll()
+    private void EndAdmission()
     {
         comesBack = false;
         host?.Close(ModelState.TooLate(
             "this rank rejoined too late: rank 0 has already finished its first fit, and the other ranks continue without it"));
-        sender!.Drain();
-        WaitForMessages();
-        meeting!.ForgetStop();
-        double weight = sum!.TakeAll(own);
-        byte[] answer = meeting.Round("the final average", FinalAverage.Encode(own, weight), all => FinalAverage.Answer(all, own.Length));
-        FinalAverage average = FinalAverage.Decode(answer, own.Length, network.WorldSize);
-        training = false;
-        (ConsensusDistance, Weight, finished) = (average.Distance, average.Weight, average.Finished);
-        average.Mean.CopyTo(own, 0);
+    }
+
+    /// <summary>Waits for the other ranks, and gives the model their mean. Collective.</summary>
+    private void AverageModels()
+    {
+        long start = Stopwatch.GetTimestamp();
+        if (TryAverage())
+        {
+            parameters!.Write(own);
+            GiveParameters();
+        }
+
+        CommunicationTime += Stopwatch.GetElapsedTime(start);
+    }
+
+    /// <summary>Leaves the ranks' mean in <see cref="own"/>; returns false if no rank has stepped since the last one. Collective.</summary>
+    private bool TryAverage()
+    {
+        bool areEqual = meeting!.CombineFlags("a pause of training", hasUpdates ? 1 : 0) == 0;
+        if (areEqual) return false;
+        FinalAverage average = exchange!.Average(meeting, own);
+        ConsensusDistance = average.Distance;
+        Weight = average.Weight;
+        living = average.Finished;
+        hasUpdates = false;
+        return true;
     }
 
     /// <inheritdoc/>
@@ -242,22 +249,35 @@ public sealed class GossipPush : Strategy
     protected internal override void Sum(Span<double> values)
     {
         CheckFitted();
-        int length = values.Length;
-        byte[] answer = meeting!.Round("a sum", MemoryMarshal.AsBytes(values).ToArray(), all =>
+        for (int start = 0; start < values.Length; start += MostValuesPerRound)
         {
-            var total = new double[length];
-            foreach (byte[] bytes in all.OfType<byte[]>()) TensorPrimitives.Add(total, MemoryMarshal.Cast<byte, double>(bytes), total);
-            return MemoryMarshal.AsBytes(total.AsSpan()).ToArray();
-        });
-        MemoryMarshal.Cast<byte, double>(answer).CopyTo(values);
+            SumInOneRound(values.Slice(start, Math.Min(MostValuesPerRound, values.Length - start)));
+        }
     }
 
     /// <inheritdoc/>
     protected override double[][] GatherValues(ReadOnlySpan<double> values)
     {
-        // Ranks that were lost have left zeros, also in front.
-        double[][] all = base.GatherValues([1, .. values]);
-        return [.. all.Where(static row => row[0] > 0).Select(static row => row[1..])];
+        // A lost rank leaves zeros, also in place of this mark.
+        double[] marked = [1, .. values];
+        var all = new double[network.WorldSize * marked.Length];
+        marked.CopyTo(all, network.Rank * marked.Length);
+        Sum(all);
+        return [.. all.Chunk(marked.Length).Where(static row => row[0] > 0).Select(static row => row[1..])];
+    }
+
+    private void SumInOneRound(Span<double> values)
+    {
+        int length = values.Length;
+        byte[] answer = meeting!.Round("a sum", MemoryMarshal.AsBytes(values).ToArray(), all =>
+        {
+            var total = new double[length];
+            foreach (byte[] bytes in all.OfType<byte[]>()) TensorPrimitives.Add(total, MemoryMarshal.Cast<byte, double>(bytes), total);
+            return [.. all.Select(static bytes => (byte)(bytes is null ? 0 : 1)), .. MemoryMarshal.AsBytes(total.AsSpan())];
+        });
+        MemoryMarshal.Cast<byte, double>(answer.AsSpan(network.WorldSize)).CopyTo(values);
+        // The first fit keeps a place for every rank, since any may rejoin it.
+        if (training || StartedSteps > 0) living = [.. Enumerable.Range(0, network.WorldSize).Where(rank => answer[rank] != 0)];
     }
 
     /// <inheritdoc/>
@@ -267,7 +287,7 @@ public sealed class GossipPush : Strategy
         if (training && isOwnLoop && host is not null) WaitForOthers();
         training = false;
         network.PeerLost -= Report;
-        if (sender is not null) await sender.DisposeAsync().ConfigureAwait(false);
+        if (exchange is not null) await exchange.StopPushingAsync().ConfigureAwait(false);
         if (meeting is not null) await meeting.DisposeAsync().ConfigureAwait(false);
         await network.DisposeAsync().ConfigureAwait(false);
     }
@@ -276,7 +296,8 @@ public sealed class GossipPush : Strategy
     {
         try
         {
-            AverageAll();
+            EndAdmission();
+            TryAverage();
         }
         catch (SkeinException error)
         {
@@ -287,7 +308,7 @@ public sealed class GossipPush : Strategy
     /// <inheritdoc/>
     protected override void Dispose(bool disposing)
     {
-        if (disposing) receiver?.Dispose();
+        if (disposing) exchange?.Dispose();
         base.Dispose(disposing);
     }
 
@@ -303,14 +324,14 @@ public sealed class GossipPush : Strategy
 
         if (training) return;
         parameters.Read(own);
-        sum!.Begin(own);
+        exchange!.Sum.Begin(own);
     }
 
-    private (byte[] Answer, bool Admitted) Welcome(int peer, byte[] fingerprint)
+    private (byte[] Answer, bool Admitted) Welcome(int peer, byte[] fingerprint, long step)
     {
         (byte[] answer, bool admitted) =
-            ModelState.Welcome(model!, peer, fingerprint, () => new Admission(steps - beganAt, sum!.GiveHalf()));
-        if (admitted) network.Options.Logger.LogWarning("rank {Peer} rejoined at step {Step}", peer, steps + 1);
+            ModelState.Welcome(model!, peer, fingerprint, () => new Admission(step, exchange!.Sum.GiveHalf()));
+        if (admitted) network.Options.Logger.LogWarning("rank {Peer} rejoined at step {Step}", peer, step + 1);
         return (answer, admitted);
     }
 
@@ -327,65 +348,9 @@ public sealed class GossipPush : Strategy
         }
     }
 
-    /// <summary>Those who were lost may have taken so much that no one who is left has enough to share.</summary>
-    private void TakeCareOfLittle()
-    {
-        if (sum!.Weight >= PushSum.LeastToShare) stepsWithLittle = 0;
-        else if (stepsWithLittle++ == 0) littleSince = Stopwatch.GetTimestamp();
-        if (stepsWithLittle < MostStepsWithLittle || Stopwatch.GetElapsedTime(littleSince) < LongestWithLittle) return;
-        sum.Rescale();
-        stepsWithLittle = 0;
-    }
-
-    /// <summary>All stop pushing, and each takes in what the others say they have sent to it.</summary>
-    private void WaitForMessages()
-    {
-        int peers = network.WorldSize;
-        byte[] answer = meeting!.Round("the end of training", MemoryMarshal.AsBytes(sender!.Delivered).ToArray(), all =>
-        {
-            var table = new Delivery[peers * peers];
-            for (int peer = 0; peer < peers; peer++)
-            {
-                if (all[peer] is { } bytes) MemoryMarshal.Cast<byte, Delivery>(bytes).CopyTo(table.AsSpan(peer * peers, peers));
-            }
-
-            return MemoryMarshal.AsBytes(table.AsSpan()).ToArray();
-        });
-        ReadOnlySpan<Delivery> table = MemoryMarshal.Cast<byte, Delivery>(answer);
-        for (int peer = 0; peer < peers; peer++)
-        {
-            Delivery here = table[(peer * peers) + network.Rank];
-            // What went to a process of this rank that was lost will not come.
-            if (here.Incarnation == network.Incarnation) receiver!.WaitFor(peer, here.Count);
-        }
-    }
-
     private void Report(int peer)
     {
-        anyLost = true;
         if (!training || network.Rank != 0) return;
         network.Options.Logger.LogWarning("rank {Peer} was lost{Reason}; training continues without it", peer, network.ReasonOf(peer));
-    }
-
-    /// <summary>The others, with whom this rank has no step in common.</summary>
-    private sealed class Peers(GossipPush push) : IOtherRanks
-    {
-        public IReadOnlyList<ProcessGroup> Groups => [];
-
-        public string? Difference(string[] facts) => null;
-
-        public void ExplainLeaving(Exception? error) =>
-            push.meeting?.ExplainLeaving(error is null ? "" : LeavingReason.Of(error, push.network.Options.Secret));
-
-        // Who comes back into a fit has missed this round, and needs no checkpoint.
-        public long OfFirst(long own) =>
-            push.comesBack ? own : new FrameReader(push.meeting!.Round(
-                "a broadcast from rank 0", [], _ => BitConverter.GetBytes(own))).ReadInt64();
-
-        public ControlRequests OfAny(ControlRequests own)
-        {
-            push.meeting!.Request(own);
-            return push.meeting.TakeRequests();
-        }
     }
 }

@@ -1,24 +1,33 @@
+using System.Diagnostics;
 using System.Text;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 
 namespace Skein.Training;
 
 /// <summary>
-/// The meeting of peers that push, before and after training: all come to rank 0, which answers everyone alike. Peers that are lost are not
-/// waited for; rank 0 has to stay. Called by one thread.
+/// The collectives of peers that push: all come to rank 0, which answers everyone alike. A peer is waited for as long as it reports
+/// progress, and a lost one not at all; rank 0 has to stay. Called by one thread.
 /// </summary>
 internal abstract class Meeting : IAsyncDisposable
 {
     private protected const byte Bring = 1;
-    private protected const byte RequestFrame = 2;
+    private protected const byte Stop = 2;
     private protected const byte Lost = 3;
     private protected const byte Alive = 4;
     private protected const byte Leaving = 5;
+    private protected const byte Progress = 6;
+    private protected const byte Chunk = 7;
+    private protected const byte Dropped = 8;
+    private protected const byte Ping = 9;
+
+    private const int ReportsPerTimeout = 20;
 
     // A process that ends of its error may do so at once.
     private static readonly TimeSpan ToSayWhy = TimeSpan.FromSeconds(1);
 
-    private int requests;
+    private volatile bool isStopRequested;
+    private long reportedAt = Stopwatch.GetTimestamp();
 
     private protected Meeting(PushNetwork network, int maximumLength)
     {
@@ -26,8 +35,8 @@ internal abstract class Meeting : IAsyncDisposable
         MaximumLength = checked(maximumLength + 64);
     }
 
-    /// <summary>The requests of all peers that have been received.</summary>
-    public ControlRequests Requests => (ControlRequests)Volatile.Read(ref requests);
+    /// <summary>Whether the custom training loop of any peer has asked to stop.</summary>
+    public bool IsStopRequested { get => isStopRequested; private protected set => isStopRequested = value; }
 
     private protected PushNetwork Network { get; }
 
@@ -37,32 +46,36 @@ internal abstract class Meeting : IAsyncDisposable
     /// <summary>The rounds so far: all peers have the same ones in the same order, but for those before they came.</summary>
     private protected long Rounds { get; set; }
 
-    /// <summary>Tells all peers what one wants, unless that is known. From any thread.</summary>
-    public void Request(ControlRequests wanted)
+    /// <summary>Asks all peers to stop, unless that is known. From any thread.</summary>
+    public void RequestStop()
     {
-        if (Hear(wanted)) _ = Send(Frame(RequestFrame, (long)Requests));
+        if (!Interlocked.Exchange(ref isStopRequested, true)) _ = Send(Frame(Stop, 0));
     }
 
-    /// <summary>Returns and clears the requests; a cancellation stays.</summary>
-    public ControlRequests TakeRequests() => (ControlRequests)Interlocked.And(ref requests, (int)ControlRequests.Cancel);
+    /// <summary>Restarts the timeout of the peers that wait for this one. Most calls send nothing.</summary>
+    public void ReportProgress()
+    {
+        if (Stopwatch.GetElapsedTime(reportedAt) < Network.Options.Timeout / ReportsPerTimeout) return;
+        reportedAt = Stopwatch.GetTimestamp();
+        _ = Send(Frame(Progress, 0));
+    }
 
-    /// <summary>Forgets an earlier fit's request to finish, which a peer may have echoed after it was taken.</summary>
-    public void ForgetFinish() => Interlocked.And(ref requests, ~(int)ControlRequests.Finish);
-
-    /// <summary>
-    /// Tells why this peer may be lost soon; an empty reason takes it back. Returns when it is on its way, or after a second.
-    /// </summary>
-    public void ExplainLeaving(string reason) => Send(Frame(Leaving, 0, content: Encoding.UTF8.GetBytes(reason))).Wait(ToSayWhy);
+    /// <summary>Tells why this peer may be lost soon; null takes it back. Returns when it is on its way, or after a second.</summary>
+    public void ExplainLeaving(Exception? error)
+    {
+        string reason = error is null ? "" : LeavingReason.Of(error, Network.Options.Secret);
+        Send(Frame(Leaving, error is DivergenceException ? 1 : 0, content: Encoding.UTF8.GetBytes(reason))).Wait(ToSayWhy);
+    }
 
     /// <summary>
     /// A wish to stop is not for the next fit. Called between the two rounds at a fit's end: all requests have come before the
     /// first one's answer, and nobody is in the next fit before the second one's.
     /// </summary>
-    public void ForgetStop() => Volatile.Write(ref requests, 0);
+    public void ForgetStop() => isStopRequested = false;
 
     /// <summary>Ends training without rank 0, which would otherwise go on to the end in vain.</summary>
     /// <exception cref="Skein.Collectives.PeerLostException">Rank 0 is lost.</exception>
-    public virtual void ThrowIfLost() { }
+    public virtual void ThrowIfLost() => Network.ThrowIfAbandoned();
 
     /// <summary>Brings something to a round, and gives rank 0's answer.</summary>
     /// <param name="what">What the round is for, in errors.</param>
@@ -71,17 +84,22 @@ internal abstract class Meeting : IAsyncDisposable
     /// <exception cref="Skein.Collectives.SkeinException">Somebody did not come in time, or rank 0 is lost.</exception>
     public abstract byte[] Round(string what, byte[] mine, Func<byte[]?[], byte[]> answer);
 
+    /// <summary>Returns the bitwise OR of all peers' flags, in one round.</summary>
+    public int CombineFlags(string what, int local)
+    {
+        byte[] answer = Round(what, BitConverter.GetBytes(local), static all =>
+            BitConverter.GetBytes(all.OfType<byte[]>().Aggregate(0, static (union, flags) => union | new FrameReader(flags).ReadInt32())));
+        return new FrameReader(answer).ReadInt32();
+    }
+
     /// <inheritdoc/>
     public abstract ValueTask DisposeAsync();
-
-    /// <returns>True if it is news.</returns>
-    private protected bool Hear(ControlRequests wanted) => !((ControlRequests)Interlocked.Or(ref requests, (int)wanted)).HasFlag(wanted);
 
     /// <summary>Sends a frame to those whom this peer is connected with; ends when it is out, or they are gone.</summary>
     private protected abstract Task Send(byte[] frame);
 
     /// <param name="kind">What is said.</param>
-    /// <param name="number">Of the round, or of the rank that is lost or alive; or the requests.</param>
+    /// <param name="number">Of the round, or of the rank that is lost or alive; or 1 if the leaving peer has diverged.</param>
     /// <param name="incarnation">Which process of that rank.</param>
     /// <param name="content">What is brought, or answered.</param>
     internal static byte[] Frame(byte kind, long number, long incarnation = 0, ReadOnlySpan<byte> content = default)

@@ -1,18 +1,28 @@
+using System.Collections.Concurrent;
+using System.Diagnostics;
 using System.Text;
-using System.Threading.Channels;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 
 namespace Skein.Training;
 
 /// <summary>The side of a meeting of all ranks but 0.</summary>
 internal sealed class MeetingGuest : Meeting
 {
-    private const string ConnectionEnded = "its connection ended";
-
     private readonly FrameConnection host;
-    private readonly Channel<(long Round, byte[] Content)> answers = Channel.CreateUnbounded<(long, byte[])>();
+    private readonly ConcurrentQueue<(long Round, byte[] Content)> answers = new();
+    private readonly ConcurrentQueue<ChunkGrant> grants = new();
+    private readonly SemaphoreSlim changed = new(0);
     private readonly Task receiving;
+    private long heardAt;
+    private bool hasTimedOut;
+
+    // Why the connection has ended; null while it is open.
+    private volatile string? ending;
+    private volatile bool awaitsPing;
+    private volatile bool isDropped;
+    private volatile bool hasHostDiverged;
 
     private MeetingGuest(PushNetwork network, int maximumLength, PeerStream stream)
         : base(network, maximumLength)
@@ -20,6 +30,12 @@ internal sealed class MeetingGuest : Meeting
         host = new FrameConnection(stream, MaximumLength);
         receiving = Task.Run(ReceiveAsync);
     }
+
+    /// <summary>Whether the job has ended with rank 0, and this rank's model is worth saving in its place.</summary>
+    public bool MustSave => (hasTimedOut || ending is not null) && !isDropped && !hasHostDiverged;
+
+    /// <summary>The number of grants that <see cref="ReceiveGrant"/> would return without waiting.</summary>
+    public int ArrivedGrants => grants.Count;
 
     /// <summary>Waits until rank 0 is there.</summary>
     public static async Task<MeetingGuest> JoinAsync(PushNetwork network, int maximumLength, CancellationToken cancellationToken)
@@ -31,7 +47,8 @@ internal sealed class MeetingGuest : Meeting
     /// <inheritdoc/>
     public override void ThrowIfLost()
     {
-        if (receiving.IsCompleted) throw Gone("training", ConnectionEnded);
+        base.ThrowIfLost();
+        if (ending is { } reason) throw Gone("training", reason);
     }
 
     /// <inheritdoc/>
@@ -39,26 +56,19 @@ internal sealed class MeetingGuest : Meeting
     {
         long round = Rounds++;
         _ = host.SendAsync(Frame(Bring, round, content: mine));
-        TimeSpan limit = Network.Options.Timeout;
-        try
-        {
-            (long Round, byte[] Content) got = answers.Reader.ReadAsync().AsTask().WaitAsync(limit).Block();
-            // Who comes later is told in its first round at which one the others are.
-            if (round == 0) Rounds = got.Round + 1;
-            return got.Round == Rounds - 1 ? got.Content : throw Gone(what, $"it answered round {got.Round} instead of {round}");
-        }
-        catch (TimeoutException error)
-        {
-            throw new CollectiveTimeoutException(
-                $"rank {Network.Rank} waited {limit.TotalSeconds:0.###} s for rank 0 in {what}; rank 0 may itself be waiting for another "
-                + "rank",
-                error);
-        }
-        catch (ChannelClosedException error)
-        {
-            throw Gone(what, error.InnerException?.Message ?? ConnectionEnded);
-        }
+        (long answered, byte[] content) = WaitFor(answers, what);
+        // Who comes later is told in its first round at which one the others are.
+        if (round == 0) Rounds = answered + 1;
+        return answered == Rounds - 1 ? content : throw Gone(what, $"it answered round {answered} instead of {round}");
     }
+
+    /// <summary>Asks rank 0 for a chunk, without waiting.</summary>
+    public void RequestChunk(ChunkRequest request) => _ = host.SendAsync(Frame(Chunk, 0, content: ChunkMessages.Encode(request)));
+
+    /// <summary>Waits for the answer to the oldest <see cref="RequestChunk"/>.</summary>
+    public ChunkGrant ReceiveGrant() => WaitFor(grants, "training");
+
+    public void DiscardGrants() => grants.Clear();
 
     /// <inheritdoc/>
     public override async ValueTask DisposeAsync()
@@ -79,34 +89,86 @@ internal sealed class MeetingGuest : Meeting
         }
     }
 
-    private PeerLostException Gone(string what, string reason) => new(
-        $"rank 0 was lost ({reason}{Network.ReasonOf(0)}) while rank {Network.Rank} needed it in {what}; stochastic gradient push survives "
-        + "the failure of any rank except 0");
+    private T WaitFor<T>(ConcurrentQueue<T> messages, string what)
+    {
+        TimeSpan limit = Network.Options.Timeout;
+        long start = Stopwatch.GetTimestamp();
+        bool hasPinged = false;
+        while (true)
+        {
+            // Read first, because rank 0 may answer and then leave.
+            string? reason = ending;
+            if (messages.TryDequeue(out T? message)) return message;
+            if (reason is not null) throw Gone(what, reason);
+            TimeSpan silence = Stopwatch.GetElapsedTime(Math.Max(start, Volatile.Read(ref heardAt)));
+            if (silence >= limit) break;
+            bool isOverdue = silence >= limit / 2;
+            if (isOverdue && !hasPinged) SendPing();
+            hasPinged = isOverdue;
+            Network.WaitBriefly(changed);
+        }
+
+        // A rank 0 that is only busy still answers a ping, and may finish the job alone.
+        if (awaitsPing) Network.MarkDropped(0);
+        hasTimedOut = true;
+        throw new CollectiveTimeoutException(
+            $"rank {Network.Rank} waited {limit.TotalSeconds:0.###} s for rank 0 in {what}, without any sign of its progress; if its "
+            + "steps take that long, raise SKEIN_TIMEOUT_SECONDS");
+    }
+
+    private void SendPing()
+    {
+        awaitsPing = true;
+        _ = Send(Frame(Ping, 0));
+    }
+
+    private PeerLostException Gone(string what, string reason) => new(isDropped
+        ? $"rank {Network.Rank} was dropped, because it made no progress or a restarted process replaced it; the job continues without it"
+        : $"rank 0 was lost ({reason}{Network.ReasonOf(0)}) while rank {Network.Rank} needed it in {what}; stochastic gradient push "
+            + "survives the failure of any rank except 0");
 
     private async Task ReceiveAsync()
     {
-        Exception? reason = null;
         try
         {
             while (await host.ReceiveAsync().ConfigureAwait(false) is { } frame)
             {
-                (byte kind, long number, long incarnation, byte[] content) = Read(frame);
-                if (kind == RequestFrame) Hear((ControlRequests)number);
-                else if (kind == Leaving) Network.Explain(0, Encoding.UTF8.GetString(content));
-                else if (kind == Bring) answers.Writer.TryWrite((number, content));
-                else if (number <= 0 || number >= Network.WorldSize)
-                {
-                    throw new InvalidDataException($"received a message about the invalid rank {number}");
-                }
-                else if (kind == Lost) Network.MarkLost((int)number, incarnation);
-                else if (kind == Alive) Network.MarkAlive((int)number, incarnation);
+                Take(frame);
+                if (changed.CurrentCount == 0) changed.Release();
             }
+
+            ending = "its connection ended";
         }
         catch (InvalidDataException error)
         {
-            reason = error;
+            ending = error.Message;
         }
 
-        answers.Writer.TryComplete(reason);
+        changed.Release();
+    }
+
+    private void Take(byte[] frame)
+    {
+        (byte kind, long number, long incarnation, byte[] content) = Read(frame);
+        if (kind is Lost or Alive or Dropped && (number <= 0 || number >= Network.WorldSize))
+        {
+            throw new InvalidDataException($"received a message about the invalid rank {number}");
+        }
+
+        if (kind == Ping) awaitsPing = false;
+        else Volatile.Write(ref heardAt, Stopwatch.GetTimestamp());
+
+        if (kind == Stop) IsStopRequested = true;
+        else if (kind == Bring) answers.Enqueue((number, content));
+        else if (kind == Chunk) grants.Enqueue(ChunkMessages.ReadGrant(content));
+        else if (kind == Lost) Network.MarkLost((int)number, incarnation);
+        else if (kind == Alive) Network.MarkAlive((int)number, incarnation);
+        else if (kind == Dropped && number == Network.Rank) isDropped = true;
+        else if (kind == Dropped) Network.MarkDropped((int)number);
+        else if (kind == Leaving)
+        {
+            hasHostDiverged = number != 0;
+            Network.Explain(0, Encoding.UTF8.GetString(content));
+        }
     }
 }

@@ -3,6 +3,7 @@ using System.Text;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 
 namespace Skein.Training;
 
@@ -33,6 +34,9 @@ internal sealed class MeetingHost : Meeting
 
     /// <summary>True if somebody waits for <see cref="Admit"/>.</summary>
     public bool IsAsked => asked;
+
+    /// <summary>Answers the requests for chunks; null until a trainer's first fit.</summary>
+    public ChunkServer? Chunks { get; set; }
 
     /// <inheritdoc/>
     public override byte[] Round(string what, byte[] mine, Func<byte[]?[], byte[]> answer)
@@ -138,11 +142,39 @@ internal sealed class MeetingHost : Meeting
                 }
             }
 
-            TimeSpan rest = limit - Stopwatch.GetElapsedTime(start);
-            if (rest > TimeSpan.Zero && changed.Wait(rest)) continue;
-            throw new CollectiveTimeoutException(
-                $"rank 0 waited {limit.TotalSeconds:0.###} s for rank {string.Join(", ", missing)} in {what}");
+            ReportProgress();
+            Network.WaitBriefly(changed);
+            if (Stopwatch.GetElapsedTime(start) < limit) continue;
+            if (!begun)
+            {
+                throw new CollectiveTimeoutException(
+                    $"rank 0 waited {limit.TotalSeconds:0.###} s for rank {string.Join(", ", missing)} in {what}");
+            }
+
+            foreach (int peer in missing) DropIfStalled(guests[peer]!, what);
         }
+    }
+
+    private void DropIfStalled(Guest guest, string what)
+    {
+        TimeSpan limit = Network.Options.Timeout;
+        if (Stopwatch.GetElapsedTime(guest.HeardAt) < limit) return;
+        Network.Options.Logger.LogWarning(
+            "rank {Peer} has made no progress for {Seconds:0.###} s while rank 0 waited in {What}, so it is dropped; if its steps take "
+            + "that long, raise SKEIN_TIMEOUT_SECONDS",
+            guest.Peer, limit.TotalSeconds, what);
+        Network.MarkDropped(guest.Peer);
+        Dismiss(guest);
+        Leave(guest);
+        Tell(Frame(Dropped, guest.Peer, guest.Incarnation));
+    }
+
+    // A process that still runs must not conclude from its closed connection that rank 0 is lost, and save.
+    private static void Dismiss(Guest guest)
+    {
+        guest.IsDismissed = true;
+        _ = guest.Connection.SendAsync(Frame(Dropped, guest.Peer, guest.Incarnation));
+        _ = guest.Connection.DisposeAsync().AsTask();
     }
 
     /// <returns>False when there is no place for it: a later process of that rank is here.</returns>
@@ -162,8 +194,7 @@ internal sealed class MeetingHost : Meeting
             }
         }
 
-        // Without its connection to rank 0 a process that still runs ends.
-        _ = former?.Connection.DisposeAsync().AsTask();
+        if (former is not null) Dismiss(former);
         if (former is { IsSeated: true } && !guest.IsSeated) SayLost(former);
         return true;
     }
@@ -172,7 +203,7 @@ internal sealed class MeetingHost : Meeting
     private void Seat(Guest guest)
     {
         Restarts++;
-        if (Requests != ControlRequests.None) _ = guest.Connection.SendAsync(Frame(RequestFrame, (long)Requests));
+        if (IsStopRequested) _ = guest.Connection.SendAsync(Frame(Stop, 0));
         foreach (Guest other in guests.OfType<Guest>().Where(other => other != guest))
         {
             _ = guest.Connection.SendAsync(Frame(other.IsSeated ? Alive : Lost, other.Peer, other.Incarnation));
@@ -185,22 +216,28 @@ internal sealed class MeetingHost : Meeting
 
     private void Take(Guest guest, byte[] frame)
     {
+        if (guest.IsDismissed) return;
+        guest.HeardAt = Stopwatch.GetTimestamp();
         (byte kind, long number, _, byte[] content) = Read(frame);
-        if (kind == RequestFrame)
-        {
-            Request((ControlRequests)number);
-            return;
-        }
+        if (kind == Stop) RequestStop();
+        else if (kind == Leaving) Network.Explain(guest.Peer, Encoding.UTF8.GetString(content));
+        else if (kind == Chunk) Grant(guest, ChunkMessages.ReadRequest(content));
+        else if (kind == Ping) _ = guest.Connection.SendAsync(Frame(Ping, 0));
+        else if (kind == Bring) Collect(guest, number, content);
+        else if (kind != Progress) throw new InvalidDataException($"rank {guest.Peer} sent a message of unknown kind {kind}");
+    }
 
-        if (kind == Leaving)
-        {
-            Network.Explain(guest.Peer, Encoding.UTF8.GetString(content));
-            return;
-        }
+    private void Grant(Guest guest, ChunkRequest request)
+    {
+        if (Chunks is null || !guest.IsSeated) throw new InvalidDataException($"rank {guest.Peer} asked for work outside a fit");
+        ChunkGrant grant = Chunks.Take(guest.Peer, request);
+        _ = guest.Connection.SendAsync(Frame(Chunk, 0, content: ChunkMessages.Encode(grant)));
+    }
 
+    private void Collect(Guest guest, long number, byte[] content)
+    {
         lock (gate)
         {
-            if (kind != Bring) throw new InvalidDataException($"rank {guest.Peer} sent a message of unknown kind {kind}");
             if (guests[guest.Peer] != guest) return;
             if (guest.Brought is not null)
             {
@@ -237,6 +274,7 @@ internal sealed class MeetingHost : Meeting
 
     private void SayLost(Guest guest)
     {
+        Chunks?.Drop(guest.Peer);
         Network.MarkLost(guest.Peer, guest.Incarnation);
         Network.Options.Logger.LogInformation("rank {Peer} disconnected from rank 0", guest.Peer);
         Tell(Frame(Lost, guest.Peer, guest.Incarnation));
@@ -267,6 +305,12 @@ internal sealed class MeetingHost : Meeting
 
         /// <summary>True if the rounds wait for it.</summary>
         public bool IsSeated { get; set; }
+
+        /// <summary>True if it has been dropped or replaced, after which its messages are ignored.</summary>
+        public bool IsDismissed { get; set; }
+
+        /// <summary>The timestamp of its latest message.</summary>
+        public long HeardAt { get; set; } = Stopwatch.GetTimestamp();
 
         /// <summary>The message that it brought to the round that is under way.</summary>
         public byte[]? Brought { get; set; }

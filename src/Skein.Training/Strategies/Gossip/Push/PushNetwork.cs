@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 
 namespace Skein.Training;
 
@@ -10,12 +11,16 @@ namespace Skein.Training;
 internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
 {
     private static readonly TimeSpan LongestConnecting = TimeSpan.FromSeconds(10);
+    private static readonly TimeSpan LongestSleep = TimeSpan.FromMilliseconds(100);
 
     private readonly Lock gate = new();
+    private readonly SortedSet<int> dropped = [];
     private readonly bool[] lost = new bool[member.Options.WorldSize];
     private readonly long[] incarnations = new long[member.Options.WorldSize];
     private readonly string[] reasons = new string[member.Options.WorldSize];
     private readonly EmulatedLink? line = member.Options.Emulation is { } network ? new EmulatedLink(network) : null;
+    private volatile string? abandonment;
+    private volatile bool hasLostPeer;
 
     /// <summary>Raised on some thread when a peer was found to be lost.</summary>
     public event Action<int>? PeerLost;
@@ -28,6 +33,35 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
 
     /// <summary>The number of this process among those of its rank: from 0, and higher each time that the rank was started again.</summary>
     public long Incarnation => member.Number;
+
+    /// <summary>Whether any process has been lost so far, including an earlier one of this rank.</summary>
+    public bool HasLostPeer => hasLostPeer || Incarnation > 0;
+
+    public bool IsAbandoned => abandonment is not null;
+
+    /// <summary>Fails this rank's current and future waits, so that it can save alone.</summary>
+    public void Abandon(string reason) => abandonment = reason;
+
+    /// <exception cref="PeerLostException">The job is abandoned.</exception>
+    public void ThrowIfAbandoned()
+    {
+        if (abandonment is { } reason) throw new PeerLostException(reason);
+    }
+
+    /// <summary>Waits a short while for a signal. The caller then checks its condition and its deadline again.</summary>
+    /// <exception cref="PeerLostException">The job is abandoned.</exception>
+    public void WaitBriefly(SemaphoreSlim signal)
+    {
+        ThrowIfAbandoned();
+        signal.Wait(LongestSleep);
+    }
+
+    /// <inheritdoc cref="WaitBriefly(SemaphoreSlim)"/>
+    public void WaitBriefly(Task signal)
+    {
+        ThrowIfAbandoned();
+        Task.WaitAny([signal], LongestSleep);
+    }
 
     /// <summary>From now on connections for a purpose go to <paramref name="handler"/>.</summary>
     /// <param name="purpose">To push is <see cref="ConnectionPurpose.Gossip"/>, to meet <see cref="ConnectionPurpose.Lifeline"/>.</param>
@@ -78,19 +112,28 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
             if (incarnation < incarnations[peer] || lost[peer]) return;
             incarnations[peer] = incarnation;
             lost[peer] = true;
+            hasLostPeer = true;
         }
 
         PeerLost?.Invoke(peer);
     }
 
+    /// <summary>Records that a peer has been given up, whose process may never end by itself.</summary>
+    public void MarkDropped(int peer)
+    {
+        lock (gate) dropped.Add(peer);
+    }
+
     /// <summary>A peer spoke, or rank 0 said that it is there.</summary>
-    /// <returns>False when a later process has taken its place.</returns>
+    /// <returns>False when a later process has taken its place, or it has been dropped.</returns>
     public bool MarkAlive(int peer, long incarnation)
     {
         lock (gate)
         {
             if (incarnation < incarnations[peer]) return false;
+            if (incarnation == incarnations[peer] && dropped.Contains(peer)) return false;
             if (incarnation > incarnations[peer]) reasons[peer] = "";
+            dropped.Remove(peer);
             incarnations[peer] = incarnation;
             lost[peer] = false;
             return true;
@@ -99,6 +142,11 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
 
     public async ValueTask DisposeAsync()
     {
+        lock (gate)
+        {
+            if (dropped.Count > 0) WorkerEvents.Report(WorkerEventKind.DroppedRanks, string.Join(' ', dropped));
+        }
+
         // Who comes back after rank 0 has ended need not wait for it.
         if (Rank == 0) await member.LeaveAsync().ConfigureAwait(false);
         await member.DisposeAsync().ConfigureAwait(false);

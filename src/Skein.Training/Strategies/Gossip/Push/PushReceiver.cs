@@ -58,11 +58,11 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum) : IDisposab
                 if (received[peer] >= count || ended[peer]) return;
             }
 
-            TimeSpan rest = network.Options.Timeout - Stopwatch.GetElapsedTime(start);
-            if (rest > TimeSpan.Zero && changed.Wait(rest)) continue;
+            network.WaitBriefly(changed);
+            if (Stopwatch.GetElapsedTime(start) < network.Options.Timeout) continue;
             throw new CollectiveTimeoutException(
                 $"rank {network.Rank} waited {network.Options.Timeout.TotalSeconds:0.###} s for the last of {count} messages of rank " +
-                $"{peer}, before the final average");
+                $"{peer}, before averaging the models");
         }
     }
 

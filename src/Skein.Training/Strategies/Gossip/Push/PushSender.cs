@@ -65,7 +65,11 @@ internal sealed class PushSender : IAsyncDisposable
     }
 
     /// <summary>Waits for the message that is under way, which each of its steps limits.</summary>
-    public void Drain() => sending.Block();
+    public void Drain()
+    {
+        while (!sending.IsCompleted) network.WaitBriefly(sending);
+        sending.Block();
+    }
 
     public async ValueTask DisposeAsync()
     {

@@ -16,6 +16,9 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     private readonly Lock gate = new();
     private readonly float[] vector = initial.ToArray();
     private readonly float[] inbox = new float[initial.Length];
+
+    // The part of this peer's updates that waits for more weight; see Step.
+    private readonly float[] deferred = new float[initial.Length];
     private double weight = 1;
     private double inboxWeight;
 
@@ -27,6 +30,7 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
         lock (gate)
         {
             TensorPrimitives.Multiply(estimate, (float)itsWeight, vector);
+            deferred.AsSpan().Clear();
             weight = itsWeight;
         }
     }
@@ -40,6 +44,7 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
         lock (gate)
         {
             TensorPrimitives.Divide(vector, (float)weight, vector);
+            deferred.AsSpan().Clear();
             weight = 1;
         }
     }
@@ -49,11 +54,11 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     {
         lock (gate)
         {
-            TensorPrimitives.Add(vector, inbox, values);
-            double all = weight + inboxWeight;
+            AddPending();
+            double all = weight;
+            vector.CopyTo(values);
             vector.AsSpan().Clear();
-            inbox.AsSpan().Clear();
-            (weight, inboxWeight) = (0, 0);
+            weight = 0;
             return all;
         }
     }
@@ -84,22 +89,24 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     {
         lock (gate)
         {
-            TensorPrimitives.Add(vector, inbox, vector);
-            weight += inboxWeight;
-            inbox.AsSpan().Clear();
-            inboxWeight = 0;
+            if (inboxWeight > 0) AddPending();
             TensorPrimitives.Divide(vector, (float)weight, estimate);
         }
     }
 
     /// <summary>
-    /// Adds to x what moves the estimate of the last <see cref="Fold"/> by <paramref name="change"/>: Assran et al. 2019,
-    /// algorithm 1, line 4, with the step times w. Without that factor the estimate of a peer with little weight would move
-    /// further than its optimizer asked for, which diverges.
+    /// Adds an update to x (Assran et al. 2019, algorithm 1, line 4). With w below 1, that would move the estimate further than the
+    /// optimizer asked for, which diverges. Only w times the update is then added, and the rest with the next weight that arrives, so that
+    /// every update counts equally in the mean.
     /// </summary>
     public void Step(ReadOnlySpan<float> change)
     {
-        lock (gate) TensorPrimitives.MultiplyAdd(change, (float)weight, vector, vector);
+        lock (gate)
+        {
+            float now = (float)Math.Min(weight, 1);
+            TensorPrimitives.MultiplyAdd(change, now, vector, vector);
+            if (now < 1) TensorPrimitives.MultiplyAdd(change, 1 - now, deferred, deferred);
+        }
     }
 
     /// <summary>Takes half of x and w out, to be sent to one other peer; the other half stays.</summary>
@@ -126,6 +133,16 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
             Halve();
             return weight;
         }
+    }
+
+    private void AddPending()
+    {
+        TensorPrimitives.Add(vector, inbox, vector);
+        TensorPrimitives.Add(vector, deferred, vector);
+        weight += inboxWeight;
+        inbox.AsSpan().Clear();
+        deferred.AsSpan().Clear();
+        inboxWeight = 0;
     }
 
     // Halves are exact in binary, so that not even rounding loses mass.

@@ -1,0 +1,30 @@
+using System.Runtime.InteropServices;
+using Skein.Core;
+
+namespace Skein.Training;
+
+/// <summary>Encodes the messages between a <see cref="ChunkClient"/> and the <see cref="ChunkServer"/> as 64-bit integers.</summary>
+internal static class ChunkMessages
+{
+    public static byte[] Encode(ChunkRequest request) => ToBytes([request.Step, request.FirstUnfinished, request.WantsMeeting ? 1 : 0]);
+
+    public static byte[] Encode(ChunkGrant grant) =>
+        ToBytes([grant.Chunk, grant.MeetingStep, grant.Next.Length, .. grant.Next, .. grant.Held]);
+
+    /// <exception cref="InvalidDataException">The message is malformed.</exception>
+    public static ChunkRequest ReadRequest(ReadOnlySpan<byte> message) => MemoryMarshal.Cast<byte, long>(message) switch
+    {
+        [>= 0 and long step, >= 0 and long firstUnfinished, long wantsMeeting] => new(step, firstUnfinished, wantsMeeting != 0),
+        _ => throw new InvalidDataException($"received a malformed request for work of {message.Length} bytes"),
+    };
+
+    /// <exception cref="InvalidDataException">The message is malformed.</exception>
+    public static ChunkGrant ReadGrant(ReadOnlySpan<byte> message) => MemoryMarshal.Cast<byte, long>(message) switch
+    {
+        [>= 0 and long chunk, long meetingStep, > 0 and long lanes, .. var chunks] when lanes <= chunks.Length =>
+            new(chunk, meetingStep, [.. chunks[..(int)lanes]], [.. chunks[(int)lanes..]]),
+        _ => throw new InvalidDataException($"rank 0 sent a malformed grant of work of {message.Length} bytes"),
+    };
+
+    private static byte[] ToBytes(ReadOnlySpan<long> numbers) => [.. MemoryMarshal.AsBytes(numbers)];
+}

@@ -1,0 +1,92 @@
+using System.Diagnostics;
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Core;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <content>The other ranks as a trainer sees them.</content>
+public sealed partial class GossipPush
+{
+    /// <summary>Agrees with the other ranks through rank 0.</summary>
+    private sealed class Peers(GossipPush push) : IOtherRanks
+    {
+        public IReadOnlyList<ProcessGroup> Groups => [];
+
+        public bool LeavesLastSaveToOthers => !push.network.IsAbandoned && push.meeting is MeetingGuest { MustSave: false };
+
+        public void Abandon(string reason) => push.network.Abandon(reason);
+
+        public string? Difference(string[] facts) => null;
+
+        public void ExplainLeaving(Exception? error) => push.meeting?.ExplainLeaving(error);
+
+        public void ReportProgress() => push.meeting!.ReportProgress();
+
+        // A rank that rejoins a fit has missed this round, and needs no checkpoint.
+        public long OfFirst(long own) =>
+            push.comesBack ? own : new FrameReader(push.meeting!.Round(
+                "a broadcast from rank 0", [], _ => BitConverter.GetBytes(own))).ReadInt64();
+
+        public ControlRequests OfAny(ControlRequests own) =>
+            (ControlRequests)push.meeting!.CombineFlags("the agreement to save or stop", (int)own);
+    }
+
+    /// <summary>Takes chunks from the queue on rank 0. Its workers are the ranks that were alive at the start of the fit.</summary>
+    private sealed class StepQueue(GossipPush push) : IStepQueue
+    {
+        private ChunkClient? client;
+
+        public int Worker => Array.IndexOf(push.workers, push.network.Rank);
+
+        public int Workers => push.workers.Length;
+
+        public bool AllowsSharing => !push.options.EqualShares;
+
+        public void Begin(bool isPinned)
+        {
+            push.training = true;
+            push.isOwnLoop = false;
+            if (!push.comesBack) push.meeting!.Round("the start of a fit", [], StartServer);
+            if (push.meeting is not MeetingGuest guest) return;
+            // Rank 0 has answered the last fit's requests before that round.
+            guest.DiscardGrants();
+            client = new ChunkClient(guest);
+
+            byte[] StartServer(byte[]?[] all)
+            {
+                push.host!.Chunks = new ChunkServer(push.workers, isPinned);
+                foreach (int lost in push.workers.Where(push.network.IsLost)) push.host.Chunks.Drop(lost);
+                return [];
+            }
+        }
+
+        public ChunkGrant Take(ChunkRequest request)
+        {
+            long start = Stopwatch.GetTimestamp();
+            // Before its first step, a fit has collectives that a restarted rank would repeat alone.
+            if (push.host is { IsAsked: true } && request.Step > 0) Admit(request.Step);
+            ChunkGrant grant = client?.Take(request) ?? push.host!.Chunks!.Take(0, request);
+            push.CommunicationTime += Stopwatch.GetElapsedTime(start);
+            return grant;
+        }
+
+        public void Meet() => push.AverageModels();
+
+        public void UpdateRejoinedRanks()
+        {
+            Tensor[] tensors = ModelState.Of(push.model!);
+            byte[] values = push.meeting!.Round(
+                "the broadcast of the best model", [], _ => push.Restarts > 0 ? TensorBytes.Read(tensors) : []);
+            if (values.Length > 0) TensorBytes.Write(tensors, values);
+        }
+
+        // No rank can have passed a collective after this step, since rank 0 has not ended it.
+        private void Admit(long step) => push.host!.Admit((peer, fingerprint) =>
+        {
+            push.host.Chunks!.Rejoin(peer, step);
+            return push.Welcome(peer, fingerprint, push.firstStep + step);
+        });
+    }
+}

@@ -1,0 +1,103 @@
+using System.Diagnostics;
+using System.Runtime.CompilerServices;
+using System.Runtime.InteropServices;
+using Skein.Collectives.Rendezvous;
+
+namespace Skein.Training;
+
+/// <summary>Mixes one rank's parameters with the others': by a push in each step, and exactly when all meet. Not thread-safe.</summary>
+internal sealed class PushExchange : IDisposable
+{
+    // While no rank is lost, a low weight is temporary: the rest of the mass is on its way.
+    private const int MostStarvedSteps = 16;
+    private static readonly TimeSpan LongestStarvation = TimeSpan.FromSeconds(1);
+
+    private readonly PushNetwork network;
+    private readonly PushReceiver receiver;
+    private readonly PushSender sender;
+    private long steps;
+    private int starvedSteps;
+    private long starvedSince;
+
+    /// <summary>Accepts the other ranks' pushes of <paramref name="length"/> parameters from now on.</summary>
+    public PushExchange(PushNetwork network, GossipOptions options, int length)
+    {
+        this.network = network;
+        IReadOnlyList<int> neighbours = options.Topology.Neighbours(network.WorldSize, options.Seed)[network.Rank];
+        Sum = new PushSum(new float[length]);
+        receiver = new PushReceiver(network, Sum);
+        sender = new PushSender(network, Sum, step => options.Topology.OutNeighbour(network.Rank, step, network.WorldSize, neighbours));
+        network.Accept(ConnectionPurpose.Gossip, receiver.ServeAsync);
+    }
+
+    public PushSum Sum { get; }
+
+    public long BytesSent => sender.BytesSent;
+
+    /// <summary>The most bytes of a message that <see cref="Average"/> exchanges with rank 0.</summary>
+    public int MaximumLength => Math.Max(
+        FinalAverage.MaximumLength(Sum.Length, network.WorldSize),
+        checked(network.WorldSize * network.WorldSize * Unsafe.SizeOf<Delivery>()));
+
+    /// <summary>Adds the optimizer's update, starts a push, and writes the parameters for the next step.</summary>
+    public void Mix(ReadOnlySpan<float> update, Span<float> parameters)
+    {
+        Sum.Step(update);
+        if (network.WorldSize > 1) sender.Push(steps++);
+        if (network.HasLostPeer) RescaleIfStarved();
+        Sum.Fold(parameters);
+    }
+
+    /// <summary>Writes the exact mean of the living ranks, from which all continue with a weight of 1. Collective.</summary>
+    public FinalAverage Average(Meeting meeting, Span<float> parameters)
+    {
+        sender.Drain();
+        WaitForMessages(meeting);
+        meeting.ForgetStop();
+        double weight = Sum.TakeAll(parameters);
+        byte[] share = FinalAverage.Encode(parameters, weight);
+        byte[] answer = meeting.Round("the average of the models", share, all => FinalAverage.Answer(all, Sum.Length));
+        FinalAverage average = FinalAverage.Decode(answer, Sum.Length, network.WorldSize);
+        average.Mean.CopyTo(parameters);
+        Sum.Begin(parameters);
+        return average;
+    }
+
+    public ValueTask StopPushingAsync() => sender.DisposeAsync();
+
+    /// <summary>Stops receiving.</summary>
+    public void Dispose() => receiver.Dispose();
+
+    /// <summary>Lost ranks may have taken so much weight that no survivor has enough to push.</summary>
+    private void RescaleIfStarved()
+    {
+        if (Sum.Weight >= PushSum.LeastToShare) starvedSteps = 0;
+        else if (starvedSteps++ == 0) starvedSince = Stopwatch.GetTimestamp();
+        if (starvedSteps < MostStarvedSteps || Stopwatch.GetElapsedTime(starvedSince) < LongestStarvation) return;
+        Sum.Rescale();
+        starvedSteps = 0;
+    }
+
+    /// <summary>Waits for every message that another rank has sent here. Collective.</summary>
+    private void WaitForMessages(Meeting meeting)
+    {
+        int peers = network.WorldSize;
+        byte[] answer = meeting.Round("the count of pushed messages", MemoryMarshal.AsBytes(sender.Delivered).ToArray(), all =>
+        {
+            var table = new Delivery[peers * peers];
+            for (int peer = 0; peer < peers; peer++)
+            {
+                if (all[peer] is { } bytes) MemoryMarshal.Cast<byte, Delivery>(bytes).CopyTo(table.AsSpan(peer * peers, peers));
+            }
+
+            return MemoryMarshal.AsBytes(table.AsSpan()).ToArray();
+        });
+        ReadOnlySpan<Delivery> table = MemoryMarshal.Cast<byte, Delivery>(answer);
+        for (int peer = 0; peer < peers; peer++)
+        {
+            Delivery here = table[(peer * peers) + network.Rank];
+            // Messages to an earlier process of this rank will not arrive.
+            if (here.Incarnation == network.Incarnation) receiver.WaitFor(peer, here.Count);
+        }
+    }
+}
