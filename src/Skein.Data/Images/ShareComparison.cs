@@ -6,6 +6,9 @@ namespace Skein.Data.Images;
 /// </summary>
 internal static class ShareComparison
 {
+    /// <summary>The difference between shares of similar size and classes.</summary>
+    public const string Appearance = "brightness, contrast or color";
+
     // A rank with less of an equal share takes noisy steps, which count as much as the others'.
     private const double SmallestShare = 0.5;
 
@@ -33,7 +36,7 @@ internal static class ShareComparison
         long[] sizes = ranks.Concat(local.Sum());
         if (sizes.Min() < SmallestShare * sizes.Average()) return "size";
         if (DifferInClasses(local, ranks)) return "their classes";
-        return Array.Exists(Measures, measure => DifferInMeasure(sample, measure)) ? "brightness, contrast or color" : null;
+        return Array.Exists(Measures, measure => DifferInMeasure(sample, measure)) ? Appearance : null;
     }
 
     private static bool DifferInClasses(long[] local, ReadingGroup ranks)

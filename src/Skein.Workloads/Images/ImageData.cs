@@ -42,11 +42,16 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
     public static ImageData Open(string path, ImageTask task, ImageAugmentation augmentation)
     {
         ImageData images = Read(path, task, augmentation);
-        if (!task.NeedsAlikeShares || images.ShareDifference is not { } difference) return images;
+        if (images.ShareDifference is not { } difference) return images;
+        // Each rank would normalize its site's appearance away, which the saved model cannot do.
+        bool harmsBatchNorm = task.NormalizesBatches && difference == ShareComparison.Appearance && !task.Group.HasLocalData;
+        if (!harmsBatchNorm && !task.NeedsAlikeShares) return images;
+
+        string harmed = harmsBatchNorm ? "batch norm" : "a lossy strategy";
         images = Read(path, task with { NeedsAllImages = true }, augmentation);
         var note = new Notice(NoticeCode.UndividedRows,
-            $"every worker reads all of {images.Name}, because their shares would differ in {difference}, which harms this strategy: "
-            + "shuffle the images into several shards for each worker, or use --strategy auto");
+            $"every worker reads all of {images.Name}, because their shares would differ in {difference}, which harms {harmed}: "
+            + "shuffle the images into several shards for each worker");
         return images with { Findings = [.. images.Findings, note], IsDivided = false };
     }
 

@@ -251,6 +251,9 @@ public sealed class StreamedImagesTests : IDisposable
         Assert.Equal(areAlike, lossy.Training.Division is not null);
         Assert.Equal(!areAlike, lossy.Findings.Any(notice => notice.Text.Contains($"differ in {difference}", StringComparison.Ordinal)));
         Assert.Equal(exact.Training.Checksum, lossy.Training.Checksum);
+
+        ImageData normed = ThreadGroup.Run(2, group => Open($"{root}/set", Streamed with { Group = group, NormalizesBatches = true }))[0];
+        Assert.Equal(difference is null or "size", normed.Training.Division is not null);
     }
 
     [Fact]
