@@ -53,6 +53,24 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
         Assert.Equal(!isDivided, $"{result}".Contains("undivided-rows", StringComparison.Ordinal));
     }
 
+    [Fact]
+    public async Task Launched_workers_of_synchronous_servers_divide_the_rows_with_the_losses_of_one()
+    {
+        const string Options = "--max-steps 10 --optimizer sgd --learning-rate 0.1 --weight-decay 0";
+        JsonElement alone = await TrainAsync(Options);
+        (int exitCode, string[] output, string[] errors) = await SkeinProcess.RunAsync(
+        [
+            "launch", "-n", "2", "--servers", "1", "--", .. SkeinProcess.Command, "train", Table, "--run-dir", Path.Combine(folder, "run"),
+            .. $"--target y --model linear --strategy parameter-server --json {Options}".Split(' '),
+        ]);
+
+        Assert.True(exitCode == 0, string.Join('\n', errors));
+        string json = output[^1][output[^1].IndexOf('{', StringComparison.Ordinal)..];
+        Assert.DoesNotContain("undivided-rows", json);
+        TrainingResult.AssertSameLosses(alone.Losses(), TrainingResult.Parse(json).Losses());
+        Assert.Equal(Auc(alone), Auc(TrainingResult.Parse(json)), 1e-4);
+    }
+
     private static double Auc(JsonElement result) => result.GetProperty("test_metrics").GetProperty("auc").GetDouble();
 
     private Task<JsonElement> TrainAsync(string options, params string[] more) =>

@@ -81,7 +81,7 @@ public static partial class Launcher
             options = options with
             {
                 Companions = [.. servers.Processes, .. options.Companions],
-                Environment = new Dictionary<string, string>(options.Environment.Append(servers.Variable)),
+                Environment = new Dictionary<string, string>(options.Environment.Concat(servers.Variables)),
             };
         }
 

@@ -8,6 +8,9 @@ namespace Skein.Hosting.ParameterServers;
 /// <summary>This node's part in the parameter servers of a launched job: on node 0 the coordinator, on each some of the servers.</summary>
 internal sealed class LaunchedServers : IAsyncDisposable
 {
+    /// <summary>The variable with the job's settings, which a rank needs before it joins, to know how it reads its data.</summary>
+    public const string SettingsVariable = "SKEIN_SERVER_SETTINGS";
+
     private static readonly TimeSpan ToReport = TimeSpan.FromSeconds(5);
 
     // Ranks that have joined hear of the job's failure, and end by themselves.
@@ -15,19 +18,18 @@ internal sealed class LaunchedServers : IAsyncDisposable
 
     private readonly ServerLaunch launch;
     private readonly IPAddress listen;
-    private readonly string coordinatorAddress;
     private readonly JobRoster roster;
     private readonly CoordinatorHost? coordinator;
     private readonly Dictionary<string, int> servers;
     private readonly List<Task> ranks = [];
 
     private LaunchedServers(
-        ServerLaunch launch, LaunchOptions options, IPAddress listen, string coordinatorAddress, JobRoster roster,
+        ServerLaunch launch, LaunchOptions options, IPAddress listen, Dictionary<string, string> variables, JobRoster roster,
         CoordinatorHost? coordinator)
     {
         this.launch = launch;
         this.listen = listen;
-        this.coordinatorAddress = coordinatorAddress;
+        Variables = variables;
         this.roster = roster;
         this.coordinator = coordinator;
         servers = launch.ListNumbers(options).ToDictionary(static server => $"server-{server}");
@@ -44,8 +46,8 @@ internal sealed class LaunchedServers : IAsyncDisposable
         Program = launch.Program,
     });
 
-    /// <summary>The variable that the members of the job have in their environment in addition.</summary>
-    public KeyValuePair<string, string> Variable => new(CoordinatorClient.AddressVariable, coordinatorAddress);
+    /// <summary>The variables that the members of the job have in their environment in addition.</summary>
+    public IReadOnlyDictionary<string, string> Variables { get; }
 
     /// <summary>Starts the coordinator on node 0, and learns on the others where it is.</summary>
     /// <exception cref="LaunchException">
@@ -73,7 +75,10 @@ internal sealed class LaunchedServers : IAsyncDisposable
             }
 
             string told = await nodes.ShareAsync("coordinator", advertised, cancellationToken).ConfigureAwait(false);
-            return new LaunchedServers(launch, options, listen, told, roster, coordinator);
+            string? ownSettings = options.NodeRank == 0 ? launch.Settings.ToJson() : null;
+            string settings = await nodes.ShareAsync("server-settings", ownSettings, cancellationToken).ConfigureAwait(false);
+            Dictionary<string, string> variables = new() { [CoordinatorClient.AddressVariable] = told, [SettingsVariable] = settings };
+            return new LaunchedServers(launch, options, listen, variables, roster, coordinator);
         }
         catch (Exception error)
         {

@@ -16,6 +16,8 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 {
     private const string ParameterServer = "parameter-server";
 
+    private readonly ServerData data = new(asked, settings);
+
     public static StrategyKind Kind { get; } = new(ParameterServer, Strategies.ParameterServer, Read);
 
     public override bool HasServers => true;
@@ -25,7 +27,11 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
     // The launcher needs the defaults that suit the data, for the servers' optimizer.
     public override bool PreparesDataOnWorkers => false;
 
-    public override bool HasGroup => server.Aggregate > 1;
+    public override bool HasGroup => server.Aggregate > 1 || data.IsReadTogether;
+
+    public override string? WhyUndivided => data.WhyUndivided;
+
+    public override bool NeedsAlikeShares => data.NeedsAlikeShares;
 
     public override bool CanValidate => !server.Balance;
 
@@ -155,9 +161,11 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
         var histogram = new long[ofShards.Max(static own => own.Count)];
         foreach ((int staleness, long seen) in ofShards.SelectMany(static own => own.Index())) histogram[staleness] += seen;
         long count = histogram.Sum();
+        // Otherwise a process group carries no gradients.
+        bool isAggregated = servers.Settings.Workers < usage.Count;
         return summary with
         {
-            Transport = summary.Transport ?? "tcp",
+            Transport = (isAggregated ? summary.Transport : null) ?? "tcp",
             // In an elastic job each worker knows its own only.
             SamplesPerSecond = servers.Settings.Elastic
                 ? usage.Sum(static rank => rank.Samples) / summary.WallSeconds

@@ -69,8 +69,8 @@ internal abstract class TrainStrategy(string name)
     /// <summary>The reason why every worker needs all samples, and the remedy; null if it does not.</summary>
     public virtual string? WhyUndivided => this switch
     {
-        { PreparesDataOnWorkers: false } =>
-            $"these workers of --strategy {Name} read independently: to divide it, use --strategy auto on processes",
+        { HasGroup: false } => $"asynchronous workers of --strategy {Name} may train any sample: to divide it, use --strategy auto",
+        { PreparesDataOnWorkers: false } => "any instance of --functions may run any worker: to divide it, train on processes",
         { Partition: not null } => "--partition deals the samples by their labels: remove it",
         _ => null,
     };

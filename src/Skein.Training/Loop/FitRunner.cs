@@ -79,7 +79,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
 
     private string? FindObstacleToLocalSteps()
     {
-        if (!source.MixesSamples) return "local steps need ranks that draw their samples from one shuffled dataset";
+        if (!source.MixesSamples) return "local steps need ranks that draw from one shuffled dataset, or equal shards of shuffled images";
         // During local steps each rank has its own loss, and would lower its learning rate at another time.
         bool followsLoss = state.Schedules.FollowsTrainingLoss(validates: trainer.Validation is not null);
         return followsLoss ? "local steps need a learning rate that does not follow the training loss" : null;

@@ -1,0 +1,57 @@
+using System.Text.Json;
+using Skein.Hosting.ParameterServers;
+using Skein.ParameterServer;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// Decides whether the workers of parameter servers divide their data. They then form a process group to prepare it and to score the model,
+/// which only synchronous workers can afford: their job needs every one of them anyway.
+/// </summary>
+internal sealed class ServerData
+{
+    /// <param name="job">The worker's job.</param>
+    /// <param name="asked">The settings from its options. Those of a launcher that has started the servers take precedence.</param>
+    public ServerData(TrainOptions job, JobSettings asked)
+    {
+        // The launcher within skein train has already read all data for its one host.
+        bool isOwnLauncher = Environment.GetEnvironmentVariable(JobSpec.Variable) is not null;
+        JobSettings? launched = isOwnLauncher ? null : ReadLauncherSettings();
+        JobSettings settings = launched ?? asked;
+        WhyUndivided = FindWhyUndivided(settings, isLaunched: launched is not null);
+        NeedsAlikeShares = settings.Compression != "none";
+        IsReadTogether = WhyUndivided is null && job is { WorldSize: > 1, Task.Traits.DividesData: true };
+    }
+
+    /// <inheritdoc cref="TrainStrategy.WhyUndivided"/>
+    public string? WhyUndivided { get; }
+
+    /// <inheritdoc cref="TrainStrategy.NeedsAlikeShares"/>
+    public bool NeedsAlikeShares { get; }
+
+    /// <summary>Whether the workers need a process group for their data.</summary>
+    public bool IsReadTogether { get; }
+
+    private static string? FindWhyUndivided(JobSettings settings, bool isLaunched)
+    {
+        if (!Consistency.Parse(settings.Consistency).Synchronous)
+        {
+            return $"workers with --consistency {settings.Consistency} read independently: to divide it, use bsp, or --strategy auto";
+        }
+
+        return isLaunched ? null : "these workers of parameter servers read independently: to divide it, use skein launch --servers";
+    }
+
+    private static JobSettings? ReadLauncherSettings()
+    {
+        if (Environment.GetEnvironmentVariable(LaunchedServers.SettingsVariable) is not { Length: > 0 } json) return null;
+        try
+        {
+            return JobSettings.Parse(json);
+        }
+        catch (JsonException error)
+        {
+            throw new UsageException($"{LaunchedServers.SettingsVariable} is invalid ({error.Message}): leave it to skein launch");
+        }
+    }
+}
