@@ -23,11 +23,12 @@ internal static class ClientRecipe
 
         bool needsSgd = job.CreateAlgorithm(clients: 1).NeedsSgd is not null;
         string optimizer = job.Optimizer ?? (needsSgd ? LocalTraining.Sgd : recipe.Choose("optimizer", task.DefaultOptimizer));
+        OptimizerChoice.RefuseMuon(optimizer, "federated training");
         LocalTraining usual = task.LocalDefaults(optimizer);
         Hyperparameters? custom = task.Custom?.DefaultsOf(task.Model);
         double? decay = custom is null ? usual.WeightDecay : custom.WeightDecay;
         // AdamW's decoupled weight decay would be far too strong as another optimizer's L2 penalty.
-        if (custom?.Optimizer == "adamw" && optimizer != "adamw") decay = null;
+        if (OptimizerChoice.DecouplesDecay(custom?.Optimizer) && optimizer != "adamw") decay = null;
 
         int epochs = recipe.Choose("local-epochs", usual.Epochs);
         int batchSize = recipe.Choose("batch-size", usual.BatchSize);

@@ -30,7 +30,7 @@ internal static class PlanWorker
         TensorParallelPlan? rules = training.Workload.Choice(training.Model).TensorPlan?.Invoke(model);
         ModelProfile profile = await ModelProfiler.MeasureAsync(
             group, model, training.Workload.Loss, data.Train as InMemoryDataset ?? sample,
-            parameters => OptimizerChoice.Create(training, parameters), rules,
+            parameters => OptimizerChoice.CreateForTrial(training, model, parameters), rules,
             Math.Max(2, training.BatchSize / workers));
         profile = profile.AddBlocks(excerpt?.OmittedBlocks ?? 0);
         if (group.Rank == 0)

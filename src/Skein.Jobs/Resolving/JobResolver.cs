@@ -163,10 +163,10 @@ internal static class JobResolver
         ResolvedJob.OpenModel(job);
         Recipe recipe = RecipeChoice.Choose(job, job.Resolved);
         Hyperparameters defaults = recipe.Settings;
-        if (job.HasOwnData && defaults.Optimizer == "adamw")
+        if (job.HasOwnData && OptimizerChoice.DecouplesDecay(defaults.Optimizer))
         {
             // A decoupled weight decay would be far too strong as another optimizer's L2 penalty.
-            if ((spec.Optimizer ?? defaults.Optimizer) != "adamw") defaults = defaults with { WeightDecay = 0 };
+            if (!OptimizerChoice.DecouplesDecay(spec.Optimizer ?? defaults.Optimizer)) defaults = defaults with { WeightDecay = 0 };
         }
 
         string optimizer = Usage.OneOf("optimizer", spec.Optimizer ?? defaults.Optimizer, OptimizerChoice.Names);

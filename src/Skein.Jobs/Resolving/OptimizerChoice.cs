@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Training.Optimizers;
 using Skein.Workloads;
@@ -11,27 +12,46 @@ namespace Skein.Jobs;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class OptimizerChoice
 {
+    internal const string MuonName = "muon";
+
+    private const double DecoupledDecay = 0.01;
     private const double Momentum = 0.9;
     private const double AdaptiveLearningRate = 1e-3;
     private const double PlainLearningRate = 0.01;
+    private const double MuonLearningRate = 5e-3;
+
+    // Muon's updates are as large as AdamW's late in a long run. Early on AdamW's are several times larger, and most recipes are short.
+    private const double MuonRateFactor = 3;
 
     /// <summary>The values of <c>--optimizer</c>.</summary>
     public static IReadOnlyList<string> Names { get; } = JobOption.Get("--optimizer").Declared.Choices!;
 
     /// <summary>Makes the optimizer that was asked for.</summary>
-    internal static optim.Optimizer Create(TrainOptions asked, IReadOnlyList<Parameter> parameters) =>
+    internal static optim.Optimizer Create(TrainOptions asked, OptimizedParameters parameters) =>
         Create(asked.Optimizer, asked.LearningRate, asked.Defaults!.WeightDecay, parameters);
 
-    internal static optim.Optimizer Create(string name, double rate, double? decay, IReadOnlyList<Parameter> parameters)
+    internal static optim.Optimizer Create(string name, double rate, double? decay, OptimizedParameters parameters) =>
+        name == MuonName ? new Muon(parameters, rate, ConfigureMuon(decay)) : CreateElementwise(name, rate, decay, parameters);
+
+    /// <summary>Makes the optimizer for a timing without a strategy, over a model's trainable parameters or copies of them.</summary>
+    internal static optim.Optimizer CreateForTrial(TrainOptions asked, nn.Module model, IReadOnlyList<Parameter> trained)
     {
-        return name switch
-        {
-            "sgd" => optim.SGD(parameters, rate, weight_decay: decay ?? 0),
-            "momentum" => optim.SGD(parameters, rate, momentum: Momentum, weight_decay: decay ?? 0),
-            "adam" => optim.Adam(parameters, rate, weight_decay: decay ?? 0),
-            "adamw" => new DistributedAdam(parameters, rate, weightDecay: decay ?? 0.01),
-            _ => throw new ArgumentOutOfRangeException(nameof(name), name, "no such optimizer"),
-        };
+        double? decay = asked.Defaults!.WeightDecay;
+        if (asked.Optimizer != MuonName) return CreateElementwise(asked.Optimizer, asked.LearningRate, decay, trained);
+        IReadOnlySet<string> hidden = HiddenMatrices.FindNames(model);
+        ILookup<bool, Parameter> isMatrix = ModelParameters.Of(model).Where(static entry => entry.Parameter.requires_grad).Zip(trained)
+            .ToLookup(pair => hidden.Contains(pair.First.Name), static pair => pair.Second);
+        return new Muon(isMatrix[true], isMatrix[false], asked.LearningRate, ConfigureMuon(decay));
+    }
+
+    /// <summary>Returns whether an optimizer shrinks the weights directly, instead of adding an L2 penalty to the gradient.</summary>
+    internal static bool DecouplesDecay(string? optimizer) => optimizer is "adamw" or MuonName;
+
+    /// <summary>Refuses Muon for a feature that cannot run it.</summary>
+    /// <exception cref="UsageException">The optimizer is Muon.</exception>
+    internal static void RefuseMuon(string? optimizer, string feature)
+    {
+        if (optimizer == MuonName) throw new UsageException($"--optimizer muon does not work with {feature}: use --optimizer adamw");
     }
 
     /// <summary>Returns the workload's learning rate where that suits the kind of optimizer, else the kind's own.</summary>
@@ -39,6 +59,9 @@ public static class OptimizerChoice
     {
         _ when optimizer == defaults.Optimizer => defaults.LearningRate,
         ("adam" or "adamw", "adam" or "adamw") => defaults.LearningRate,
+        ("adam" or "adamw", MuonName) => defaults.LearningRate * MuonRateFactor,
+        (MuonName, "adam" or "adamw") => defaults.LearningRate / MuonRateFactor,
+        (_, MuonName) => MuonLearningRate,
         (_, "adam" or "adamw") => AdaptiveLearningRate,
         // In the long run momentum goes 1 / (1 - 0.9) times as far.
         ("sgd", "momentum") => defaults.LearningRate * (1 - Momentum),
@@ -52,5 +75,19 @@ public static class OptimizerChoice
         if (asked.Optimizer != "momentum" || asked.Compression is null || sharing == 1) return asked;
         (CompressionOptions compression, double left) = asked.Compression.MoveMomentum(Momentum);
         return asked with { Optimizer = left == 0 ? "sgd" : asked.Optimizer, Compression = compression };
+    }
+
+    private static MuonOptions ConfigureMuon(double? decay) => new() { WeightDecay = decay ?? DecoupledDecay };
+
+    private static optim.Optimizer CreateElementwise(string name, double rate, double? decay, IReadOnlyList<Parameter> parameters)
+    {
+        return name switch
+        {
+            "sgd" => optim.SGD(parameters, rate, weight_decay: decay ?? 0),
+            "momentum" => optim.SGD(parameters, rate, momentum: Momentum, weight_decay: decay ?? 0),
+            "adam" => optim.Adam(parameters, rate, weight_decay: decay ?? 0),
+            "adamw" => new DistributedAdam(parameters, rate, weightDecay: decay ?? DecoupledDecay),
+            _ => throw new ArgumentOutOfRangeException(nameof(name), name, "no such optimizer"),
+        };
     }
 }

@@ -38,15 +38,15 @@ public sealed partial record JobSpec
     /// <summary>Learning rate after warm-up.</summary>
     [JobOption(
         HelpGroup.Common, "--learning-rate", "LR",
-        "Learning rate after warm-up [default: set by the workload; with another kind of optimizer, 0.001 for adam and adamw and 0.01 "
-        + "otherwise]", Above = 0, AtMost = 1e30, For = Strategies.All,
+        "Learning rate after warm-up [default: set by the workload; with another kind of optimizer, 0.001 for adam and adamw, 0.005 "
+        + "or three times adamw's for muon, and 0.01 otherwise]", Above = 0, AtMost = 1e30, For = Strategies.All,
         FederatedHelp = "Learning rate of local training [default: set by the model and the optimizer]")]
     public double? LearningRate { get; init; }
 
-    /// <summary>Optimizer: sgd, momentum, adam or adamw.</summary>
+    /// <summary>Optimizer: sgd, momentum, adam, adamw or muon.</summary>
     [JobOption(
-        HelpGroup.Common, "--optimizer", "O", "Optimizer: sgd, momentum, adam or adamw [default: set by the workload]",
-        Choices = ["sgd", "momentum", "adam", "adamw"], For = Strategies.All,
+        HelpGroup.Common, "--optimizer", "O", "Optimizer: sgd, momentum, adam, adamw or muon [default: set by the workload]",
+        Choices = ["sgd", "momentum", "adam", "adamw", "muon"], For = Strategies.All,
         FederatedHelp = "Optimizer of local training, restarted in each round: sgd, momentum, adam, adamw [default: sgd; adam for a "
         + "table; adamw for BERT]")]
     public string? Optimizer { get; init; }
@@ -82,10 +82,10 @@ public sealed partial record JobSpec
         "Number of micro-batches that each worker accumulates per optimizer step [default: 1]", AtLeast = 1)]
     public int? GradientAccumulation { get; init; }
 
-    /// <summary>Weight decay, 0 or more: decoupled for adamw, and an L2 penalty for the other optimizers, as in PyTorch.</summary>
+    /// <summary>Weight decay, 0 or more: decoupled for adamw and muon, and an L2 penalty for the others, as in PyTorch.</summary>
     [JobOption(
         HelpGroup.Training, "--weight-decay", "W",
-        "Weight decay: decoupled for adamw, an L2 penalty for other optimizers [default: set by the workload, or 0.01 for adamw]",
+        "Weight decay: decoupled for adamw and muon, otherwise an L2 penalty [default: set by the workload, or 0.01 if decoupled]",
         AtLeast = 0, For = Strategies.All)]
     public double? WeightDecay { get; init; }
 

@@ -63,6 +63,7 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
                 $"--backup-workers is {backups}, but with {asked.WorldSize} workers it must be between 0 and {asked.WorldSize - 1}");
         }
 
+        if (backups > 0) OptimizerChoice.RefuseMuon(asked.Optimizer, "--backup-workers");
         return backups == 0 || asked.Compression is null
             ? backups
             : throw new UsageException(

@@ -1,5 +1,4 @@
 using Skein.Training;
-using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -18,7 +17,7 @@ internal sealed class JoinedStrategy(Worker worker, Strategy strategy) : IAsyncD
     public Func<string?> Choice { get; init; } = static () => null;
 
     /// <summary>The function that makes the optimizer over parameters.</summary>
-    public Func<IReadOnlyList<Parameter>, optim.Optimizer> CreateOptimizer { get; init; } =
+    public Func<OptimizedParameters, optim.Optimizer> CreateOptimizer { get; init; } =
         parameters => OptimizerChoice.Create(worker.Options, parameters);
 
     /// <summary>Adds the strategy's callbacks and state to the new trainer; null for none.</summary>

@@ -152,6 +152,7 @@ internal sealed class MeshTraining : TrainStrategy
                 + $"to replace failed workers, or --strategy {Mesh} to vary the number of data-parallel replicas");
         }
 
+        if (DividesLayers) OptimizerChoice.RefuseMuon(asked.Optimizer, "tensor parallelism, which splits the matrices");
         if (DividesLayers && asked.Lora is not null)
         {
             throw new UsageException("--lora does not work with tensor parallelism: use --strategy sharded, or a pipeline");

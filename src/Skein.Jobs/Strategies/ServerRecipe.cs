@@ -12,7 +12,7 @@ internal static class ServerRecipe
     public static string NameOptimizer(TrainOptions job) => job.Spec.ServerOptimizer?.Split(',')[0] ?? job.Optimizer;
 
     /// <summary>Returns the job with the default learning rate and weight decay that suit the servers' optimizer.</summary>
-    /// <exception cref="UsageException">Two options set the weight decay.</exception>
+    /// <exception cref="UsageException">Two options set the weight decay, or the optimizer is Muon.</exception>
     public static TrainOptions Adapt(TrainOptions job)
     {
         JobSpec spec = job.Spec;
@@ -22,6 +22,7 @@ internal static class ServerRecipe
         }
 
         string optimizer = NameOptimizer(job);
+        OptimizerChoice.RefuseMuon(spec.Optimizer ?? optimizer, "parameter servers, which split the matrices");
         Hyperparameters defaults = job.Defaults!;
         if (spec is { ServerOptimizer: not null, LearningRate: null })
         {
@@ -29,7 +30,7 @@ internal static class ServerRecipe
         }
 
         // A decoupled weight decay would be far too strong as another optimizer's L2 penalty.
-        bool replacesAdamW = job.HasOwnData && defaults.Optimizer == AdamW && optimizer != AdamW;
+        bool replacesAdamW = job.HasOwnData && OptimizerChoice.DecouplesDecay(defaults.Optimizer) && optimizer != AdamW;
         return replacesAdamW ? job with { Defaults = defaults with { WeightDecay = spec.WeightDecay ?? 0 } } : job;
     }
 

@@ -55,7 +55,7 @@ internal sealed class NetworkTrial : IDisposable
 
         objective = new(model, options.Workload.Objective);
         objective.Begin(strategy);
-        optimizer = GradientBytes <= MostUpdatedBytes && !isHalf ? OptimizerChoice.Create(options, trained) : null;
+        optimizer = GradientBytes <= MostUpdatedBytes && !isHalf ? OptimizerChoice.CreateForTrial(options, model, trained) : null;
         bytesBefore = Environment.WorkingSet;
     }
 

@@ -23,7 +23,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
 
     /// <summary>Creates an optimizer for all parameters of a model that no strategy has sharded yet.</summary>
     /// <param name="model">The model to train.</param>
-    /// <param name="learningRate">The learning rate, at least 0. With the default scaling, start from the one that suits AdamW.</param>
+    /// <param name="learningRate">The learning rate, at least 0. With the default scaling, try one to three times AdamW's.</param>
     /// <param name="options">The other settings, or null for the defaults.</param>
     /// <exception cref="ArgumentException">A setting is out of range.</exception>
     public Muon(nn.Module model, double learningRate, MuonOptions? options = null)
@@ -33,7 +33,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
 
     /// <summary>Creates an optimizer for the parameters, master weights or shards of a rank, as in a trainer's factory.</summary>
     /// <param name="parameters">The tensors that this rank updates.</param>
-    /// <param name="learningRate">The learning rate, at least 0. With the default scaling, start from the one that suits AdamW.</param>
+    /// <param name="learningRate">The learning rate, at least 0. With the default scaling, try one to three times AdamW's.</param>
     /// <param name="options">The other settings, or null for the defaults.</param>
     /// <exception cref="ArgumentException">A setting is out of range.</exception>
     public Muon(OptimizedParameters parameters, double learningRate, MuonOptions? options = null)
@@ -44,7 +44,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
     /// <summary>Creates an optimizer with your own choice of matrices, from a model or <see cref="OptimizedParameters.ByName"/>.</summary>
     /// <param name="matrices">The weights to orthogonalize, with two or more dimensions.</param>
     /// <param name="others">The parameters for AdamW.</param>
-    /// <param name="learningRate">The learning rate, at least 0. With the default scaling, start from the one that suits AdamW.</param>
+    /// <param name="learningRate">The learning rate, at least 0. With the default scaling, try one to three times AdamW's.</param>
     /// <param name="options">The other settings, or null for the defaults.</param>
     /// <exception cref="ArgumentException">A setting is out of range, or a parameter is in both lists.</exception>
     public Muon(IEnumerable<Parameter> matrices, IEnumerable<Parameter> others, double learningRate, MuonOptions? options = null)

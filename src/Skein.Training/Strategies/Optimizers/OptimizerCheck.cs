@@ -44,7 +44,7 @@ internal sealed class OptimizerCheck(Strategy strategy)
     {
         if (accepted.TryGetValue(optimizer, out _)) return;
         if (strategy is IServedModel) CheckUncalledStep(optimizer);
-        else if (optimizer is Muon) CheckMuon();
+        else if (optimizer is Muon muon) CheckMuon(muon, model);
         else if (Input != OptimizerInput.Parameters) CheckElementwise(optimizer, model, isRedirected);
         accepted.Add(optimizer, null);
     }
@@ -62,10 +62,16 @@ internal sealed class OptimizerCheck(Strategy strategy)
     private static ReachableCode ReadStep(optim.Optimizer optimizer) =>
         ReachableCode.Find(optimizer, new Func<Func<Tensor>, Tensor>(optimizer.step).Method);
 
-    private void CheckMuon()
+    private void CheckMuon(Muon muon, nn.Module model)
     {
-        if (strategy.Traits.ObstacleToMuon is not { } obstacle) return;
-        throw new NotSupportedException($"Muon cannot be used with {obstacle}: use AdamW, or another strategy");
+        if (strategy.Traits.ObstacleToMuon is { } obstacle)
+        {
+            throw new NotSupportedException($"Muon cannot be used with {obstacle}: use AdamW, or another strategy");
+        }
+
+        // Another rank may have the matrices.
+        if (muon.parameters().Any(muon.IsMatrix) || strategy.FindHiddenMatrices(model).Count > 0) return;
+        strategy.LoopCheck.Warn("the model has no hidden layer for Muon to orthogonalize, so AdamW trains all its parameters");
     }
 
     private void CheckUncalledStep(optim.Optimizer optimizer)
