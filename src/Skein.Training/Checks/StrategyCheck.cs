@@ -8,7 +8,8 @@ namespace Skein.Training;
 /// this process, and compares every rank's parameters and buffers with those of the single process.
 /// </summary>
 /// <remarks>
-/// Train for a few steps, including an incomplete last batch, and prefer SGD: Adam magnifies the rounding errors of gradients near zero.
+/// Train for a few steps, including an incomplete last batch, with your real optimizer: sharding can change a custom one. Adam and Muon
+/// magnify the rounding errors of gradients near zero, and may need a larger <see cref="StrategyCheckOptions.Tolerance"/>.
 /// The threads share LibTorch's random generator, so create the data beforehand, and turn off dropout and other random draws. Batch norm
 /// equals one process only as <see cref="SyncBatchNorm"/>. The process needs memory for all ranks.
 /// <para>
