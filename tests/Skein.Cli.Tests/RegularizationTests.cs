@@ -1,6 +1,5 @@
 using System.Text.Json;
 using Skein.Cli.Federated;
-using Skein.TestKit;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;

@@ -159,15 +159,6 @@ public class TrainingStep
         ? new StepOutcome(0, StopRequested, weight)
         : batch.Outcome(batch.RunBackward(scale, backward, passes));
 
-    /// <summary>Checks that nothing is asked of gradients that do not stay in this process.</summary>
-    /// <exception cref="NotSupportedException">They were to be clipped.</exception>
-    internal void RefuseClipping()
-    {
-        if (MaxNorm is null && MaxValue is null) return;
-        throw new NotSupportedException(
-            "gradients are pushed to the servers as they are computed, so Trainer.MaxGradientNorm cannot be used with parameter servers");
-    }
-
     /// <summary>
     /// Tells whether all ranks that hold parts of the same copy of the model can make the step, asked by one that may have to leave it out.
     /// Collective over these.

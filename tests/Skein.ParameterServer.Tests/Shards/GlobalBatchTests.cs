@@ -23,6 +23,28 @@ public sealed class GlobalBatchTests
         float Step(long clock, float sum, double weight) => PushPull(worker, CreatePart(worker, clock, [sum]) with { Weight = weight })[0];
     }
 
+    [Theory]
+    [InlineData(1)]
+    [InlineData(4)]
+    [Trait("Tier", "Full")]
+    public async Task Momentum_stays_stable_on_many_workers(int slowdown)
+    {
+        // On the loss w² / 2, a delay of one whole step makes this momentum diverge at any rate above 0.1.
+        const double Rate = 0.2;
+        await using ServerJob job = await ServerJob.StartAsync(
+            Asynchronous with { Workers = 6, Optimizer = ServerOptimizerOptions.Parse("momentum") });
+        JobWorker[] workers = await Task.WhenAll(Enumerable.Range(0, 6).Select(rank => job.WorkerAsync(rank, [1])));
+        for (int round = 0; round < 200; round++)
+        {
+            foreach (JobWorker worker in workers.Skip(round % slowdown == 0 ? 0 : 1))
+            {
+                PushPull(worker, CreatePart(worker, round, worker.Values) with { LearningRate = Rate });
+            }
+        }
+
+        Assert.All(workers, static worker => Assert.Equal(0, worker.Values[0], 1e-3));
+    }
+
     [Fact]
     public async Task Staleness_is_weighted_in_optimizer_steps()
     {
