@@ -175,7 +175,9 @@ public sealed partial record JobSpec
     public bool SequenceParallel { get; init; }
 
     /// <summary>Number of local steps between synchronizations.</summary>
-    [JobOption(HelpGroup.LocalSgd, "--local-steps", "H", "Number of local steps between synchronizations [default: 16]")]
+    [JobOption(
+        HelpGroup.LocalSgd, "--local-steps", "H",
+        "Number of local steps between synchronizations [default: 16; with Adam, 32 / workers, from 4 to 16]")]
     public int? LocalSteps { get; init; }
 
     /// <summary>Outer optimizer applied at each synchronization: average, or diloco (Nesterov momentum on the mean update).</summary>
@@ -190,7 +192,7 @@ public sealed partial record JobSpec
     public double? OuterLearningRate { get; init; }
 
     /// <summary>Outer momentum of DiLoCo.</summary>
-    [JobOption(HelpGroup.LocalSgd, "--outer-momentum", "M", "Outer momentum of DiLoCo [default: 0.9]")]
+    [JobOption(HelpGroup.LocalSgd, "--outer-momentum", "M", "Outer momentum of DiLoCo [default: 0.9; 0.3 for up to 16 local steps]")]
     public double? OuterMomentum { get; init; }
 
     /// <summary>Synchronize after every step for the first K steps (post-local SGD).</summary>

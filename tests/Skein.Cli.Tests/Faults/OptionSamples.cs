@@ -119,7 +119,7 @@ internal static class OptionSamples
         new("--compression-warmup", "6", $"{Two} --compression fp16"),
         new("--strategy", "local-sgd", Two) { IdleAlone = "one worker averages with itself" },
         new("--local-steps", "4", LocalSgd), new("--outer", "diloco", LocalSgd), new("--synchronous-steps", "6", LocalSgd),
-        new("--fragments", "2", LocalSgd), new("--outer-learning-rate", "0.3", DiLoCo), new("--outer-momentum", "0.3", DiLoCo),
+        new("--fragments", "2", LocalSgd), new("--outer-learning-rate", "0.3", DiLoCo), new("--outer-momentum", "0.6", DiLoCo),
         new("--topology", "complete", Gossip) { Shows = static job => job.Summary!.Topology }, new("--partition", "shards:1", Gossip),
         new("--consensus-step", "0.5", $"{Gossip} --compression int8"), new("--consensus-step", "0.5", Gossip),
         new("--zero", "1", $"{Two} --strategy sharded") { Shows = static job => job.Summary!.Zero },

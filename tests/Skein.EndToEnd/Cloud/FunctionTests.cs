@@ -25,7 +25,7 @@ public sealed class FunctionTests(TrainingRuns runs) : IDisposable
         Directory.CreateDirectory(PathOf("days"));
         File.Copy(Repository.PathOf("data/penguins.csv"), PathOf("days/monday.csv"));
         // Three steps per epoch, so validations fall inside rounds.
-        string[] job = [PathOf("days"), .. "--target species --epochs 4 --local-steps 4".Split(' ')];
+        string[] job = [PathOf("days"), .. "--target species --epochs 4 --local-steps 4 --max-gradient-norm 0.1".Split(' ')];
         JsonElement expected = await runs.OnceAsync([.. job, "--strategy", "local-sgd", "--workers", "2"]);
 
         await using var function = SkeinProcess.Start([Secret, ("PORT", "0")], "function");

@@ -131,6 +131,7 @@ public sealed class AutoStrategy : GroupStrategy
         Adapt(step);
         long start = Stopwatch.GetTimestamp();
         TimeSpan before = inner!.CommunicationTime;
+        using IDisposable? raisedRate = Method.IsLocal ? LocalAdamRate.Raise(step.Optimizer, WorldSize) : null;
         StepOutcome outcome = StepNested(inner, step);
         steps++;
         if (!Method.IsExact) LossySteps++;

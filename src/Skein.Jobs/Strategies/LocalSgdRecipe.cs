@@ -1,0 +1,60 @@
+using Skein.Training;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>The rounds, outer optimizer and learning rate of local SGD. The defaults aim at the quality of one process.</summary>
+internal sealed record LocalSgdRecipe(LocalSgdOptions Options, double LearningRate)
+{
+    private const int LongestShortRound = 16;
+
+    // With Adam, workers drift apart faster the smaller their shares are, so a default round has this many steps over all workers.
+    private const int AdamStepsOfAllWorkers = 32, FewestAdamSteps = 4;
+
+    // DiLoCo's 0.9 is meant for hundreds of local steps, and overshoots after a few. With this, its rate of 0.7 adds up to 1.
+    private const double ShortRoundMomentum = 0.3;
+
+    /// <exception cref="UsageException">Two options conflict.</exception>
+    /// <exception cref="ArgumentException">An option is out of range.</exception>
+    public static LocalSgdRecipe Choose(JobSpec spec, TrainOptions asked)
+    {
+        ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, spec.Outer);
+        var usual = new LocalSgdOptions();
+        // The run stores the rule instead of its results, because the number of workers may change.
+        bool adaptsAdam = resolved.Choose("adapts-adam", true, earlier: false) && asked.Optimizer is "adam" or "adamw";
+        int steps = resolved.Choose("local-steps", usual.LocalSteps);
+        int fragments = resolved.Choose("fragments", usual.Fragments);
+        long synchronousSteps = resolved.Choose("synchronous-steps", usual.SynchronousSteps);
+        fragments = spec.Fragments ?? fragments;
+        if (adaptsAdam) steps = Math.Min(steps, Math.Max(AdamStepsOfAllWorkers / asked.WorldSize, Math.Max(FewestAdamSteps, fragments)));
+        steps = spec.LocalSteps ?? steps;
+
+        // Whoever sets long rounds or the outer step size has chosen it for the paper's other settings.
+        bool isTunedHere = steps <= LongestShortRound && spec is { OuterLearningRate: null, OuterMomentum: null };
+        LocalSgdOptions options = ChooseOuter(spec, resolved, steps, isTunedHere) with
+        {
+            SynchronousSteps = spec.SynchronousSteps ?? synchronousSteps,
+            Fragments = fragments,
+            Compression = asked.Compression,
+        };
+        options.Validate();
+        bool raisesRate = adaptsAdam && isTunedHere && spec.LearningRate is null;
+        return new(options, asked.LearningRate * (raisesRate ? LocalAdamRate.ComputeFactor(asked.WorldSize) : 1));
+    }
+
+    private static LocalSgdOptions ChooseOuter(JobSpec spec, ResolvedGroup resolved, int steps, bool isTunedHere)
+    {
+        string outer = resolved.Choose("outer", "average");
+        bool isDiLoCo = (spec.Outer ?? outer) == "diloco";
+        if (!isDiLoCo && ((string[])["--outer-learning-rate", "--outer-momentum"]).FirstOrDefault(spec.Has) is { } option)
+        {
+            throw new UsageException($"{option} needs --outer diloco");
+        }
+
+        LocalSgdOptions published = isDiLoCo ? LocalSgdOptions.DiLoCo(steps) : new() { LocalSteps = steps };
+        double usualMomentum = isDiLoCo && isTunedHere ? ShortRoundMomentum : published.OuterMomentum;
+        double rate = resolved.Choose("outer-learning-rate", published.OuterLearningRate);
+        double momentum = resolved.Choose("outer-momentum", usualMomentum, earlier: published.OuterMomentum);
+        return published with { OuterLearningRate = spec.OuterLearningRate ?? rate, OuterMomentum = spec.OuterMomentum ?? momentum };
+    }
+}

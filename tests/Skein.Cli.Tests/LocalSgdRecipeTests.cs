@@ -1,0 +1,41 @@
+using Skein.Jobs;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>The defaults of local SGD. The workload's own rates are 0.05 with momentum, and 0.001 with Adam.</summary>
+public sealed class LocalSgdRecipeTests
+{
+    private static readonly JobSpec Job = new() { Workload = "digits", Strategy = "local-sgd", Outer = "diloco", Optimizer = "adamw" };
+
+    [Theory]
+    [InlineData(1, 16, 0.001)]
+    [InlineData(2, 16, 0.00126)]
+    [InlineData(4, 8, 0.00159)]
+    [InlineData(8, 4, 0.002)]
+    [InlineData(16, 4, 0.002)]
+    public void Adam_gets_shorter_rounds_and_a_higher_rate_on_more_workers(int workers, int steps, double rate)
+    {
+        Assert.Equal((steps, rate, 0.3), Resolve(Job, workers));
+        Assert.Equal(rate, JobResolver.Resize(JobResolver.Validate(Job, 3), workers).LearningRate, 5);
+    }
+
+    [Fact]
+    public void Given_options_keep_their_meaning()
+    {
+        Assert.Equal((16, 0.05, 0.3), Resolve(Job with { Optimizer = null }));
+        Assert.Equal((4, 0.003, 0.3), Resolve(Job with { LearningRate = 0.003 }));
+        Assert.Equal((50, 0.001, 0.9), Resolve(Job with { LocalSteps = 50 }));
+        Assert.Equal((4, 0.001, 0.9), Resolve(Job with { OuterLearningRate = 0.2 }));
+        Assert.Equal((12, 0.002, 0.3), Resolve(Job with { Fragments = 12 }));
+    }
+
+    [Fact]
+    public void A_run_of_an_earlier_release_keeps_its_defaults() =>
+        Assert.Equal((16, 0.001, 0.9), Resolve(Job with { Resolved = "defaults=released" }));
+
+    private static (int Steps, double Rate, double Momentum) Resolve(JobSpec spec, int workers = 8)
+    {
+        LocalSgdRecipe recipe = LocalSgdRecipe.Choose(spec, JobResolver.Validate(spec, workers).Unsized! with { WorldSize = workers });
+        return (recipe.Options.LocalSteps, Math.Round(recipe.LearningRate, 5), recipe.Options.OuterMomentum);
+    }
+}
