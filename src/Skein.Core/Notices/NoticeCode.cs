@@ -95,6 +95,7 @@ internal enum NoticeCode
     [Warning] AbsentContext,
     [Warning] UnevenWeights,
     [Warning] RatingsAsWeights,
+    [Warning] UnlikeWorkers,
 
     // Warnings about the running job.
     [Warning(IsOperational = true)] SharedGpu,

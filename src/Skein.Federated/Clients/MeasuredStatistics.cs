@@ -1,3 +1,4 @@
+using Skein.Training;
 using Skein.Training.Data;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -50,23 +51,14 @@ internal sealed partial class ClientModel
     private void AverageStatistics(
         Dataset<(Tensor Features, Tensor Labels)> data, IEnumerable<long[]> batches, CancellationToken cancellationToken)
     {
-        BatchNorm[] layers = [.. model.modules().OfType<BatchNorm>()];
-        var momenta = Array.ConvertAll(layers, static layer => layer.momentum);
+        using var average = new BatchNormAverage([.. model.modules().OfType<BatchNorm>()]);
         using var noGradient = no_grad();
-        try
+        foreach (long[] batch in batches)
         {
-            foreach ((int index, long[] batch) in batches.Index())
-            {
-                cancellationToken.ThrowIfCancellationRequested();
-                using DisposeScope scope = NewDisposeScope();
-                // This momentum gives all batches the same weight, and the earlier statistics none.
-                foreach (BatchNorm layer in layers) layer.momentum = 1.0 / (index + 1);
-                model.call(data.Gather(batch, CPU).Features);
-            }
-        }
-        finally
-        {
-            foreach ((int index, BatchNorm layer) in layers.Index()) layer.momentum = momenta[index];
+            cancellationToken.ThrowIfCancellationRequested();
+            using DisposeScope scope = NewDisposeScope();
+            average.BeginBatch(weight: 1);
+            model.call(data.Gather(batch, CPU).Features);
         }
     }
 }

@@ -31,6 +31,9 @@ internal sealed class CommonModel : IDisposable
         }
     }
 
+    /// <summary>Whether a model has been kept, which <see cref="Restore"/> would put back.</summary>
+    public bool IsKept => kept is not null;
+
     // Looked up each time, because a strategy may change its method during a fit. Ranks with a queue validate only after they have met.
     private bool ReplicasDiffer => strategy.Queue is null && strategy.Layout.Holders(model)
         .Any(static holder => holder.Pieces.Any(static piece => piece.Placement.Rule == StateRule.Averaged));

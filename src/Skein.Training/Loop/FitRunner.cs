@@ -9,6 +9,7 @@ namespace Skein.Training;
 internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBatch> source, int epochs)
 {
     private readonly TrainerState state = trainer.Core;
+    private readonly BatchNormCalibration<TBatch> calibration = new(trainer.Core, source, trainer.Objective);
 
     /// <param name="mayResize">Whether the caller re-forms the process group when new ranks are waiting.</param>
     /// <param name="cancellationToken">This rank's.</param>
@@ -18,6 +19,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
     {
         state.SharedWork = null;
         source.Open();
+        using var closing = new Core.OnDispose(source.Close);
         CheckPrecision();
         state.Attach();
         foreach (var average in trainer.Callbacks.OfType<ExponentialMovingAverage>()) average.Attach(state.Strategy, state.Model);
@@ -48,7 +50,8 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         };
         using AnomalyWatch? anomalies = trainer.DetectAnomaly ? new AnomalyWatch(state.Model, batch, state.Strategy.Rank) : null;
         batch.Anomalies = anomalies;
-        ValidationCallback<TBatch>? validation = trainer.Validation is { } settings ? new(settings, trainer.Evaluator, state) : null;
+        ValidationCallback<TBatch>? validation =
+            trainer.Validation is { } settings ? new(settings, trainer.Evaluator, state) { Calibration = calibration } : null;
         FitProgress progress = source.Start(epochs);
         state.Schedules.GoTo(state.Optimizer.Current!, source.JobPosition);
         state.Strategy.ObstacleToLocalSteps = FindObstacleToLocalSteps();
@@ -149,7 +152,9 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             state.Checkpoints.SaveFinal(fit);
         }
 
-        state.Strategy.CompleteFit();
+        // A cancelled fit must end within its grace period, and the best model was calibrated for its validation.
+        bool calibrates = fit.End != FitEnd.Cancellation && fit.CommonModel is not { IsKept: true };
+        state.Strategy.CompleteFit(calibrates ? calibration.Run : null);
         // After a failed save, the supervisor tries again, and needs the last step's weights instead of the best ones.
         bool savesAgain = state.Control is { IsSupervised: true, IsSavingToStop: true } && state.Checkpoints.SavedStep is null;
         if (!savesAgain) fit.CommonModel?.Restore();

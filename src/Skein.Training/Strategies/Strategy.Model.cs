@@ -27,7 +27,14 @@ public abstract partial class Strategy
     protected virtual bool ReadsDeferredWeights => false;
 
     /// <summary>What this strategy supports and needs.</summary>
-    internal virtual StrategyTraits Traits => new() { RunsPassesTogether = Others.Groups.Count > 0 };
+    internal virtual StrategyTraits Traits => new()
+    {
+        StepsIndependently = HasLocalParameters || Queue is not null,
+        RunsPassesTogether = Others.Groups.Count > 0,
+    };
+
+    /// <summary>The number of workers that share a batch: the world size, unless this process drives workers elsewhere.</summary>
+    internal virtual int Workers => WorldSize;
 
     /// <summary>The strategy that synchronizes this rank's partition of the model; null unless this one partitions it.</summary>
     internal virtual Strategy? NestedStrategy => null;

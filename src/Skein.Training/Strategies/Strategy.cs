@@ -273,11 +273,13 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     internal CustomLoopCheck LoopCheck => field ??= new(this);
 
     /// <summary>Completes the training of a <see cref="Trainer"/>, which needs no check of its loop.</summary>
-    internal void CompleteFit()
+    /// <param name="updateBuffers">Called once the model has its final parameters, before its buffers are synchronized.</param>
+    internal void CompleteFit(Action? updateBuffers = null)
     {
         ConfirmCollectives();
         masters?.TakeWrites();
         Finish();
+        updateBuffers?.Invoke();
         SynchronizeBuffers();
     }
 

@@ -9,6 +9,9 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether all ranks finish each step together, with the same model.</summary>
     public bool StepsInLockstep { get; init; }
 
+    /// <summary>Whether each worker currently runs its passes on other weights than those of the common model.</summary>
+    public bool StepsIndependently { get; init; }
+
     /// <summary>Whether the strategy chooses its own method, and steps in lockstep whenever the training needs that.</summary>
     public bool FallsBackToLockstep { get; init; }
 

@@ -33,6 +33,9 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     // While the shares are known or suspected to be wrong, every further step with them costs time.
     private const double UrgentWindowSeconds = 0.5;
 
+    // A rank normalizes by its own micro-batch, and the statistics of fewer samples are so noisy that the model gets worse.
+    private const int LeastNormalizedSamples = 16;
+
     private readonly SpeedWindow window = new();
     private BusyTimer? timer;
     private BatchShares? equal;
@@ -73,9 +76,15 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
 
         isActive = Strategy.WorldSize > 1 && (Mode != BalanceMode.Off || Strategy.Choices.IsFollowing);
         if (!isActive || equal?.Total == batchSize) return;
-        // Batch normalization needs two samples in every micro-batch.
-        bool normalizesBatches = ModuleTree.Named(state.Model).Any(static entry => entry.Module is BatchNorm or SyncBatchNorm);
-        equal = BatchShares.CreateEqual(batchSize, Strategy.WorldSize, normalizesBatches ? 2 * accumulation : 1);
+        int least = FindLeastShare(accumulation);
+        if (Mode == BalanceMode.Requested && least > 1 && batchSize <= least * Strategy.WorldSize && Strategy.IsMain)
+        {
+            NoticeLog.Raise(NoticeCode.UnusedOption,
+                $"{nameof(Trainer.Balance)} (--balance) has no effect, because batch norm needs {least} samples on each of the "
+                + $"{Strategy.WorldSize} workers: raise the batch size from {batchSize} to above {least * Strategy.WorldSize}");
+        }
+
+        equal = BatchShares.CreateEqual(batchSize, Strategy.WorldSize, least);
         Shares = null;
         window.Restart(SpeedWindow.FewestSteps);
     }
@@ -131,6 +140,13 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     public void OnFitEnd(FitContext fit, TrainingReport report) => Strategy.RelativeShare = 1;
 
     public void OnFitInterrupted(FitContext fit, Exception? exception) => Strategy.RelativeShare = 1;
+
+    private int FindLeastShare(int accumulation)
+    {
+        if (SyncBatchNorm.IsIn(state.Model)) return 2 * accumulation;
+        bool normalizesBatches = ModuleTree.Named(state.Model).Any(static entry => entry.Module is BatchNorm);
+        return normalizesBatches ? LeastNormalizedSamples * accumulation : 1;
+    }
 
     private void WeighRank() =>
         Strategy.RelativeShare = Shares is null ? 1 : (double)Shares.Counts[Strategy.Rank] * Strategy.WorldSize / Shares.Total;

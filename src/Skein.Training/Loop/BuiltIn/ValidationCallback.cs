@@ -33,6 +33,8 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
         if (settings.KeepBest) CommonModel.Keep(resumed);
     }
 
+    public required BatchNormCalibration<TBatch> Calibration { get; init; }
+
     public FitEvaluations Evaluations { get; }
 
     public CommonModel CommonModel { get; }
@@ -93,6 +95,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
 
     private FitEnd? Evaluate(FitState fit, int epoch)
     {
+        Calibration.Run();
         if (evaluator.Measure(settings.Data, fit.CancellationToken, settings.Judge) is not { } report) return FitEnd.Cancellation;
         // All ranks decide by the first rank's value, whatever the function depends on.
         double value = state.Strategy.Gather([settings.Judge?.Conclude(state.Strategy) ?? settings.Value(report)])[0][0];

@@ -40,6 +40,12 @@ internal abstract class BatchSource<TBatch>(TrainerState state)
     /// <summary>Called after the fit's last step. Collective.</summary>
     public virtual void Finish(FitState fit) { }
 
+    /// <summary>Lists a few of a worker's training batches again, each as one micro-batch, to measure batch norm statistics.</summary>
+    public abstract IEnumerable<StepSamples<TBatch>> ListCalibrationBatches(int worker);
+
+    /// <summary>Frees any batches that were kept, once the fit has ended.</summary>
+    public virtual void Close() { }
+
     /// <summary>Moves the position past a step that has been trained.</summary>
     public virtual void Advance(StepSamples<TBatch> samples) => state.Position = state.Position.Next(samples.GlobalCount);
 }

@@ -83,6 +83,9 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         return new FitProgress(start.Fit.TotalSteps, completedEpochs, Math.Min(stepLimit, planned));
     }
 
+    public override IEnumerable<StepSamples<TBatch>> ListCalibrationBatches(int worker) =>
+        CalibrationSample.List(trainer, placement.Held, worker);
+
     public override bool HasNextEpoch(FitState fit) => fit.Steps < stepLimit && (StartsMidEpoch || fit.CompletedEpochs < fit.Epochs);
 
     public override IEnumerable<StepSamples<TBatch>> ReadEpoch(FitState fit)

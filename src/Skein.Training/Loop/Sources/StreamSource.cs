@@ -1,11 +1,18 @@
 using Skein.Training.Data;
+using TorchSharp.Modules;
 
 namespace Skein.Training;
 
 /// <summary>Supplies the steps of the ranks' streams. Before each step, the ranks exchange what they have read.</summary>
 internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableDataset<TBatch> data) : BatchSource<TBatch>(trainer.Core)
 {
+    private const int CalibrationBatches = 8;
+
     private readonly Strategy strategy = trainer.Strategy;
+
+    // The latest batches, for the dummy passes of a rank whose stream has ended, and to measure batch norm statistics.
+    private readonly List<ReadBatch<TBatch>> recent = [];
+    private int mostRecent;
     private bool isExhausted;
     private bool hasEnded;
     private StreamCursor cursor = null!;
@@ -27,6 +34,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     public override FitProgress Start(int epochs)
     {
+        bool calibrates = strategy.Traits.StepsIndependently && ModuleTree.OfType<BatchNorm>(State.Model).Any();
+        mostRecent = calibrates ? CalibrationBatches : 1;
         TrainingPosition start = State.IsContinuation ? State.NextFitStart : State.Position;
         return new FitProgress(start.TotalSteps, State.Position.Epoch - start.Epoch, trainer.MaxSteps);
     }
@@ -39,12 +48,10 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         int prefetch = data.IsLive ? 0 : trainer.StepsAhead * accumulation;
         using var reader = new BatchReader<TBatch>(data, prefetch, fit.CancellationToken);
         (isExhausted, hasEnded, cursor) = (false, false, new StreamCursor(0, 0, new long[strategy.WorldSize]));
-        // Kept for the dummy passes of a rank whose stream has ended.
-        ReadBatch<TBatch>? last = null;
         List<ReadBatch<TBatch>> own = [];
         try
         {
-            SkipTrained(reader, fit.CancellationToken, ref last);
+            SkipTrained(reader, fit.CancellationToken);
             while (true)
             {
                 bool isAtLimit = fit.Steps >= trainer.MaxSteps;
@@ -59,8 +66,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
                 if (ends || isAtLimit) yield break;
                 cursor = cursor.After(round.Batches, round.Checksum);
                 int mostBatches = Math.Max(1, (int)round.Batches.Max());
-                yield return new StreamedSamples<TBatch>(own, Math.Max(1, (int)round.Samples.Sum()), mostBatches, last);
-                Release(own, ref last);
+                yield return new StreamedSamples<TBatch>(own, Math.Max(1, (int)round.Samples.Sum()), mostBatches, recent.LastOrDefault());
+                Release(own);
                 if (!round.IsCancelled) continue;
                 fit.End = FitEnd.Cancellation;
                 yield break;
@@ -68,10 +75,14 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         }
         finally
         {
-            Release(own, ref last);
-            last?.Dispose();
+            Release(own);
         }
     }
+
+    public override IEnumerable<StepSamples<TBatch>> ListCalibrationBatches(int worker) =>
+        recent.Select(static batch => new StreamedSamples<TBatch>([batch], batch.Size, mostBatches: 1, last: null));
+
+    public override void Close() => KeepRecent(0);
 
     public override void Advance(StepSamples<TBatch> samples)
     {
@@ -97,13 +108,13 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     }
 
     /// <summary>Skips the batches of this epoch that were trained before the fit started. Collective.</summary>
-    private void SkipTrained(BatchReader<TBatch> reader, CancellationToken cancellationToken, ref ReadBatch<TBatch>? last)
+    private void SkipTrained(BatchReader<TBatch> reader, CancellationToken cancellationToken)
     {
         TrainingPosition at = State.Position;
         if (at.Step == 0 || data.IsLive) return;
         if (State.StreamCursor is not { } saved || saved.TotalSteps != at.TotalSteps)
         {
-            SkipWithoutCursor(reader, at, cancellationToken, ref last);
+            SkipWithoutCursor(reader, at, cancellationToken);
             return;
         }
 
@@ -112,7 +123,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         {
             if (Take(reader, 1, cancellationToken) is not [var batch] one) break;
             checksum += batch.Checksum;
-            Release(one, ref last);
+            Release(one);
         }
 
         Round round = Exchange(skipped, 0, checksum, cancellationToken);
@@ -134,8 +145,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     }
 
     /// <summary>Skips by the position alone, for checkpoints of earlier releases and positions that a program has set.</summary>
-    private void SkipWithoutCursor(
-        BatchReader<TBatch> reader, TrainingPosition at, CancellationToken cancellationToken, ref ReadBatch<TBatch>? last)
+    private void SkipWithoutCursor(BatchReader<TBatch> reader, TrainingPosition at, CancellationToken cancellationToken)
     {
         // The samples count the batches, whatever the steps were made of. Repeated streams restart only between steps.
         bool bySamples = at.Samples > 0 && data.Ends != UnevenEnds.Repeat;
@@ -157,7 +167,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
             }
 
             cursor = cursor.After(round.Batches, round.Checksum);
-            Release(own, ref last);
+            Release(own);
             left -= isOver ? left : bySamples ? round.Samples.Sum() : 1;
         }
     }
@@ -189,16 +199,21 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     private static uint ChecksumOf(List<ReadBatch<TBatch>> batches) => batches.Aggregate(0u, static (sum, batch) => sum + batch.Checksum);
 
-    /// <summary>Disposes all of the batches but the final one, which replaces <paramref name="last"/>.</summary>
-    private static void Release(List<ReadBatch<TBatch>> batches, ref ReadBatch<TBatch>? last)
+    /// <summary>Moves used batches to the recent ones, and disposes those that they displace.</summary>
+    private void Release(List<ReadBatch<TBatch>> batches)
     {
-        foreach (ReadBatch<TBatch> batch in batches)
-        {
-            last?.Dispose();
-            last = batch;
-        }
-
+        recent.AddRange(batches);
         batches.Clear();
+        KeepRecent(mostRecent);
+    }
+
+    private void KeepRecent(int count)
+    {
+        while (recent.Count > count)
+        {
+            recent[0].Dispose();
+            recent.RemoveAt(0);
+        }
     }
 
     /// <summary>What the ranks have read since the last exchange; the arrays are indexed by rank.</summary>

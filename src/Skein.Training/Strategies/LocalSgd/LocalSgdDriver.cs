@@ -56,7 +56,9 @@ public sealed class LocalSgdDriver : GroupStrategy
         return $"{data.Count} {(data.Digest() is { Length: > 0 } digest ? digest : "samples")}";
     }
 
-    internal override StrategyTraits Traits => base.Traits with { NeedsOneDevice = true };
+    internal override StrategyTraits Traits => base.Traits with { StepsIndependently = true, NeedsOneDevice = true };
+
+    internal override int Workers => workers;
 
     /// <summary>Supplies a round that all workers have completed.</summary>
     /// <param name="outcomes">The first worker's result of each step.</param>

@@ -1,0 +1,32 @@
+using Skein.Training.Data;
+
+namespace Skein.Training;
+
+/// <summary>Chooses the samples of a dataset on which <see cref="BatchNormCalibration{TBatch}"/> measures statistics.</summary>
+internal static class CalibrationSample
+{
+    // The error of a mean is then about 4% of a standard deviation, or less for images.
+    private const int MostSamples = 512;
+
+    private const int SmallestBatch = 4;
+
+    /// <summary>Lists a worker's batches. They have the size of its micro-batches in training, so they fit into memory.</summary>
+    public static IEnumerable<StepSamples<TBatch>> List<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch> data, int worker)
+    {
+        if (data.Count == 0) yield break;
+        int workers = trainer.Strategy.Workers;
+        int localBatch = Math.Max(SmallestBatch, trainer.BatchSize / (workers * trainer.GradientAccumulation));
+        // Of divided data, a worker takes the samples of each global batch that it holds.
+        DistributedSampler sampler = data.Division is null
+            ? new(data.Count, localBatch * workers, worker, workers, trainer.Seed)
+            : new(data.Count, localBatch * workers, 0, 1, trainer.Seed);
+        // Always the first epoch's order, so that a resumed fit measures on the same samples.
+        EpochOrder order = data.Shuffle(trainer.Seed, epoch: 0) ?? EpochOrders.Of(sampler.Order);
+        order = data.Weights?.Draw(order, trainer.Seed, 0) ?? order;
+        int batches = Math.Clamp(MostSamples / (localBatch * workers), 1, sampler.BatchesPerEpoch);
+        for (int batch = 0; batch < batches; batch++)
+        {
+            yield return new SharedSamples<TBatch>(data, trainer.Core.Device, order, sampler.Share(batch), accumulation: 1);
+        }
+    }
+}

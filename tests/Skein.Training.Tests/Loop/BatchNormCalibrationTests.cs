@@ -1,0 +1,123 @@
+using Skein.Training.Data;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>Against the moments of the layer's inputs, computed from the final weights.</summary>
+public sealed class BatchNormCalibrationTests : IDisposable
+{
+    private const int Rows = 256, Batch = 64;
+
+    private readonly Tensor features = rand([Rows, 4], generator: new Generator(5)) + 2;
+    private readonly Tensor labels;
+
+    public BatchNormCalibrationTests() => labels = features.argmax(1);
+
+    public void Dispose()
+    {
+        features.Dispose();
+        labels.Dispose();
+    }
+
+    [Theory]
+    [InlineData("local", false)]
+    [InlineData("local", true)]
+    [InlineData("gossip", false)]
+    public Task Statistics_describe_the_averaged_weights(string kind, bool keepsBest) => RankThreads.Run(2, async group =>
+    {
+        using Strategy strategy = Strategies.Create(kind, group);
+        using Sequential model = CreateModel();
+        using var data = new InMemoryDataset(features.clone(), labels.clone());
+
+        await CreateTrainer(model, strategy, keepsBest ? new(data) { KeepBest = true } : null).FitAsync(data, epochs: 2);
+
+        AssertStatisticsOf(features, model, meanTolerance: 1e-4);
+        Assert.Equal(0.1, ((BatchNorm)model[1]).momentum);
+        return true;
+    });
+
+    [Fact]
+    public Task A_stream_is_measured_on_its_last_batches() => RankThreads.Run(2, async group =>
+    {
+        using Strategy strategy = Strategies.Create("local", group);
+        using Sequential model = CreateModel();
+        var stream = new IterableDataset<(Tensor Features, Tensor Labels)>(ReadBatches(), static batch => (int)batch.Labels.shape[0]);
+
+        await CreateTrainer(model, strategy).FitAsync(stream);
+
+        AssertStatisticsOf(features, model, meanTolerance: 1e-4);
+        return true;
+
+        IEnumerable<(Tensor, Tensor)> ReadBatches()
+        {
+            for (int first = group.Rank * Batch; first < Rows; first += 2 * Batch)
+            {
+                yield return (features.narrow(0, first, Batch), labels.narrow(0, first, Batch));
+            }
+        }
+    });
+
+    [Theory]
+    [InlineData(1)]
+    [InlineData(3)]
+    public async Task Ranks_with_unlike_data_pool_their_statistics_and_warn(int contrast)
+    {
+        NoticeLog.Begin();
+        using Tensor all = cat([features, features * contrast]);
+
+        await RankThreads.Run(2, async group =>
+        {
+            using var strategy = new DataParallel(group);
+            using Sequential model = CreateModel();
+            foreach (Parameter parameter in ((Linear)model[0]).parameters()) parameter.requires_grad = false;
+            using var data = new InMemoryDataset(all.narrow(0, group.Rank * Rows, Rows), labels.clone());
+            await CreateTrainer(model, strategy).FitAsync(data.OfThisRank(), epochs: 10);
+            AssertStatisticsOf(all, model, meanTolerance: 0.02);
+            return true;
+        });
+
+        Assert.Equal(contrast > 1, NoticeLog.All.Any(static notice => notice.Kind == NoticeCode.UnlikeWorkers));
+    }
+
+    [Fact]
+    public async Task Balancing_leaves_a_slow_rank_enough_samples_to_normalize()
+    {
+        int[] shares = await RankThreads.Run(2, async group =>
+        {
+            using var strategy = new DataParallel(group);
+            using Sequential model = CreateModel();
+            using var data = new InMemoryDataset(features.clone(), labels.clone());
+            Trainer trainer = CreateTrainer(model, strategy);
+            BatchBalancer balancer = trainer.Core.Balancer;
+            double cost = group.Rank == 0 ? 30 : 1;
+            balancer.Mode = BalanceMode.Requested;
+            balancer.MeasureStep = step => new BusyTime(cost * step.OwnSamples, cost * step.OwnSamples);
+            await trainer.FitAsync(data, epochs: 10);
+            return balancer.Shares!.Counts[group.Rank];
+        });
+
+        Assert.Equal([16, 48], shares);
+    }
+
+    private static Sequential CreateModel() =>
+        Models.Seeded(1, static () => nn.Sequential(nn.Linear(4, 6), nn.BatchNorm1d(6), nn.Tanh(), nn.Linear(6, 4)));
+
+    private static Trainer CreateTrainer(Sequential model, Strategy strategy, Validation<(Tensor, Tensor)>? validation = null) =>
+        new(model, static parameters => optim.SGD(parameters, 0.1), Models.CrossEntropy)
+        {
+            Strategy = strategy,
+            BatchSize = Batch,
+            Validation = validation,
+        };
+
+    private static void AssertStatisticsOf(Tensor samples, Sequential model, double meanTolerance)
+    {
+        using var scope = NewDisposeScope();
+        Tensor inputs = ((Linear)model[0]).call(samples).detach();
+        var norm = (BatchNorm)model[1];
+        Models.AssertClose([.. inputs.mean([0]).data<float>()], [.. norm.running_mean!.data<float>()], 0, meanTolerance);
+        // A mean of the batches' variances only estimates the variance of all samples.
+        Models.AssertClose([.. inputs.var(0).data<float>()], [.. norm.running_var!.data<float>()], 0.1, 0);
+    }
+}
