@@ -7,7 +7,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -27,13 +27,15 @@ class Measurement:
     output: str
 
 
-def launch(skein: list[str], train: list[str], hosts: list[Host], index: int, run: Path, latency: str | None) -> list[str]:
-    """Returns the command line with which one of the hosts takes part in a job."""
+def launch(
+    skein: list[str], train: list[str], hosts: list[Host], index: int, run: Path, latency: str | None, flags: Sequence[str] = (),
+) -> list[str]:
+    """Returns the command line with which one of the hosts takes part in a job. The flags are the launcher's."""
     if len(hosts) == 1:
         return [*train, "--run-dir", str(run)]
     place = f"-n 1 --nodes {len(hosts)} --node-rank {index} --rendezvous {hosts[0].address}:29500".split()
     delay = ["--emulate-latency", latency] if latency else []
-    return [*skein, "launch", *place, *delay, "--run-dir", str(run), "--", *train]
+    return [*skein, "launch", *place, *delay, *flags, "--run-dir", str(run), "--", *train]
 
 
 def create_cache(folder: Path) -> str:

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Core;
 
 namespace Skein.ParameterServer;
 
@@ -8,6 +9,12 @@ namespace Skein.ParameterServer;
 /// </summary>
 public sealed class ParameterServerException : SkeinException
 {
+    internal const string NonFinitePush = "pushed gradients with NaN or infinity";
+
     /// <summary>Creates the exception with a message that names the worker or server and the remedy.</summary>
     public ParameterServerException(string message, Exception? inner = null) : base(message, inner) { }
+
+    /// <summary>Whether training has diverged. A job's failure reaches its members only as a message.</summary>
+    internal bool IsDivergence =>
+        Message.Contains(NonFinitePush, StringComparison.Ordinal) || Message.Contains(DivergenceException.Prefix, StringComparison.Ordinal);
 }

@@ -69,6 +69,7 @@ public sealed class ParameterShard : IAsyncDisposable
     private readonly TaskCompletionSource ended = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private readonly CancellationTokenSource stopping = new();
     private Thread? loop;
+    private TaskCompletionSource? workersLeft;
     private AuthenticatedListener? listener;
     private CoordinatorClient? coordinator;
     private ShardProtocol? protocol;
@@ -155,12 +156,21 @@ public sealed class ParameterShard : IAsyncDisposable
         }
         catch (ParameterServerException error)
         {
+            await WaitForWorkersToLeaveAsync().ConfigureAwait(false);
             ended.TrySetException(error);
         }
         catch (OperationCanceledException)
         {
             ended.TrySetResult();
         }
+    }
+
+    /// <summary>Keeps a failed job's state readable while workers are connected, because they save it.</summary>
+    private async Task WaitForWorkersToLeaveAsync()
+    {
+        var left = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+        Post(() => workersLeft = left);
+        await left.Task.WaitAsync(options.Timeout, stopping.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
     }
 
     private Task AcceptAsync(PeerStream stream, ReadOnlyMemory<byte> hello)
@@ -198,6 +208,7 @@ public sealed class ParameterShard : IAsyncDisposable
                 ServerInstruments.Queue.Record(mailbox.Count);
                 if (mailbox.TryTake(out Action? action, TickInterval)) action();
                 protocol?.ExpirePulls();
+                if (workersLeft is not null && !connections.Exists(IsOfSurvivor)) workersLeft.TrySetResult();
             }
         }
         catch (Exception error)
@@ -362,6 +373,8 @@ public sealed class ParameterShard : IAsyncDisposable
         protocol?.Forget(connection);
         connection.Dispose();
     }
+
+    private bool IsOfSurvivor(ShardConnection connection) => coordinator!.View.Workers.Contains(connection.Hello.Worker);
 
     private bool IsMine(ShardView candidate) => candidate.Primary.Id == coordinator!.Id || candidate.Backup?.Id == coordinator.Id;
 

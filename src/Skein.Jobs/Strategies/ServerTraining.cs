@@ -33,6 +33,9 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 
     public override bool NeedsAlikeShares => data.NeedsAlikeShares;
 
+    // After a failure, a worker fetches it from the servers.
+    public override bool HoldsState => true;
+
     public override bool CanValidate => !server.Balance;
 
     // Servers refuse non-finite gradients.
@@ -77,6 +80,7 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
         ParameterServerOptions job = asked.Spec.Coordinator is { } coordinator
             ? ParameterServerOptions.FromEnvironment(coordinator)
             : ParameterServerOptions.FromEnvironment();
+        if (worker.Place.WorldSize > 1) job = job with { Rank = worker.Place.Rank };
         if (server.Aggregate == 1)
         {
             ParameterServerStrategy alone = await ParameterServerStrategy.JoinAsync(job, cancellationToken);

@@ -30,7 +30,7 @@ internal abstract class TrainStrategy(string name)
     /// <summary>True when the workers' ranks are fixed: the end of any of them ends a job that is not elastic.</summary>
     public virtual bool NeedsEveryWorker => HasGroup;
 
-    /// <summary>True when the workers hold the training state, rather than servers or storage that may outlive them.</summary>
+    /// <summary>True when a worker can save the training state after a failure.</summary>
     public virtual bool HoldsState => HasGroup;
 
     /// <summary>True when the launcher also starts servers, which workers of other commands can join.</summary>

@@ -107,6 +107,10 @@ public sealed partial class ParameterServerClient
         }
     }
 
+    /// <summary>Returns a client that reads the state of a failed job. This one's streams may be in the middle of a message.</summary>
+    internal ParameterServerClient ReconnectAfterFailure() =>
+        new(coordinator, parameters, tables, [.. channels.Select(static channel => channel.CopyAfterFailure())], Placement, encode: null);
+
     private IEnumerable<(ShardChannel Channel, int Parameter, MessageHeader Piece, long Start, int Length)> Pieces(int vector)
     {
         foreach (ShardChannel channel in channels)

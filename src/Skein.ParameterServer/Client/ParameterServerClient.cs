@@ -16,6 +16,7 @@ public sealed partial class ParameterServerClient : IDisposable
 {
     private readonly CoordinatorClient coordinator;
     private readonly ShardChannel[] channels;
+    private readonly IReadOnlyList<ParameterSpec> parameters;
     private readonly Dictionary<string, int> parameterIndex;
     private readonly IReadOnlyList<TableSpec> tables;
     private readonly GradientEncoder? encode;
@@ -27,6 +28,7 @@ public sealed partial class ParameterServerClient : IDisposable
     {
         this.encode = encode;
         this.coordinator = coordinator;
+        this.parameters = parameters;
         this.tables = tables;
         this.channels = channels;
         isSynchronous = Consistency.Parse(JobSettings.Parse(coordinator.View.Settings).Consistency).Synchronous;
@@ -214,6 +216,8 @@ public sealed partial class ParameterServerClient : IDisposable
     {
         try
         {
+            // The servers of a failed job still answer, for its last checkpoint.
+            channels[0].ThrowIfFailed();
             ShardChannel[] asked = [.. channels.Where(channel => skip?.Invoke(channel) != true)];
             var broken = new HashSet<ShardChannel>();
             foreach (ShardChannel channel in asked)

@@ -43,7 +43,12 @@ internal sealed class ShardChannel(
 
     public long BytesSent => earlierBytes + (stream?.BytesSent ?? 0);
 
+    private bool ReadsFailedJob { get; init; }
+
     private string Name => $"server shard {index}";
+
+    /// <summary>Returns an unconnected channel that ignores the job's failure, and makes one attempt to reach the shard.</summary>
+    public ShardChannel CopyAfterFailure() => new(coordinator, index, layout, secret, TimeSpan.Zero, line) { ReadsFailedJob = true };
 
     /// <summary>Connects where the coordinator says that the shard is, and opens the layout. Keeps trying until the timeout.</summary>
     public void Connect()
@@ -52,8 +57,7 @@ internal sealed class ShardChannel(
         long start = Stopwatch.GetTimestamp();
         while (true)
         {
-            ShardView shard = coordinator.WaitForAsync(
-                view => view.Ready && view.Shards.Count > index, $"{Name} to register", timeout).Block().Shards[index];
+            ShardView shard = FindShard();
             try
             {
                 var hello = new PeerHello(coordinator.Id, shard.Generation, coordinator.Token);
@@ -117,6 +121,11 @@ internal sealed class ShardChannel(
         throw header.Kind == MessageKind.Superseded ? new IOException(reason) : new ParameterServerException(reason);
     }
 
+    public void ThrowIfFailed()
+    {
+        if (!ReadsFailedJob && coordinator.View.Failure is { } failure) throw new ParameterServerException(failure);
+    }
+
     public void Dispose() => Disconnect();
 
     /// <summary>Closes the stream, with what the shard has read of a push.</summary>
@@ -146,8 +155,11 @@ internal sealed class ShardChannel(
         }
     }
 
-    private void ThrowIfFailed()
+    private ShardView FindShard()
     {
-        if (coordinator.View.Failure is { } failure) throw new ParameterServerException(failure);
+        JobView job = ReadsFailedJob
+            ? coordinator.View
+            : coordinator.WaitForAsync(view => view.Ready && view.Shards.Count > index, $"{Name} to register", timeout).Block();
+        return job.Shards.FirstOrDefault(shard => shard.Index == index) ?? throw new ParameterServerException($"{Name} was lost");
     }
 }

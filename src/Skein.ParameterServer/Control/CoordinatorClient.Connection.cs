@@ -88,7 +88,7 @@ public sealed partial class CoordinatorClient
         using var either = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken, lifetime.Token);
         if (JobEnded.IsCancellationRequested) await either.CancelAsync().ConfigureAwait(false);
         // A cancelled worker fails the job by leaving after its last sum, whose reply may still be on its way to the others.
-        using CancellationTokenRegistration ending = JobEnded.Register(() => either.CancelAfter(GoodbyeTimeout));
+        using CancellationTokenRegistration ending = JobEnded.Register(() => either.CancelAfter(LateReplyTimeout));
         try
         {
             using AsyncUnaryCall<TReply> running = call(request, new CallOptions(headers, cancellationToken: either.Token));

@@ -28,6 +28,9 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     // A member that leaves or fails waits this long for the coordinator to hear it.
     private static readonly TimeSpan GoodbyeTimeout = TimeSpan.FromSeconds(5);
 
+    // A call's reply and the job's end travel on different streams, so the reply may come a little later.
+    private static readonly TimeSpan LateReplyTimeout = TimeSpan.FromSeconds(2);
+
     private readonly string address;
     private readonly JobSecret secret;
     private readonly GrpcChannel channel;
@@ -232,6 +235,13 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         };
         Protocol.TakeChunkReply reply = await CallAsync(calls.TakeChunkAsync, request, CancellationToken.None).ConfigureAwait(false);
         return new ChunkGrant(reply.Chunk, reply.MeetingStep, [.. reply.Next], [.. reply.Held]);
+    }
+
+    /// <summary>Fails the job and this member's waits at once, even if the coordinator does not answer.</summary>
+    internal void Abandon(string reason)
+    {
+        _ = FailAsync(reason);
+        Show(view with { Failure = reason });
     }
 
     /// <summary>Makes the next heartbeat restart the timeouts of the workers that wait for this one.</summary>

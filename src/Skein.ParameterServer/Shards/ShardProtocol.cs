@@ -240,8 +240,8 @@ internal sealed class ShardProtocol : IDisposable
         {
             // A divergence shows at all workers at once; one cause is told to all of them.
             return divergence ??=
-                $"worker {request.Worker} pushed gradients with NaN or infinity at clock {request.Header.Clock}; the push was not applied: "
-                + "lower the learning rate, or check that worker's data";
+                $"worker {request.Worker} {ParameterServerException.NonFinitePush} at clock {request.Header.Clock}; "
+                + "the push was not applied: lower the learning rate, or check that worker's data";
         }
 
         // What the primary forwards was accepted there.

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.ParameterServer;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
@@ -74,7 +75,7 @@ internal sealed class RestingState
     /// replace a good checkpoint by a bad one.
     /// </summary>
     public static bool IsSoundAfter(Exception error) => error is IOException or UnauthorizedAccessException or InvalidDataException
-        or PeerLostException or CollectiveTimeoutException or RendezvousException;
+        or PeerLostException or CollectiveTimeoutException or RendezvousException or ParameterServerException { IsDivergence: false };
 
     private sealed record Held(EmergencyCheckpoint Checkpoint, TrainingPosition Position, Func<TrainingState> Read);
 }

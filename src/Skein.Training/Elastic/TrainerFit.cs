@@ -46,7 +46,8 @@ internal sealed class TrainerFit<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch
     public FitSnapshot? Capture(Exception? cause)
     {
         if (cause is ReplicaMismatchException { OddRanks: var odd } && (odd.Count == 0 || odd.Contains(trainer.Strategy.Rank))) return null;
-        bool isConsistent = trainer.Strategy.IsConsistent;
+        if (cause is not null) core.Salvage(cause);
+        bool isConsistent = trainer.Strategy.IsConsistent || core.HasReplica;
         // A wrong value may have spread to all ranks since the replicas were last compared.
         bool isSuspect = cause is not null && !(isConsistent && core.Replicas.IsTrusted);
         if (isSuspect && core.Membership is ElasticCallback { Verified: { } verified })

@@ -23,6 +23,9 @@ internal sealed class FitControl
     /// <summary>Returns what this rank requests so that the process group can change: nothing, a pause, or a save and a pause.</summary>
     public Func<ControlRequests> ReadPause { get; set; } = static () => ControlRequests.None;
 
+    /// <summary>The <see cref="IOtherRanks.Abandon"/> of the latest fit that has checkpoints; null before that.</summary>
+    public Action<string>? Abandon { get; set; }
+
     /// <summary>Whether a supervisor makes the last save. Otherwise the trainer does.</summary>
     public bool IsSupervised { get; set; }
 
@@ -65,7 +68,7 @@ internal sealed class FitControl
             if (agreed.HasFlag(ControlRequests.Cancel | ControlRequests.Save)) IsSavingToStop = true;
             return agreed;
         }
-        catch (PeerLostException) when (saves)
+        catch (SkeinException) when (saves)
         {
             IsCheckpointRequested = true;
             throw;

@@ -32,12 +32,12 @@ internal static class Preemption
 
     /// <summary>Saves the replica of a trainer without a supervisor, if it was about to save and stop when another rank failed.</summary>
     /// <returns>The exception to throw in place of the failure; null if nothing was saved.</returns>
-    public static TrainingCanceledException? SaveAlone(TrainerState state, CancellationToken cancellationToken)
+    public static TrainingCanceledException? SaveAlone(TrainerState state, Exception cause, CancellationToken cancellationToken)
     {
         CheckpointCallback checkpoints = state.Checkpoints;
         bool isRequested = !state.Control.IsSupervised && state.Control.SavesOnStop(cancellationToken);
-        bool hasReplica = state.HasReplica && state.Strategy.Others.Groups.Any();
-        if (!isRequested || !hasReplica || checkpoints.Emergency is not { } emergency) return null;
+        if (isRequested) state.Salvage(cause);
+        if (!isRequested || !state.HasReplica || checkpoints.Emergency is not { } emergency) return null;
         checkpoints.Current!.Wait();
         // The lock chooses among several survivors.
         using IDisposable? held = emergency.Options.Storage.TryLock();

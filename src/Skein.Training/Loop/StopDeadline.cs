@@ -51,6 +51,9 @@ internal sealed class StopDeadline : IDisposable
             Job? job = findSave()?.Job;
             Action? dropSilentRanks = job?.CallRoll();
             await Task.Delay(grace / Quarters, cancellationToken).ConfigureAwait(false);
+            // Outside a process group there is no roll call, so a joint save gets one more quarter instead.
+            bool isOverdue = quarter >= (Quarters / 2) + (control.IsSavingToStop ? 1 : 0);
+            if (isOverdue) control.Abandon?.Invoke($"the workers had not all stopped in time for --grace {grace.TotalSeconds:0.###}");
             if (findSave() is not { } save || save.Job != job) continue;
 
             dropSilentRanks?.Invoke();

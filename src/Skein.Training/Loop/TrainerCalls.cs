@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.Collectives;
+using Skein.ParameterServer;
 
 namespace Skein.Training;
 
@@ -46,9 +47,9 @@ internal sealed class TrainerCalls(TrainerState state)
         {
             throw new CollectiveMismatchException($"{error.Message}. {remedy}", error);
         }
-        catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException)
+        catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException or ParameterServerException)
         {
-            if (Preemption.SaveAlone(state, cancellationToken) is { } saved) throw saved;
+            if (Preemption.SaveAlone(state, error, cancellationToken) is { } saved) throw saved;
             throw;
         }
         catch (Exception error) when (error is not (SkeinException or OperationCanceledException))

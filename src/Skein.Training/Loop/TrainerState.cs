@@ -96,8 +96,16 @@ internal sealed class TrainerState
     public bool HasState => isPrepared && pending is null && Resumed is null;
 
     /// <summary>Whether <see cref="Snapshot"/> is the whole state after a whole step, so that this rank can save it alone.</summary>
-    public bool HasReplica =>
-        HasState && Replicas.IsTrusted && Strategy is { IsConsistent: true, DividesParameters: false } and not IServedModel;
+    public bool HasReplica => Strategy is IServedModel served
+        ? served.IsSalvaged
+        : HasState && Replicas.IsTrusted && Strategy is { IsConsistent: true, DividesParameters: false };
+
+    /// <summary>After a failure, fetches the state that servers hold, if it is worth saving. See <see cref="HasReplica"/>.</summary>
+    public void Salvage(Exception cause)
+    {
+        if (!HasState || !RestingState.IsSoundAfter(cause) || Checkpoints.Emergency is not { } emergency) return;
+        (Strategy as IServedModel)?.Salvage(cause, emergency.Options.Warn);
+    }
 
     /// <summary>Makes the next call load <paramref name="saved"/>.</summary>
     public void Restore(TrainingState saved) => pending = saved;

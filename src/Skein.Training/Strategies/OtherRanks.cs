@@ -48,12 +48,15 @@ internal interface IOtherRanks
 
     /// <summary>Tells the ranks that may be waiting for this one that it is still at work. Does not block.</summary>
     void ReportProgress() { }
+
+    /// <summary>Fails this rank's waits outside process groups, so that it can save alone. Thread-safe.</summary>
+    void Abandon(string reason) { }
 }
 
 /// <summary>The others in process groups.</summary>
 /// <param name="groups">See <see cref="IOtherRanks.Groups"/>.</param>
-/// <param name="explain">Tells whoever is in none of them why this rank may leave. Null: nobody is.</param>
-internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, Action<Exception?>? explain = null) : IOtherRanks
+/// <param name="outside">The members of the job that are in none of them, such as servers; null if there are none.</param>
+internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, IOtherRanks? outside = null) : IOtherRanks
 {
     public IReadOnlyList<ProcessGroup> Groups => groups;
 
@@ -68,8 +71,10 @@ internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, Action<E
     public void ExplainLeaving(Exception? error)
     {
         if (groups is [var first, ..]) first.ExplainLeaving(error);
-        explain?.Invoke(error);
+        outside?.ExplainLeaving(error);
     }
+
+    public void Abandon(string reason) => outside?.Abandon(reason);
 
     public long OfFirst(long own) =>
         Agreement.Gather(groups, groups.All(static group => group.Rank == 0) ? own : long.MinValue).All.Max();

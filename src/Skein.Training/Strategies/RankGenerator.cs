@@ -27,7 +27,8 @@ public static class RankGenerator
     internal static StateTensor State(Strategy strategy)
     {
         Tensor state = random.get_rng_state().DetachFromDisposeScope();
-        int ranks = strategy.Others.Groups.Count > 0 ? strategy.WorldSize : 1;
+        // Without a group, rank 0 saves for the whole job. Another rank saves only after a failure.
+        int ranks = strategy.Others.Groups.Count > 0 || strategy.Rank > 0 ? strategy.WorldSize : 1;
         var placement = new Placement(TensorSlice.Whole(state.shape), StateRule.Dropped, strategy.Rank, ranks);
         return new StateTensor("random", strategy.Layout.StageName, state, placement)
         {

@@ -61,6 +61,25 @@ public class CoordinatorFailureTests
     }
 
     [Fact]
+    public async Task A_wait_outlasts_the_timeout_while_a_worker_makes_progress()
+    {
+        var clock = new FakeTimeProvider();
+        var state = new CoordinatorState(new CoordinatorOptions { Workers = 2, Timeout = TimeSpan.FromSeconds(3), Clock = clock });
+        await state.RegisterAsync(new WorkerRegistration(0));
+        await state.RegisterAsync(new WorkerRegistration(1));
+        Task<SumResult> waiting = state.SumAsync("end", 0, [1], CancellationToken.None);
+        for (int step = 0; step < 1000; step++)
+        {
+            state.RecordProgress();
+            clock.Advance(TimeSpan.FromSeconds(2));
+            await Task.Yield();
+        }
+
+        await state.SumAsync("end", 1, [2], CancellationToken.None);
+        Assert.Equal([3], (await waiting.WaitAsync(Members.Limit)).Sums);
+    }
+
+    [Fact]
     public async Task Who_gives_up_ends_the_job_with_its_message()
     {
         await using Members job = await Members.StartAsync(options => options with { Workers = 2 });

@@ -38,7 +38,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         this.leader = leader;
         Settings = settings;
         synchronous = Consistency.Parse(settings.Consistency).Synchronous;
-        Others = new RanksOfGroups([world], leader is null ? null : leader.Others.ExplainLeaving);
+        Others = new RanksOfGroups([world], leader?.Others);
         if (CoordinatorQueue.IsUsed(settings))
         {
             Queue = new HostQueue(world, host, leader?.Queue, ShareParameters) { AllowsSharing = CoordinatorQueue.IsShared(settings) };
@@ -125,6 +125,10 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     public override IEnumerable<StateTensor> State(nn.Module model) => [.. base.State(model), .. leader?.Kept() ?? []];
 
     IEnumerable<StateTensor> IServedModel.PullState() => ((IServedModel?)leader)?.PullState() ?? [];
+
+    bool IServedModel.IsSalvaged => leader is IServedModel { IsSalvaged: true };
+
+    void IServedModel.Salvage(Exception cause, Action<string> warn) => ((IServedModel?)leader)?.Salvage(cause, warn);
 
     void IServedModel.PushState(TrainingState saved) => ((IServedModel?)leader)?.PushState(saved);
 

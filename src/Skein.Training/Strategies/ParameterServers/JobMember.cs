@@ -29,6 +29,9 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     /// <summary>True if this worker has not done what it is there for: then it does not leave, but counts as lost.</summary>
     public bool Failed { get; set; }
 
+    /// <summary>Whether the job can do without this worker, because it is elastic and its worker 0 lives.</summary>
+    public bool IsDispensable => settings.Elastic && Id != 0 && coordinator.View.Workers.Contains(0);
+
     /// <summary>Whether a queue brings all workers to the same step for <see cref="OfAny"/>.</summary>
     public bool MeetsForRequests { get; set; }
 
@@ -96,6 +99,11 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     }
 
     public void ReportProgress() => coordinator.ReportProgress();
+
+    public void Abandon(string reason)
+    {
+        if (!disposed && !IsDispensable) coordinator.Abandon(reason);
+    }
 
     public void ExplainLeaving(Exception? error) => coordinator.ExplainLeavingAsync(error).Block();
 

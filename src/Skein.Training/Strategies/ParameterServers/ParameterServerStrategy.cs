@@ -59,6 +59,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         work = Settings.Elastic ? new WorkChunks(coordinator, Settings.Workers, TrainedAhead) : null;
         member = new JobMember(coordinator, Settings);
         Others = member;
+        coordinator.JobEnded.Register(AnnounceSalvage);
         if (CoordinatorQueue.IsUsed(Settings)) Queue = new CoordinatorQueue(coordinator, member, Settings, PullLatest, AddWait);
         AssignsSamplesDynamically = work is not null;
     }
@@ -148,7 +149,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     internal IEnumerable<StateTensor> Kept() => coordinator.Id == 0 && compression is not null ? compression.State() : [];
 
     IEnumerable<StateTensor> IServedModel.PullState() =>
-        coordinator.Id == 0 ? new ServerState(client!, held!, Settings.Optimizer).Pull() : [];
+        salvaged ?? (coordinator.Id == 0 ? new ServerState(client!, held!, Settings.Optimizer).Pull() : []);
 
     void IServedModel.PushState(TrainingState saved) => member.Guard(() =>
     {
@@ -378,6 +379,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         early?.Dispose();
         client?.Dispose();
         values?.Dispose();
+        foreach (StateTensor part in salvaged ?? []) part.Value.Dispose();
         await member.DisposeAsync().ConfigureAwait(false);
     }
 

@@ -115,6 +115,7 @@ public sealed class SharedWorkTests : IDisposable
         Worker[] resumed = await RunAsync(settings with { Workers = laterWorkers }, static _ => { }, ranksPerWorker);
 
         Assert.Equal(Enumerable.Repeat(Epochs, Samples), resumed[0].Counts);
+        Assert.InRange(resumed[0].Seen[0].Step, 2, Steps);
         Assert.Equal(Steps, resumed[0].Report!.Steps);
 
         void StopAhead(Worker worker)
@@ -128,6 +129,51 @@ public sealed class SharedWorkTests : IDisposable
             {
                 if (worker.Rank == 0 && worker.Chunks >= 3) isAhead.Set();
             };
+        }
+    }
+
+    [Theory]
+    [InlineData("async", false, 0, 25)]
+    [InlineData("async", false, 1, 25)]
+    [InlineData("async", true, 1, 12)]
+    [InlineData("ssp:3", false, 0, 6)]
+    [InlineData("bsp", false, 0, 4)]
+    public async Task The_survivor_of_a_failure_saves_and_a_resume_trains_only_what_is_missing(
+        string consistency, bool hasEqualShares, int lost, int lastChunk)
+    {
+        JobSettings settings = Settings(consistency) with { EqualShares = hasEqualShares, StepsEveryPush = true };
+        // Every push is a step, or the servers would scale an incomplete batch up.
+        double rate = consistency == "bsp" ? 1 : 0.5;
+        using var isStuck = new ManualResetEventSlim();
+        using var isAhead = new ManualResetEventSlim();
+        Worker[] failed = await RunAsync(settings, worker =>
+        {
+            worker.Rate = _ => rate;
+            worker.OnChunk = worker.Rank == lost ? Fail : chunk => Survive(worker, chunk);
+        });
+        Assert.NotNull(Assert.IsType<TrainingCanceledException>(failed[1 - lost].Error).SavedStep);
+
+        Worker[] resumed = await RunAsync(settings, worker => worker.Rate = _ => rate);
+
+        Assert.InRange(resumed[0].Seen[0].Step, 2, Steps);
+        // The survivor cannot know whether a push that the failure has interrupted was applied.
+        Assert.Equal(Epochs, resumed[0].Counts.Min());
+        Assert.InRange(resumed[0].Counts.Sum() - (Epochs * Samples), 0, consistency == "bsp" ? 0 : Chunk);
+
+        void Fail(int chunk)
+        {
+            if (chunk < 4) return;
+            isStuck.Set();
+            Assert.True(isAhead.Wait(Limit));
+            throw new InvalidTimeZoneException();
+        }
+
+        void Survive(Worker worker, int chunk)
+        {
+            if (chunk == 4) Assert.True(isStuck.Wait(Limit));
+            if (chunk < lastChunk) return;
+            worker.SaveAndStop();
+            isAhead.Set();
         }
     }
 
