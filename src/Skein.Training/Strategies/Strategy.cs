@@ -206,7 +206,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
 
     /// <summary>
     /// Replaces <c>optimizer.step()</c> in a custom training loop: synchronizes the gradients and updates the parameters. The gradient is
-    /// the sum over ranks divided by the sum of their weights (or by the local weight, if ranks step independently). A mean loss over equal
+    /// the sum over ranks divided by the sum of their weights (an estimate of it, if ranks step independently). A mean loss over equal
     /// local batches needs no weight; a loss summed over n samples has weight n.
     /// </summary>
     /// <param name="optimizer">The attached optimizer, or one created from <see cref="OptimizedParameters"/>.</param>

@@ -26,13 +26,14 @@ public sealed class OwnLoopTests
     [InlineData("zero1")]
     [InlineData("zero2")]
     [InlineData("zero3")]
-    [InlineData("local")]
-    [InlineData("gossip")]
     [InlineData("averaged")]
-    public async Task It_ends_where_a_trainer_does(string kind)
+    // Ranks that step independently pool a loop's weights, which may be class weights. Only a trainer knows them to be batch sizes.
+    [InlineData("local", 24)]
+    [InlineData("gossip", 24)]
+    public async Task It_ends_where_a_trainer_does(string kind, int batchSize = BatchSize)
     {
-        float[][] trained = await RankThreads.Run(2, group => FitAsync(Strategies.Create(kind, group)));
-        float[][] looped = await RankThreads.Run(2, group => Loop(Strategies.Create(kind, group), MaxNorm));
+        float[][] trained = await RankThreads.Run(2, group => FitAsync(Strategies.Create(kind, group), MaxNorm, batchSize));
+        float[][] looped = await RankThreads.Run(2, group => Loop(Strategies.Create(kind, group), MaxNorm, batchSize: batchSize));
         Models.AssertClose(trained[0], looped[0], 1e-4, 1e-6);
         Assert.Equal(looped[0], looped[1]);
     }
@@ -289,20 +290,22 @@ public sealed class OwnLoopTests
         return true;
     });
 
-    private static async Task<float[]> FitAsync(Strategy strategy, double? maxNorm = MaxNorm)
+    private static async Task<float[]> FitAsync(Strategy strategy, double? maxNorm = MaxNorm, int batchSize = BatchSize)
     {
         using (strategy)
         {
             using InMemoryDataset data = Models.Data();
             using nn.Module<Tensor, Tensor> model = Models.Mlp();
             var trainer =
-                new Trainer(model, Sgd, Models.CrossEntropy) { Strategy = strategy, BatchSize = BatchSize, MaxGradientNorm = maxNorm };
+                new Trainer(model, Sgd, Models.CrossEntropy) { Strategy = strategy, BatchSize = batchSize, MaxGradientNorm = maxNorm };
             await trainer.FitAsync(data, Epochs);
             return Whole(strategy, model);
         }
     }
 
-    private static float[] Loop(Strategy strategy, double? maxNorm, bool callsStep = true, bool stepsItself = false, bool completes = true)
+    private static float[] Loop(
+        Strategy strategy, double? maxNorm, bool callsStep = true, bool stepsItself = false, bool completes = true,
+        int batchSize = BatchSize)
     {
         using (strategy)
         {
@@ -310,7 +313,7 @@ public sealed class OwnLoopTests
             using nn.Module<Tensor, Tensor> model = Models.Mlp();
             using optim.Optimizer optimizer = Sgd(model.parameters());
             strategy.Attach(model, optimizer);
-            var sampler = new DistributedSampler(data.Count, BatchSize, strategy.Rank, strategy.WorldSize);
+            var sampler = new DistributedSampler(data.Count, batchSize, strategy.Rank, strategy.WorldSize);
             for (int epoch = 0; epoch < Epochs; epoch++)
             {
                 sampler.SetEpoch(epoch);
