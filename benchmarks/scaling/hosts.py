@@ -10,6 +10,8 @@ from pathlib import Path
 
 # The kernel grants a CPU quota once in each period, so waits that are shorter are partly free.
 PERIOD_MICROSECONDS = 5000
+# The kernel refuses a smaller quota.
+LEAST_QUOTA_MICROSECONDS = 1000
 
 
 @dataclass(frozen=True)
@@ -48,8 +50,9 @@ def add_cgroup(name: str, share: float, cleanup: contextlib.ExitStack) -> Path:
     folder = Path(f"/sys/fs/cgroup/cpu{own}", name)
     folder.mkdir()
     cleanup.callback(folder.rmdir)
-    (folder / "cpu.cfs_period_us").write_text(str(PERIOD_MICROSECONDS))
-    (folder / "cpu.cfs_quota_us").write_text(str(int(share * PERIOD_MICROSECONDS) if share < 1 else -1))
+    quota = max(int(share * PERIOD_MICROSECONDS), LEAST_QUOTA_MICROSECONDS)
+    (folder / "cpu.cfs_period_us").write_text(str(round(quota / share)))
+    (folder / "cpu.cfs_quota_us").write_text(str(quota if share < 1 else -1))
     return folder
 
 

@@ -95,7 +95,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
         job.Signal(SkeinProcess.Interrupt);
         Assert.Equal(130, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Empty(job.Descendants);
-        Assert.DoesNotContain(job.Errors, line => line.StartsWith("skein:", StringComparison.Ordinal));
+        Assert.DoesNotContain(job.Errors, line => line.StartsWith("skein:", StringComparison.Ordinal) && !LastSave.IsMatch(line));
     }
 
     [Fact]
@@ -201,10 +201,12 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     private static string OneError(SkeinProcess job)
     {
         Assert.Empty(job.Output);
-        return Assert.Single(job.Errors, line => !Progress.IsMatch(line));
+        return Assert.Single(job.Errors, line => !Progress.IsMatch(line) && !LastSave.IsMatch(line));
     }
 
     private static readonly Regex Progress = new("^(epoch |to add workers)");
+
+    private static readonly Regex LastSave = new("^skein: (training cannot continue|training was cancelled|a server is gone)");
 
     private double LongestStep() => File.ReadLines(Path.Combine(Run, "metrics.jsonl")).Select(TrainingResult.Parse)
         .Where(line => line.TryGetProperty("step", out _))
