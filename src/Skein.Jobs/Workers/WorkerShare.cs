@@ -7,7 +7,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Decides whether a job's workers divide large data, and mixes their shares for the strategies that need it.</summary>
+/// <summary>Mixes a worker's share of divided data for the strategies that need it.</summary>
 internal sealed class WorkerShare : IDisposable
 {
     private readonly RowDealer? dealer;
@@ -32,20 +32,17 @@ internal sealed class WorkerShare : IDisposable
     /// <summary>Null unless the training data is a divided table or corpus.</summary>
     public SampleMixing<(Tensor Features, Tensor Labels)>? Mixing { get; }
 
-    /// <summary>Returns the reason why each of a job's workers needs all samples, with the remedy; null if it needs its share.</summary>
-    public static string? FindWhyUndivided(TrainOptions job)
-    {
-        if (job.Strategy.WhyUndivided is { } reason) return reason;
-        // The result of a lossy strategy depends on which worker computes a sample.
-        bool keepsSlices = job.Resolved.IsOfEarlierRelease && !job.Strategy.IsExact;
-        return keepsSlices ? $"--strategy {job.Strategy.Name} did not divide data under this run's data rules: start a new run" : null;
-    }
-
-    /// <summary>Raises a note if the strategy leaves large data undivided.</summary>
+    /// <summary>Raises a note if the job leaves large data undivided.</summary>
     public static void NoteUndivided(Worker worker)
     {
-        if (worker.Options.WorldSize == 1 || !worker.Data.IsLarge || FindWhyUndivided(worker.Options) is not { } reason) return;
-        NoticeLog.Raise(NoticeCode.UndividedRows, $"every worker needs all of the data, because {reason}");
+        if (worker.Options.WorldSize == 1 || worker.Data is not { IsLarge: true, Division: null }) return;
+        string? reason = DataDivision.FindObstacle(worker.Options);
+        if (worker.Data is TokenDataset && worker.Options.Data!.Options.Group.Size > 1)
+        {
+            reason ??= "a sharded or cross-validated classifier cannot divide its texts: use --strategy ddp without --folds";
+        }
+
+        if (reason is not null) NoticeLog.Raise(NoticeCode.UndividedRows, $"every worker needs all of the data, because {reason}");
     }
 
     public void Dispose() => dealer?.Dispose();

@@ -1,0 +1,14 @@
+namespace Skein.Jobs;
+
+/// <summary>Decides whether a job's workers divide large data.</summary>
+internal static class DataDivision
+{
+    /// <summary>Returns the reason why each of a job's workers needs all samples, with the remedy; null if it needs its share.</summary>
+    public static string? FindObstacle(TrainOptions job)
+    {
+        if (job.Strategy.WhyUndivided is { } reason) return reason;
+        // The result of a lossy strategy depends on which worker computes a sample.
+        bool keepsSlices = job.Resolved.IsOfEarlierRelease && !job.Strategy.IsExact;
+        return keepsSlices ? $"--strategy {job.Strategy.Name} did not divide data under this run's data rules: start a new run" : null;
+    }
+}
