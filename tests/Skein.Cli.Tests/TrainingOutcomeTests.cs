@@ -28,12 +28,14 @@ public sealed class TrainingOutcomeTests : IDisposable
     }
 
     [Theory]
-    [InlineData(1)]
-    [InlineData(5)]
-    [InlineData(90)]
-    public async Task A_healthy_run_of_any_length_has_no_warning(int steps)
+    [InlineData(1, null)]
+    [InlineData(90, null)]
+    [InlineData(60, 0.0005)]
+    public async Task A_healthy_run_of_any_length_has_no_warning(int steps, double? rate)
     {
-        TrainSummary run = await NewTaskTests.TrainAsync(new() { Workload = "digits", MaxSteps = steps, RunDirectory = Run });
+        var job = new JobSpec { Workload = "digits", MaxSteps = steps, LearningRate = rate, RunDirectory = Run };
+
+        TrainSummary run = await NewTaskTests.TrainAsync(job);
 
         Assert.Empty(run.Notices);
         Assert.Equal(Math.Log(10), run.GuessingLoss!.Value, 0.05);

@@ -9,6 +9,10 @@ internal static class OutcomeChecks
     /// <summary>The words with which the second part of such a warning starts, after a semicolon.</summary>
     public const string LikelyCause = "the likely cause is ";
 
+    // A loss has stalled if its last tenth is not this much below its first, after so many lines.
+    private const double LeastFall = 0.02;
+    private const int FewestLines = 200;
+
     public static Finding? Find(RunRecord run)
     {
         JsonElement summary = RunReader.ReadObject(run.Directory, RunFiles.Summary);
@@ -22,6 +26,24 @@ internal static class OutcomeChecks
         }
 
         return null;
+    }
+
+    /// <summary>Returns a note if the loss of a run without a baseline, such as a live one, has not fallen; otherwise null.</summary>
+    public static string? DescribeStall(RunRecord run)
+    {
+        JsonElement summary = RunReader.ReadObject(run.Directory, RunFiles.Summary);
+        bool hasBaseline = summary.Number("guessing_loss") is not null || summary.Object("baseline_metrics").GetPropertyCount() > 0;
+        if (hasBaseline || run.Steps.Values.FirstOrDefault() is not [{ FirstStep: 1 }, ..] lines) return null;
+        double[] losses = [.. lines.Select(static line => line.Loss ?? 0).Where(static loss => loss > 0)];
+        if (losses.Length < FewestLines) return null;
+        int tenth = losses.Length / 10;
+        double first = Median(losses[..tenth]);
+        double last = Median(losses[^tenth..]);
+        // A fit may also converge within its first tenth.
+        if (last < (1 - LeastFall) * Math.Max(first, losses[0])) return null;
+        return AddLossyMethods(run, $"the loss began near {first:g3} and is still {last:g3}: check the data and the learning rate");
+
+        static double Median(double[] values) => values.Order().ElementAt(values.Length / 2);
     }
 
     /// <summary>Adds the run's lossy methods, if it has any, to the usual remedy for a loss that grows.</summary>

@@ -252,6 +252,14 @@ public sealed class DiagnosisTests : IDisposable
         Assert.Equal("communication-bound", Assert.Single(Diagnosis.Of(Write("slow", 1, static _ => { }, communication: 0.1))).Cause);
 
     [Fact]
+    public void A_live_run_whose_loss_never_falls_is_not_called_healthy()
+    {
+        var notes = new List<string>();
+        Assert.Empty(Diagnosis.Of(Write("flat", 1, static line => line.Loss = 2.3 + (0.001 * line.Loss)), notes.Add));
+        MessageAssert.Names("loss…2.3…learning rate", Assert.Single(notes));
+    }
+
+    [Fact]
     public void A_balanced_run_is_not_told_to_balance()
     {
         string run = Write("slow", 1, static line => line.Backward *= line.Rank == 1 ? 5 : 1);

@@ -11,8 +11,8 @@ internal sealed class LossCurve
     // A loss has relapsed if it has risen by this share of its scale.
     private const double Relapse = 0.25;
 
-    // A loss is still falling if its last third is this much below the third before.
-    private const double LeastFall = 0.02;
+    // A loss is still falling if its last third is below the third before by this share, or if a slower fall is steady and significant.
+    private const double LeastFall = 0.02, LeastStandardErrors = 2.5;
 
     private readonly double[] losses;
     private readonly double scale;
@@ -31,7 +31,14 @@ internal sealed class LossCurve
         get
         {
             int third = losses.Length / 3;
-            return third == 0 || losses[^third..].Average() < (1 - LeastFall) * losses[third..^third].Average();
+            if (third == 0) return true;
+            double first = losses[..third].Average();
+            double middle = losses[third..^third].Average();
+            double last = losses[^third..].Average();
+            double variance = losses[^third..].Average(loss => Math.Pow(loss - last, 2));
+            bool hasFallen = first - last > LeastStandardErrors * Math.Sqrt(2 * variance / third);
+            bool keepsItsPace = middle - last > (first - middle) / 3;
+            return last < (1 - LeastFall) * middle || (hasFallen && keepsItsPace);
         }
     }
 
