@@ -106,6 +106,7 @@ internal sealed class FunctionWorker : IDisposable
         PinnedFiles.BeginJob();
         TrainOptions options = Inspect(spec, listing, request.DataVersion);
         CheckBaseModel(request, spec);
+        CheckAdapterBase(spec, options);
         NativeLibTorch.Load();
         options = await WorkerData.LoadAsync(options, cancellationToken);
         TaskData data = options.Data!;
@@ -137,6 +138,14 @@ internal sealed class FunctionWorker : IDisposable
         throw new InvalidDataException(
             $"the function's base model {BaseModel.FindPath(spec)} has the checksum {found}, but the driver's has {request.BaseChecksum}: "
             + "give both the same weights");
+    }
+
+    // Without the base of a continued adapter, a job starts from the merged weights, to which the driver's adapter does not belong.
+    private static void CheckAdapterBase(JobSpec sent, TrainOptions resolved)
+    {
+        if (sent.InitFrom is null || !Path.IsPathRooted(sent.Model) || sent.Model == resolved.Spec.Model) return;
+        throw new InvalidDataException(
+            $"--init-from continues an adapter of {sent.Model}, which the function lacks: put it at that path, or pass the run as --model");
     }
 
     private static TrainOptions Inspect(JobSpec spec, byte[]? listing, long? version)

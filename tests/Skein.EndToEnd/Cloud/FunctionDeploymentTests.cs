@@ -1,6 +1,7 @@
 using System.Net;
 using System.Net.Sockets;
 using System.Text.Json;
+using Skein.Jobs;
 using Skein.Jobs.Functions;
 using Skein.TestKit;
 
@@ -69,11 +70,14 @@ public sealed class FunctionDeploymentTests : IDisposable
         InvocationResult damaged = await client.SendAsync(request, Token);
         BaseModelFiles outside = request.BaseFiles with { Checksums = new Dictionary<string, string> { [PathOf("outside")] = checksum } };
         InvocationResult misnamed = await client.SendAsync(request with { BaseFiles = outside }, Token);
+        string continued = (JobSpec.Load(PathOf("run/job.json")) with { InitFrom = PathOf("run") }).ToJson();
+        InvocationResult baseless = await client.SendAsync(request with { Job = continued, BaseFiles = null, BaseChecksum = null }, Token);
 
         Assert.Null(elsewhere.Error);
         Assert.Equal(beside.Outcomes, elsewhere.Outcomes);
         Assert.DoesNotContain("notes.csv", request.BaseFiles.Checksums.Keys);
         MessageAssert.Names($"{checksum}…config.json", damaged.Error!);
+        MessageAssert.Names($"--init-from…{PathOf("base")}…--model", baseless.Error!);
         Assert.Equal(400, misnamed.Status);
         Assert.False(File.Exists(PathOf("outside")));
     }
