@@ -10,6 +10,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>A user's optimizer equals one process under every strategy, or is refused by name.</summary>
+[Trait("Tier", "Full")]
 public sealed class CustomOptimizerTests
 {
     private enum Use { Factory, Instance, AttachedLoop, ShardLoop }

@@ -10,6 +10,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>Muon under the strategies.</summary>
+[Trait("Tier", "Full")]
 public sealed class DistributedMuonTests
 {
     private const double Rate = 0.01;
@@ -61,6 +62,26 @@ public sealed class DistributedMuonTests
         double gain = alone.Losses[0] - alone.Evaluation.Loss;
         Assert.Equal(alone.Evaluation.Loss, ranks[0].Evaluation.Loss, gain / 2);
         Assert.Equal(ranks[0].State, ranks[1].State);
+    }
+
+    [Fact]
+    public async Task Float16_with_loss_scaling_comes_close_to_float32()
+    {
+        using InMemoryDataset data = Models.Data();
+        double[] losses = await RankThreads.Run(2, async group =>
+        {
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
+            using var strategy = new DataParallel(group);
+            return await FitAsync(model, strategy, MixedPrecision.Float16 with { InitialScale = 1024 });
+        });
+        using nn.Module<Tensor, Tensor> reference = Models.Mlp();
+        Assert.Equal(await FitAsync(reference, new SingleProcess(), null), losses[0], 0.01);
+
+        async Task<double> FitAsync(nn.Module<Tensor, Tensor> model, Strategy strategy, MixedPrecision? precision)
+        {
+            var trainer = new Trainer(model, Usual.Optimizer, Models.CrossEntropy) { Strategy = strategy, MixedPrecision = precision };
+            return (await trainer.FitAsync(data, epochs: 3)).LossHistory[^1];
+        }
     }
 
     [Fact]
@@ -170,7 +191,7 @@ public sealed class DistributedMuonTests
         Assert.Equal(divides ? 6 : 4, exchanges[0]);
         if (rounding == 0) Assert.Equal(alone, ranks[0]);
 
-        static float[] Train(IOrthogonalizer? orthogonalizer, double error)
+        static float[] Train(ReplicaOrthogonalizer? orthogonalizer, double error)
         {
             using DisposeScope scope = NewDisposeScope();
             Parameter[] weights = [new(zeros(5, 7)), new(zeros(9, 3))];
