@@ -16,8 +16,7 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
     // The history thins itself out, so this bounds what measuring costs in a long run.
     private const int MeasureEvery = 10;
 
-    public static StrategyKind Kind { get; } =
-        new(Gossip, Strategies.Gossip, static (spec, asked) => asked with { Strategy = Read(spec, asked) });
+    public static StrategyKind Kind { get; } = new(Gossip, Strategies.Gossip, Read);
 
     public override DataPartition? Partition => partition;
 
@@ -48,7 +47,18 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
         });
     }
 
-    private static GossipTraining Read(JobSpec spec, TrainOptions asked)
+    private static TrainOptions Read(JobSpec spec, TrainOptions asked)
+    {
+        ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, spec.Gossip == Push ? Push : Average);
+        GossipTraining strategy = Create(spec, asked, resolved);
+        bool adaptsAdam = resolved.Choose("adapts-adam", true, earlier: false) && asked.Optimizer is "adam" or "adamw";
+        // Compression and skewed data already keep the workers further apart.
+        bool raisesRate = adaptsAdam && spec.LearningRate is null && asked.Compression is null && strategy.Partition is null;
+        double factor = raisesRate ? LocalAdamRate.ComputeFactor(asked.WorldSize) : 1;
+        return asked with { Strategy = strategy, LearningRate = factor * asked.LearningRate };
+    }
+
+    private static GossipTraining Create(JobSpec spec, TrainOptions asked, ResolvedGroup resolved)
     {
         bool pushes = spec.Gossip == Push;
         if (pushes && spec.ConsensusStep is not null)
@@ -56,7 +66,6 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
             throw new UsageException("--consensus-step needs --compression, which --gossip push does not support");
         }
 
-        ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, pushes ? Push : Average);
         string topology = resolved.Choose("topology", pushes ? "exponential" : "ring");
         double consensusStep = resolved.Choose("consensus-step", new GossipOptions().ConsensusStep);
         var options = new GossipOptions

@@ -39,6 +39,8 @@ internal sealed class PushTraining : GossipTraining
 
     public override bool HasGroup => false;
 
+    public override bool HoldsState => true;
+
     public override bool IsElastic => false;
 
     public override LaunchOptions Launch(IReadOnlyList<string> command, LaunchOptions launch) => launch with

@@ -101,7 +101,8 @@ internal sealed class NetworkFit : WorkerFit
 
     public override long Steps => fit.Steps;
 
-    public override bool HasState => fit.HasState && Options.Strategy.HoldsState;
+    public override bool HasState =>
+        fit.HasState && Options.Strategy.HoldsState && Job.Strategy.Queue is not { LeavesLastSaveToOthers: true };
 
     public override TrainingCheckpoints? Checkpoints => fit.Checkpoints;
 

@@ -35,6 +35,7 @@ internal static class Preemption
     public static TrainingCanceledException? SaveAlone(TrainerState state, Exception cause, CancellationToken cancellationToken)
     {
         CheckpointCallback checkpoints = state.Checkpoints;
+        if (state.Strategy.Queue is { LeavesLastSaveToOthers: true }) return null;
         bool isRequested = !state.Control.IsSupervised && state.Control.SavesOnStop(cancellationToken);
         if (isRequested) state.Salvage(cause);
         if (!isRequested || !state.HasReplica || checkpoints.Emergency is not { } emergency) return null;

@@ -16,6 +16,9 @@ internal interface IStepQueue
     /// <summary>Whether a worker may train more chunks than another.</summary>
     bool AllowsSharing { get; }
 
+    /// <summary>Whether this rank must not save when it fails, as when the job continues without it.</summary>
+    bool LeavesLastSaveToOthers => false;
+
     /// <summary>Starts a new queue for a fit. Until the fit ends, <see cref="IOtherRanks.OfAny"/> must be a collective.</summary>
     void Begin(bool isPinned);
 

@@ -135,6 +135,32 @@ public sealed class GossipPushProgressTests : IDisposable
     }
 
     [Fact]
+    public async Task Without_rank_0_a_survivor_saves_its_last_whole_update_and_a_resume_skips_no_sample()
+    {
+        const int Epochs = 50;
+        using var stop = new CancellationTokenSource();
+        using var failure = new Barrier(2);
+        await Peers.Run(2, async place =>
+        {
+            Exception error = await Assert.ThrowsAnyAsync<Exception>(() => FitAsync(place, Epochs, trainer =>
+            {
+                // Twice, so that the survivor has heard of rank 0's progress.
+                if (trainer.Position.TotalSteps is 5 or 40) Assert.True(failure.SignalAndWait(Limit));
+                if (trainer.Position.TotalSteps != 40) return;
+                if (place.Rank == 0) throw new EndOfStreamException("vanished");
+                trainer.RequestCheckpoint();
+                stop.Cancel();
+            }, stop.Token));
+            if (place.Rank == 1) Assert.InRange(Assert.IsType<TrainingCanceledException>(error).SavedStep ?? 0, 5, 60);
+            return true;
+        });
+
+        await Peers.Run(2, place => FitAsync(place, Epochs));
+
+        Assert.All(trained.CountBy(static sample => sample), static count => Assert.InRange(count.Value, Epochs, Epochs + 10));
+    }
+
+    [Fact]
     public async Task A_rank_without_progress_is_dropped_and_does_not_save()
     {
         using var finished = new ManualResetEventSlim();

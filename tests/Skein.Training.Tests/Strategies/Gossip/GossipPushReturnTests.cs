@@ -20,7 +20,6 @@ public class GossipPushReturnTests
     [Fact]
     public async Task A_return_leaves_the_weight_of_the_living_as_it_was()
     {
-        // Not enough steps for anyone to take a low weight for lost.
         const int Steps = 16;
         var trains = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         var left = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);

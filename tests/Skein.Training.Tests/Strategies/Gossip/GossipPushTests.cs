@@ -71,7 +71,7 @@ public class GossipPushTests
         Assert.All(survivors, run => Assert.Equal(3, run.Finished));
         Assert.All(survivors, run => Assert.Equal(survivors[0].Parameters, run.Parameters));
         Assert.All(survivors, run => Assert.Equal(3, run.Rows));
-        // What the lost one had at its end is gone; those who had too little for long took their weight as 1.
+        // What the lost one had at its end is gone; the others then took their weight as 1.
         Assert.InRange(survivors[0].Weight, 1, 6);
     }
 

@@ -59,6 +59,7 @@ public class PushSumTests
         var half = new float[2];
         Assert.Equal(0.5, sum.Split(half));
         Assert.Equal([1f, 2f], half);
+        Assert.Equal(0.25, sum.Split(half));
         Assert.Equal(0, sum.Split(half));
         var estimate = new float[2];
         sum.Fold(estimate);
@@ -75,6 +76,24 @@ public class PushSumTests
         Assert.Equal(1, sum.Weight);
         Assert.Equal(0.5, sum.Split(half));
         Assert.Equal([1f, 2f], half);
+    }
+
+    [Fact]
+    public void A_step_with_little_weight_counts_in_full_and_never_overshoots()
+    {
+        var sum = new PushSum([0]);
+        var values = new float[1];
+        sum.Split(values);
+        sum.Step([8]);
+        for (int arrivals = 0; arrivals < 2; arrivals++)
+        {
+            sum.Fold(values);
+            Assert.Equal([8f], values);
+            sum.Receive([0], 0.25);
+        }
+
+        Assert.Equal(1, sum.TakeAll(values));
+        Assert.Equal([8f], values);
     }
 
     [Fact]

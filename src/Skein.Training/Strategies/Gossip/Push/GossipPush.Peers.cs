@@ -14,8 +14,6 @@ public sealed partial class GossipPush
     {
         public IReadOnlyList<ProcessGroup> Groups => [];
 
-        public bool LeavesLastSaveToOthers => !push.network.IsAbandoned && push.meeting is MeetingGuest { MustSave: false };
-
         public void Abandon(string reason) => push.network.Abandon(reason);
 
         public string? Difference(string[] facts) => null;
@@ -44,11 +42,14 @@ public sealed partial class GossipPush
 
         public bool AllowsSharing => !push.options.EqualShares;
 
+        public bool LeavesLastSaveToOthers => !push.network.IsAbandoned && push.meeting is MeetingGuest { MustSave: false };
+
         public void Begin(bool isPinned)
         {
             push.training = true;
             push.isOwnLoop = false;
             if (!push.comesBack) push.meeting!.Round("the start of a fit", [], StartServer);
+            push.exchange!.AllowRelays();
             if (push.meeting is not MeetingGuest guest) return;
             // Rank 0 has answered the last fit's requests before that round.
             guest.DiscardGrants();
@@ -65,6 +66,7 @@ public sealed partial class GossipPush
         public ChunkGrant Take(ChunkRequest request)
         {
             long start = Stopwatch.GetTimestamp();
+            push.host?.DropStalled();
             // Before its first step, a fit has collectives that a restarted rank would repeat alone.
             if (push.host is { IsAsked: true } && request.Step > 0) Admit(request.Step);
             ChunkGrant grant = client?.Take(request) ?? push.host!.Chunks!.Take(0, request);
@@ -72,7 +74,11 @@ public sealed partial class GossipPush
             return grant;
         }
 
-        public void Meet() => push.AverageModels();
+        public void Meet()
+        {
+            push.AverageModels();
+            push.exchange!.AllowRelays();
+        }
 
         public void UpdateRejoinedRanks()
         {

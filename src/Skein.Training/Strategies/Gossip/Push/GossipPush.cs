@@ -19,13 +19,12 @@ namespace Skein.Training;
 /// Under a <see cref="Trainer"/>, each rank takes its next part of a global batch from a queue on rank 0, so faster ranks train more, and
 /// steps and schedules count the whole job's batches. A step's loss covers only this rank's samples, before the update. Checkpoints hold
 /// the mean model and rank 0's optimizer. Use one instance per process. Not deterministic. Not thread-safe.
-/// <para>The weight w starts at 1. A rank skips sending while its previous message is in flight or w is below 0.75. While w is below 1, it
-/// defers a part of each update until more weight arrives; in the paper, such a rank takes oversized steps. An undelivered message returns
-/// to its sender, so Σx and Σw are conserved, and the mean model is Σx / Σw.</para>
-/// <para>Training survives the failure of any rank except rank 0, and drops a rank that keeps the others waiting for the timeout without
-/// progress. A failed rank's x and w are lost. To make up for that, a rank whose w stays below 0.75 for at least 16 steps and one second
-/// rescales x and w so that w = 1. <see cref="Rank"/> and <see cref="WorldSize"/> count the ranks that were alive when they last met.
-/// </para>
+/// <para>The weight w starts at 1. A rank skips sending while its previous message is in flight or w is below 0.4, and sends between its
+/// steps when w reaches 1.5. While w is below 1, it defers a part of each update until more weight arrives; in the paper, such a rank takes
+/// oversized steps. An undelivered message returns to its sender, so Σx and Σw are conserved, and the mean model is Σx / Σw.</para>
+/// <para>Training survives the failure of any rank except rank 0, and drops a rank that makes no progress for the timeout. A failed rank's
+/// x and w are lost, so the others rescale theirs to w = 1. <see cref="Rank"/> and <see cref="WorldSize"/> count the ranks that were alive
+/// when they last met.</para>
 /// <para>A restarted rank rejoins the first fit at rank 0's step, with rank 0's model and half of its x and w, and with a fresh optimizer.
 /// It replaces any earlier process of that rank, even a hung one. With a Redis store, a rank that is too late to rejoin waits until the
 /// timeout.</para>
@@ -200,6 +199,7 @@ public sealed partial class GossipPush : Strategy
         if (!training) return;
         EndAdmission();
         AverageModels();
+        exchange!.Pause(meeting!);
         training = false;
     }
 

@@ -18,6 +18,8 @@ internal sealed class MeetingHost : Meeting
     private readonly SemaphoreSlim changed = new(0);
     private volatile bool asked;
     private byte[]? farewell;
+    private long checkedAt;
+    private long watchingSince;
     private bool begun;
     private bool disposed;
 
@@ -72,6 +74,21 @@ internal sealed class MeetingHost : Meeting
         }
     }
 
+    /// <summary>Drops the ranks that have been silent for the timeout, unless they wait for rank 0.</summary>
+    public void DropStalled()
+    {
+        TimeSpan limit = Network.Options.Timeout;
+        long now = Stopwatch.GetTimestamp();
+        // After a long pause of its own, as in a callback that all ranks run, rank 0 gives the others the whole timeout again.
+        if (Stopwatch.GetElapsedTime(checkedAt, now) > limit / 2) watchingSince = now;
+        checkedAt = now;
+        foreach (Guest? guest in guests)
+        {
+            if (guest is not { IsSeated: true, Brought: null }) continue;
+            if (Stopwatch.GetElapsedTime(Math.Max(guest.HeardAt, watchingSince), now) >= limit) Drop(guest);
+        }
+    }
+
     /// <summary>From now on nobody is let in; who comes is given this answer to its first round.</summary>
     public void Close(byte[] answer)
     {
@@ -116,6 +133,7 @@ internal sealed class MeetingHost : Meeting
 
     private static void Answer(Guest guest, byte[] frame)
     {
+        guest.HeardAt = Stopwatch.GetTimestamp();
         guest.Brought = null;
         _ = guest.Connection.SendAsync(frame);
     }
@@ -144,25 +162,20 @@ internal sealed class MeetingHost : Meeting
 
             ReportProgress();
             Network.WaitBriefly(changed);
-            if (Stopwatch.GetElapsedTime(start) < limit) continue;
-            if (!begun)
+            if (begun) DropStalled();
+            else if (Stopwatch.GetElapsedTime(start) >= limit)
             {
                 throw new CollectiveTimeoutException(
                     $"rank 0 waited {limit.TotalSeconds:0.###} s for rank {string.Join(", ", missing)} in {what}");
             }
-
-            foreach (int peer in missing) DropIfStalled(guests[peer]!, what);
         }
     }
 
-    private void DropIfStalled(Guest guest, string what)
+    private void Drop(Guest guest)
     {
-        TimeSpan limit = Network.Options.Timeout;
-        if (Stopwatch.GetElapsedTime(guest.HeardAt) < limit) return;
         Network.Options.Logger.LogWarning(
-            "rank {Peer} has made no progress for {Seconds:0.###} s while rank 0 waited in {What}, so it is dropped; if its steps take "
-            + "that long, raise SKEIN_TIMEOUT_SECONDS",
-            guest.Peer, limit.TotalSeconds, what);
+            "rank {Peer} has made no progress for {Seconds:0.###} s, and is dropped; if a step takes so long, raise SKEIN_TIMEOUT_SECONDS",
+            guest.Peer, Network.Options.Timeout.TotalSeconds);
         Network.MarkDropped(guest.Peer);
         Dismiss(guest);
         Leave(guest);
@@ -309,7 +322,7 @@ internal sealed class MeetingHost : Meeting
         /// <summary>True if it has been dropped or replaced, after which its messages are ignored.</summary>
         public bool IsDismissed { get; set; }
 
-        /// <summary>The timestamp of its latest message.</summary>
+        /// <summary>The timestamp of its latest message, or of the end of its latest wait.</summary>
         public long HeardAt { get; set; } = Stopwatch.GetTimestamp();
 
         /// <summary>The message that it brought to the round that is under way.</summary>

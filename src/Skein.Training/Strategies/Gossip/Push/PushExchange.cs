@@ -1,6 +1,6 @@
-using System.Diagnostics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Training;
@@ -8,16 +8,10 @@ namespace Skein.Training;
 /// <summary>Mixes one rank's parameters with the others': by a push in each step, and exactly when all meet. Not thread-safe.</summary>
 internal sealed class PushExchange : IDisposable
 {
-    // While no rank is lost, a low weight is temporary: the rest of the mass is on its way.
-    private const int MostStarvedSteps = 16;
-    private static readonly TimeSpan LongestStarvation = TimeSpan.FromSeconds(1);
-
     private readonly PushNetwork network;
     private readonly PushReceiver receiver;
     private readonly PushSender sender;
-    private long steps;
-    private int starvedSteps;
-    private long starvedSince;
+    private bool hasLostMass;
 
     /// <summary>Accepts the other ranks' pushes of <paramref name="length"/> parameters from now on.</summary>
     public PushExchange(PushNetwork network, GossipOptions options, int length)
@@ -25,8 +19,9 @@ internal sealed class PushExchange : IDisposable
         this.network = network;
         IReadOnlyList<int> neighbours = options.Topology.Neighbours(network.WorldSize, options.Seed)[network.Rank];
         Sum = new PushSum(new float[length]);
-        receiver = new PushReceiver(network, Sum);
         sender = new PushSender(network, Sum, step => options.Topology.OutNeighbour(network.Rank, step, network.WorldSize, neighbours));
+        receiver = new PushReceiver(network, Sum, sender);
+        network.PeerLost += _ => Volatile.Write(ref hasLostMass, true);
         network.Accept(ConnectionPurpose.Gossip, receiver.ServeAsync);
     }
 
@@ -42,17 +37,18 @@ internal sealed class PushExchange : IDisposable
     /// <summary>Adds the optimizer's update, starts a push, and writes the parameters for the next step.</summary>
     public void Mix(ReadOnlySpan<float> update, Span<float> parameters)
     {
+        RescaleAfterLoss();
         Sum.Step(update);
-        if (network.WorldSize > 1) sender.Push(steps++);
-        if (network.HasLostPeer) RescaleIfStarved();
+        if (network.WorldSize > 1) sender.Push();
         Sum.Fold(parameters);
     }
 
     /// <summary>Writes the exact mean of the living ranks, from which all continue with a weight of 1. Collective.</summary>
     public FinalAverage Average(Meeting meeting, Span<float> parameters)
     {
-        sender.Drain();
+        Pause(meeting);
         WaitForMessages(meeting);
+        RescaleAfterLoss();
         meeting.ForgetStop();
         double weight = Sum.TakeAll(parameters);
         byte[] share = FinalAverage.Encode(parameters, weight);
@@ -63,19 +59,30 @@ internal sealed class PushExchange : IDisposable
         return average;
     }
 
+    /// <inheritdoc cref="PushSender.AllowRelays"/>
+    public void AllowRelays() => sender.AllowRelays();
+
+    /// <summary>Waits for the message that is under way, and sends no other until the next step.</summary>
+    public void Pause(Meeting meeting)
+    {
+        Task sending = sender.Pause();
+        while (!sending.IsCompleted)
+        {
+            meeting.ReportProgress();
+            network.WaitBriefly(sending);
+        }
+
+        sending.Block();
+    }
+
     public ValueTask StopPushingAsync() => sender.DisposeAsync();
 
     /// <summary>Stops receiving.</summary>
     public void Dispose() => receiver.Dispose();
 
-    /// <summary>Lost ranks may have taken so much weight that no survivor has enough to push.</summary>
-    private void RescaleIfStarved()
+    private void RescaleAfterLoss()
     {
-        if (Sum.Weight >= PushSum.LeastToShare) starvedSteps = 0;
-        else if (starvedSteps++ == 0) starvedSince = Stopwatch.GetTimestamp();
-        if (starvedSteps < MostStarvedSteps || Stopwatch.GetElapsedTime(starvedSince) < LongestStarvation) return;
-        Sum.Rescale();
-        starvedSteps = 0;
+        if (Interlocked.Exchange(ref hasLostMass, false)) Sum.Rescale();
     }
 
     /// <summary>Waits for every message that another rank has sent here. Collective.</summary>

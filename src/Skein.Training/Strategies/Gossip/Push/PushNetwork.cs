@@ -20,7 +20,6 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
     private readonly string[] reasons = new string[member.Options.WorldSize];
     private readonly EmulatedLink? line = member.Options.Emulation is { } network ? new EmulatedLink(network) : null;
     private volatile string? abandonment;
-    private volatile bool hasLostPeer;
 
     /// <summary>Raised on some thread when a peer was found to be lost.</summary>
     public event Action<int>? PeerLost;
@@ -33,9 +32,6 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
 
     /// <summary>The number of this process among those of its rank: from 0, and higher each time that the rank was started again.</summary>
     public long Incarnation => member.Number;
-
-    /// <summary>Whether any process has been lost so far, including an earlier one of this rank.</summary>
-    public bool HasLostPeer => hasLostPeer || Incarnation > 0;
 
     public bool IsAbandoned => abandonment is not null;
 
@@ -112,7 +108,6 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
             if (incarnation < incarnations[peer] || lost[peer]) return;
             incarnations[peer] = incarnation;
             lost[peer] = true;
-            hasLostPeer = true;
         }
 
         PeerLost?.Invoke(peer);

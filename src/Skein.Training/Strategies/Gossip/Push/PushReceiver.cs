@@ -6,7 +6,7 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Training;
 
 /// <summary>Takes in what other peers push, whenever it comes. Thread-safe.</summary>
-internal sealed class PushReceiver(PushNetwork network, PushSum sum) : IDisposable
+internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender sender) : IDisposable
 {
     private readonly Lock gate = new();
     private readonly PeerStream?[] links = new PeerStream?[network.WorldSize];
@@ -93,7 +93,8 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum) : IDisposab
             received[peer]++;
         }
 
-        changed.Release();
+        if (changed.CurrentCount == 0) changed.Release();
+        if (!PushSender.IsRelayed(message)) sender.Relay();
         return true;
     }
 }

@@ -13,12 +13,14 @@ internal readonly record struct Delivery(long Incarnation, long Count);
 
 /// <summary>
 /// Pushes halves of x and w to one peer after the other in the background. One message is under way at most: while it is,
-/// this peer keeps its mass. What cannot be delivered comes back into the sum. Called by one thread.
+/// this peer keeps its mass. What cannot be delivered comes back into the sum. Thread-safe.
 /// </summary>
 internal sealed class PushSender : IAsyncDisposable
 {
-    /// <summary>The weight, before the vector.</summary>
-    public const int HeaderLength = sizeof(double);
+    /// <summary>Before the vector: the weight, and whether the message is relayed.</summary>
+    public const int HeaderLength = sizeof(double) + sizeof(int);
+
+    private const double LeastToRelay = 1.5;
 
     private static readonly TimeSpan LongestSending = TimeSpan.FromSeconds(30);
 
@@ -32,10 +34,12 @@ internal sealed class PushSender : IAsyncDisposable
     private CancellationTokenSource? current;
     private int currentTarget;
     private Task sending = Task.CompletedTask;
+    private long started;
+    private bool mayRelay;
 
     /// <param name="network">All peers.</param>
     /// <param name="sum">This peer's.</param>
-    /// <param name="outNeighbour">To whom it pushes at which time, were nobody lost.</param>
+    /// <param name="outNeighbour">The target of its n-th message, were nobody lost.</param>
     public PushSender(PushNetwork network, PushSum sum, Func<long, int> outNeighbour)
     {
         this.network = network;
@@ -49,34 +53,69 @@ internal sealed class PushSender : IAsyncDisposable
 
     public long BytesSent { get; private set; }
 
-    /// <summary>The number of messages that each peer was sent over its latest connection. Valid after <see cref="Drain"/>.</summary>
+    /// <summary>The number of messages that each peer was sent over its latest connection. Valid after <see cref="Pause"/>.</summary>
     public ReadOnlySpan<Delivery> Delivered => delivered;
 
     public static int MessageLength(int parameters) => checked(HeaderLength + (parameters * sizeof(float)));
 
+    public static bool IsRelayed(ReadOnlySpan<byte> message) => MemoryMarshal.Read<int>(message[sizeof(double)..]) != 0;
+
     /// <summary>Starts to send half of this peer's mass, unless the last message is still under way or there is too little mass.</summary>
-    public void Push(long step)
+    public void Push()
     {
-        if (!sending.IsCompleted || Choose(step) is not { } target) return;
-        double weight = sum.Split(Vector());
-        if (weight == 0) return;
-        MemoryMarshal.Write(message, weight);
-        sending = Task.Run(() => SendAsync(target, weight));
+        lock (gate)
+        {
+            mayRelay = true;
+            Start(isRelayed: false);
+        }
     }
 
-    /// <summary>Waits for the message that is under way, which each of its steps limits.</summary>
-    public void Drain()
+    /// <summary>Lets <see cref="Relay"/> send before this peer's next step. Its parameters must not be replaced afterwards.</summary>
+    public void AllowRelays()
     {
-        while (!sending.IsCompleted) network.WaitBriefly(sending);
-        sending.Block();
+        lock (gate) mayRelay = true;
+    }
+
+    /// <summary>
+    /// Pushes without a step if mass has piled up here. A slow peer would otherwise starve the others, and keep most of the mean at
+    /// outdated parameters. A relayed message causes no further relay, so the traffic at most doubles.
+    /// </summary>
+    public void Relay()
+    {
+        lock (gate)
+        {
+            if (mayRelay && sum.Weight >= LeastToRelay) Start(isRelayed: true);
+        }
+    }
+
+    /// <summary>Stops relaying. Returns the sending of the message that is under way, which has its own timeouts.</summary>
+    public Task Pause()
+    {
+        lock (gate)
+        {
+            mayRelay = false;
+            return sending;
+        }
     }
 
     public async ValueTask DisposeAsync()
     {
         network.PeerLost -= GiveUp;
+        Task last = Pause();
         lock (gate) current?.Cancel();
-        await sending.ConfigureAwait(false);
+        await last.ConfigureAwait(false);
         foreach (PeerStream? link in links) link?.Dispose();
+    }
+
+    private void Start(bool isRelayed)
+    {
+        if (!sending.IsCompleted || Choose(started) is not { } target) return;
+        double weight = sum.Split(Vector());
+        if (weight == 0) return;
+        started++;
+        MemoryMarshal.Write(message, weight);
+        MemoryMarshal.Write(message.AsSpan(sizeof(double)), isRelayed ? 1 : 0);
+        sending = Task.Run(() => SendAsync(target, weight));
     }
 
     private Span<float> Vector() => MemoryMarshal.Cast<byte, float>(message.AsSpan(HeaderLength));

@@ -11,7 +11,7 @@ namespace Skein.Training;
 internal sealed class PushSum(ReadOnlySpan<float> initial)
 {
     /// <summary>Below this weight a peer keeps what it has until it has received something, so that its steps still count.</summary>
-    public const double LeastToShare = 0.75;
+    private const double LeastToShare = 0.4;
 
     private readonly Lock gate = new();
     private readonly float[] vector = initial.ToArray();
@@ -36,8 +36,8 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     }
 
     /// <summary>
-    /// Scales x and w so that w = 1, which leaves the estimate as it is: where mass was lost with a peer, so that all that is
-    /// left might be too little to share for everyone.
+    /// Scales x and w so that w = 1, which leaves the estimate as it is: after a peer was lost with its mass, for which the
+    /// deferred updates would wait in vain.
     /// </summary>
     public void Rescale()
     {
@@ -54,9 +54,10 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     {
         lock (gate)
         {
-            AddPending();
+            AddInbox();
             double all = weight;
-            vector.CopyTo(values);
+            TensorPrimitives.Add(vector, deferred, values);
+            deferred.AsSpan().Clear();
             vector.AsSpan().Clear();
             weight = 0;
             return all;
@@ -89,14 +90,14 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     {
         lock (gate)
         {
-            if (inboxWeight > 0) AddPending();
+            AddInbox();
             TensorPrimitives.Divide(vector, (float)weight, estimate);
         }
     }
 
     /// <summary>
     /// Adds an update to x (Assran et al. 2019, algorithm 1, line 4). With w below 1, that would move the estimate further than the
-    /// optimizer asked for, which diverges. Only w times the update is then added, and the rest with the next weight that arrives, so that
+    /// optimizer asked for, which diverges. Only w times the update is then added, and the rest as the missing weight arrives, so that
     /// every update counts equally in the mean.
     /// </summary>
     public void Step(ReadOnlySpan<float> change)
@@ -115,6 +116,7 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     {
         lock (gate)
         {
+            AddInbox();
             if (weight < LeastToShare) return 0;
             Halve();
             vector.CopyTo(half);
@@ -135,13 +137,15 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
         }
     }
 
-    private void AddPending()
+    private void AddInbox()
     {
+        if (inboxWeight == 0) return;
+        float released = (float)(inboxWeight / Math.Max(inboxWeight, 1 - weight));
+        TensorPrimitives.MultiplyAdd(deferred, released, vector, vector);
+        TensorPrimitives.Multiply(deferred, 1 - released, deferred);
         TensorPrimitives.Add(vector, inbox, vector);
-        TensorPrimitives.Add(vector, deferred, vector);
         weight += inboxWeight;
         inbox.AsSpan().Clear();
-        deferred.AsSpan().Clear();
         inboxWeight = 0;
     }
 
