@@ -1,5 +1,3 @@
-using Skein.Jobs;
-
 namespace Skein.Cli.Tests;
 
 /// <summary>The defaults of local SGD. The workload's own rates are 0.05 with momentum, and 0.001 with Adam.</summary>
