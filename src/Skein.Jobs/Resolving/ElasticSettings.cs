@@ -59,8 +59,7 @@ internal static class ElasticSettings
         if (!options.Strategy.IsElastic)
         {
             throw new UsageException(
-                $"--elastic is {size}, but --strategy {options.Strategy.Name} does not support elastic training: use "
-                + StrategyTable.TakersOf("--elastic"));
+                $"--elastic is {size}, but {options.Strategy.SelectingOption} does not support elastic training: remove one of the two");
         }
 
         // With --elastic-batch, the batch size is already scaled to the current workers.

@@ -14,6 +14,8 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
             Strategy = new DataParallelTraining(asked, ReadBackups(spec, asked)),
         });
 
+    public override string SelectingOption => backups == 0 ? base.SelectingOption : "--backup-workers";
+
     public override bool SharesLosses => true;
 
     public override bool AllowsSmallerTeam => true;

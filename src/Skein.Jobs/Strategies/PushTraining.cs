@@ -37,6 +37,8 @@ internal sealed class PushTraining : GossipTraining
         this.restarts = restarts;
     }
 
+    public override string SelectingOption => "--gossip push";
+
     public override bool HasGroup => false;
 
     public override bool HoldsState => true;

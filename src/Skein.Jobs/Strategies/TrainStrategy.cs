@@ -15,6 +15,9 @@ internal abstract class TrainStrategy(string name)
     /// <summary>The strategy's name after <c>--strategy</c>.</summary>
     public string Name => name;
 
+    /// <summary>The option that selects this variant of the strategy, for a refusal that does not hold for the others.</summary>
+    public virtual string SelectingOption => $"--strategy {name}";
+
     /// <summary>Returns the number of workers, or of groups of workers that divide the model, that share each global batch.</summary>
     public virtual int DataWorkers(int worldSize) => worldSize;
 

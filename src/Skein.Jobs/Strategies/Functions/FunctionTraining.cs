@@ -5,6 +5,8 @@ namespace Skein.Jobs.Functions;
 /// <summary><c>--strategy local-sgd --functions URL</c>: this process drives the job, and its workers are invocations.</summary>
 internal sealed class FunctionTraining(FunctionSettings settings, LocalSgdOptions options) : TrainStrategy(LocalSgdTraining.Kind.Name)
 {
+    public override string SelectingOption => "--functions";
+
     public override bool PreparesDataOnWorkers => false;
 
     public override bool IsLaunched(int worldSize) => false;
