@@ -43,7 +43,11 @@ internal sealed class CheckedTraining<TModel>(
         if (result.Verdict != StrategyVerdict.Equal) return result;
         CheckSteps(ranks.Max(static rank => rank.Steps));
         bool mayTurnLossy = ranks[0].Method is not null && ranks.Length > 1;
-        return mayTurnLossy ? await CompareLossyMethodsAsync(result, cancellationToken).ConfigureAwait(false) : result;
+        if (!mayTurnLossy) return result;
+
+        // Adam and its kin normalize each rank's gradients, so a few healthy local steps can differ by half of the update.
+        double? tolerance = ranks[0].HasOnlySgd ? options.LossyTolerance : null;
+        return await CompareLossyMethodsAsync(result, tolerance, cancellationToken).ConfigureAwait(false);
     }
 
     private static Deviation FindWorst(RankResult[] ranks)
@@ -59,7 +63,8 @@ internal sealed class CheckedTraining<TModel>(
     }
 
     /// <summary>Trains again with each method that the strategy would choose on a slow network.</summary>
-    private async Task<StrategyCheckResult> CompareLossyMethodsAsync(StrategyCheckResult exact, CancellationToken cancellationToken)
+    private async Task<StrategyCheckResult> CompareLossyMethodsAsync(
+        StrategyCheckResult exact, double? tolerance, CancellationToken cancellationToken)
     {
         List<LossyDeviation> deviations = [];
         foreach (SyncMethod method in LossyMethods)
@@ -77,7 +82,7 @@ internal sealed class CheckedTraining<TModel>(
             if (!isNoise) deviations.Add(new(name, worst, updateError));
         }
 
-        return deviations.Count == 0 ? exact : new StrategyCheckResult(exact, deviations, options.LossyTolerance);
+        return deviations.Count == 0 ? exact : new StrategyCheckResult(exact, deviations, tolerance);
     }
 
     private Task<Task<RankResult>[]> TrainRanksAsync(TModel[] models, SyncMethod method, CancellationToken cancellationToken) =>
@@ -94,7 +99,8 @@ internal sealed class CheckedTraining<TModel>(
         {
             train(model, strategy, mesh[MeshShape.Data]).Block();
             StateComparison? comparison = strategy.Trained.Count == 0 ? null : expected.Compare(strategy.FullState(model));
-            return new(comparison, strategy.StartedSteps, strategy.Choices.FindLatest(AutoStrategy.ChoiceName));
+            string? lastMethod = strategy.Choices.FindLatest(AutoStrategy.ChoiceName);
+            return new(comparison, strategy.StartedSteps, lastMethod, strategy.OptimizerCheck.HasOnlySgd);
         }
         catch (Exception error)
         {
@@ -146,5 +152,6 @@ internal sealed class CheckedTraining<TModel>(
     /// <param name="Comparison">Null if the model was never attached.</param>
     /// <param name="Steps">The steps that the strategy ran.</param>
     /// <param name="Method">The last <see cref="SyncMethod"/> of a strategy that chooses one; otherwise null.</param>
-    private sealed record RankResult(StateComparison? Comparison, long Steps, string? Method);
+    /// <param name="HasOnlySgd">See <see cref="OptimizerCheck.HasOnlySgd"/>.</param>
+    private sealed record RankResult(StateComparison? Comparison, long Steps, string? Method, bool HasOnlySgd);
 }

@@ -14,8 +14,8 @@ namespace Skein.Training;
 /// equals one process only as <see cref="SyncBatchNorm"/>. The process needs memory for all ranks.
 /// <para>
 /// The ranks overlap communication with the backward pass, as on several hosts. An <see cref="AutoStrategy"/> trains once more with each
-/// kind of lossy method: <c>int8</c> and local steps must stay within <see cref="StrategyCheckOptions.LossyTolerance"/>, and the noisy
-/// <c>qsgd:4</c> must stay finite.
+/// kind of lossy method. With SGD, <c>int8</c> and local steps must stay within <see cref="StrategyCheckOptions.LossyTolerance"/>. Other
+/// optimizers, and the noisy <c>qsgd:4</c>, must only stay finite.
 /// </para>
 /// </remarks>
 public static class StrategyCheck
@@ -99,7 +99,7 @@ public sealed record StrategyCheckOptions
 
     /// <summary>
     /// The error that a lossy method of an <see cref="AutoStrategy"/> may cause, as a fraction of the change that training made to all
-    /// parameters, both by their L2 norm; 0 or more. Default 0.25.
+    /// parameters, both by their L2 norm; 0 or more. It applies only to SGD, with or without momentum. Default 0.25.
     /// </summary>
     /// <exception cref="ArgumentOutOfRangeException">The value is negative or NaN.</exception>
     public double LossyTolerance

@@ -33,16 +33,17 @@ public sealed class StrategyCheckResult
         }
     }
 
-    internal StrategyCheckResult(StrategyCheckResult exact, IReadOnlyList<LossyDeviation> lossy, double tolerance)
+    internal StrategyCheckResult(StrategyCheckResult exact, IReadOnlyList<LossyDeviation> lossy, double? tolerance)
     {
         LossyDeviation largest = lossy.MaxBy(static one => one.UpdateError)!;
-        bool differs = largest.UpdateError > tolerance;
+        bool differs = largest.UpdateError > tolerance || !double.IsFinite(largest.UpdateError);
         Verdict = differs ? StrategyVerdict.Different : StrategyVerdict.Equal;
         WorstTensor = differs ? largest.Worst.Name : exact.WorstTensor;
         Difference = differs ? largest.Worst.Value : exact.Difference;
         string start = differs ? $"{Verdict}: with {largest.Method}, '{WorstTensor}' differs by {Difference:G3}" : exact.summary;
         string errors = string.Join(", ", lossy.Select(static one => $"{one.UpdateError:0.#%} with {one.Method}"));
-        summary = $"{start}; on a slow network, the update differs by {errors}, and {tolerance:0.#%} is allowed";
+        string limit = tolerance is null ? "but only SGD is held to a tolerance" : $"and {tolerance:0.#%} is allowed";
+        summary = $"{start}; on a slow network, the update differs by {errors}, {limit}";
     }
 
     internal StrategyCheckResult(Exception error, string? lossyMethod = null)

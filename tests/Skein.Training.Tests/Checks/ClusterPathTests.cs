@@ -67,6 +67,21 @@ public sealed class ClusterPathTests : IDisposable
         MessageAssert.Names(expected, $"{result}");
     }
 
+    [Theory]
+    [InlineData(false, "Equal…local steps…only SGD")]
+    [InlineData(true, "Different…local steps…'head.bias'")]
+    public async Task Adam_must_only_stay_finite_under_lossy_methods(bool diverges, string expected)
+    {
+        StrategyCheckResult result = await StrategyCheck.RunAsync(2, Adapt, CreateModel, async (model, strategy, _) =>
+        {
+            using Adam optimizer = optim.Adam(model.parameters());
+            await new Trainer(model, optimizer, Models.CrossEntropy) { Strategy = strategy, BatchSize = 24 }.FitAsync(data);
+            if (diverges && strategy is AutoStrategy { LocalSteps: > 1 }) nn.init.constant_(model.get_parameter("head.bias")!, float.NaN);
+        });
+
+        MessageAssert.Names(expected, $"{result}");
+    }
+
     private static Strategy Adapt(ProcessGroup group) => new AutoStrategy(group);
 
     private static Sequential CreateModel() => nn.Sequential(("first", nn.Linear(20, 8)), ("tanh", nn.Tanh()), ("head", nn.Linear(8, 5)));

@@ -29,6 +29,9 @@ internal sealed class OptimizerCheck(Strategy strategy)
 
     private readonly ConditionalWeakTable<optim.Optimizer, object?> accepted = [];
 
+    /// <summary>Whether every optimizer so far was TorchSharp's SGD, whose update is linear in the gradients.</summary>
+    public bool HasOnlySgd { get; private set; } = true;
+
     private OptimizerInput Input => strategy.Traits.OptimizerInput;
 
     private string Division => Input == OptimizerInput.FlatShards
@@ -47,6 +50,7 @@ internal sealed class OptimizerCheck(Strategy strategy)
         else if (optimizer is Muon muon) CheckMuon(muon, model);
         else if (Input != OptimizerInput.Parameters) CheckElementwise(optimizer, model, isRedirected);
         accepted.Add(optimizer, null);
+        HasOnlySgd &= optimizer.GetType() == typeof(SGD);
     }
 
     /// <summary>Warns about a factory that seems to group flat shards by their dimensions. It may be reading the model's instead.</summary>
