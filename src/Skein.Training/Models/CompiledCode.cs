@@ -4,7 +4,11 @@ using System.Reflection.Emit;
 namespace Skein.Training;
 
 /// <summary>An instruction at an offset of a method's body, with the member that it names or the offset that it jumps to.</summary>
-internal readonly record struct Instruction(int Offset, OpCode Code, MemberInfo? Member = null, int? Target = null);
+internal readonly record struct Instruction(int Offset, OpCode Code, MemberInfo? Member = null, int? Target = null)
+{
+    /// <summary>The index of the local variable that it loads or stores; otherwise null.</summary>
+    public int? Local { get; init; }
+}
 
 /// <summary>Reads the intermediate language of methods.</summary>
 internal static class CompiledCode
@@ -25,7 +29,7 @@ internal static class CompiledCode
         for (int at = 0; at < code.Length;)
         {
             OpCode instruction = Instructions[code[at] == OpCodes.Prefix1.Value ? (short)((code[at] << 8) | code[at + 1]) : code[at]];
-            var found = new Instruction(at, instruction);
+            var found = new Instruction(at, instruction) { Local = ReadLocal(instruction, code, at + instruction.Size) };
             at += instruction.Size;
             OperandType operand = instruction.OperandType;
             yield return operand switch
@@ -47,5 +51,17 @@ internal static class CompiledCode
                 _ => 4,
             };
         }
+    }
+
+    private static int? ReadLocal(OpCode instruction, byte[] code, int operand)
+    {
+        if (instruction.Name!.Split('.')[0] is not ("ldloc" or "ldloca" or "stloc")) return null;
+        return instruction.OperandType switch
+        {
+            OperandType.ShortInlineVar => code[operand],
+            OperandType.InlineVar => BitConverter.ToUInt16(code, operand),
+            // The first four variables have their own instructions, such as ldloc.3.
+            _ => instruction.Name[^1] - '0',
+        };
     }
 }

@@ -100,8 +100,23 @@ internal sealed class OptimizerCode(ReachableCode code)
         }
     }
 
-    /// <summary>Returns whether a value goes straight into a text, or into a field that the code only adds to.</summary>
+    /// <summary>Returns whether a value is only reported, at once or through a local variable that holds it or a sum of it.</summary>
     private bool IsOnlyReported(Instruction[] body, int at)
+    {
+        Instruction next = body.Skip(at + 1).FirstOrDefault(static one => !ConvertsOrAdds(one));
+        if (next.Local is not { } local || Loads(next)) return GoesIntoReport(body, at);
+        return Enumerable.Range(0, body.Length)
+            .Where(index => body[index].Local == local && Loads(body[index]))
+            .All(index => FindEndOfStatement(body, index).Local == local || GoesIntoReport(body, index));
+    }
+
+    private static bool ConvertsOrAdds(Instruction instruction) =>
+        GetTorchName(instruction) is "item" or "ToSingle" or "ToDouble" || instruction.Code.Name is "conv.r4" or "conv.r8" or "add";
+
+    private static bool Loads(Instruction instruction) => instruction.Code.Name!.StartsWith("ld", StringComparison.Ordinal);
+
+    /// <summary>Returns whether a value goes straight into a text, or into a field that the code only adds to.</summary>
+    private bool GoesIntoReport(Instruction[] body, int at)
     {
         Instruction end = FindEndOfStatement(body, at);
         if (end.Member?.Name is "AppendFormatted" or "WriteLine") return true;
@@ -127,7 +142,7 @@ internal sealed class OptimizerCode(ReachableCode code)
         return field is not null && ReachableCode.IsCustom(field) ? field : null;
     }
 
-    private static FieldInfo? GetLoadedField(Instruction instruction) => instruction.Code.Name!.StartsWith("ld", StringComparison.Ordinal)
+    private static FieldInfo? GetLoadedField(Instruction instruction) => Loads(instruction)
         ? instruction.Member as FieldInfo
         : GetBackingField(instruction.Member, "get_");
 

@@ -19,6 +19,8 @@ internal static class CustomOptimizers
         nameof(Delegating) => new Delegating([.. parameters], static gradient => gradient / gradient.abs().max()),
         nameof(SoftSign) => new SoftSign([.. parameters]),
         nameof(Logging) => new Logging([.. parameters]),
+        nameof(PrintsNorm) => new PrintsNorm([.. parameters]),
+        nameof(PrintsAndClips) => new PrintsAndClips([.. parameters]),
         nameof(Declared) => new Declared([.. parameters]),
         nameof(OwnList) => new OwnList([.. parameters]),
         _ => throw new ArgumentOutOfRangeException(nameof(name), name, "no such optimizer"),
@@ -87,6 +89,27 @@ internal static class CustomOptimizers
 
             mean.mul_(0.9).add_(gradient);
             return mean / mean.abs().max(ones_like(mean));
+        }
+    }
+
+    internal sealed class PrintsNorm(Parameter[] all) : Rule(all)
+    {
+        protected override Tensor ComputeUpdate(Parameter parameter, Tensor gradient)
+        {
+            double norm = gradient.norm().item<float>();
+            TextWriter.Null.WriteLine($"norm {norm:G3}");
+            return gradient.tanh();
+        }
+    }
+
+    internal sealed class PrintsAndClips(Parameter[] all) : Rule(all)
+    {
+        protected override Tensor ComputeUpdate(Parameter parameter, Tensor gradient)
+        {
+            double norm = gradient.norm().item<float>();
+            TextWriter.Null.WriteLine($"norm {norm:G3}");
+            norm = Math.Max(norm, 1);
+            return gradient / norm;
         }
     }
 
