@@ -79,7 +79,7 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
         {
             Identify(request.Worker, context);
             var asked = new ChunkRequest(request.Step, request.FirstUnfinished, request.WantsMeeting);
-            ChunkGrant grant = state.TakeChunk(request.Worker, request.Fit, request.IsPinned, asked);
+            ChunkGrant grant = state.TakeChunk(request.Worker, request.Fit, request.IsPinned, asked, request.Count);
             return Task.FromResult(new Protocol.TakeChunkReply
             {
                 Chunk = grant.Chunk,

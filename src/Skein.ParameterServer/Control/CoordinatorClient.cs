@@ -222,7 +222,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     }
 
     /// <inheritdoc cref="CoordinatorState.TakeChunk"/>
-    internal async Task<ChunkGrant> TakeChunkAsync(int fit, bool isPinned, ChunkRequest asked)
+    internal async Task<ChunkGrant> TakeChunkAsync(int fit, bool isPinned, ChunkRequest asked, int count)
     {
         var request = new Protocol.TakeChunkRequest
         {
@@ -232,6 +232,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
             Step = asked.Step,
             FirstUnfinished = asked.FirstUnfinished,
             WantsMeeting = asked.WantsMeeting,
+            Count = count,
         };
         Protocol.TakeChunkReply reply = await CallAsync(calls.TakeChunkAsync, request, CancellationToken.None).ConfigureAwait(false);
         return new ChunkGrant(reply.Chunk, reply.MeetingStep, [.. reply.Next], [.. reply.Held]);

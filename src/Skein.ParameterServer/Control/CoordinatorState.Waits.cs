@@ -6,6 +6,9 @@ namespace Skein.ParameterServer.Control;
 /// <content>Sums, work and what is kept, which workers wait for.</content>
 internal sealed partial class CoordinatorState
 {
+    /// <summary>The most chunks that a worker takes in one call.</summary>
+    public const int MostChunks = 8;
+
     private readonly Dictionary<string, SumRound> sums = [];
     private readonly Dictionary<int, WorkQueue> work = [];
     private readonly Dictionary<string, ByteString> kept = [];
@@ -19,9 +22,9 @@ internal sealed partial class CoordinatorState
         lock (gate) lastProgress = Now;
     }
 
-    /// <summary>Gives a worker its next chunk of a fit. The fit's first request creates the queue.</summary>
+    /// <summary>Gives a worker its next chunks of a fit, and returns the last one. The fit's first request creates the queue.</summary>
     /// <exception cref="ParameterServerException">The job failed or is elastic, or the workers are in different fits.</exception>
-    public ChunkGrant TakeChunk(int worker, int fit, bool isPinned, ChunkRequest request)
+    public ChunkGrant TakeChunk(int worker, int fit, bool isPinned, ChunkRequest request, int count)
     {
         lock (gate)
         {
@@ -33,7 +36,14 @@ internal sealed partial class CoordinatorState
             }
 
             if (chunksOfFit?.Fit != fit) chunksOfFit = (fit, new ChunkQueue(options.Workers, isPinned));
-            return chunksOfFit.Value.Queue.Take(worker, request);
+            ChunkQueue queue = chunksOfFit.Value.Queue;
+            ChunkGrant grant = queue.Take(worker, request);
+            for (int taken = 1; taken < Math.Min(count, MostChunks); taken++)
+            {
+                grant = queue.Take(worker, request with { FirstUnfinished = 0 });
+            }
+
+            return grant;
         }
     }
 

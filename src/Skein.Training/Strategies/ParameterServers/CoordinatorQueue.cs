@@ -15,6 +15,18 @@ namespace Skein.Training;
 internal sealed class CoordinatorQueue(
     CoordinatorClient coordinator, JobMember member, JobSettings settings, Action pull, Action<TimeSpan> waited) : IStepQueue
 {
+    // A short fit would be divided badly if its first calls took many chunks.
+    private const int ChunksPerIncrease = 64;
+
+    // A call costs about a millisecond of CPU time and a round trip, so it takes chunks for this long.
+    private static readonly TimeSpan BetweenCalls = TimeSpan.FromMilliseconds(100);
+
+    // The chunks that the last call has taken, of which so many are passed on.
+    private readonly List<long> reserved = [];
+    private int passedOn;
+    private ChunkGrant? latest;
+    private long calledAt;
+    private long takenInFit;
     private int fit;
     private bool isFitPinned;
 
@@ -34,16 +46,18 @@ internal sealed class CoordinatorQueue(
     public void Begin(bool isPinned)
     {
         fit++;
+        reserved.Clear();
+        passedOn = 0;
+        takenInFit = 0;
         isFitPinned = isPinned;
         member.MeetsForRequests = true;
     }
 
     public ChunkGrant Take(ChunkRequest request)
     {
-        long start = Stopwatch.GetTimestamp();
-        ChunkGrant grant = coordinator.TakeChunkAsync(fit, isFitPinned, request).Block();
-        waited(Stopwatch.GetElapsedTime(start));
-        return grant;
+        if (passedOn == reserved.Count) Reserve(request);
+        IEnumerable<long> trained = reserved.Take(passedOn).Where(chunk => chunk < request.FirstUnfinished);
+        return latest! with { Chunk = reserved[passedOn++], Held = [.. latest!.Held.Except(trained)] };
     }
 
     public void Meet()
@@ -52,5 +66,20 @@ internal sealed class CoordinatorQueue(
         member.AddUp([1]);
         pull();
         waited(Stopwatch.GetElapsedTime(start));
+    }
+
+    private void Reserve(ChunkRequest request)
+    {
+        long most = Math.Min(CoordinatorState.MostChunks, 1 + (takenInFit / ChunksPerIncrease));
+        int count = (int)Math.Clamp(reserved.Count * (BetweenCalls / Stopwatch.GetElapsedTime(calledAt)), 1, most);
+        calledAt = Stopwatch.GetTimestamp();
+        latest = coordinator.TakeChunkAsync(fit, isFitPinned, request, count).Block();
+        waited(Stopwatch.GetElapsedTime(calledAt));
+
+        reserved.Clear();
+        passedOn = 0;
+        takenInFit += count;
+        int stride = isFitPinned ? Workers : 1;
+        for (int before = count - 1; before >= 0; before--) reserved.Add(latest.Chunk - (before * stride));
     }
 }

@@ -90,6 +90,27 @@ public sealed class SharedWorkTests : IDisposable
         Assert.All(workers, static worker => Assert.Equal(-Batch, Assert.Single(worker.Report!.Evaluations).Value, 1e-4));
     }
 
+    [Theory]
+    [InlineData("async")]
+    [InlineData("ssp:2")]
+    public async Task Workers_that_take_several_chunks_at_once_stop_and_resume_exactly(string consistency)
+    {
+        const int ManyEpochs = 60;
+        await RunAsync(Settings(consistency), static worker =>
+        {
+            worker.FitEpochs = ManyEpochs;
+            worker.OnChunk = chunk =>
+            {
+                if (chunk == 200) worker.SaveAndStop();
+            };
+        });
+
+        Worker[] resumed = await RunAsync(Settings(consistency), static worker => worker.FitEpochs = ManyEpochs);
+
+        Assert.InRange(resumed[0].Seen[0].Step, 100, 220);
+        Assert.Equal(Enumerable.Repeat(ManyEpochs, Samples), resumed[0].Counts);
+    }
+
     [Fact]
     public async Task Early_stopping_ends_all_workers_with_the_best_epoch()
     {
@@ -224,6 +245,8 @@ public sealed class SharedWorkTests : IDisposable
     {
         public int Rank => rank;
 
+        public int FitEpochs { get; set; } = Epochs;
+
         public long? MaxSteps { get; set; }
 
         public Func<long, double>? Rate { get; set; }
@@ -286,7 +309,7 @@ public sealed class SharedWorkTests : IDisposable
             };
             try
             {
-                Report = await trainer.FitAsync(data, Epochs, cancellation.Token);
+                Report = await trainer.FitAsync(data, FitEpochs, cancellation.Token);
             }
             catch (Exception error) when (error is TrainingCanceledException or InvalidTimeZoneException)
             {
