@@ -43,7 +43,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--job", type=shlex.split, default="fashion-mnist --model cnn --epochs 10", help="the data and its options")
     parser.add_argument("--optimizer", default="momentum", help="the job's optimizer, which the launcher's servers must run")
-    parser.add_argument("--steps", type=int, default=300)
+    parser.add_argument("--steps", type=int, default=500)
     parser.add_argument("--seeds", type=int, nargs="+", default=[0, 1, 2])
     parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")], help="another build, such as the installed tool")
     options = parser.parse_args()
