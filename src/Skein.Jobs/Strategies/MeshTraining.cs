@@ -138,7 +138,9 @@ internal sealed class MeshTraining : TrainStrategy
 
     private void CheckModel(TrainOptions asked)
     {
-        if (asked.Compression is { Rules: var rules } && shape[MeshShape.Data] == 1)
+        // An elastic job that has shrunk to one replica may grow again.
+        bool mayHaveReplicas = shape[MeshShape.Data] > 1 || asked.Elastic?.Most >= 2 * asked.WorldSize;
+        if (asked.Compression is { Rules: var rules } && !mayHaveReplicas)
         {
             throw new UsageException(
                 $"--compression is {rules}, which applies only between data-parallel workers, but the mesh is {shape}: use a mesh with dp "

@@ -124,6 +124,7 @@ internal sealed partial class Supervisor
         bool keepsToSchedule = Log is null && options.EverySteps is not null && stored is not null;
         if (isSound && !keepsToSchedule) stored = SaveAlone(error) ?? await SaveWithSurvivorsAsync(error).ConfigureAwait(false) ?? stored;
         if (!IsQuiet) progress.ReportFailure(options, stored);
+        if (stored >= progress.Reached) ReportRollback(stored.Value);
     }
 
     /// <summary>Saves the state if this rank has all of it. Every survivor tries, and most find the work done.</summary>

@@ -108,6 +108,9 @@ internal sealed class ThreadCluster : IAsyncDisposable
         throw new KilledException();
     }
 
+    /// <summary>Ends a worker that still waits to join a job that is done.</summary>
+    public void Dismiss(int process) => members[process].Stop.Cancel();
+
     /// <summary>Blocks the worker whose thread calls it until all others have ended. Its connections stay open and answer.</summary>
     public void Freeze(int process) => Task.WaitAll(members.Keys.Except([process]).Select(EndOfAsync));
 

@@ -3,6 +3,7 @@ using Skein.Collectives;
 using Skein.Hosting.ParameterServers;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
+using Skein.Training.Compression;
 
 namespace Skein.Cli.Tests.Faults;
 
@@ -32,6 +33,7 @@ internal sealed class ThreadServers(CoordinatorHost coordinator, ShardHost[] sha
             CoordinatorPort = coordinator.Endpoint.Port,
             Secret = secret,
             Ports = ports,
+            Decoder = static method => CompressionSpec.Parse(method).CreateCodec(seed: 0).Decode,
         };
         return new(coordinator, await Task.WhenAll(Enumerable.Range(0, settings.Servers).Select(_ => ShardHost.StartAsync(shard))));
     }
