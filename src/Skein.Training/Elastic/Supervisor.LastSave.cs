@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Core;
+using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;
@@ -84,7 +85,8 @@ internal sealed partial class Supervisor
     private async Task<OperationCanceledException?> SaveLastAsync(Exception error, CancellationToken cancellationToken)
     {
         // If a peer has diverged, this rank's weights are suspect too, unless the job would have continued with them.
-        bool hasDiverged = error is DivergenceException or ReplicaMismatchException || (Log is null && Group?.HasDivergedRank == true);
+        bool hasDiverged = error is DivergenceException or ReplicaMismatchException or ParameterServerException { IsDivergence: true }
+            || (Log is null && Group?.HasDivergedRank == true);
         if (isDelivered || hasDiverged) return null;
 
         // The peers were signalled too, so losing them is a part of the stop.
