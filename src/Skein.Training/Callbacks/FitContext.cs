@@ -52,7 +52,7 @@ public abstract class FitContext
     /// <summary>
     /// Ends the fit normally on all ranks, with <see cref="FitEnd.Requested"/>. Any one rank may call it. A request in
     /// <see cref="ITrainerCallback.OnEvaluation"/> takes effect at once; any other travels with the next step's gradients, so that step is
-    /// the last.
+    /// the last. Asynchronous workers first finish all steps that any of them has taken from their queue.
     /// </summary>
     public abstract void RequestStop();
 

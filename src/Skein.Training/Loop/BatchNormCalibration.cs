@@ -27,8 +27,8 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         if (state.Position.TotalSteps == 0) return;
         // Each stage of a pipeline has other layers.
         if (Strategy.Workers == 1 || Strategy.NestedStrategy is not null) return;
-        // Ranks that come and go do not all reach this point.
-        if (Strategy.AssignsSamplesDynamically) return;
+        // Ranks that come and go, or stop separately, do not all reach this point.
+        if (!source.EndsTogether) return;
         // A layer in evaluation mode is frozen.
         BatchNorm[] layers = [.. ListModules().OfType<BatchNorm>().Where(static layer => layer is { training: true, running_mean: { } })];
         if (layers.Length == 0) return;

@@ -19,6 +19,12 @@ internal interface IStepQueue
     /// <summary>Whether this rank must not save when it fails, as when the job continues without it.</summary>
     bool LeavesLastSaveToOthers => false;
 
+    /// <summary>
+    /// Called first in a fit, which uses the queue only if all ranks have the same setup. By default they have, because
+    /// <see cref="IOtherRanks.Difference"/> has compared it. Collective.
+    /// </summary>
+    bool TryAgree(string setup) => true;
+
     /// <summary>Starts a new queue for a fit. Until the fit ends, <see cref="IOtherRanks.OfAny"/> must be a collective.</summary>
     void Begin(bool isPinned);
 

@@ -14,6 +14,9 @@ internal abstract class BatchSource<TBatch>(TrainerState state)
     /// <summary>Whether the ranks draw from one shuffled dataset, and so have like samples; after <see cref="Start"/>.</summary>
     public virtual bool MixesSamples => false;
 
+    /// <summary>Whether all ranks end the fit at the same step, and for the same reason; after <see cref="Start"/>.</summary>
+    public virtual bool EndsTogether => true;
+
     /// <summary>The position that schedules follow. It differs where the trainer's position counts only this rank's steps.</summary>
     public virtual TrainingPosition JobPosition => state.Position;
 

@@ -20,6 +20,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private long stepLimit;
     private long jobSteps;
     private bool isExhausted;
+    private bool setupsDiffer;
 
     // With dynamic assignment, a rank's number of steps in an epoch is not known in advance.
     public override bool IsEpochComplete => isExhausted || (!IsDynamic && State.Position.Step == sampler.BatchesPerEpoch);
@@ -28,6 +29,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     public override TrainingPosition NextFitStart => start.Rank.TotalSteps > plannedEnd.TotalSteps ? plannedEnd : State.Position;
 
     public override bool MixesSamples => trainer.Shuffle && placement.CanMix && ownShare is null;
+
+    public override bool EndsTogether => !IsDynamic && !setupsDiffer;
 
     public override TrainingPosition JobPosition => IsDynamic ? State.Position with { TotalSteps = jobSteps } : State.Position;
 
@@ -74,7 +77,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (State.IsContinuation) start = start with { Fit = State.NextFitStart };
         State.Position = start.Rank;
         jobSteps = (long)start.Rank.Epoch * sampler.BatchesPerEpoch;
-        if (strategy.Queue is { } queue && data.Division is null) BeginSharing(queue);
+        if (strategy.Queue is { } queue && data.Division is null) BeginSharing(queue, epochs);
 
         long planned = (long)epochs * sampler.BatchesPerEpoch, done = start.Rank.TotalSteps - start.Fit.TotalSteps;
         stepLimit = Math.Min(trainer.MaxSteps ?? long.MaxValue, StartsMidEpoch ? planned : long.MaxValue);
@@ -127,8 +130,10 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (fit.End is null && data.DeferredError is { } late) throw late;
     }
 
-    private void BeginSharing(IStepQueue queue)
+    private void BeginSharing(IStepQueue queue, int epochs)
     {
+        setupsDiffer = !SharedSetup.TryAgree(queue, trainer, data, epochs);
+        if (setupsDiffer) return;
         bool isPinned = !queue.AllowsSharing || ownShare is not null || trainer.BatchSize < queue.Workers;
         queue.Begin(isPinned);
         State.SharedWork = new SharedWork(State, queue, sampler.Length, trainer.BatchSize, isPinned);

@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using System.Text;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
@@ -27,8 +28,13 @@ public sealed partial class GossipPush
             push.comesBack ? own : new FrameReader(push.meeting!.Round(
                 "a broadcast from rank 0", [], _ => BitConverter.GetBytes(own))).ReadInt64();
 
-        public ControlRequests OfAny(ControlRequests own) =>
-            (ControlRequests)push.meeting!.CombineFlags("the agreement to save or stop", (int)own);
+        public ControlRequests OfAny(ControlRequests own)
+        {
+            Meeting meeting = push.meeting!;
+            if (!meeting.SetupsDiffer) return (ControlRequests)meeting.CombineFlags("the agreement to save or stop", (int)own);
+            meeting.Request(own);
+            return meeting.TakeRequests();
+        }
     }
 
     /// <summary>Takes chunks from the queue on rank 0. Its workers are the ranks that were alive at the start of the fit.</summary>
@@ -44,10 +50,22 @@ public sealed partial class GossipPush
 
         public bool LeavesLastSaveToOthers => !push.network.IsAbandoned && push.meeting is MeetingGuest { MustSave: false };
 
-        public void Begin(bool isPinned)
+        public bool TryAgree(string setup)
         {
             push.training = true;
             push.isOwnLoop = false;
+            Meeting meeting = push.meeting!;
+            // A rank that rejoins has been told on its admission.
+            if (push.comesBack) return !meeting.SetupsDiffer;
+            byte[] answer = meeting.Round("the comparison of the setups", Encoding.UTF8.GetBytes(setup), CompareAll);
+            meeting.SetupsDiffer = answer is not [1];
+            return !meeting.SetupsDiffer;
+
+            static byte[] CompareAll(byte[]?[] all) => all.OfType<byte[]>().All(one => one.AsSpan().SequenceEqual(all[0])) ? [1] : [0];
+        }
+
+        public void Begin(bool isPinned)
+        {
             if (!push.comesBack) push.meeting!.Round("the start of a fit", [], StartServer);
             push.exchange!.AllowRelays();
             if (push.meeting is not MeetingGuest guest) return;

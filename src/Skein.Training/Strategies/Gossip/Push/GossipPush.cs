@@ -173,9 +173,10 @@ public sealed partial class GossipPush : Strategy
         comesBack = false;
         isOwnLoop = step.Batch is null;
         meeting!.ThrowIfLost();
-        if (step.StopRequested && isOwnLoop) meeting.RequestStop();
+        bool usesQueue = !isOwnLoop && !meeting.SetupsDiffer;
+        if (step.StopRequested && !usesQueue) meeting.Request(step.Batch?.Requests ?? ControlRequests.Cancel);
         if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
-        bool stop = step.StopRequested || meeting.IsStopRequested;
+        bool stop = step.StopRequested || meeting.Requests != ControlRequests.None;
         long start = Stopwatch.GetTimestamp();
         parameters!.Read(own);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
@@ -188,7 +189,7 @@ public sealed partial class GossipPush : Strategy
         parameters.Write(own);
         GiveParameters();
         meeting.ReportProgress();
-        if (isOwnLoop && host is { IsAsked: true }) host.Admit((peer, fingerprint) => Welcome(peer, fingerprint, StartedSteps));
+        if (!usesQueue && host is { IsAsked: true }) AdmitAt(step.Position is { } at ? at.TotalSteps + 1 : StartedSteps);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         return last with { Stop = stop };
     }
@@ -200,8 +201,11 @@ public sealed partial class GossipPush : Strategy
         EndAdmission();
         AverageModels();
         exchange!.Pause(meeting!);
+        meeting!.SetupsDiffer = false;
         training = false;
     }
+
+    private void AdmitAt(long step) => host!.Admit((peer, fingerprint) => Welcome(peer, fingerprint, step));
 
     private void EndAdmission()
     {

@@ -12,7 +12,7 @@ namespace Skein.Training;
 internal abstract class Meeting : IAsyncDisposable
 {
     private protected const byte Bring = 1;
-    private protected const byte Stop = 2;
+    private protected const byte Requested = 2;
     private protected const byte Lost = 3;
     private protected const byte Alive = 4;
     private protected const byte Leaving = 5;
@@ -20,13 +20,14 @@ internal abstract class Meeting : IAsyncDisposable
     private protected const byte Chunk = 7;
     private protected const byte Dropped = 8;
     private protected const byte Ping = 9;
+    private protected const byte Unshared = 10;
 
     private const int ReportsPerTimeout = 20;
 
     // A process that ends of its error may do so at once.
     private static readonly TimeSpan ToSayWhy = TimeSpan.FromSeconds(1);
 
-    private volatile bool isStopRequested;
+    private int requests;
     private long reportedAt = Stopwatch.GetTimestamp();
 
     private protected Meeting(PushNetwork network, int maximumLength)
@@ -35,8 +36,11 @@ internal abstract class Meeting : IAsyncDisposable
         MaximumLength = checked(maximumLength + 64);
     }
 
-    /// <summary>Whether the custom training loop of any peer has asked to stop.</summary>
-    public bool IsStopRequested { get => isStopRequested; private protected set => isStopRequested = value; }
+    /// <summary>The requests that have arrived from peers that train without the queue.</summary>
+    public ControlRequests Requests => (ControlRequests)Volatile.Read(ref requests);
+
+    /// <summary>Whether the running fit has no queue, because the peers' data or settings differ.</summary>
+    public bool SetupsDiffer { get; set; }
 
     private protected PushNetwork Network { get; }
 
@@ -46,11 +50,15 @@ internal abstract class Meeting : IAsyncDisposable
     /// <summary>The rounds so far: all peers have the same ones in the same order, but for those before they came.</summary>
     private protected long Rounds { get; set; }
 
-    /// <summary>Asks all peers to stop, unless that is known. From any thread.</summary>
-    public void RequestStop()
+    /// <summary>Sends requests to all peers, unless they are known. From any thread.</summary>
+    public void Request(ControlRequests wanted)
     {
-        if (!Interlocked.Exchange(ref isStopRequested, true)) _ = Send(Frame(Stop, 0));
+        if (TryAddRequests(wanted)) _ = Send(Frame(Requested, (long)Requests));
     }
+
+    /// <summary>Returns the requests, and clears all but those to stop.</summary>
+    public ControlRequests TakeRequests() =>
+        (ControlRequests)Interlocked.And(ref requests, (int)(ControlRequests.Cancel | ControlRequests.Finish));
 
     /// <summary>Restarts the timeout of the peers that wait for this one. Most calls send nothing.</summary>
     public void ReportProgress()
@@ -71,7 +79,7 @@ internal abstract class Meeting : IAsyncDisposable
     /// A wish to stop is not for the next fit. Called between the two rounds at a fit's end: all requests have come before the
     /// first one's answer, and nobody is in the next fit before the second one's.
     /// </summary>
-    public void ForgetStop() => isStopRequested = false;
+    public void ForgetStop() => Volatile.Write(ref requests, 0);
 
     /// <summary>Ends training without rank 0, which would otherwise go on to the end in vain.</summary>
     /// <exception cref="Skein.Collectives.PeerLostException">Rank 0 is lost.</exception>
@@ -95,11 +103,18 @@ internal abstract class Meeting : IAsyncDisposable
     /// <inheritdoc/>
     public abstract ValueTask DisposeAsync();
 
+    /// <summary>Records requests, and returns whether any is new.</summary>
+    private protected bool TryAddRequests(ControlRequests wanted)
+    {
+        var known = (ControlRequests)Interlocked.Or(ref requests, (int)wanted);
+        return !known.HasFlag(wanted);
+    }
+
     /// <summary>Sends a frame to those whom this peer is connected with; ends when it is out, or they are gone.</summary>
     private protected abstract Task Send(byte[] frame);
 
     /// <param name="kind">What is said.</param>
-    /// <param name="number">Of the round, or of the rank that is lost or alive; or 1 if the leaving peer has diverged.</param>
+    /// <param name="number">The round, the rank that is lost or alive, the requests, or 1 if the leaving peer has diverged.</param>
     /// <param name="incarnation">Which process of that rank.</param>
     /// <param name="content">What is brought, or answered.</param>
     internal static byte[] Frame(byte kind, long number, long incarnation = 0, ReadOnlySpan<byte> content = default)

@@ -158,7 +158,9 @@ internal sealed class MeetingGuest : Meeting
         if (kind == Ping) awaitsPing = false;
         else Volatile.Write(ref heardAt, Stopwatch.GetTimestamp());
 
-        if (kind == Stop) IsStopRequested = true;
+        // A save without a stop concerns only rank 0, which writes it.
+        if (kind == Requested && number != (long)ControlRequests.Save) TryAddRequests((ControlRequests)number);
+        else if (kind == Unshared) SetupsDiffer = true;
         else if (kind == Bring) answers.Enqueue((number, content));
         else if (kind == Chunk) grants.Enqueue(ChunkMessages.ReadGrant(content));
         else if (kind == Lost) Network.MarkLost((int)number, incarnation);

@@ -216,7 +216,8 @@ internal sealed class MeetingHost : Meeting
     private void Seat(Guest guest)
     {
         Restarts++;
-        if (IsStopRequested) _ = guest.Connection.SendAsync(Frame(Stop, 0));
+        if (Requests != ControlRequests.None) _ = guest.Connection.SendAsync(Frame(Requested, (long)Requests));
+        if (SetupsDiffer) _ = guest.Connection.SendAsync(Frame(Unshared, 0));
         foreach (Guest other in guests.OfType<Guest>().Where(other => other != guest))
         {
             _ = guest.Connection.SendAsync(Frame(other.IsSeated ? Alive : Lost, other.Peer, other.Incarnation));
@@ -232,7 +233,7 @@ internal sealed class MeetingHost : Meeting
         if (guest.IsDismissed) return;
         guest.HeardAt = Stopwatch.GetTimestamp();
         (byte kind, long number, _, byte[] content) = Read(frame);
-        if (kind == Stop) RequestStop();
+        if (kind == Requested) Request((ControlRequests)number);
         else if (kind == Leaving) Network.Explain(guest.Peer, Encoding.UTF8.GetString(content));
         else if (kind == Chunk) Grant(guest, ChunkMessages.ReadRequest(content));
         else if (kind == Ping) _ = guest.Connection.SendAsync(Frame(Ping, 0));

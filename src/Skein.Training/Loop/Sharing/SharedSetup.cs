@@ -1,0 +1,32 @@
+using Skein.Training.Data;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Decides whether ranks can share a fit's work. With different data, the faster rank's would dominate the model. With different steps or
+/// checkpoints, the ranks' meetings would not match.
+/// </summary>
+internal static class SharedSetup
+{
+    private const string Difference = "the ranks differ in their data, batch size, number of steps, validation or checkpoint schedule";
+
+    /// <summary>Returns whether all ranks have the same setup, and warns if not. Collective.</summary>
+    /// <exception cref="InvalidOperationException">The setups differ, and the fit validates.</exception>
+    public static bool TryAgree<TBatch>(IStepQueue queue, Trainer<TBatch> trainer, Dataset<TBatch> data, int epochs)
+    {
+        object?[] setup =
+        [
+            data.Count, data.Digest(), trainer.BatchSize, trainer.DropLast, trainer.MaxSteps, epochs,
+            trainer.Checkpoints is null, trainer.Checkpoints?.EverySteps,
+            trainer.Validation?.Data.Count, trainer.Validation?.EverySteps, trainer.Validation?.KeepBest,
+        ];
+        if (queue.TryAgree(string.Join('\n', setup))) return true;
+        if (trainer.Validation is not null)
+        {
+            throw new InvalidOperationException($"{Difference}, so they cannot validate: use the same data and settings on every rank");
+        }
+
+        trainer.Strategy.LoopCheck.Warn($"{Difference}, so each trains its own steps: make them equal to let faster ranks train more");
+        return false;
+    }
+}
