@@ -31,6 +31,16 @@ public sealed class LocalSgdRecipeTests
     public void A_run_of_an_earlier_release_keeps_its_defaults() =>
         Assert.Equal((16, 0.001, 0.9), Resolve(Job with { Resolved = "defaults=released" }));
 
+    [Theory]
+    [InlineData(null, null, true)]
+    [InlineData(0.001, null, false)]
+    [InlineData(null, "defaults=released", false)]
+    public void Auto_raises_only_the_default_rate_of_a_new_run(double? rate, string? resolved, bool raises)
+    {
+        JobSpec spec = Job with { Strategy = "auto", Outer = null, LearningRate = rate, Resolved = resolved };
+        Assert.Equal(raises, Assert.IsType<AutoTraining>(JobResolver.Validate(spec, 4).Strategy).RaisesAdamRate);
+    }
+
     private static (int Steps, double Rate, double Momentum) Resolve(JobSpec spec, int workers = 8)
     {
         LocalSgdRecipe recipe = LocalSgdRecipe.Choose(spec, JobResolver.Validate(spec, workers).Unsized! with { WorldSize = workers });

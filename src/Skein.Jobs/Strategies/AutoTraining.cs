@@ -9,7 +9,10 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
 {
     public const string Auto = "auto";
 
-    public static StrategyKind Kind { get; } = new(Auto, Strategies.Auto, static (spec, asked) => asked with { Strategy = Read(spec) });
+    public static StrategyKind Kind { get; } = new(Auto, Strategies.Auto, Read);
+
+    /// <inheritdoc cref="AutoStrategy.RaisesAdamRate"/>
+    public bool RaisesAdamRate { get; private init; }
 
     public override bool ChoosesMethod => true;
 
@@ -32,7 +35,7 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
 
     public override Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
-        var strategy = new AutoStrategy(worker.Group!) { Seed = worker.Options.Seed };
+        var strategy = new AutoStrategy(worker.Group!) { Seed = worker.Options.Seed, RaisesAdamRate = RaisesAdamRate };
         SyncMethod? shown = null;
         string? line = null;
         return Task.FromResult(new JoinedStrategy(worker, strategy) { Choice = DescribeChoice, Report = AddChoice });
@@ -66,7 +69,7 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
         }
     }
 
-    private static AutoTraining Read(JobSpec spec)
+    private static TrainOptions Read(JobSpec spec, TrainOptions asked)
     {
         if (spec.Deterministic)
         {
@@ -78,6 +81,9 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
             throw new UsageException("--strategy auto may take local steps, after which the replicas differ: remove --verify-replicas");
         }
 
-        return new AutoTraining();
+        bool adaptsAdam = ResolvedJob.OpenStrategy(asked).Choose("adapts-adam", true, earlier: false);
+        // --elastic-batch has its own rule for the rate, whose result a replay passes as an option.
+        bool hasDefaultRate = spec is { LearningRate: null, ElasticBatch: null };
+        return asked with { Strategy = new AutoTraining { RaisesAdamRate = adaptsAdam && hasDefaultRate } };
     }
 }

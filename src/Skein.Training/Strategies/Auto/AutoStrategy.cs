@@ -59,6 +59,9 @@ public sealed class AutoStrategy : GroupStrategy
     /// <summary>The number of steps with compression or local SGD, including those before a resume.</summary>
     internal long LossySteps { get; private set; }
 
+    /// <summary>Whether local steps use <see cref="LocalAdamRate"/>. A rate that the user has chosen stays as it is.</summary>
+    internal bool RaisesAdamRate { get; set; }
+
     /// <summary>Replaces the measurement of the link, also for ranks on one host.</summary>
     internal Func<LinkSpeed>? MeasureLink { get; init; }
 
@@ -131,7 +134,7 @@ public sealed class AutoStrategy : GroupStrategy
         Adapt(step);
         long start = Stopwatch.GetTimestamp();
         TimeSpan before = inner!.CommunicationTime;
-        using IDisposable? raisedRate = Method.IsLocal ? LocalAdamRate.Raise(step.Optimizer, WorldSize) : null;
+        using IDisposable? raisedRate = RaisesAdamRate && Method.IsLocal ? LocalAdamRate.Raise(step.Optimizer, WorldSize) : null;
         StepOutcome outcome = StepNested(inner, step);
         steps++;
         if (!Method.IsExact) LossySteps++;

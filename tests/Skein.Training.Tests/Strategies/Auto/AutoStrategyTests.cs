@@ -223,17 +223,21 @@ public sealed class AutoStrategyTests : IDisposable
         LossTerms ComputeConstantLoss(Tensor features) => new LossTerms().Add("two", new((model.call(features).sum() * 0) + 6, 3));
     });
 
-    [Fact]
-    public async Task Adam_has_a_higher_rate_during_local_steps_only() => await RankThreads.Run(2, async group =>
+    [Theory]
+    [InlineData(true)]
+    [InlineData(false)]
+    public async Task Adam_has_a_higher_rate_only_on_request_and_during_local_steps(bool raises) => await RankThreads.Run(2, async group =>
     {
         using AutoStrategy strategy = Follow(group, (0, "none 1 0"), (1, "none 2 0"), (3, "none 1 0"));
+        if (raises) strategy.RaisesAdamRate = true;
         using var constant = new InMemoryDataset(ones(8, 1), zeros(8));
         using var model = nn.Linear(1, 1, hasBias: false);
         nn.init.zeros_(model.weight);
         using var optimizer = optim.Adam(model.parameters(), Rate);
         await new Trainer(model, optimizer, static (output, _) => output.mean()) { Strategy = strategy, BatchSize = 2 }.FitAsync(constant);
         // With a constant gradient, Adam's step is its rate.
-        Assert.Equal(-Rate * (2 + (2 * Math.Cbrt(2))), model.weight.ToDouble(), 1e-5);
+        double factor = raises ? Math.Cbrt(2) : 1;
+        Assert.Equal(-Rate * (2 + (2 * factor)), model.weight.ToDouble(), 1e-5);
         return true;
     });
 
