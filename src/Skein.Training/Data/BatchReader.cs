@@ -9,6 +9,9 @@ namespace Skein.Training.Data;
 /// <summary>A batch of a stream, with what was made for it.</summary>
 internal sealed record ReadBatch<TBatch>(TBatch Batch, int Size, uint Checksum, IReadOnlyList<IDisposable> Made) : IDisposable
 {
+    /// <summary>Returns whether the batch is known to be as it was read. The loss or the stream may have changed or disposed it.</summary>
+    public bool IsUnchanged() => BatchReader<TBatch>.ListTensors(Batch).Any() && BatchReader<TBatch>.ChecksumOf(Batch, Size) == Checksum;
+
     public void Dispose()
     {
         foreach (IDisposable tensor in Made) tensor.Dispose();
@@ -104,12 +107,15 @@ internal sealed class BatchReader<TBatch>(IterableDataset<TBatch> stream, int ah
         return null;
     }
 
-    private static uint ChecksumOf(TBatch batch, int size)
+    /// <summary>Lists a batch's tensors, except those in the fields of a custom type.</summary>
+    public static IEnumerable<Tensor> ListTensors(TBatch batch) => batch is IEnumerable<KeyValuePair<string, Tensor>> named
+        ? named.Select(static entry => entry.Value)
+        : ModuleCalls.TensorsOf(batch);
+
+    public static uint ChecksumOf(TBatch batch, int size)
     {
         using DisposeScope scope = NewDisposeScope();
-        IEnumerable<Tensor> tensors = batch is IEnumerable<KeyValuePair<string, Tensor>> named
-            ? named.Select(static entry => entry.Value)
-            : ModuleCalls.TensorsOf(batch);
+        IEnumerable<Tensor> tensors = ListTensors(batch);
         uint checksum = (uint)size;
         foreach (Tensor values in tensors.Where(static values => !values.IsInvalid && !values.is_sparse && values.numel() > 0))
         {

@@ -1,4 +1,5 @@
 using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -9,12 +10,15 @@ namespace Skein.Training;
 /// <remarks>
 /// Ranks that step independently have tracked the statistics of their own weights, not those of the common model. Those are therefore
 /// measured again, as after stochastic weight averaging (Izmailov et al., 2018). Ranks in lockstep keep rank 0's statistics, as in
-/// PyTorch, unless their data differs.
+/// PyTorch, unless their data differs or rank 0 has run out of data.
 /// </remarks>
 internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSource<TBatch> source, Objective<TBatch> objective)
 {
     // Two ranks reach this if their scales differ by half, or their means by 0.6 standard deviations.
     private const double MostDisagreement = 1.1;
+
+    // With the usual momentum, so many batches replace more than half of the statistics.
+    private const int MostMissedBatches = 8;
 
     private bool hasWarned;
 
@@ -32,13 +36,15 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         // A layer in evaluation mode is frozen.
         BatchNorm[] layers = [.. ListModules().OfType<BatchNorm>().Where(static layer => layer is { training: true, running_mean: { } })];
         if (layers.Length == 0) return;
-        if (Strategy.Traits.StepsIndependently) Measure(layers);
-        else if (!source.MixesSamples) PoolIfDifferent(layers);
+        bool isMeasured = false;
+        if (Strategy.Traits.StepsIndependently) isMeasured = TryMeasure(layers);
+        if (!isMeasured && !source.MixesSamples) PoolIfDifferent(layers);
     }
 
     private IEnumerable<nn.Module> ListModules() => ModuleTree.All(state.Model).Select(ModuleTree.Unwrap);
 
-    private void Measure(BatchNorm[] layers)
+    /// <summary>Measures the statistics again, and returns false if no rank has a batch for that.</summary>
+    private bool TryMeasure(BatchNorm[] layers)
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
@@ -61,7 +67,9 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
 
         foreach ((Tensor counter, Tensor count) in counters.Zip(counts)) counter.copy_(count);
         pooled.SumOverRanks(Strategy);
-        if (!pooled.IsEmpty) pooled.Apply();
+        if (pooled.IsEmpty) return false;
+        pooled.Apply();
+        return true;
     }
 
     /// <summary>Replaces the layers' statistics by those of a worker's samples, and returns the number of samples.</summary>
@@ -83,13 +91,19 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
 
     private void PoolIfDifferent(BatchNorm[] layers)
     {
+        // A rank whose stream has ended early has the statistics of earlier weights.
+        double tracked = layers.Max(static layer => layer.num_batches_tracked?.ReadNumber() ?? 0);
+        double[][] trackedByRank = Strategy.Gather([tracked]);
+        double leastCurrent = trackedByRank.Max(static row => row[0]) - MostMissedBatches;
+        bool isMainStale = trackedByRank[0][0] < leastCurrent;
+
         var pooled = new BatchNormPool(layers);
-        pooled.Add(Strategy.RelativeShare);
+        if (tracked >= leastCurrent) pooled.Add(Strategy.RelativeShare);
         pooled.SumOverRanks(Strategy);
+        if (pooled.IsEmpty) return;
         bool ranksDiffer = pooled.MeasureDisagreement() > MostDisagreement;
-        if (!ranksDiffer) return;
-        pooled.Apply();
-        if (hasWarned || !Strategy.IsMain) return;
+        if (ranksDiffer || isMainStale) pooled.Apply();
+        if (!ranksDiffer || hasWarned || !Strategy.IsMain) return;
         hasWarned = true;
         NoticeLog.Raise(NoticeCode.UnlikeWorkers,
             "the workers' data differs so much that their batch norm statistics disagree. The model has the pooled statistics, but was "

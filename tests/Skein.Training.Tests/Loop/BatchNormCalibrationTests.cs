@@ -9,6 +9,9 @@ public sealed class BatchNormCalibrationTests : IDisposable
 {
     private const int Rows = 256, Batch = 64;
 
+    // Enough for the running statistics to forget their initial values.
+    private const int ManyBatches = 80;
+
     private readonly Tensor features = rand([Rows, 4], generator: new Generator(5)) + 2;
     private readonly Tensor labels;
 
@@ -56,6 +59,44 @@ public sealed class BatchNormCalibrationTests : IDisposable
                 yield return (features.narrow(0, first, Batch), labels.narrow(0, first, Batch));
             }
         }
+    });
+
+    [Theory]
+    [InlineData(true)]
+    [InlineData(false)]
+    public Task Batches_that_were_disposed_or_changed_are_not_measured(bool disposes) => RankThreads.Run(2, async group =>
+    {
+        using Strategy strategy = Strategies.Create("local", group);
+        using Sequential model = CreateModel();
+        var trainer = new Trainer<Tensor>(model, static parameters => optim.SGD(parameters, 1e-9), ComputeLoss) { Strategy = strategy };
+
+        await trainer.FitAsync(new IterableDataset<Tensor>(Enumerable.Range(0, ManyBatches).Select(_ => features * 255), static _ => Rows));
+
+        AssertStatisticsOf(features, model, meanTolerance: 0.02);
+        return true;
+
+        Tensor ComputeLoss(Tensor pixels)
+        {
+            Tensor output = model.call(pixels.div_(255));
+            if (disposes) pixels.Dispose();
+            return Models.CrossEntropy(output, labels);
+        }
+    });
+
+    [Theory]
+    [InlineData(0)]
+    [InlineData(1)]
+    public Task A_rank_whose_stream_ended_early_is_left_out(int shortRank) => RankThreads.Run(2, async group =>
+    {
+        using var strategy = new DataParallel(group);
+        using Sequential model = CreateModel();
+        foreach (Parameter parameter in ((Linear)model[0]).parameters()) parameter.requires_grad = false;
+        var batches = Enumerable.Repeat((features, labels), group.Rank == shortRank ? 2 : ManyBatches);
+
+        await CreateTrainer(model, strategy).FitAsync(new IterableDataset<(Tensor Features, Tensor Labels)>(batches, static _ => Rows));
+
+        AssertStatisticsOf(features, model, meanTolerance: 0.02);
+        return true;
     });
 
     [Theory]

@@ -109,11 +109,18 @@ public sealed class StreamResumeTests : IDisposable
                 Strategy = strategy,
                 MaxSteps = maxSteps,
                 GradientAccumulation = 2,
-                Checkpoints = new CheckpointOptions(directory) { EverySteps = 1, Resume = true, Warned = warnings.Add },
+                Checkpoints = new CheckpointOptions(directory) { EverySteps = 100, Resume = true, Warned = warnings.Add },
             };
             IAsyncEnumerable<Tensor> batches = queue.ReadAllAsync(CancellationToken.None).Select(Receive);
             Task fit = trainer.FitAsync(new IterableDataset<Tensor>(batches, static _ => 1) { IsLive = isLive }, 1, stop.Token);
-            await (cancelsAt is null ? fit : Assert.ThrowsAsync<TrainingCanceledException>(() => fit));
+            if (cancelsAt is null)
+            {
+                await fit;
+                return true;
+            }
+
+            var cancelled = await Assert.ThrowsAsync<TrainingCanceledException>(() => fit);
+            Assert.Equal(trainer.Position.TotalSteps, cancelled.SavedStep);
             return true;
 
             Tensor Receive(int number)

@@ -79,8 +79,16 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         }
     }
 
-    public override IEnumerable<StepSamples<TBatch>> ListCalibrationBatches(int worker) =>
-        recent.Select(static batch => new StreamedSamples<TBatch>([batch], batch.Size, mostBatches: 1, last: null));
+    public override IEnumerable<StepSamples<TBatch>> ListCalibrationBatches(int worker) => recent
+        .Where(static batch => batch.IsUnchanged())
+        .Select(static batch => new StreamedSamples<TBatch>([batch], batch.Size, mostBatches: 1, last: null));
+
+    public override void Finish(FitState fit)
+    {
+        // A resumed fit could not repeat the steps since the last checkpoint.
+        bool wouldLoseBatches = data.IsLive && fit.End == FitEnd.Cancellation && fit.Steps > 0;
+        if (wouldLoseBatches && State.Checkpoints.Current is not null) State.Control.RequestCheckpoint();
+    }
 
     public override void Close() => KeepRecent(0);
 
