@@ -24,6 +24,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     private PartImage? image;
     private Task pending = Task.CompletedTask;
     private string? posted;
+    private bool pendingHasRivals;
 
     /// <summary>Carries all files to the first rank, which then writes them; null if the ranks share the folder.</summary>
     public FileRelay? Relay { get; init; }
@@ -40,10 +41,12 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     /// <summary>Takes a copy of this rank's parts and begins to write them.</summary>
     /// <param name="parts">What the training has learned, after the same step on all ranks.</param>
     /// <param name="index">What else the index is to say.</param>
+    /// <param name="hasRivals">Whether a rank may stop waiting, and write the same step alone.</param>
     /// <param name="written">Called on rank 0 once the checkpoint is there.</param>
-    public void Begin(IReadOnlyList<StateTensor> parts, CheckpointIndex index, Action<CheckpointIndex> written)
+    public void Begin(IReadOnlyList<StateTensor> parts, CheckpointIndex index, bool hasRivals, Action<CheckpointIndex> written)
     {
         Wait();
+        pendingHasRivals = hasRivals;
         long start = Stopwatch.GetTimestamp();
         HeldPart[] held = [.. parts.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement))];
         bool isKnown = plan is not null && held.SequenceEqual(plan.Parts);
@@ -165,7 +168,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         {
             CheckpointIndex whole = plan.Describe(index, [.. ranks.Select(static rank => new WrittenFile(
                 BitConverter.ToInt64(rank, 1), MemoryMarshal.Cast<byte, uint>(rank.AsSpan(1 + sizeof(long))).ToArray()))]);
-            folder.Write(whole);
+            folder.Write(whole, pendingHasRivals);
             (Latest, Written) = (index.Step, Written + 1);
             written(whole);
         }

@@ -39,15 +39,15 @@ internal sealed record EmergencyCheckpoint(
     /// <summary>Returns the position that a state in memory has.</summary>
     public static TrainingPosition PositionOf(TrainingState state) => TrainingPosition.OfNumbers(state.Numbers("position"));
 
-    /// <summary>Writes the state. The caller makes sure that no other process does so at the same time.</summary>
+    /// <summary>Writes the state for all survivors.</summary>
     /// <returns>The step that is saved; null, after a warning, if the state is incomplete or the storage fails.</returns>
-    public long? Write(TrainingState state) => Write(state, PositionOf(state), hasRivals: false);
+    public long? Write(TrainingState state) => Write(state, PositionOf(state), acceptsLaterStep: false);
 
     /// <summary>Writes the state without knowing what the other survivors do, unless the storage has that step or a later one.</summary>
     /// <inheritdoc cref="Write(TrainingState)"/>
-    public long? WriteAlone(TrainingState state, TrainingPosition position) => Write(state, position, hasRivals: true);
+    public long? WriteAlone(TrainingState state, TrainingPosition position) => Write(state, position, acceptsLaterStep: true);
 
-    private long? Write(TrainingState state, TrainingPosition position, bool hasRivals)
+    private long? Write(TrainingState state, TrainingPosition position, bool acceptsLaterStep)
     {
         CheckpointIndex about = Describe(position) with { IsAutomatic = Options.IsAutomatic };
         state = DropLostExpendables(state);
@@ -67,9 +67,10 @@ internal sealed record EmergencyCheckpoint(
         try
         {
             if (folder.IsUsable(about.Step)) return about.Step;
-            if (hasRivals && folder.Latest(static _ => { }) is { } latest && latest.Step > about.Step) return latest.Step;
+            if (acceptsLaterStep && folder.Latest(static _ => { }) is { } latest && latest.Step > about.Step) return latest.Step;
             HeldPart[] held = [.. parts.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement))];
-            folder.Finish(folder.WriteAll(about, [held], (_, part) => parts[part].Value, hasRivals), Options);
+            // Even beside a chosen writer, a survivor that tires of waiting saves the same step alone.
+            folder.Finish(folder.WriteAll(about, [held], (_, part) => parts[part].Value, hasRivals: true), Options);
             return about.Step;
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)

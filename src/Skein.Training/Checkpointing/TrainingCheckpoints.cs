@@ -248,7 +248,8 @@ public sealed class TrainingCheckpoints : IDisposable
         Since = options.Clock.GetUtcNow();
         if (!IsWriting) return;
         Hold(othersWait: false);
-        writer.Begin(parts(), Describe(position) with { IsAutomatic = isAutomatic }, index => folder.Finish(index, options));
+        CheckpointIndex about = Describe(position) with { IsAutomatic = isAutomatic };
+        writer.Begin(parts(), about, hasRivals: IsStopping, index => folder.Finish(index, options));
         if (options.IsSynchronous) Wait();
     }
 
