@@ -43,6 +43,15 @@ internal sealed class WorkerStatus
         }
     }
 
+    /// <summary>Lets even a dispensable worker record its save, because it has made it for the whole job.</summary>
+    public void MarkSavedAlone()
+    {
+        lock (gate)
+        {
+            if (report is not null) report = report with { IsDispensable = false };
+        }
+    }
+
     /// <summary>Records that this worker has stopped with a checkpoint of <see cref="Step"/>.</summary>
     public void Save()
     {

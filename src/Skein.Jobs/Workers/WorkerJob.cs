@@ -32,6 +32,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         data = new(worker.Options, isElastic);
         folds = new(supervisor.Control, interruption.Token);
         supervisor.EndEarlierFits = folds.End;
+        supervisor.SavedAlone = worker.Options.Status.MarkSavedAlone;
         interruption.Abandoning = ReportUnsavedSteps;
         // A worker that joins a running job holds its state before it has read any data.
         if (isElastic) HandleSignals();

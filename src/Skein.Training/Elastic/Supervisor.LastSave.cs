@@ -20,6 +20,9 @@ internal sealed partial class Supervisor
     /// </summary>
     public Func<Exception, bool, bool>? EndEarlierFits { get; set; }
 
+    /// <summary>Called when this rank has saved a stopping job without the others.</summary>
+    public Action? SavedAlone { get; set; }
+
     /// <summary>Whether the outcome of a last save is left unsaid, because an enclosing job continues from it.</summary>
     public bool IsQuiet { get; init; }
 
@@ -100,7 +103,12 @@ internal sealed partial class Supervisor
         if (!isStop) await SaveAfterFailureAsync(error, saves).ConfigureAwait(false);
         if (!isStop || !saves) return null;
 
-        if (SaveAlone(error) is { } step) return DescribeStop(resting.Read(), step, cancellationToken);
+        if (SaveAlone(error) is { } step)
+        {
+            SavedAlone?.Invoke();
+            return DescribeStop(resting.Read(), step, cancellationToken);
+        }
+
         ReportFailedStop(error);
         return hasSavedEarlierFits ? new StateSavedException(0) : null;
     }

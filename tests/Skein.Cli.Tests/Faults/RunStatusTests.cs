@@ -109,6 +109,20 @@ public sealed class RunStatusTests : IDisposable
         Assert.Equal((state, 6), Read());
     }
 
+    [Fact]
+    public void A_dispensable_worker_records_only_a_save_for_the_whole_job()
+    {
+        new StatusFile(Place).Beat(4);
+        var worker = new WorkerStatus { Step = 6 };
+        worker.Enter(new(Place), new(), WorkerRole.Dispensable);
+        worker.Save();
+        Assert.Equal(("running", 4), Read());
+
+        worker.MarkSavedAlone();
+        worker.Save();
+        Assert.Equal(("saved", 6), Read());
+    }
+
     private (string? State, int Step) Read()
     {
         var status = JsonElement.Parse(File.ReadAllBytes(StatusPath));
