@@ -148,6 +148,7 @@ public sealed record JobRunner
         if (UseConsole) options.Phases.IncludeProcessStart();
         StrategyTable.ReportUnused(spec, options.StrategyKind);
         if (LaunchSettings.SpeaksForJob) PretrainedChoice.NoteUnusedFolder(options.Spec);
+        options = await OptionalGroup.DecideAsync(options);
         if (!WorkerData.IsReadTogether(options)) options = WorkerData.Prepare(options);
         if (options.RunUrl is not { } url) return await StartAsync(options, cancellationToken);
 

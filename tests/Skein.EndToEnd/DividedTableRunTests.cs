@@ -9,6 +9,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
     private const int Rows = 52_000;
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-divided-").FullName;
+    private bool hasLargeFile;
 
     private string Table => field ??= Write();
 
@@ -53,22 +54,31 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
         Assert.Equal(!isDivided, $"{result}".Contains("undivided-rows", StringComparison.Ordinal));
     }
 
-    [Fact]
-    public async Task Launched_workers_of_synchronous_servers_divide_the_rows_with_the_losses_of_one()
+    [Theory]
+    [InlineData(true)]
+    [InlineData(false)]
+    public async Task Launched_workers_of_synchronous_servers_divide_only_large_files_with_the_losses_of_one(bool isLarge)
     {
         const string Options = "--max-steps 10 --optimizer sgd --learning-rate 0.1 --weight-decay 0";
+        hasLargeFile = isLarge;
         JsonElement alone = await TrainAsync(Options);
+        JsonElement launched = await LaunchAsync("--servers 1", $"--strategy parameter-server {Options}");
+
+        Assert.Equal(!isLarge, $"{launched}".Contains("undivided-rows", StringComparison.Ordinal));
+        TrainingResult.AssertSameLosses(alone.Losses(), launched.Losses());
+        Assert.Equal(Auc(alone), Auc(launched), 1e-4);
+    }
+
+    private async Task<JsonElement> LaunchAsync(string launch, string options)
+    {
         (int exitCode, string[] output, string[] errors) = await SkeinProcess.RunAsync(
         [
-            "launch", "-n", "2", "--servers", "1", "--", .. SkeinProcess.Command, "train", Table, "--run-dir", Path.Combine(folder, "run"),
-            .. $"--target y --model linear --strategy parameter-server --json {Options}".Split(' '),
+            "launch", "-n", "2", .. launch.Split(' '), "--", .. SkeinProcess.Command, "train", Table,
+            "--run-dir", Path.Combine(folder, "run"), .. $"--target y --model linear --json {options}".Split(' '),
         ]);
 
         Assert.True(exitCode == 0, string.Join('\n', errors));
-        string json = output[^1][output[^1].IndexOf('{', StringComparison.Ordinal)..];
-        Assert.DoesNotContain("undivided-rows", json);
-        TrainingResult.AssertSameLosses(alone.Losses(), TrainingResult.Parse(json).Losses());
-        Assert.Equal(Auc(alone), Auc(TrainingResult.Parse(json)), 1e-4);
+        return TrainingResult.Parse(output[^1][output[^1].IndexOf('{', StringComparison.Ordinal)..]);
     }
 
     private static double Auc(JsonElement result) => result.GetProperty("test_metrics").GetProperty("auc").GetDouble();
@@ -79,8 +89,11 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
     private string Write()
     {
         (var random, string path) = (new Random(1), Path.Combine(folder, "sorted.csv"));
+        // A constant column is no feature.
+        string padding = hasLargeFile ? $",{new string('x', 130)}" : "";
         File.WriteAllLines(path, Enumerable.Range(0, Rows).Select(static row => 2 * row / Rows)
-            .Select(y => FormattableString.Invariant($"{y + (2 * random.NextDouble())},{random.NextDouble()},{y}")).Prepend("a,b,y"));
+            .Select(y => FormattableString.Invariant($"{y + (2 * random.NextDouble())},{random.NextDouble()},{y}{padding}"))
+            .Prepend(hasLargeFile ? "a,b,y,padding" : "a,b,y"));
         return path;
     }
 }

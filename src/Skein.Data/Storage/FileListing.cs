@@ -84,6 +84,14 @@ internal sealed class FileListing
     /// <exception cref="FileNotFoundException">There is no such file.</exception>
     public DataFile Describe(string name) => remote.Value?.Describe(name) ?? DescribeLocal(LocalFiles.Join(Root, name), FolderOf(name));
 
+    /// <summary>Returns the files' sizes lazily, in no particular order, without opening any.</summary>
+    public IEnumerable<long> ListLengths()
+    {
+        if (remote.Value is { } files) return Names.Select(name => files.Describe(name).Length);
+        IEnumerable<string> names = IsSingle ? Names : LocalFiles.Enumerate(Path, IsHidden);
+        return names.Select(name => new FileInfo(LocalPath.Resolve(LocalFiles.Join(Root, name))).Length);
+    }
+
     /// <summary>Whether a file starts as Parquet does; null if it is empty.</summary>
     public bool? IsParquet(string name)
     {

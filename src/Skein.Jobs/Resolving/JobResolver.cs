@@ -133,6 +133,10 @@ internal static class JobResolver
     public static TrainOptions Resize(TrainOptions job, int worldSize) =>
         worldSize == job.WorldSize ? job : Usage.Of(() => Sized(Unsized(job), worldSize));
 
+    /// <summary>Recomputes the strategy for the workers' decision on a process group.</summary>
+    public static TrainOptions Regroup(TrainOptions job, OptionalGroup group) =>
+        Usage.Of(() => Sized(Unsized(job) with { DataGroup = group }, job.WorldSize));
+
     // The task's stored choices belong to one model, which must therefore be known before the data is read.
     private static TrainOptions ResolveModel(TrainOptions job)
     {

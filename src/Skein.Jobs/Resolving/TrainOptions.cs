@@ -142,6 +142,9 @@ internal sealed record TrainOptions
     /// <summary>Whether the batch size need not divide among the workers: they are elastic, or it was chosen for the data.</summary>
     public bool AllowsUnevenShares => Elastic is not null || (Spec.BatchSize is null && HasOwnData);
 
+    /// <summary>The workers' decision, if their strategy <see cref="TrainStrategy.MayFormGroup"/>.</summary>
+    public OptionalGroup DataGroup { get; init; } = OptionalGroup.Unlaunched;
+
     /// <summary>Whether the workers are threads of this process; see <see cref="ThreadWorkers"/>.</summary>
     public bool UsesThreads { get; init; }
 

@@ -18,10 +18,16 @@ internal sealed class ServerData
         bool isOwnLauncher = Environment.GetEnvironmentVariable(JobSpec.Variable) is not null;
         JobSettings? launched = isOwnLauncher ? null : ReadLauncherSettings();
         JobSettings settings = launched ?? asked;
-        WhyUndivided = FindWhyUndivided(settings, isLaunched: launched is not null);
+        string? obstacle = FindWhyUndivided(settings, isLaunched: launched is not null);
+        // The union of the hosts' files needs a group at any size.
+        MayFormGroup = obstacle is null && !job.Spec.LocalData;
+        WhyUndivided = MayFormGroup ? job.DataGroup.Obstacle : obstacle;
         NeedsAlikeShares = settings.Compression != "none";
         IsReadTogether = WhyUndivided is null && job is { WorldSize: > 1, Task.Traits.DividesData: true };
     }
+
+    /// <inheritdoc cref="TrainStrategy.MayFormGroup"/>
+    public bool MayFormGroup { get; }
 
     /// <inheritdoc cref="TrainStrategy.WhyUndivided"/>
     public string? WhyUndivided { get; }

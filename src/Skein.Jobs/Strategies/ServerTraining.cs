@@ -29,6 +29,8 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 
     public override bool HasGroup => server.Aggregate > 1 || data.IsReadTogether;
 
+    public override bool MayFormGroup => data.MayFormGroup;
+
     public override string? WhyUndivided => data.WhyUndivided;
 
     public override bool NeedsAlikeShares => data.NeedsAlikeShares;

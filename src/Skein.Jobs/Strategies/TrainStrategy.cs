@@ -30,6 +30,9 @@ internal abstract class TrainStrategy(string name)
     /// <summary>True when the workers are a process group.</summary>
     public virtual bool HasGroup => true;
 
+    /// <summary>True when the workers form a process group for their data only if all agree; see <see cref="OptionalGroup"/>.</summary>
+    public virtual bool MayFormGroup => false;
+
     /// <summary>True when the workers' ranks are fixed: the end of any of them ends a job that is not elastic.</summary>
     public virtual bool NeedsEveryWorker => HasGroup;
 

@@ -12,6 +12,7 @@ internal static class WorkerData
 {
     /// <summary>Returns whether the ranks prepare the data after their rendezvous, and in an elastic job after each one.</summary>
     public static bool IsReadTogether(TrainOptions job) => IsLeftToRanks(job)
+        || job.DataGroup == OptionalGroup.Formed
         || (LauncherEnvironment.HasRank() && job is { WorldSize: > 1, Elastic: null, Strategy.HasGroup: true, HasOwnData: true }
             && DataChoice.NamesData(job.Spec));
 
