@@ -156,6 +156,8 @@ def measure_downloads(skein: str, folder: Path, cases: list[str], strategies: li
         train = f"train az://store/ --epochs 1 --image-size 16 --batch-size 256 --strategy {strategy} --run-dir run".split()
         if strategy == "ddp":
             train += ["--fit-workers", str(RANKS)]
+        if strategy == "parameter-server":
+            launch += ["--servers", "1", "--consistency", "async"]
         hosts = [
             ["env", f"XDG_CACHE_HOME={work}/cache{node}", skein, *launch, "--node-rank", str(node), "--", skein, *train]
             for node in range(RANKS)
@@ -196,7 +198,7 @@ def main() -> None:
     parser.add_argument("--layouts", nargs="+", choices=["shards", "folder"], default=["shards", "folder"], help="for memory")
     parser.add_argument("--sizes", nargs=2, type=int, default=[100_000, 1_000_000], help="the numbers of images, for memory")
     parser.add_argument("--cases", nargs="+", choices=list(DOWNLOADS), default=list(DOWNLOADS), help="for download")
-    parser.add_argument("--strategies", nargs="+", default=["ddp", "auto"], help="for download")
+    parser.add_argument("--strategies", nargs="+", default=["ddp", "auto"], help="for download; parameter servers are asynchronous")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         if arguments.figure == "download":

@@ -69,6 +69,17 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
         Assert.Equal(Auc(alone), Auc(launched), 1e-4);
     }
 
+    [Theory]
+    [InlineData("--servers 1 --consistency async", "parameter-server", true)]
+    public async Task Launched_asynchronous_workers_learn_a_sorted_table(string launch, string strategy, bool isDivided)
+    {
+        hasLargeFile = true;
+        JsonElement result = await LaunchAsync(launch, $"--max-steps 60 --optimizer sgd --learning-rate 0.1 --strategy {strategy}");
+
+        Assert.InRange(Auc(result), 0.85, 0.89);
+        Assert.Equal(!isDivided, $"{result}".Contains("undivided-rows", StringComparison.Ordinal));
+    }
+
     private async Task<JsonElement> LaunchAsync(string launch, string options)
     {
         (int exitCode, string[] output, string[] errors) = await SkeinProcess.RunAsync(

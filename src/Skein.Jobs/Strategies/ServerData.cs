@@ -6,7 +6,7 @@ namespace Skein.Jobs;
 
 /// <summary>
 /// Decides whether the workers of parameter servers divide their data. They then form a process group to prepare it and to score the model,
-/// which only synchronous workers can afford: their job needs every one of them anyway.
+/// which they can afford unless the job is elastic: it needs every one of them anyway.
 /// </summary>
 internal sealed class ServerData
 {
@@ -18,11 +18,12 @@ internal sealed class ServerData
         bool isOwnLauncher = Environment.GetEnvironmentVariable(JobSpec.Variable) is not null;
         JobSettings? launched = isOwnLauncher ? null : ReadLauncherSettings();
         JobSettings settings = launched ?? asked;
-        string? obstacle = FindWhyUndivided(settings, isLaunched: launched is not null);
+        FetchesSamples = !Consistency.Parse(settings.Consistency).Synchronous;
+        string? obstacle = FindWhyUndivided(job.Spec, settings, isLaunched: launched is not null);
         // The union of the hosts' files needs a group at any size.
         MayFormGroup = obstacle is null && !job.Spec.LocalData;
         WhyUndivided = MayFormGroup ? job.DataGroup.Obstacle : obstacle;
-        NeedsAlikeShares = settings.Compression != "none";
+        NeedsAlikeShares = settings.Compression != "none" && !FetchesSamples;
         IsReadTogether = WhyUndivided is null && job is { WorldSize: > 1, Task.Traits.DividesData: true };
     }
 
@@ -32,19 +33,19 @@ internal sealed class ServerData
     /// <inheritdoc cref="TrainStrategy.WhyUndivided"/>
     public string? WhyUndivided { get; }
 
+    /// <inheritdoc cref="TrainStrategy.FetchesSamples"/>
+    public bool FetchesSamples { get; }
+
     /// <inheritdoc cref="TrainStrategy.NeedsAlikeShares"/>
     public bool NeedsAlikeShares { get; }
 
     /// <summary>Whether the workers need a process group for their data.</summary>
     public bool IsReadTogether { get; }
 
-    private static string? FindWhyUndivided(JobSettings settings, bool isLaunched)
+    private string? FindWhyUndivided(JobSpec spec, JobSettings settings, bool isLaunched)
     {
-        if (!Consistency.Parse(settings.Consistency).Synchronous)
-        {
-            return $"workers with --consistency {settings.Consistency} read independently: to divide it, use bsp, or --strategy auto";
-        }
-
+        if (settings.Elastic) return "workers with --balance may leave, and would take their shares with them: remove that option";
+        if (FetchesSamples && spec.LocalData) return "only synchronous workers divide --local-data: use --consistency bsp";
         return isLaunched ? null : "these workers of parameter servers read independently: to divide it, use skein launch --servers";
     }
 

@@ -33,6 +33,8 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 
     public override string? WhyUndivided => data.WhyUndivided;
 
+    public override bool FetchesSamples => data.FetchesSamples;
+
     public override bool NeedsAlikeShares => data.NeedsAlikeShares;
 
     // After a failure, a worker fetches it from the servers.

@@ -81,8 +81,11 @@ internal abstract class TrainStrategy(string name)
         _ => null,
     };
 
+    /// <summary>True when a worker may train any sample, and so gets those of divided data from their owners.</summary>
+    public virtual bool FetchesSamples => false;
+
     /// <summary>True when each worker's share must be a fair sample of the data in every step.</summary>
-    public virtual bool NeedsAlikeShares => !IsExact && !ChoosesMethod;
+    public virtual bool NeedsAlikeShares => !IsExact && !ChoosesMethod && !FetchesSamples;
 
     /// <summary>True when the workers learn what one process would, apart from rounding, dropout and batch norm.</summary>
     public virtual bool IsExact => false;

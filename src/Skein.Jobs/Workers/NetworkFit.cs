@@ -92,7 +92,7 @@ internal sealed class NetworkFit : WorkerFit
         Trainer.Core.Balancer.Mode = balance;
         if (worker.Fold is null) ChoiceLog.FollowIfReplaying(job.Strategy);
         job.Configure?.Invoke(Trainer);
-        fit = new(Trainer, Splits.Train, options.Epochs, ReleaseAsync);
+        fit = new(Trainer, share.Training, options.Epochs, ReleaseAsync);
     }
 
     public Trainer Trainer { get; }
@@ -160,8 +160,11 @@ internal sealed class NetworkFit : WorkerFit
         return options.Spec.EvaluateEvery is { } every ? (validation ?? new(data.Test)) with { EverySteps = every } : validation;
     }
 
-    public override Task<bool> RunAsync(Supervision supervision, CancellationToken cancellationToken) =>
-        fit.RunAsync(supervision, cancellationToken);
+    public override Task<bool> RunAsync(Supervision supervision, CancellationToken cancellationToken)
+    {
+        supervision.Control.AbandonData = share.Abandon;
+        return fit.RunAsync(supervision, cancellationToken);
+    }
 
     public override FitSnapshot? Capture(Exception? cause) => fit.Capture(cause);
 

@@ -7,13 +7,22 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Mixes a worker's share of divided data for the strategies that need it.</summary>
+/// <summary>Mixes a worker's share of divided data, or connects it to the other shares, for the strategies that need it.</summary>
 internal sealed class WorkerShare : IDisposable
 {
     private readonly RowDealer? dealer;
+    private readonly SampleLinks? links;
 
     public WorkerShare(Worker worker)
     {
+        Training = worker.Data;
+        if (worker.Data.Division is not null && worker.Options.Strategy.FetchesSamples)
+        {
+            links = FetchedDataset.Serve(worker.Data, worker.Group!);
+            Training = new FetchedDataset(worker.Data, links);
+            return;
+        }
+
         // Images are compared while they are read, instead of being mixed.
         if (worker.Data is { Division: null } or IMovableRows) return;
         ReadingGroup peers = SharedReading.Of(worker.Group);
@@ -28,6 +37,9 @@ internal sealed class WorkerShare : IDisposable
             Mixing = new() { IsAlwaysNeeded = isAlwaysNeeded, DealRows = dealer.Deal };
         }
     }
+
+    /// <summary>The data to fit.</summary>
+    public Dataset<(Tensor Features, Tensor Labels)> Training { get; }
 
     /// <summary>Null unless the training data is a divided table or corpus.</summary>
     public SampleMixing<(Tensor Features, Tensor Labels)>? Mixing { get; }
@@ -45,5 +57,12 @@ internal sealed class WorkerShare : IDisposable
         if (reason is not null) NoticeLog.Raise(NoticeCode.UndividedRows, $"every worker needs all of the data, because {reason}");
     }
 
-    public void Dispose() => dealer?.Dispose();
+    /// <summary>Ends any wait for another worker's samples. Thread-safe.</summary>
+    public void Abandon(string reason) => links?.Abandon(reason);
+
+    public void Dispose()
+    {
+        links?.Dispose();
+        dealer?.Dispose();
+    }
 }

@@ -24,6 +24,13 @@ internal sealed record Division(long[] Starts, int Rank)
         return rank;
     }
 
+    /// <summary>Returns, for each rank, those of some samples that it owns, in ascending order.</summary>
+    public long[][] GroupByOwner(long[] samples)
+    {
+        ILookup<int, long> byOwner = samples.ToLookup(FindOwner);
+        return [.. Enumerable.Range(0, Ranks).Select(rank => byOwner[rank].Order().ToArray())];
+    }
+
     /// <summary>Returns the division of a subset, whose indices ascend.</summary>
     public Division Among(long[] indices) =>
         new(Array.ConvertAll(Starts, start => Array.BinarySearch(indices, start) is var at && at < 0 ? ~(long)at : at), Rank);

@@ -26,6 +26,9 @@ internal sealed class FitControl
     /// <summary>The <see cref="IOtherRanks.Abandon"/> of the latest fit that has checkpoints; null before that.</summary>
     public Action<string>? Abandon { get; set; }
 
+    /// <summary>Does the same for waits for samples that other workers hold.</summary>
+    public Action<string>? AbandonData { get; set; }
+
     /// <summary>Whether a supervisor makes the last save. Otherwise the trainer does.</summary>
     public bool IsSupervised { get; set; }
 

@@ -53,7 +53,8 @@ internal sealed class StopDeadline : IDisposable
             await Task.Delay(grace / Quarters, cancellationToken).ConfigureAwait(false);
             // Outside a process group there is no roll call, so a joint save gets one more quarter instead.
             bool isOverdue = quarter >= (Quarters / 2) + (control.IsSavingToStop ? 1 : 0);
-            if (isOverdue) control.Abandon?.Invoke($"the workers had not all stopped in time for --grace {grace.TotalSeconds:0.###}");
+            Action<string>? abandon = control.Abandon + control.AbandonData;
+            if (isOverdue) abandon?.Invoke($"the workers had not all stopped in time for --grace {grace.TotalSeconds:0.###}");
             if (findSave() is not { } save || save.Job != job) continue;
 
             dropSilentRanks?.Invoke();

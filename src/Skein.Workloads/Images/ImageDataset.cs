@@ -47,13 +47,13 @@ internal abstract class ImageDataset(ImagePreprocessing preprocessing) : Dataset
     // A row is an image's pixels, and then its class.
     public int MeasureRow() => shape.Length + sizeof(long);
 
-    public byte[] ReadRows(RowSpan rows)
+    public byte[] ReadRows(long[] rows)
     {
-        var pixels = new byte[rows.Count * shape.Length];
-        var labels = new long[rows.Count];
-        Read([.. Enumerable.Range(rows.First, rows.Count)], pixels, labels);
-        var bytes = new byte[rows.Count * MeasureRow()];
-        for (int i = 0; i < rows.Count; i++)
+        var pixels = new byte[rows.Length * shape.Length];
+        var labels = new long[rows.Length];
+        Read(rows, pixels, labels);
+        var bytes = new byte[rows.Length * MeasureRow()];
+        for (int i = 0; i < rows.Length; i++)
         {
             Span<byte> row = bytes.AsSpan(i * MeasureRow(), MeasureRow());
             Slice(pixels, i).CopyTo(row);
@@ -65,13 +65,13 @@ internal abstract class ImageDataset(ImagePreprocessing preprocessing) : Dataset
 
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device) => Gather(samples, null, device);
 
-    public (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, BorrowedRows? borrowed, Device device)
+    public (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, IBorrowedRows? borrowed, Device device)
     {
         using Tensor pixels = empty([samples.Length, shape.Height, shape.Width, shape.Channels], uint8);
         Span<byte> batch = pixels.bytes;
         var labels = new long[samples.Length];
         // A rank without images still takes part in the passes of a sharded model, whose results it discards.
-        if (Owned.Count == 0) batch.Clear();
+        if (Owned.Count == 0 && borrowed is null) batch.Clear();
         else if (borrowed is null) Read(samples.ToArray(), batch, labels);
         else ReadWithBorrowed(samples.ToArray(), borrowed, batch, labels);
 
@@ -99,7 +99,7 @@ internal abstract class ImageDataset(ImagePreprocessing preprocessing) : Dataset
 
     private Span<byte> Slice(Span<byte> batch, int image) => batch.Slice(image * shape.Length, shape.Length);
 
-    private void ReadWithBorrowed(long[] samples, BorrowedRows borrowed, Span<byte> batch, long[] labels)
+    private void ReadWithBorrowed(long[] samples, IBorrowedRows borrowed, Span<byte> batch, long[] labels)
     {
         long[] owned = Array.FindAll(samples, sample => !borrowed.Contains(sample));
         Read(owned, batch[..(owned.Length * shape.Length)], labels);

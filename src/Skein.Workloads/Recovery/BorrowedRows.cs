@@ -8,7 +8,7 @@ namespace Skein.Workloads;
 /// Rows of other ranks that this rank trains on. They are kept in a deleted file, so the page cache holds them while there is room, and no
 /// memory budget changes. Reading is thread-safe.
 /// </summary>
-internal sealed class BorrowedRows : IDisposable
+internal sealed class BorrowedRows : IBorrowedRows, IDisposable
 {
     private readonly RowSpan[] spans;
     private readonly int rowBytes;
@@ -29,6 +29,8 @@ internal sealed class BorrowedRows : IDisposable
     }
 
     public IReadOnlyList<RowSpan> Spans => spans;
+
+    public bool IsEmpty => spans.Length == 0;
 
     /// <summary>Returns room for the rows if every rank has it, and otherwise null, which rank 0 reports. Collective.</summary>
     public static BorrowedRows? Reserve(RowSpan[] wanted, int rowBytes, string folder, ReadingGroup peers, Action<string> report)

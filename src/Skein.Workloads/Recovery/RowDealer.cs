@@ -69,7 +69,7 @@ internal sealed class RowDealer(Dataset<(Tensor Features, Tensor Labels)> rows, 
     private byte[][] Pack(RowSpan owned, RowDeal? previous, RowDeal next)
     {
         ArrayBufferWriter<byte>[] parts = [.. Enumerable.Range(0, peers.Size).Select(static _ => new ArrayBufferWriter<byte>())];
-        byte[] bytes = owned.Count > 0 ? source.ReadRows(owned) : [];
+        byte[] bytes = owned.Count > 0 ? source.ReadRows([.. Enumerable.Range(owned.First, owned.Count)]) : [];
         for (int row = owned.First; row < owned.End; row++)
         {
             int rank = next.FindRank(row);

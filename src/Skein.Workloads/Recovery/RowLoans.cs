@@ -34,7 +34,7 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
     public Dataset<(Tensor Features, Tensor Labels)>? Move(BatchShares shares)
     {
         (RowSpan kept, RowSpan[] wanted) = Plan(rows.Division!, shares);
-        IMovableRows source = AsMovable(rows);
+        IMovableRows source = IMovableRows.Of(rows);
         int rowBytes = source.MeasureRow();
         BorrowedRows? previous = borrowed;
         BorrowedRows? next = BorrowedRows.Reserve(wanted, rowBytes, folder, peers, ReportNoRoom);
@@ -51,7 +51,7 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
 
         byte[] Read(RowSpan span)
         {
-            if (previous?.Contains(span.First) != true) return source.ReadRows(span);
+            if (previous?.Contains(span.First) != true) return source.ReadRows([.. Enumerable.Range(span.First, span.Count)]);
             var bytes = new byte[span.Count * rowBytes];
             previous.Read(span.First, bytes);
             return bytes;
@@ -59,8 +59,6 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
     }
 
     public void Dispose() => borrowed?.Dispose();
-
-    private static IMovableRows AsMovable(Dataset<(Tensor Features, Tensor Labels)> data) => data as IMovableRows ?? new TensorRows(data);
 
     /// <summary>Returns the rows that this rank keeps and borrows. They depend on the shares alone, so a replay finds the same.</summary>
     private static (RowSpan Kept, RowSpan[] Borrowed) Plan(Division division, BatchShares shares)
@@ -94,7 +92,7 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
     private sealed class BalancedRows(Dataset<(Tensor Features, Tensor Labels)> source, RowSpan kept, BorrowedRows borrowed)
         : Dataset<(Tensor Features, Tensor Labels)>
     {
-        private readonly IMovableRows movable = AsMovable(source);
+        private readonly IMovableRows movable = IMovableRows.Of(source);
 
         public override int Count => source.Count;
 

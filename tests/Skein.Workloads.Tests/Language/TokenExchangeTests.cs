@@ -28,6 +28,13 @@ public sealed class TokenExchangeTests
             Assert.Equal(expected, actual);
         });
 
+    [Theory]
+    [InlineData("windows")]
+    [InlineData("packed")]
+    public void Fetched_batches_are_those_of_an_undivided_corpus(string kind) => Ranks.Run(3, TransportKind.Tcp, group =>
+        FetchedDatasetTests.AssertSameBatches(
+            group, CreateDataset(kind, null), CreateDataset(kind, new([0, 50, 50, Samples], group.Rank))));
+
     private static TokenDataset CreateDataset(string kind, Division? division)
     {
         var split = new CorpusSplit(new Positions(division?.RangeOf(division.Rank) ?? (0, Samples)), Samples, division, FindSequences)

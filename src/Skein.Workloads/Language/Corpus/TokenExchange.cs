@@ -17,18 +17,22 @@ internal sealed class TokenExchange(TokenDataset data, ReadingGroup peers) : ISa
 
     public Dataset<(Tensor Features, Tensor Labels)> Fetch(long[] samples)
     {
-        ILookup<int, long> byOwner = samples.ToLookup(data.Division!.FindOwner);
-        long[][] wanted = [.. Enumerable.Range(0, peers.Size).Select(rank => byOwner[rank].Order().ToArray())];
+        long[][] wanted = data.Division!.GroupByOwner(samples);
         long[][] requests = peers.Exchange(wanted);
-        int[][] replies = peers.Exchange(Array.ConvertAll(requests, Pack));
+        int[][] replies = peers.Exchange(Array.ConvertAll(requests, request => Pack(data, request)));
+        return Unpack(data, wanted, replies);
+    }
 
+    /// <summary>Returns a dataset of the samples that were wanted from each rank, given its result of <see cref="Pack"/>.</summary>
+    public static TokenDataset Unpack(TokenDataset data, long[][] wanted, int[][] replies)
+    {
         int[] values = [.. replies.SelectMany(static reply => reply)];
-        Dictionary<long, TokenRange[]> index = Index(wanted.SelectMany(static ofRank => ofRank), values);
+        Dictionary<long, TokenRange[]> index = Index(data, wanted.SelectMany(static ofRank => ofRank), values);
         return data.With(data.Split with { Corpus = new FetchedTokens(values), Division = null, RangesOf = sample => index[sample] });
     }
 
-    // A sample is its number of sequences, and then the length and the values of each.
-    private int[] Pack(long[] samples)
+    /// <summary>Encodes each owned sample as its number of sequences, and then the length and the values of each.</summary>
+    public static int[] Pack(TokenDataset data, long[] samples)
     {
         List<int> packed = [];
         foreach (long sample in samples)
@@ -47,7 +51,7 @@ internal sealed class TokenExchange(TokenDataset data, ReadingGroup peers) : ISa
         return [.. packed];
     }
 
-    private Dictionary<long, TokenRange[]> Index(IEnumerable<long> samples, int[] packed)
+    private static Dictionary<long, TokenRange[]> Index(TokenDataset data, IEnumerable<long> samples, int[] packed)
     {
         Dictionary<long, TokenRange[]> index = [];
         int at = 0;

@@ -1,0 +1,183 @@
+using System.Collections.Concurrent;
+using System.Runtime.InteropServices;
+using System.Text;
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Training.LibTorch;
+
+namespace Skein.Workloads;
+
+/// <summary>
+/// Lets the ranks of a job ask each other for samples at any time, without a collective. A connection carries one request at a time, and
+/// has a thread on the owner, so a long training step delays no answer. A job has at most one instance on each rank. Thread-safe.
+/// </summary>
+/// <remarks>A message is a 32-bit length and its bytes. A negative length is the complement of that of an error's text.</remarks>
+internal sealed class SampleLinks : IDisposable
+{
+    private const string Name = "samples";
+
+    private readonly Job job;
+    private readonly Func<long[], byte[]> read;
+    private readonly ConcurrentStack<PeerStream>[] idle;
+    private readonly CancellationTokenRegistration onFailure;
+    private readonly Lock gate = new();
+    private readonly List<PeerStream> streams = [];
+    private readonly List<Task> servers = [];
+    private bool isClosed;
+
+    /// <param name="group">All ranks of the job.</param>
+    /// <param name="read">Returns the bytes of samples that this rank owns. Thread-safe.</param>
+    public SampleLinks(ProcessGroup group, Func<long[], byte[]> read)
+    {
+        job = group.Job;
+        this.read = read;
+        idle = [.. Enumerable.Range(0, job.WorldSize).Select(static _ => new ConcurrentStack<PeerStream>())];
+        onFailure = job.Failed.Register(Close);
+        job.AcceptLinks(Name, (_, stream) => StartServing(stream));
+    }
+
+    /// <summary>Returns each rank's bytes of the samples that are wanted from it.</summary>
+    /// <exception cref="SkeinException">An owner is lost or has not answered in time, which ends the job.</exception>
+    /// <exception cref="IOException">An owner cannot read its samples.</exception>
+    public byte[][] Fetch(long[][] wanted)
+    {
+        job.ThrowIfFailed();
+        var asked = new PeerStream?[wanted.Length];
+        for (int owner = 0; owner < wanted.Length; owner++)
+        {
+            if (owner != job.Rank && wanted[owner].Length > 0) asked[owner] = Ask(owner, wanted[owner]);
+        }
+
+        byte[][] replies = [.. wanted.Select(static _ => Array.Empty<byte>())];
+        if (wanted[job.Rank].Length > 0) replies[job.Rank] = read(wanted[job.Rank]);
+        for (int owner = 0; owner < wanted.Length; owner++)
+        {
+            if (asked[owner] is { } stream) replies[owner] = AwaitReply(owner, stream);
+        }
+
+        return replies;
+    }
+
+    /// <summary>Fails the job, and with it all current and future requests, so that this rank can save alone.</summary>
+    public void Abandon(string reason) => job.Abandon(reason);
+
+    /// <summary>Stops serving, and waits until nothing reads this rank's samples.</summary>
+    public void Dispose()
+    {
+        onFailure.Dispose();
+        Close();
+        Task.WaitAll([.. servers], job.Options.Timeout);
+    }
+
+    private static bool IsBroken(Exception error) => error is IOException or ObjectDisposedException;
+
+    private static void Send(PeerStream stream, ReadOnlySpan<byte> bytes, bool isError) =>
+        stream.Write([.. BitConverter.GetBytes(isError ? ~bytes.Length : bytes.Length), .. bytes]);
+
+    private static (byte[] Bytes, bool IsError) Receive(PeerStream stream)
+    {
+        Span<byte> header = stackalloc byte[sizeof(int)];
+        stream.ReadExactly(header);
+        int length = BitConverter.ToInt32(header);
+        var bytes = new byte[length < 0 ? ~length : length];
+        stream.ReadExactly(bytes);
+        return (bytes, length < 0);
+    }
+
+    private PeerStream Ask(int owner, long[] samples)
+    {
+        if (!idle[owner].TryPop(out PeerStream? stream)) stream = Adopt(job.OpenLink(Name, job.Rank, owner, job.Options.Timeout));
+        Guard(owner, () => Send(stream, MemoryMarshal.AsBytes(samples.AsSpan()), isError: false));
+        return stream;
+    }
+
+    private byte[] AwaitReply(int owner, PeerStream stream)
+    {
+        (byte[] Bytes, bool IsError) reply = ([], false);
+        Guard(owner, () => reply = Receive(stream));
+        idle[owner].Push(stream);
+        if (reply.IsError) throw new IOException($"rank {owner} cannot read its samples: {Encoding.UTF8.GetString(reply.Bytes)}");
+        return reply.Bytes;
+    }
+
+    private void Guard(int owner, Action transfer)
+    {
+        TimeSpan limit = job.Options.Timeout;
+        using var deadline = new Timer(_ => GiveUp(), null, limit, Timeout.InfiniteTimeSpan);
+        try
+        {
+            transfer();
+        }
+        catch (Exception error) when (IsBroken(error))
+        {
+            throw job.Fail(job.Unreachable(owner, error.Message, "a request for samples"));
+        }
+
+        void GiveUp() => Abandon(
+            $"rank {job.Rank} waited {limit.TotalSeconds:0.###} s for samples from rank {owner}: if its storage is that slow, raise "
+            + "SKEIN_TIMEOUT_SECONDS");
+    }
+
+    private PeerStream Adopt(PeerStream stream)
+    {
+        stream = job.Link?.Carry(stream) ?? stream;
+        lock (gate)
+        {
+            if (isClosed) stream.Dispose();
+            else streams.Add(stream);
+        }
+
+        return stream;
+    }
+
+    private void StartServing(PeerStream accepted)
+    {
+        PeerStream stream = Adopt(accepted);
+        lock (gate)
+        {
+            if (isClosed) return;
+            servers.Add(Task.Factory.StartNew(
+                () => Serve(stream), CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default));
+        }
+    }
+
+    private void Serve(PeerStream stream)
+    {
+        using var alone = IntraOpThreads.Use(1);
+        try
+        {
+            while (true)
+            {
+                (byte[] reply, bool isError) = Answer(Receive(stream).Bytes);
+                Send(stream, reply, isError);
+            }
+        }
+        catch (Exception error) when (IsBroken(error))
+        {
+            // One of the two ranks has finished or failed.
+        }
+    }
+
+    private (byte[] Bytes, bool IsError) Answer(byte[] request)
+    {
+        try
+        {
+            return (read([.. MemoryMarshal.Cast<byte, long>(request)]), false);
+        }
+        catch (Exception error)
+        {
+            // The rank that has asked ends the job with it.
+            return (Encoding.UTF8.GetBytes(error.Message), true);
+        }
+    }
+
+    private void Close()
+    {
+        lock (gate)
+        {
+            isClosed = true;
+            foreach (PeerStream stream in streams) stream.Dispose();
+            streams.Clear();
+        }
+    }
+}

@@ -1,0 +1,108 @@
+using Skein.Collectives;
+using Skein.Data.Images;
+using Skein.TestKit;
+using Skein.Training.Data;
+using Skein.Workloads.Images;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tests;
+
+/// <summary>Ranks that fetch samples from their owners, against ranks that hold all.</summary>
+public sealed class FetchedDatasetTests
+{
+    private const int Samples = 60;
+
+    private static readonly TimeSpan Limit = TimeSpan.FromSeconds(60);
+
+    [Fact]
+    public void Batches_are_those_of_an_undivided_table() => Ranks.Run(3, TransportKind.Tcp, static group =>
+    {
+        using var whole = new InMemoryDataset(arange(3 * Samples, float32).view(Samples, 3), arange(Samples));
+        var division = Division.Even(Samples, group.Rank, group.WorldSize);
+        (int first, int count) = division.RangeOf(group.Rank);
+        using var divided = new DividedDataset<(Tensor, Tensor)>(whole.Subset([.. Enumerable.Range(first, count)]), division);
+        AssertSameBatches(group, whole, divided);
+    });
+
+    [Fact]
+    public void Augmented_images_are_the_same_even_on_a_rank_without_any() => Ranks.Run(3, TransportKind.Tcp, static group =>
+        AssertSameBatches(
+            group, new NoiseImages(null) { Augmentation = ImageAugmentation.Flip },
+            new NoiseImages(new([0, 25, 25, Samples], group.Rank)) { Augmentation = ImageAugmentation.Flip }));
+
+    [Fact]
+    public void An_owners_error_reaches_the_rank_that_asked() => Ranks.Run(2, TransportKind.Tcp, static group =>
+    {
+        using var links = new SampleLinks(group, static _ => throw new IOException("a.tar has changed"));
+        if (group.Rank == 0)
+        {
+            IOException error = Assert.Throws<IOException>(() => links.Fetch([[], [7]]));
+            Assert.Equal("rank 1 cannot read its samples: a.tar has changed", error.Message);
+        }
+
+        group.Barrier();
+    });
+
+    [Fact]
+    public void Abandoning_ends_the_wait_for_a_frozen_owner()
+    {
+        using var isAsked = new ManualResetEventSlim();
+        using var hasFailed = new ManualResetEventSlim();
+        Ranks.Run(2, TransportKind.Tcp, group =>
+        {
+            using var links = new SampleLinks(group, _ =>
+            {
+                isAsked.Set();
+                hasFailed.Wait(Limit);
+                return [];
+            });
+            if (group.Rank == 1)
+            {
+                Task fetching = Task.Run(() => links.Fetch([[7], []]));
+                Assert.True(isAsked.Wait(Limit));
+                links.Abandon("the grace period is over");
+                Assert.Contains("the grace period is over", Assert.Throws<PeerLostException>(fetching.Block).Message);
+                hasFailed.Set();
+            }
+
+            Assert.True(hasFailed.Wait(Limit));
+        });
+    }
+
+    internal static void AssertSameBatches(ProcessGroup group, Dataset<(Tensor, Tensor)> whole, Dataset<(Tensor, Tensor)> divided)
+    {
+        using SampleLinks links = FetchedDataset.Serve(divided, group);
+        var fetched = new FetchedDataset(divided, links);
+        // The ranks ask unequally often, from several threads, and for some samples twice.
+        Parallel.For(0, 4 + (5 * group.Rank), new() { MaxDegreeOfParallelism = 3 }, epoch =>
+        {
+            using var scope = NewDisposeScope();
+            var random = new Random(epoch);
+            long[] samples = [.. Enumerable.Range(0, 1 + (3 * epoch)).Select(_ => random.Next(whole.Count))];
+            (Tensor Features, Tensor Labels) expected = whole.ForEpoch(1, epoch).Gather(samples, CPU);
+            (Tensor Features, Tensor Labels) actual = fetched.ForEpoch(1, epoch).Gather(samples, CPU);
+            Assert.True(expected.Features.Equals(actual.Features));
+            Assert.True(expected.Labels.Equals(actual.Labels));
+        });
+        group.Barrier();
+    }
+
+    private sealed class NoiseImages(Division? division) : ImageDataset(new ImagePreprocessing(new(12, 12, 1), [0.5], [0.25]))
+    {
+        public override int Count => Samples;
+
+        internal override Division? Division => division;
+
+        public override string FindPath(long sample) => $"{sample}.png";
+
+        protected override void Read(long[] samples, Span<byte> pixels, long[] labels)
+        {
+            foreach ((int at, long sample) in samples.Index())
+            {
+                Assert.InRange(sample - Owned.First, 0, Owned.Count - 1);
+                new Random((int)sample).NextBytes(pixels.Slice(at * Shape.Length, Shape.Length));
+                labels[at] = sample;
+            }
+        }
+    }
+}
