@@ -30,6 +30,9 @@ internal enum WorkerEventKind
 /// </summary>
 internal sealed class WorkerEvents
 {
+    /// <summary>The variable that a launcher sets for a rank without which its job of fixed size continues.</summary>
+    public const string DispensableVariable = "SKEIN_DISPENSABLE";
+
     /// <summary>The variable in which the starting process names the file.</summary>
     public const string Variable = "SKEIN_EVENTS_FILE";
 

@@ -13,7 +13,8 @@ public static partial class WorkerEnvironment
         LaunchOptions options, int localRank, int restarts, DnsEndPoint store, JobSecret secret, string jobId)
     {
         var environment = CreateForCompanion(options, secret, jobId);
-        environment["RANK"] = Number((options.NodeRank * options.ProcessesPerNode) + localRank);
+        int rank = (options.NodeRank * options.ProcessesPerNode) + localRank;
+        environment["RANK"] = Number(rank);
         environment["WORLD_SIZE"] = Number(options.Nodes * options.ProcessesPerNode);
         environment["LOCAL_RANK"] = Number(localRank);
         environment["LOCAL_WORLD_SIZE"] = Number(options.ProcessesPerNode);
@@ -21,6 +22,7 @@ public static partial class WorkerEnvironment
         environment["MASTER_PORT"] = Number(store.Port);
         environment["SKEIN_LAUNCHER_STORE"] = "1";
         if (options.Elastic is { } size) environment["SKEIN_ELASTIC"] = size.ToString();
+        if (options.SurvivesLossOf(rank)) environment[Core.WorkerEvents.DispensableVariable] = "1";
         if (restarts > 0) environment["SKEIN_RESTARTS"] = Number(restarts);
         if (options.Faults is { } faults) environment[InjectedFaults.Variable] = faults.ToString();
         if (options.Trace is { } steps) environment[TraceLog.Variable] = steps.ToString();

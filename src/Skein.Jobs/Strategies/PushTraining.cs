@@ -1,4 +1,6 @@
 using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Core;
 using Skein.Hosting;
 using Skein.Training;
 using Skein.Training.Data;
@@ -11,6 +13,7 @@ namespace Skein.Jobs;
 internal sealed class PushTraining : GossipTraining
 {
     private readonly int restarts;
+    private readonly OptionalGroup dataGroup;
 
     /// <exception cref="UsageException">Something does not go with it.</exception>
     public PushTraining(GossipOptions options, DataPartition? partition, int restarts, TrainOptions asked)
@@ -35,11 +38,25 @@ internal sealed class PushTraining : GossipTraining
 
         options.Validate(asked.WorldSize);
         this.restarts = restarts;
+        dataGroup = asked.DataGroup;
     }
 
     public override string SelectingOption => "--gossip push";
 
-    public override bool HasGroup => false;
+    public override bool HasGroup => DividesRows;
+
+    // Workers that depend on each other's samples cannot drop one, which the default must be able to.
+    public override bool MayFormGroup => Options.EqualShares && Partition is null;
+
+    public override string? WhyUndivided => MayFormGroup
+        ? dataGroup.Obstacle ?? FindObstacleOfLauncher()
+        : "--gossip push must outlive a lost worker's share: to divide it, pass --balance false without --partition";
+
+    public override bool FetchesSamples => true;
+
+    public override bool PreparesDataOnWorkers => false;
+
+    public override bool ScoresTogether => false;
 
     public override bool HoldsState => true;
 
@@ -53,7 +70,9 @@ internal sealed class PushTraining : GossipTraining
 
     public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
-        GossipPush strategy = await GossipPush.JoinAsync(worker.Place, Options, cancellationToken);
+        // Joining the process group's job a second time would look like a restart.
+        ProcessGroupOptions place = worker.Group is null ? worker.Place : worker.Place with { JobId = $"{worker.Place.JobId}-push" };
+        GossipPush strategy = await GossipPush.JoinAsync(place, Options, cancellationToken);
         return new JoinedStrategy(worker, strategy)
         {
             BytesSent = () => strategy.BytesSent,
@@ -66,5 +85,15 @@ internal sealed class PushTraining : GossipTraining
                 Restarts = strategy.Restarts,
             },
         };
+    }
+
+    private static string? FindObstacleOfLauncher()
+    {
+        if (Environment.GetEnvironmentVariable(WorkerEvents.DispensableVariable) is not null)
+        {
+            return "a lost worker would take its share with it: to divide it, remove --tolerate-losses";
+        }
+
+        return LauncherEnvironment.Read().Ports is null ? null : "dividing it takes a second port for each worker: remove --ports";
     }
 }

@@ -101,14 +101,16 @@ internal sealed class NetworkFit : WorkerFit
 
     public override long Steps => fit.Steps;
 
-    public override bool HasState =>
-        fit.HasState && Options.Strategy.HoldsState && Job.Strategy.Queue is not { LeavesLastSaveToOthers: true };
+    public override bool HasState => fit.HasState && Options.Strategy.HoldsState && !LeavesLastSaveToOthers;
 
     public override TrainingCheckpoints? Checkpoints => fit.Checkpoints;
 
     public override EmergencyCheckpoint? Emergency => fit.Emergency;
 
     private TrainingData Splits => Worker.Splits;
+
+    // With divided data any loss ends the job, and a request for samples may be the only one to notice that of rank 0.
+    private bool LeavesLastSaveToOthers => Job.Strategy.Queue is { LeavesLastSaveToOthers: true } && Splits.Train.Division is null;
 
     private long? BestStep =>
         Trainer.Validation is { KeepBest: true } ? Report!.Evaluations.LastOrDefault(static one => one.IsBest)?.Step : null;

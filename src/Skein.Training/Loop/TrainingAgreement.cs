@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Collectives;
 using Skein.Training.Data;
 
 namespace Skein.Training;
@@ -30,6 +31,11 @@ internal static class TrainingAgreement
     {
         if (data.Division is { } division)
         {
+            if (strategy.Queue is not null && strategy.WorldSize < division.Ranks)
+            {
+                throw new PeerLostException("a worker was lost with its share of the data: resume the job");
+            }
+
             return (division.Rank, division.Ranks) == (strategy.Rank, strategy.WorldSize)
                 ? [.. Enumerable.Range(0, division.Ranks).Select(rank => division.RangeOf(rank).Count)]
                 : throw new InvalidOperationException(
