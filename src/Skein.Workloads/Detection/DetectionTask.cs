@@ -114,7 +114,8 @@ internal sealed class DetectionTask : LearningTask
         string usual = options.Rules.MirrorsBoxesOnlyOnRequest ? "shift" : "flip";
         usual = options.Resolved.Choose("augment", usual);
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? usual, ignoreCase: true);
-        return new NetworkData(this, options, network.WithData(Report(images).With(Mirroring.Check(augmentation, spec.Labels)), _ =>
+        DataReport report = Report(images).With(NoteUndivided(images, options)).With(Mirroring.Check(augmentation, spec.Labels));
+        return new NetworkData(this, options, network.WithData(report, _ =>
         {
             var validation = new DetectionDataset(images.Validation, spec.Input, loss);
             var training = new DetectionDataset(images.Training, spec.Input, loss, augmentation)
@@ -188,6 +189,13 @@ internal sealed class DetectionTask : LearningTask
             .Append(image.Scanned!.Hash))
         .Concat(from image in images where withLabels from box in image.Boxes select (long)Identifier.Of(box.Label).Hash)
         .Aggregate(0u, static (sum, value) => BitOperations.Crc32C(sum, (ulong)value));
+
+    private static Notice[] NoteUndivided(PreparedDetection images, TaskOptions options)
+    {
+        bool isLarge = images.Training.Length >= ImageClassificationTask.LargeImages;
+        if (!isLarge || options.Workers.Total == 1) return [];
+        return [new(NoticeCode.UndividedRows, $"every worker needs all of {images.Name}, because a detector does not divide its images")];
+    }
 
     private static DataReport Report(PreparedDetection images)
     {

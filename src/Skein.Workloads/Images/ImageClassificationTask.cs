@@ -12,7 +12,7 @@ namespace Skein.Workloads.Images;
 internal sealed class ImageClassificationTask : LearningTask
 {
     // Smaller sets cost little on every rank, and each of many ranks would have too few images.
-    private const int LargeImages = 2000, LargeBytes = 64 << 20;
+    public const int LargeImages = 2000, LargeBytes = 64 << 20;
 
     // Below this, listing and decoding a whole set is quick, and allows a stratified split and a search for copies among the pixels.
     private static readonly StreamedSize Streamed = new(ShardBytes: 8 << 20, Files: 20_000, Images: 200);

@@ -46,6 +46,7 @@ public sealed class StreamedImagesTests : IDisposable
             {
                 ImageData data = Open(path, Streamed with { Group = group });
                 Assert.Equal(alone.Training.Checksum, data.Training.Checksum);
+                Assert.Equal(data.Training.Division is null, data.Findings.Any(static one => one.Code == "undivided-rows"));
                 Assert.Equal(alone.Preprocessing.ToJson().ToJsonString(), data.Preprocessing.ToJson().ToJsonString());
                 return (Batches: ReadEpoch(data), HeldOut: ReadAll(data, data.Validation), data.Training.Division);
             });

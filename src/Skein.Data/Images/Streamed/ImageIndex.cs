@@ -21,7 +21,13 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
         if (task.NeedsAllImages || group.Size == 1) return Build(splits, ReadingGroup.Alone, task);
         double imbalance = splits.Training.Listing.MeasureImbalance(splits.Training.Roles, group.Size);
         bool isLocal = ObjectStore.Of(splits.Training.Listing.Path) is null;
-        if (imbalance >= MostImbalance && isLocal) return Build(splits, ReadingGroup.Alone, task);
+        if (imbalance >= MostImbalance && isLocal)
+        {
+            notices.Add(NoticeCode.UndividedRows,
+                $"every worker indexes all of {splits.Name}, because its shards are too few or too unequal for {group.Size} workers: "
+                + "write more shards, of similar size");
+            return Build(splits, ReadingGroup.Alone, task);
+        }
 
         ImageIndex? divided = Build(splits, group, task);
         if (divided is not null && task.NormalizesBatches && !MixesClasses(divided.Training))
