@@ -15,6 +15,7 @@ namespace Skein.Workloads;
 internal sealed class SampleLinks : IDisposable
 {
     private const string Name = "samples";
+    private const int MostMessageBytes = 1 << 30;
 
     private readonly Job job;
     private readonly Func<long[], byte[]> read;
@@ -79,7 +80,9 @@ internal sealed class SampleLinks : IDisposable
         Span<byte> header = stackalloc byte[sizeof(int)];
         stream.ReadExactly(header);
         int length = BitConverter.ToInt32(header);
-        var bytes = new byte[length < 0 ? ~length : length];
+        int size = length < 0 ? ~length : length;
+        if (size > MostMessageBytes) throw new IOException($"a message of {size:N0} bytes exceeds the limit of 1 GiB: lower --batch-size");
+        var bytes = new byte[size];
         stream.ReadExactly(bytes);
         return (bytes, length < 0);
     }
