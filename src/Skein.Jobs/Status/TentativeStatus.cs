@@ -1,5 +1,3 @@
-using Skein.Core.Runs;
-
 namespace Skein.Jobs;
 
 /// <summary>Hides the previous run's status during long work that may still end in a refusal.</summary>

@@ -2,7 +2,6 @@ using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Data;
-using Skein.Jobs.Functions;
 using Skein.Workloads;
 
 namespace Skein.Jobs;

@@ -239,7 +239,7 @@ public class TrainingStep
         if (Optimizer is Muon muon)
         {
             Gradients.Scale(updated, scale);
-            muon.Step(Orthogonalizer, () => HasChanged = true);
+            muon.StepWith(Orthogonalizer, () => HasChanged = true);
             return;
         }
 

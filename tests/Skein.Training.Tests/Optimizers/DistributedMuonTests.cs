@@ -199,7 +199,7 @@ public sealed class DistributedMuonTests
             for (int step = 0; step < 6; step++)
             {
                 foreach (Parameter weight in weights) weight.grad = MuonTests.CreateValues(weight.shape, step) + error;
-                optimizer.Step(orthogonalizer, null);
+                optimizer.StepWith(orthogonalizer, null);
             }
 
             return [.. weights.SelectMany(static weight => weight.data<float>().ToArray())];

@@ -101,7 +101,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
     {
         Tensor? loss;
         using (enable_grad()) loss = closure?.Invoke();
-        Step(orthogonalizer: null, beforeUpdate: null);
+        StepWith(orthogonalizer: null, beforeUpdate: null);
         return loss!;
     }
 
@@ -122,7 +122,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
     /// <summary>Takes a step. Communication comes before the first change, so a lost rank leaves the last step's state intact.</summary>
     /// <param name="orthogonalizer">Divides the work among ranks; null to do it all here.</param>
     /// <param name="beforeUpdate">Called just before the first change.</param>
-    internal void Step(IOrthogonalizer? orthogonalizer, Action? beforeUpdate)
+    internal void StepWith(IOrthogonalizer? orthogonalizer, Action? beforeUpdate)
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();

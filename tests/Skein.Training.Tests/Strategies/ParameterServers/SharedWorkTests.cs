@@ -1,5 +1,4 @@
 using Skein.ParameterServer;
-using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using static TorchSharp.torch;
