@@ -47,7 +47,6 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
     private bool TryMeasure(BatchNorm[] layers)
     {
         using DisposeScope scope = NewDisposeScope();
-        using var noGradient = no_grad();
         using var modes = TrainingModes.Train(state.Model);
         // This turns off dropout. Containers stay in training mode, because the loss may need outputs that only training has.
         foreach (nn.Module module in ListModules())
@@ -82,7 +81,7 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         {
             using DisposeScope scope = NewDisposeScope();
             average.BeginBatch(samples.Count);
-            // Counting no samples skips the loss where possible.
+            // Counting no samples skips the loss where possible. Autograd stays on, because a gradient penalty would abort without it.
             objective.Measure(Strategy, samples.Read(0), samples: 0, new EvaluationTotals());
         }
 
