@@ -92,7 +92,8 @@ public sealed class FailedStepTests
             if (group.Rank == 1)
             {
                 // Refused before anything was pushed; whoever has failed is lost when it leaves.
-                Assert.Throws<NotSupportedException>(() => MakeStep(strategy, model, optimizer, maxNorm: 1));
+                using optim.Optimizer other = optim.Adam(strategy.OptimizedParameters(model));
+                Assert.Throws<InvalidOperationException>(() => MakeStep(strategy, model, other));
                 Assert.True(strategy.IsConsistent);
                 return true;
             }
@@ -140,13 +141,12 @@ public sealed class FailedStepTests
         return true;
     });
 
-    private static void MakeStep(
-        Strategy strategy, nn.Module<Tensor, Tensor> model, optim.Optimizer optimizer, double? maxNorm = null)
+    private static void MakeStep(Strategy strategy, nn.Module<Tensor, Tensor> model, optim.Optimizer optimizer)
     {
         using DisposeScope scope = NewDisposeScope();
         optimizer.zero_grad();
         model.call(ones(4, 20)).square().sum().backward();
-        strategy.Step(optimizer, maxNorm: maxNorm);
+        strategy.Step(optimizer);
     }
 
     /// <summary>
