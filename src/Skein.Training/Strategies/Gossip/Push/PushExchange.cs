@@ -60,7 +60,12 @@ internal sealed class PushExchange : IDisposable
     }
 
     /// <inheritdoc cref="PushSender.AllowRelays"/>
-    public void AllowRelays() => sender.AllowRelays();
+    public void AllowRelays()
+    {
+        // After a relay, rescaling would also replace the mass that was only sent away.
+        RescaleAfterLoss();
+        sender.AllowRelays();
+    }
 
     /// <summary>Waits for the message that is under way, and sends no other until the next step.</summary>
     public void Pause(Meeting meeting)
