@@ -53,6 +53,7 @@ internal sealed class ShardChannel(
     /// <summary>Connects where the coordinator says that the shard is, and opens the layout. Keeps trying until the timeout.</summary>
     public void Connect()
     {
+        bool reconnects = sequence > 0;
         Disconnect();
         long start = Stopwatch.GetTimestamp();
         while (true)
@@ -71,7 +72,9 @@ internal sealed class ShardChannel(
                 Opened = Receive(MessageKind.Opened);
                 return;
             }
-            catch (Exception error) when (error is IOException or RendezvousException)
+            // Another job may have taken the port of a lost server.
+            catch (Exception error)
+                when (error is IOException or RendezvousException || (reconnects && error is JobAuthenticationException))
             {
                 Disconnect();
                 ThrowIfFailed();
