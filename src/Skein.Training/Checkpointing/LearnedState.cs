@@ -19,7 +19,7 @@ internal static class LearnedState
     public static IReadOnlyList<StateTensor> Of(
         Strategy strategy, nn.Module model, optim.Optimizer optimizer, TrainingState? saved = null)
     {
-        if (saved is not null) strategy.PrepareToRestore(saved);
+        if (saved is not null) (strategy as IChoosesMethod)?.PrepareToRestore(saved);
         if (saved is not null && strategy.UpdatesLocally) strategy.GlobalBatch.PrepareToRestore(saved);
         IReadOnlyList<ParameterHolder> holders = strategy.LearnedHolders(model);
         return

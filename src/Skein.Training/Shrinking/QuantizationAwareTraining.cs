@@ -46,7 +46,7 @@ public sealed class QuantizationAwareTraining : ITrainerCallback
             fit.ExtraState.Register(name, () => ranges[index], saved => ranges[index] = saved);
         }
 
-        var running = fit.Strategy.ListLocalModules(fit.Model);
+        var running = fit.Strategy.Layout.ListLocalModules(fit.Model);
         foreach ((string path, nn.Module<Tensor, Tensor> layer) in LayersOf(running))
         {
             int index = Array.IndexOf(paths, path);

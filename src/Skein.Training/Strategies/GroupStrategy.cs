@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// Base class for strategies in which every rank of a process group holds the whole model and a slice of each global batch. A custom
 /// strategy only needs to implement the training step.
 /// </summary>
-public abstract partial class GroupStrategy
+public abstract partial class GroupStrategy : IDeclaresTraits
 {
     private nn.Module? model;
     private SkeinException? loss;
@@ -30,7 +30,9 @@ public abstract partial class GroupStrategy
     /// <inheritdoc/>
     public sealed override int WorldSize => Group.WorldSize;
 
-    internal override StrategyTraits Traits => base.Traits with
+    StrategyTraits IDeclaresTraits.Traits => GroupTraits;
+
+    private protected StrategyTraits GroupTraits => DefaultTraits with
     {
         StepsInLockstep = !AveragesParameters,
         HasReplicas = !DividesParameters,

@@ -86,4 +86,7 @@ internal interface IModelLayout
     /// <param name="isFinite">Runs the model and the loss on some samples of this rank, and tells whether the loss is finite.</param>
     /// <exception cref="InvalidOperationException">The strategy knows why, and that it is no divergence.</exception>
     void ExplainNonFinite(Func<bool> isFinite) { }
+
+    /// <summary>Enumerates the model and its submodules by name, as far as this rank runs them.</summary>
+    IEnumerable<(string Name, nn.Module Module)> ListLocalModules(nn.Module model) => ModuleTree.Named(model).Prepend(("", model));
 }

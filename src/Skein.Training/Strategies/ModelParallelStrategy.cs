@@ -10,13 +10,14 @@ namespace Skein.Training;
 /// replicas, treating the partition as its model.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public abstract partial class ModelParallelStrategy
+public abstract partial class ModelParallelStrategy : IDeclaresTraits
 {
     private protected ModelParallelStrategy(ProcessGroup group, Strategy? inner)
     {
         ArgumentNullException.ThrowIfNull(group);
         Group = group;
         Inner = inner ?? new SingleProcess();
+        NestedStrategy = Inner;
         Inner.CompleteGradients = Complete;
         Choices = Inner.Choices;
         Others = new RanksOfGroups([group, .. Inner.Others.Groups]);
@@ -42,9 +43,9 @@ public abstract partial class ModelParallelStrategy
     /// <summary>The ranks that divide a model.</summary>
     private protected ProcessGroup Group { get; }
 
-    internal override Strategy NestedStrategy => Inner;
+    StrategyTraits IDeclaresTraits.Traits => PartitionTraits;
 
-    internal override StrategyTraits Traits => base.Traits with
+    private protected StrategyTraits PartitionTraits => DefaultTraits with
     {
         StepsInLockstep = true,
         AcceptsNccl = true,

@@ -3,7 +3,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Trains in a single process, without communication.</summary>
-public sealed partial class SingleProcess
+public sealed partial class SingleProcess : IDeclaresTraits
 {
     /// <inheritdoc/>
     public override int Rank => 0;
@@ -11,7 +11,7 @@ public sealed partial class SingleProcess
     /// <inheritdoc/>
     public override int WorldSize => 1;
 
-    internal override StrategyTraits Traits => base.Traits with
+    StrategyTraits IDeclaresTraits.Traits => DefaultTraits with
     {
         StepsInLockstep = true,
         AcceptsUnequalShares = true,

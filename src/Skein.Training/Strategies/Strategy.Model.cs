@@ -27,17 +27,20 @@ public abstract partial class Strategy
     protected virtual bool ReadsDeferredWeights => false;
 
     /// <summary>What this strategy supports and needs.</summary>
-    internal virtual StrategyTraits Traits => new()
+    internal StrategyTraits Traits => this is IDeclaresTraits declared ? declared.Traits : DefaultTraits;
+
+    /// <summary>The traits that follow from the members which a custom strategy can set.</summary>
+    private protected StrategyTraits DefaultTraits => new()
     {
         StepsIndependently = HasLocalParameters || Queue is not null,
         RunsPassesTogether = Others.Groups.Count > 0,
     };
 
     /// <summary>The number of workers that share a batch: the world size, unless this process drives workers elsewhere.</summary>
-    internal virtual int Workers => WorldSize;
+    internal int Workers => Traits.RemoteWorkers ?? WorldSize;
 
     /// <summary>The strategy that synchronizes this rank's partition of the model; null unless this one partitions it.</summary>
-    internal virtual Strategy? NestedStrategy => null;
+    internal Strategy? NestedStrategy { get; private protected init; }
 
     /// <summary>This rank's share of the batch divided by an equal share: the weight of its parameters in a mean over the ranks.</summary>
     internal double RelativeShare { get; set; } = 1;
@@ -61,7 +64,7 @@ public abstract partial class Strategy
     protected internal bool AveragesParameters { get; protected init; }
 
     /// <summary>Whether the ranks' parameters may differ now. A strategy that changes its method may average them only at times.</summary>
-    internal virtual bool HasLocalParameters => AveragesParameters;
+    internal bool HasLocalParameters => this is IChoosesMethod chooser ? chooser.IsLocal : AveragesParameters;
 
     /// <summary>Why the current fit would be harmed if the strategy chose local steps by itself; null if it would not.</summary>
     internal string? ObstacleToLocalSteps { get; set; }
@@ -215,13 +218,6 @@ public abstract partial class Strategy
     /// checkpoint. A strategy that remembers stop requests across steps must reset them here.
     /// </summary>
     protected internal virtual void ClearStopRequest() { }
-
-    /// <summary>Called on every rank before a restore, so that <see cref="State"/> can list the tensors that were saved.</summary>
-    internal virtual void PrepareToRestore(TrainingState saved) { }
-
-    /// <summary>Enumerates the model and its submodules by name, as far as this rank runs them.</summary>
-    internal virtual IEnumerable<(string Name, nn.Module Module)> ListLocalModules(nn.Module model) =>
-        ModuleTree.Named(model).Prepend(("", model));
 
     /// <summary>
     /// Called on every rank after the parameters and <see cref="State"/> were restored, to rebuild whatever is derived from them.

@@ -1,8 +1,13 @@
 namespace Skein.Training;
 
+/// <summary>A strategy that declares more about itself than follows from its base class.</summary>
+internal interface IDeclaresTraits
+{
+    StrategyTraits Traits { get; }
+}
+
 /// <summary>
-/// What a strategy supports and needs. Each strategy declares it in <see cref="Strategy.Traits"/>, and other code reads a trait instead of
-/// testing the strategy's type. The default value describes a custom strategy of which nothing is known.
+/// What a strategy supports and needs. Other code reads <see cref="Strategy.Traits"/> instead of testing the strategy's type.
 /// </summary>
 internal readonly record struct StrategyTraits
 {
@@ -26,6 +31,9 @@ internal readonly record struct StrategyTraits
 
     /// <summary>Whether replicas stay equal only through equal gradients, so that a forward pass must not write to parameters.</summary>
     public bool ExchangesOnlyGradients { get; init; }
+
+    /// <summary>The number of workers elsewhere that this process drives; null if its ranks are the workers.</summary>
+    public int? RemoteWorkers { get; init; }
 
     /// <summary>Whether gradients are compressed.</summary>
     public bool CompressesGradients { get; init; }

@@ -20,7 +20,7 @@ namespace Skein.Training;
 /// depend on timing, so two runs may differ. Checkpoints hold the current choice. Like <see cref="LocalSgd"/>, it does not support NCCL,
 /// float16 loss scaling, pruning or <see cref="Trainer{TBatch}.VerifyReplicas"/>. Not thread-safe.
 /// </remarks>
-public sealed class AutoStrategy : GroupStrategy
+public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTraits
 {
     /// <summary>The name under which runs record the method.</summary>
     internal const string ChoiceName = "strategy";
@@ -71,9 +71,9 @@ public sealed class AutoStrategy : GroupStrategy
     /// <inheritdoc/>
     protected override bool ReplicasAreEqual => inner is not LocalSgd { HasUnsynchronizedSteps: true };
 
-    internal override bool HasLocalParameters => Method.IsLocal;
+    bool IChoosesMethod.IsLocal => Method.IsLocal;
 
-    internal override StrategyTraits Traits => base.Traits with
+    StrategyTraits IDeclaresTraits.Traits => GroupTraits with
     {
         FallsBackToLockstep = true,
         ExchangesOnlyGradients = true,
@@ -106,8 +106,7 @@ public sealed class AutoStrategy : GroupStrategy
         static long CountBytes(Parameter parameter) => parameter.numel() * parameter.ElementSize;
     }
 
-    /// <summary>Changes to the saved method, so that <see cref="State"/> lists the tensors that were saved. Collective.</summary>
-    internal override void PrepareToRestore(TrainingState saved)
+    void IChoosesMethod.PrepareToRestore(TrainingState saved)
     {
         long[] numbers = saved.Numbers(StateKind);
         SyncMethod method = numbers.Length == 0 ? SyncMethod.Exact : SyncMethod.FromNumbers(numbers);

@@ -18,7 +18,7 @@ namespace Skein.Training;
 /// in that epoch. Every rank must take part in each all-reduce, and a late one contributes zeros. The job therefore still waits for a rank
 /// that is frozen, unreachable or more than eight steps behind. Not thread-safe.
 /// </remarks>
-public sealed class BackupWorkers : GroupStrategy
+public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
 {
     // What a late rank still has to catch up with is in its memory, a gradient for each step; with more than this, the others wait.
     private const int MostMissed = 8;
@@ -52,7 +52,7 @@ public sealed class BackupWorkers : GroupStrategy
     /// <summary>The number of this rank's gradients that were dropped because they arrived too late.</summary>
     public long Dropped { get; private set; }
 
-    internal override StrategyTraits Traits => base.Traits with
+    StrategyTraits IDeclaresTraits.Traits => GroupTraits with
     {
         StepsInLockstep = false,
         RunsPassesTogether = false,

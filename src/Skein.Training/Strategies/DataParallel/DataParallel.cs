@@ -23,7 +23,7 @@ namespace Skein.Training;
 /// elastic job. To have each rank update only its part, use ZeRO stage 1.
 /// </para>
 /// </remarks>
-public sealed partial class DataParallel : GroupStrategy
+public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
 {
     private readonly DataParallelOptions options;
     private readonly List<GradientBucket> buckets = [];
@@ -74,7 +74,7 @@ public sealed partial class DataParallel : GroupStrategy
     /// <inheritdoc/>
     protected internal override TimeSpan GradientCopyTime => copyTime;
 
-    internal override StrategyTraits Traits => base.Traits with
+    StrategyTraits IDeclaresTraits.Traits => GroupTraits with
     {
         ExchangesOnlyGradients = true,
         CompressesGradients = options.Compression is not null,

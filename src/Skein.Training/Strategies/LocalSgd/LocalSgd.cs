@@ -16,7 +16,7 @@ namespace Skein.Training;
 /// takes effect at the next synchronization, but a cancellation or a checkpoint also interrupts a round that lasts for seconds. Parameters
 /// are equal on all ranks whenever all fragments have just synchronized, and at the end of a fit. Not thread-safe.
 /// </remarks>
-public sealed class LocalSgd : GroupStrategy
+public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
 {
     private readonly OuterOptimizer outer;
     private readonly bool isPaced;
@@ -51,7 +51,7 @@ public sealed class LocalSgd : GroupStrategy
     public CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. outer.Fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
 
-    internal override StrategyTraits Traits => base.Traits with { AcceptsUnequalShares = true, NeedsOneDevice = true };
+    StrategyTraits IDeclaresTraits.Traits => GroupTraits with { AcceptsUnequalShares = true, NeedsOneDevice = true };
 
     /// <summary>
     /// Records the current parameters as the baseline for the next synchronization. If the set of trainable parameters has changed, the

@@ -16,7 +16,7 @@ namespace Skein.Training;
 /// step, so a round must end wherever the model is evaluated or saved. Requests to stop or save take effect there.
 /// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class LocalSgdDriver : GroupStrategy
+public sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
 {
     private readonly OuterOptimizer outer;
     private readonly int workers;
@@ -56,9 +56,7 @@ public sealed class LocalSgdDriver : GroupStrategy
         return $"{data.Count} {(data.Digest() is { Length: > 0 } digest ? digest : "samples")}";
     }
 
-    internal override StrategyTraits Traits => base.Traits with { StepsIndependently = true, NeedsOneDevice = true };
-
-    internal override int Workers => workers;
+    StrategyTraits IDeclaresTraits.Traits => GroupTraits with { StepsIndependently = true, NeedsOneDevice = true, RemoteWorkers = workers };
 
     /// <summary>Supplies a round that all workers have completed.</summary>
     /// <param name="outcomes">The first worker's result of each step.</param>

@@ -25,7 +25,7 @@ namespace Skein.Training;
 /// little-endian FP32 values, applied only once complete. A pull returns what has changed, so frozen parameters are transferred only once.
 /// The servers apply momentum even when pushes are compressed.</para>
 /// </remarks>
-public sealed partial class ParameterServerStrategy : Strategy, IServedModel
+public sealed partial class ParameterServerStrategy : Strategy, IServedModel, IDeclaresTraits
 {
     private readonly ParameterServerOptions options;
     private readonly CoordinatorClient coordinator;
@@ -83,7 +83,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     /// <summary>Bytes sent to the servers so far.</summary>
     public long BytesSent => client?.BytesSent ?? 0;
 
-    internal override StrategyTraits Traits => base.Traits with
+    StrategyTraits IDeclaresTraits.Traits => DefaultTraits with
     {
         RunsPassesTogether = Synchronous && !AssignsSamplesDynamically,
         AcceptsUnfreezing = true,

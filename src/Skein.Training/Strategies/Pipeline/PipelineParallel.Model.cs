@@ -13,7 +13,7 @@ public sealed partial class PipelineParallel : IModelLayout
     private List<(int Chunk, Tensor Input)>? given;
 
     /// <summary>Returns the modules that this stage runs, by their names in the whole model.</summary>
-    internal override IEnumerable<(string Name, nn.Module Module)> ListLocalModules(nn.Module model)
+    IEnumerable<(string Name, nn.Module Module)> IModelLayout.ListLocalModules(nn.Module model)
     {
         string first = ModuleTree.LayersOf(model)[0].Name, list = first[..(first.LastIndexOf('.') + 1)];
         return ModuleTree.Named(Stage.Module).Select(entry => (list + entry.Name, entry.Module));

@@ -23,7 +23,7 @@ namespace Skein.Training;
 /// to the same address, so tensors saved by autograd stay valid, and prefetches the next unit if cores are idle. Nested units stay gathered
 /// until the outermost ends. A unit whose output is something other than tensors stays gathered until the backward pass ends.</para>
 /// </remarks>
-public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
+public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, IDeclaresTraits
 {
     // Bytes of a unit from which the heap's holes take more memory than filling them again is worth of time.
     private const long LargeUnit = 16 << 20;
@@ -75,7 +75,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 
     private bool HasBlocks => units.Exists(static unit => unit.IsFoundBlock);
 
-    internal override StrategyTraits Traits => base.Traits with
+    StrategyTraits IDeclaresTraits.Traits => GroupTraits with
     {
         KeepsParametersGathered = !FreesParameters,
         ExchangesOnlyGradients = true,

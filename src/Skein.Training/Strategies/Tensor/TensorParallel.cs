@@ -17,7 +17,7 @@ namespace Skein.Training;
 /// without calling the trainer's loss function on them. With dropout, all ranks of a tensor group must draw the same random numbers. Not
 /// thread-safe.
 /// </remarks>
-public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
+public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDeclaresTraits
 {
     private readonly TensorParallelPlan plan;
     private readonly TensorCollectives collectives;
@@ -59,7 +59,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
 
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite) => Inner.Layout.ExplainNonFinite(() => Agreement.All(Group, isFinite()));
 
-    internal override StrategyTraits Traits => base.Traits with
+    StrategyTraits IDeclaresTraits.Traits => PartitionTraits with
     {
         RefusesLora = true,
         CanBeNested = true,
