@@ -67,6 +67,8 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
         await using SkeinProcess job = SkeinProcess.Start(
             "train", "--workers", "2", "--epochs", "100000", "--grace", "1", "--run-dir", directory);
         await TrainingResult.FirstStepAsync(directory);
+        // Either worker could save alone.
+        SkeinProcess.Signal(job.Worker(0), Stop);
         SkeinProcess.Signal(job.Worker(1), Stop);
         job.Signal(SkeinProcess.Terminate);
         Assert.DoesNotContain(await job.ExitAsync(TimeSpan.FromSeconds(20)), (int[])[0, 75]);

@@ -53,7 +53,9 @@ public sealed class LauncherTests : IDisposable
     public async Task The_failure_of_the_first_rank_to_fail_is_the_jobs()
     {
         // Rank 1 fails only once rank 0 is told to end.
-        LaunchOptions options = Job(2, "[ $RANK = 0 ] && exit 3; trap 'exit 4' TERM; while :; do sleep 0.05; done");
+        string first = $"until [ -e {directory}/ready ]; do sleep 0.05; done; exit 3";
+        string second = $"trap 'exit 4' TERM; touch {directory}/ready; while :; do sleep 0.05; done";
+        LaunchOptions options = Job(2, $"if [ $RANK = 0 ]; then {first}; else {second}; fi");
         Task<LaunchOutcome> job = Launcher.RunAsync(options with { Clock = clock });
         await clock.ExpireAsync(seconds: 1);
         var outcome = await job.WaitAsync(TimeSpan.FromMinutes(1));
