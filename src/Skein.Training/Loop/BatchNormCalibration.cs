@@ -33,13 +33,16 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         if (Strategy.Workers == 1 || Strategy.NestedStrategy is not null) return;
         // Ranks that come and go, or stop separately, do not all reach this point.
         if (!source.EndsTogether) return;
-        // A layer in evaluation mode is frozen.
-        BatchNorm[] layers = [.. ListModules().OfType<BatchNorm>().Where(static layer => layer is { training: true, running_mean: { } })];
+        BatchNorm[] layers = [.. ListModules().OfType<BatchNorm>().Where(TracksLocalStatistics)];
         if (layers.Length == 0) return;
         bool isMeasured = false;
         if (Strategy.Traits.StepsIndependently) isMeasured = TryMeasure(layers);
         if (!isMeasured && !source.MixesSamples) PoolIfDifferent(layers);
     }
+
+    // A layer in evaluation mode is frozen, and a synchronized one tracks the statistics that one process would.
+    private static bool TracksLocalStatistics(BatchNorm layer) =>
+        layer is { training: true, running_mean: not null } && BatchNormHooks.NormalizerOf(layer) is null;
 
     private IEnumerable<nn.Module> ListModules() => ModuleTree.All(state.Model).Select(ModuleTree.Unwrap);
 
@@ -51,7 +54,7 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         // This turns off dropout. Containers stay in training mode, because the loss may need outputs that only training has.
         foreach (nn.Module module in ListModules())
         {
-            if (module is not BatchNorm && !module.children().Any()) module.eval();
+            if (!layers.Contains(module) && !module.children().Any()) module.eval();
         }
 
         Tensor[] counters = [.. layers.Select(static layer => layer.num_batches_tracked).OfType<Tensor>()];

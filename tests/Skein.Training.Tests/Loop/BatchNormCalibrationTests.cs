@@ -122,6 +122,30 @@ public sealed class BatchNormCalibrationTests : IDisposable
     }
 
     [Fact]
+    public Task A_loss_with_a_gradient_penalty_can_be_measured() => RankThreads.Run(2, async group =>
+    {
+        using Strategy strategy = Strategies.Create("local", group);
+        using Sequential model = CreateModel();
+        using var data = new InMemoryDataset(features.clone(), labels.clone());
+        var trainer = new Trainer<(Tensor Features, Tensor Labels)>(model, static parameters => optim.SGD(parameters, 0.01), Penalize)
+        {
+            Strategy = strategy,
+            BatchSize = Batch,
+        };
+
+        await trainer.FitAsync(data);
+
+        AssertStatisticsOf(features, model, meanTolerance: 1e-4);
+        return true;
+
+        Tensor Penalize((Tensor Features, Tensor Labels) batch)
+        {
+            Tensor input = batch.Features.clone().requires_grad_();
+            return autograd.grad([model.call(input).sum()], [input], retain_graph: true, create_graph: true)[0].square().mean();
+        }
+    });
+
+    [Fact]
     public async Task Balancing_leaves_a_slow_rank_enough_samples_to_normalize()
     {
         int[] shares = await RankThreads.Run(2, async group =>
