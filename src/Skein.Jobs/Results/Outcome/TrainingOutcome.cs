@@ -62,7 +62,7 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
         // Pruning raises the loss on purpose.
         if (job.Spec.Sparsity is null && curve.FindRise() is var (from, to))
         {
-            string end = double.IsFinite(to) ? $"{to:G3}" : "NaN or infinity";
+            string end = double.IsFinite(to) ? $"{to:G3}" : "a non-finite value";
             string rise = $"training diverged: the loss rose from {from:G3} to {end}";
             return Warn(NoticeCode.DivergingLoss, chance is null ? rise : $"{rise}, and {chance}", BlameInstability());
         }
