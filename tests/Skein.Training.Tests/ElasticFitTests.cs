@@ -82,7 +82,7 @@ public sealed class ElasticFitTests
     }
 
     [Fact]
-    public async Task An_evaluation_that_a_worker_leaves_tells_the_gap()
+    public async Task An_evaluation_that_a_worker_leaves_is_repeated_by_the_others()
     {
         await RunAsync(async worker =>
         {
@@ -97,8 +97,8 @@ public sealed class ElasticFitTests
                 return 0;
             }
 
-            var error = await Assert.ThrowsAsync<InvalidOperationException>(() => trainer.EvaluateAsync(worker.Data));
-            Assert.Contains("50 of 100 samples", error.Message, StringComparison.Ordinal);
+            EvaluationReport report = await trainer.EvaluateAsync(worker.Data);
+            Assert.Equal(worker.Data.Count, report.Samples);
             return 0;
         });
     }
