@@ -56,7 +56,8 @@ public sealed class LauncherTests : IDisposable
         string first = $"until [ -e {directory}/ready ]; do sleep 0.05; done; exit 3";
         string second = $"trap 'exit 4' TERM; touch {directory}/ready; while :; do sleep 0.05; done";
         LaunchOptions options = Job(2, $"if [ $RANK = 0 ]; then {first}; else {second}; fi");
-        Task<LaunchOutcome> job = Launcher.RunAsync(options with { Clock = clock });
+        // The default grace period would be a second timer of the same length.
+        Task<LaunchOutcome> job = Launcher.RunAsync(options with { Grace = TimeSpan.FromMinutes(1), Clock = clock });
         await clock.ExpireAsync(seconds: 1);
         var outcome = await job.WaitAsync(TimeSpan.FromMinutes(1));
         Assert.Equal((3, 0), (outcome.ExitCode, outcome.FailedRank));
