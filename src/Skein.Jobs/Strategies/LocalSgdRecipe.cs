@@ -29,7 +29,7 @@ internal sealed record LocalSgdRecipe(LocalSgdOptions Options, double LearningRa
         if (adaptsAdam) steps = Math.Min(steps, Math.Max(AdamStepsOfAllWorkers / asked.WorldSize, Math.Max(FewestAdamSteps, fragments)));
         steps = spec.LocalSteps ?? steps;
 
-        // Whoever sets long rounds or the outer step size has chosen it for the paper's other settings.
+        // A user who sets long rounds or the outer step size expects the paper's other settings.
         bool isTunedHere = steps <= LongestShortRound && spec is { OuterLearningRate: null, OuterMomentum: null };
         LocalSgdOptions options = ChooseOuter(spec, resolved, steps, isTunedHere) with
         {

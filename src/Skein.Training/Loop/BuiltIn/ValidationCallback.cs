@@ -106,7 +106,10 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
         state.Schedules.Measured(value);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEvaluation(fit, info);
         // A rank that has rejoined lacks the earlier evaluations.
-        bool isOver = state.SharedWork is null ? Evaluations.IsOver : state.Strategy.Gather([Evaluations.IsOver ? 1 : 0])[0][0] > 0;
-        return isOver ? FitEnd.Patience : state.LargestOfRanks(fit.IsStopRequested ? 1 : 0) > 0 ? FitEnd.Requested : null;
+        bool isOver = Evaluations.IsOver;
+        if (state.SharedWork is not null) isOver = state.Strategy.Gather([isOver ? 1 : 0])[0][0] > 0;
+        if (isOver) return FitEnd.Patience;
+        bool isStopRequested = state.LargestOfRanks(fit.IsStopRequested ? 1 : 0) > 0;
+        return isStopRequested ? FitEnd.Requested : null;
     }
 }

@@ -79,7 +79,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
 
     (double, double) optim.IBetas.Betas { get => adam.Betas; set => adam.Betas = value; }
 
-    // Strategies change this optimizer's groups, so the inner one is given them anew for each use.
+    // Strategies change this optimizer's groups, so the inner one gets them again for each use.
     private IList<ParamGroup> AdamGroups => (IList<ParamGroup>)adam.ParamGroups;
 
     /// <summary>Adds an <see cref="AdamW.ParamGroup"/>, whose parameters are trained with AdamW.</summary>
