@@ -120,8 +120,11 @@ public sealed record Workload
     /// <summary>Builds a large model with only its first blocks, to be timed, and returns the number of blocks left out; or null.</summary>
     internal Func<(nn.Module<Tensor, Tensor> Model, int OmittedBlocks)>? CreateExcerpt { get; init; }
 
-    /// <summary>Returns a model's recipe in the releases whose runs store none; null while that is still the default.</summary>
-    internal Func<string, Recipe>? ReleasedRecipe { get; init; }
+    /// <summary>
+    /// Returns the recipe that jobs prefer for a model, or null. Its optimizer differs from that of <see cref="DefaultsOf"/>, which remains
+    /// the classic recipe: for programs, stored runs, and jobs that cannot use this one.
+    /// </summary>
+    internal Func<string, Recipe?>? PreferredRecipe { get; init; }
 
     private Func<IReadOnlyDictionary<string, object>, Workload>? Factory { get; init; }
 

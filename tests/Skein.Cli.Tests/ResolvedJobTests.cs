@@ -62,23 +62,6 @@ public sealed class ResolvedJobTests : IDisposable
         Assert.Equal(whole, TrainSummary.Read(PathOf("planned"))!.ParameterChecksum);
     }
 
-    [Fact]
-    public async Task A_run_that_stored_no_values_gets_the_released_recipe()
-    {
-        var job = new JobSpec { Workload = Name };
-        string whole = await TrainAsync(job, "whole");
-        await TrainAsync(job with { PauseAt = 0.3 }, "paused");
-        var checkpoints = new CheckpointFolder(new FolderStorage(PathOf("paused/checkpoints")));
-        checkpoints.Write(checkpoints.Latest(Assert.Fail)! with { Resolved = null });
-        (ReadJob("whole") with { Resolved = null }).Save(PathOf("whole/job.json"));
-
-        current = After with { ReleasedRecipe = static _ => new(Before.Defaults, Decay: null, Patience: null) };
-
-        Assert.NotEqual(whole, await TrainAsync(job, "new"));
-        Assert.Equal(whole, await TrainAsync(job with { Resume = true }, "paused"));
-        Assert.Equal(whole, await TrainAsync(ReadJob("whole"), "again"));
-    }
-
     [Theory]
     [InlineData("width=16,blocks=2,epochs=9,patience=1,lr-decay=linear", null)]
     [InlineData("outer=diloco,local-steps=3,outer-momentum=0.5", "local-sgd")]

@@ -174,6 +174,7 @@ internal static class JobResolver
         }
 
         string optimizer = Usage.OneOf("optimizer", spec.Optimizer ?? defaults.Optimizer, OptimizerChoice.Names);
+        RefuseMuon(job, optimizer);
         job = job with
         {
             Recipe = recipe,
@@ -185,6 +186,19 @@ internal static class JobResolver
             Lora = LoraSettings.Choose(spec, workload, job.Resolved),
         };
         return Sized(job, job.WorldSize);
+    }
+
+    private static void RefuseMuon(TrainOptions job, string optimizer)
+    {
+        if (job.StrategyKind.FindObstacleToMuon(job.Spec) is not { } obstacle) return;
+        if (optimizer == OptimizerChoice.MuonName && job is { Resumed: not null, Spec.Optimizer: null })
+        {
+            throw new UsageException(
+                $"the checkpoint was trained with --optimizer muon, which does not work with {obstacle}: resume with --strategy ddp, "
+                + "sharded or pipeline, or train anew in another --run-dir");
+        }
+
+        OptimizerChoice.RefuseMuon(optimizer, obstacle);
     }
 
     private static TrainOptions Sized(TrainOptions unsized, int worldSize)

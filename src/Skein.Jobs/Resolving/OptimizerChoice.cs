@@ -20,6 +20,9 @@ public static class OptimizerChoice
     private const double PlainLearningRate = 0.01;
     private const double MuonLearningRate = 5e-3;
 
+    // The usual 0.999 would average over more steps than most runs with Muon have.
+    private const double MuonBeta2 = 0.95;
+
     // Muon's updates are as large as AdamW's late in a long run. Early on AdamW's are several times larger, and most recipes are short.
     private const double MuonRateFactor = 3;
 
@@ -77,7 +80,8 @@ public static class OptimizerChoice
         return asked with { Optimizer = left == 0 ? "sgd" : asked.Optimizer, Compression = compression };
     }
 
-    private static MuonOptions ConfigureMuon(double? decay) => new() { WeightDecay = decay ?? DecoupledDecay };
+    private static MuonOptions ConfigureMuon(double? decay) =>
+        new() { Momentum = Momentum, Beta2 = MuonBeta2, WeightDecay = decay ?? DecoupledDecay };
 
     private static optim.Optimizer CreateElementwise(string name, double rate, double? decay, IReadOnlyList<Parameter> parameters)
     {

@@ -9,6 +9,8 @@ internal static class RecipeChoice
     // A schedule in the user's code, which a run cannot store.
     private const string CustomDecay = "custom";
 
+    private const string Group = "recipe", Optimizer = "optimizer";
+
     // With other values of these, a stored recipe is that of another problem.
     private static readonly string[] Problem =
         ["--target", "--task", "--ignore", "--column", "--window", "--tokenizer", "--context", "--packing"];
@@ -19,13 +21,16 @@ internal static class RecipeChoice
     /// <summary>Returns the recipe before any option overrides it, and records it in <paramref name="values"/>.</summary>
     public static Recipe Choose(TrainOptions job, ResolvedValues values)
     {
-        Recipe usual = FindDefault(job);
+        Recipe? preferred = ChoosePreferred(job);
+        Recipe usual = preferred ?? FindClassic(job);
         Hyperparameters settings = usual.Settings;
-        string?[] conditions = ListConditions(job);
-        ResolvedGroup recipe = values.Open("recipe", conditions);
+        string?[] conditions = [.. ListConditions(job), preferred?.Settings.Optimizer];
+        ResolvedGroup recipe = values.Open(Group, conditions);
         // A task may adapt its learning rate to the batch size that the user has set.
         ResolvedGroup rate = values.Open("rate", [.. conditions, job.HasOwnData ? $"{job.Spec.BatchSize}" : null]);
-        string optimizer = recipe.Choose("optimizer", settings.Optimizer);
+        string optimizer = recipe.Choose(Optimizer, settings.Optimizer);
+        // Even as a default it binds the folds, which must train with the job's kind of recipe.
+        if (job.Workload.PreferredRecipe is not null) recipe.Record(Optimizer, optimizer);
         settings = settings with
         {
             Epochs = recipe.Choose("epochs", settings.Epochs),
@@ -37,7 +42,13 @@ internal static class RecipeChoice
             MaxGradientNorm = recipe.Choose("max-gradient-norm", settings.MaxGradientNorm),
         };
         int? patience = job.Data?.Splits?.Validation is null ? null : recipe.Choose("patience", usual.Patience);
-        return new(settings, ChooseDecay(recipe, usual.Decay), patience);
+        Recipe chosen = usual with { Settings = settings, Decay = ChooseDecay(recipe, usual.Decay), Patience = patience };
+        if (preferred is null) return chosen;
+        return chosen with
+        {
+            Settings = FitRateToBatch(settings, job.Spec.BatchSize),
+            SampleBudget = usual.SampleBudget is null ? null : recipe.Choose("sample-budget", usual.SampleBudget),
+        };
     }
 
     /// <summary>Returns the resolved values of a job's recipe alone, which bind no job with another model.</summary>
@@ -54,7 +65,7 @@ internal static class RecipeChoice
     {
         const double MostRatio = 2;
         if (job is not { HasOwnData: true, Spec: { Resolved: not null, Epochs: null }, Recipe.Settings: { } repeated }) return;
-        Hyperparameters usual = FindDefault(job).Settings;
+        Hyperparameters usual = (ChoosePreferred(job) ?? FindClassic(job)).Settings;
         double ratio = CountSteps(repeated) / CountSteps(usual);
         if (ratio is >= 1 / MostRatio and <= MostRatio) return;
         NoticeLog.Raise(NoticeCode.ChangedSettings,
@@ -68,11 +79,25 @@ internal static class RecipeChoice
         int GetBatchSize(Hyperparameters settings) => job.Spec.BatchSize ?? settings.BatchSize;
     }
 
-    private static Recipe FindDefault(TrainOptions job)
+    private static Recipe? ChoosePreferred(TrainOptions job)
     {
-        Workload workload = job.Workload;
-        if (job.Resolved.IsOfEarlierRelease && workload.ReleasedRecipe is { } released) return released(job.Model);
-        return new(workload.DefaultsOf(job.Model), workload.LearningRateSchedule, job.Data?.Splits?.Validation?.Patience);
+        if (RecipePreference.Find(job) is not { } preferred) return null;
+        string optimizer = preferred.Settings.Optimizer;
+        // The checkpoint holds the state of the stored optimizer, whatever the other options are now.
+        bool keepsOptimizer = job is { Resumed: not null, Spec.Optimizer: null };
+        if (keepsOptimizer && job.Resolved.FindStored(Optimizer) is { } resumed) return resumed == optimizer ? preferred : null;
+        bool repeatsClassic = job.Resolved.Peek(Group, ListConditions(job), Optimizer) is { } stored && stored != optimizer;
+        return !repeatsClassic && RecipePreference.Suits(job, preferred) ? preferred : null;
+    }
+
+    private static Recipe FindClassic(TrainOptions job) =>
+        new(job.Workload.DefaultsOf(job.Model), job.Workload.LearningRateSchedule, job.Data?.Splits?.Validation?.Patience);
+
+    // A smaller batch takes more and noisier steps, each as long as before (the square-root rule of Malladi et al. 2022).
+    private static Hyperparameters FitRateToBatch(Hyperparameters settings, int? batchSize)
+    {
+        if (batchSize is not { } given || given >= settings.BatchSize) return settings;
+        return settings with { LearningRate = settings.LearningRate * Math.Sqrt((double)given / settings.BatchSize) };
     }
 
     private static string?[] ListConditions(TrainOptions job)

@@ -36,7 +36,7 @@ internal static class ScheduleSettings
     public static Func<long, double> Of(TrainOptions options, long samples)
     {
         // Not limited by --max-steps, so that a run that is stopped and resumed has the rates of an uninterrupted one.
-        long steps = options.Spec.DecaySteps ?? options.Epochs * ((samples + options.BatchSize - 1) / options.BatchSize);
+        long steps = options.Spec.DecaySteps ?? options.CountPlannedSteps(samples);
         (double peak, int warmup) = (options.LearningRate, options.Defaults!.WarmupSteps);
         Func<long, long, double>? factor = options.Recipe!.Decay;
         return options.Spec.LrSchedule switch

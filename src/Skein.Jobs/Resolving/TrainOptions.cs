@@ -76,6 +76,9 @@ internal sealed record TrainOptions
     /// <summary>The number of passes over the training data, 1 or more.</summary>
     public int Epochs { get; init; } = 1;
 
+    /// <summary>The step at which training ends before its epochs do: that of the option or of the recipe's budget; or null.</summary>
+    public long? MaxSteps => Spec.MaxSteps is null || BudgetSteps < Spec.MaxSteps ? BudgetSteps : Spec.MaxSteps;
+
     /// <summary>The number of samples per optimizer step over all workers; those that share it divide it.</summary>
     public int BatchSize { get; init; }
 
@@ -151,6 +154,12 @@ internal sealed record TrainOptions
     /// <summary>These options before the world size and the strategy adjusted them; see <see cref="JobResolver.Resize"/>.</summary>
     public TrainOptions? Unsized { get; init; }
 
+    private long? BudgetSteps =>
+        Spec is { Epochs: null, DecaySteps: null } && Recipe?.SampleBudget is { } samples ? CountBatches(samples) : null;
+
+    /// <summary>Returns a network's steps on a training split of <paramref name="samples"/>, regardless of <c>--max-steps</c>.</summary>
+    public long CountPlannedSteps(long samples) => Math.Min(Epochs * CountBatches(samples), BudgetSteps ?? long.MaxValue);
+
     /// <summary>Returns the content of <c>job.json</c>, which also pins the choices that depend on how the job was launched.</summary>
     public JobSpec ToRecord(string directory) => (Spec with
     {
@@ -203,4 +212,6 @@ internal sealed record TrainOptions
                 $"--gradient-accumulation is {GradientAccumulation}, but each worker has only {share} samples per step ({BatchSize} / "
                 + $"{sharing})");
     }
+
+    private long CountBatches(long samples) => (samples + BatchSize - 1) / BatchSize;
 }

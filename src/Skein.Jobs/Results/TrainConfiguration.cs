@@ -19,7 +19,7 @@ internal sealed record TrainConfiguration
     public string? Elastic => asked.Elastic?.ToString();
     public string? Redundancy => asked.Redundancy?.ToString();
     public int Epochs => asked.Epochs;
-    public long? MaxSteps => asked.Spec.MaxSteps;
+    public long? MaxSteps => asked.MaxSteps;
     public int BatchSize => asked.BatchSize;
     public int? TrainSamples { get; init; }
     public double? TokensPerSample => LanguageUsage.CountTokensPerSample(asked.Network);

@@ -12,7 +12,10 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
         Ddp, Strategies.Ddp, static (spec, asked) => OptimizerChoice.MoveMomentum(asked, asked.WorldSize) with
         {
             Strategy = new DataParallelTraining(asked, ReadBackups(spec, asked)),
-        });
+        })
+    {
+        FindObstacleToMuon = static spec => spec.BackupWorkers > 0 ? "--backup-workers" : null,
+    };
 
     public override string SelectingOption => backups == 0 ? base.SelectingOption : "--backup-workers";
 
@@ -65,7 +68,6 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
                 $"--backup-workers is {backups}, but with {asked.WorldSize} workers it must be between 0 and {asked.WorldSize - 1}");
         }
 
-        if (backups > 0) OptimizerChoice.RefuseMuon(asked.Optimizer, "--backup-workers");
         return backups == 0 || asked.Compression is null
             ? backups
             : throw new UsageException(

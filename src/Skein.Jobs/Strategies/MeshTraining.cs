@@ -50,7 +50,7 @@ internal sealed class MeshTraining : TrainStrategy
         this.spec = spec;
         zero = (ZeroStage?)spec.Zero ?? (name == Sharded ? ZeroStage.Parameters : null);
         bool pipelined = shape[MeshShape.Pipeline] > 1 || name == Pipeline;
-        DividesLayers = shape[MeshShape.Tensor] > 1 || name == Tensor;
+        DividesLayers = HasTensorAxis(name, spec);
         CheckNeeded(pipelined, ["--schedule", "--micro-batches", "--split"]);
         CheckNeeded(DividesLayers, ["--sequence-parallel"]);
         CheckNeeded(zero is not null, ["--offload-optimizer"]);
@@ -124,7 +124,13 @@ internal sealed class MeshTraining : TrainStrategy
     }
 
     private static StrategyKind KindOf(string name, Strategies flag, Func<JobSpec, int, MeshShape> shapeOf) =>
-        new(name, flag, (spec, asked) => Read(new MeshTraining(name, shapeOf(spec, asked.WorldSize), spec, asked), asked));
+        new(name, flag, (spec, asked) => Read(new MeshTraining(name, shapeOf(spec, asked.WorldSize), spec, asked), asked))
+        {
+            FindObstacleToMuon = spec => HasTensorAxis(name, spec) ? "tensor parallelism, which splits the matrices" : null,
+        };
+
+    private static bool HasTensorAxis(string name, JobSpec spec) =>
+        name == Tensor || (spec.Mesh is { } mesh && MeshShape.Parse(mesh)[MeshShape.Tensor] > 1);
 
     private static TrainOptions Read(MeshTraining training, TrainOptions asked)
     {
@@ -154,7 +160,6 @@ internal sealed class MeshTraining : TrainStrategy
                 + $"to replace failed workers, or --strategy {Mesh} to vary the number of data-parallel replicas");
         }
 
-        if (DividesLayers) OptimizerChoice.RefuseMuon(asked.Optimizer, "tensor parallelism, which splits the matrices");
         if (DividesLayers && asked.Lora is not null)
         {
             throw new UsageException("--lora does not work with tensor parallelism: use --strategy sharded, or a pipeline");

@@ -12,7 +12,7 @@ internal static class ServerRecipe
     public static string NameOptimizer(TrainOptions job) => job.Spec.ServerOptimizer?.Split(',')[0] ?? job.Optimizer;
 
     /// <summary>Returns the job with the default learning rate and weight decay that suit the servers' optimizer.</summary>
-    /// <exception cref="UsageException">Two options set the weight decay, or the optimizer is Muon.</exception>
+    /// <exception cref="UsageException">Two options set the weight decay.</exception>
     public static TrainOptions Adapt(TrainOptions job)
     {
         JobSpec spec = job.Spec;
@@ -22,7 +22,6 @@ internal static class ServerRecipe
         }
 
         string optimizer = NameOptimizer(job);
-        OptimizerChoice.RefuseMuon(spec.Optimizer ?? optimizer, "parameter servers, which split the matrices");
         Hyperparameters defaults = job.Defaults!;
         if (spec is { ServerOptimizer: not null, LearningRate: null })
         {

@@ -18,7 +18,10 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 
     private readonly ServerData data = new(asked, settings);
 
-    public static StrategyKind Kind { get; } = new(ParameterServer, Strategies.ParameterServer, Read);
+    public static StrategyKind Kind { get; } = new(ParameterServer, Strategies.ParameterServer, Read)
+    {
+        FindObstacleToMuon = static _ => "parameter servers, which split the matrices",
+    };
 
     public override bool HasServers => true;
 

@@ -125,17 +125,19 @@ public sealed record JobTuner
         JobTrials trials = Cluster is null
             ? new LocalTrials(tuner, study, spec, metric, data)
             : new ClusterTrials(tuner, study, spec, metric, data);
-        trials.Resolved = spec.Resolved ?? FormatSharedDefaults(first, jobs);
+        trials.Resolved = spec.Resolved ?? FormatSharedDefaults(spec, first, jobs);
         trials.Defaults = SkipDefaults ? null : defaults.CreateTrial();
         trials.AllowsMixedUnits = (problem ?? mixedUnits) is not null;
         return await StudyLoop.RunAsync(study, trials, cancellationToken);
     }
 
     // A network's other values follow from its data as the first trial reads them, and would override another trial's options.
-    private static string? FormatSharedDefaults(TrainOptions first, IEnumerable<TrainOptions> jobs)
+    private static string? FormatSharedDefaults(JobSpec shared, TrainOptions first, IEnumerable<TrainOptions> jobs)
     {
-        if (jobs.All(static job => job.Network is not null)) return RecipeChoice.Format(first);
-        return jobs.All(job => job.Task == first.Task) ? first.Resolved.Format() : null;
+        if (jobs.Any(static job => job.Network is null)) return jobs.All(job => job.Task == first.Task) ? first.Resolved.Format() : null;
+        // A searched rate or optimizer must not select the recipe of the other trials, or of the run with the defaults.
+        JobSpec unsearched = first.Spec with { Optimizer = shared.Optimizer, LearningRate = shared.LearningRate };
+        return RecipeChoice.Format(first with { Spec = unsearched });
     }
 
     // Earlier releases accepted such studies, and they must still resume.

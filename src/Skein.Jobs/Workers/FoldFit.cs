@@ -23,7 +23,7 @@ internal sealed record FoldFit(int Index, CheckpointOptions Saving, bool IsShown
 
     /// <summary>Returns the number of steps in a <see cref="FoldResult.Length"/> of 1: for a network, those of all epochs.</summary>
     public static double UnitOfLength(TrainOptions options) =>
-        options.Network is null ? 1 : options.Epochs * ((options.Data!.Rows + options.BatchSize - 1L) / options.BatchSize);
+        options.Network is null ? 1 : options.CountPlannedSteps(options.Data!.Rows);
 
     /// <summary>Fits the fold's preprocessing and model, and predicts its rows. All ranks of the team call it.</summary>
     /// <param name="job">The worker of the whole job.</param>

@@ -74,6 +74,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
                 DataListing.WriteToRun(options, run);
                 ResolvedJob.ReportUnused(options.Spec, options.Resolved);
                 RecipeChoice.ReportMisfit(options);
+                RecipePreference.Report(options);
             }
 
             if (worker.Folds is { } folds) writer.Write(RunFiles.Folds, folds);

@@ -147,7 +147,9 @@ internal abstract class WorkerFit : IWorkerFit
     {
         TrainOptions options = worker.Options;
         TrainStrategy strategy = worker is { Team: not null, FitWorkers: 1 } ? new SingleTraining() : options.Strategy;
-        nn.Module<Tensor, Tensor> model = options.Data!.CreateModel(options.Model, options.Strategy.Embedding);
+        nn.Module<Tensor, Tensor> model = options.Recipe?.CreateModel is { } initialize
+            ? Workloads.Workload.Seeded(options.Seed, () => initialize(options.Data!.Options.DefersWeights))
+            : options.Data!.CreateModel(options.Model, options.Strategy.Embedding);
         JoinedStrategy? job = null;
         try
         {

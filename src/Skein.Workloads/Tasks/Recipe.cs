@@ -1,3 +1,5 @@
+using static TorchSharp.torch;
+
 namespace Skein.Workloads.Tasks;
 
 /// <summary>How a network trains unless options say otherwise.</summary>
@@ -6,13 +8,25 @@ namespace Skein.Workloads.Tasks;
 /// <param name="Patience">The validations without improvement after which training stops; null if it never does.</param>
 internal sealed record Recipe(Hyperparameters Settings, Func<long, long, double>? Decay, int? Patience)
 {
+    private const double FallingShare = 0.7;
+
     /// <summary>Skein's own schedules, by the names that runs store. A name keeps its curve for good.</summary>
     public static IReadOnlyDictionary<string, Func<long, long, double>?> Decays { get; } = new Dictionary<string, Func<long, long, double>?>
     {
         [ResolvedGroup.None] = null,
         ["cosine"] = Hyperparameters.CosineDecay,
         ["linear"] = DecayLinearly,
+        ["trapezoid"] = Trapezoid,
     };
+
+    /// <summary>The samples after which training ends within its epochs, unless an option sets its length; null for all.</summary>
+    public int? SampleBudget { get; init; }
+
+    /// <summary>Creates the model with initial weights that suit this recipe, deferred if the argument says so; or null.</summary>
+    public Func<bool, nn.Module<Tensor, Tensor>>? CreateModel { get; init; }
+
+    /// <summary>Holds the learning rate, and then lowers it linearly to 0.</summary>
+    public static double Trapezoid(long step, long steps) => Math.Min(1, DecayLinearly(step, steps) / FallingShare);
 
     public static double DecayLinearly(long step, long steps) => Math.Max(0, 1 - ((double)step / steps));
 }

@@ -49,12 +49,15 @@ internal sealed class ResolvedValues
     /// <param name="conditions">The options from which the group's defaults follow. Runs store their digest, so keep their form.</param>
     public ResolvedGroup Open(string name, params IEnumerable<string?> conditions)
     {
-        byte[] hash = SHA256.HashData(Encoding.UTF8.GetBytes(string.Join('\n', conditions.OfType<string>())));
-        string digest = Convert.ToHexStringLower(hash.AsSpan(0, DigestBytes));
+        string digest = ComputeDigest(conditions);
         string key = name + GroupSuffix;
         Record(key, digest, bindsFolds: false);
         return new(this, key, digest);
     }
+
+    /// <summary>Returns a value that a group has stored under these conditions, without opening the group.</summary>
+    public string? Peek(string group, IEnumerable<string?> conditions, string name) =>
+        new ResolvedGroup(this, group + GroupSuffix, ComputeDigest(conditions)).Find(name);
 
     public string? FindStored(string name) => stored.GetValueOrDefault(name);
 
@@ -81,5 +84,11 @@ internal sealed class ResolvedValues
     {
         IEnumerable<string> names = own.Keys.Where(name => includes?.Invoke(name) != false).Order(StringComparer.Ordinal);
         return string.Join(',', names.Select(name => $"{name}={own[name].Text}"));
+    }
+
+    private static string ComputeDigest(IEnumerable<string?> conditions)
+    {
+        byte[] hash = SHA256.HashData(Encoding.UTF8.GetBytes(string.Join('\n', conditions.OfType<string>())));
+        return Convert.ToHexStringLower(hash.AsSpan(0, DigestBytes));
     }
 }

@@ -1,0 +1,59 @@
+using Skein.Data;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>Decides whether a new run takes its workload's <see cref="Workload.PreferredRecipe"/> or the classic one.</summary>
+internal static class RecipePreference
+{
+    // A preferred recipe is tuned for a few large, exact steps of the whole model.
+    private static readonly string[] NeedManySteps =
+        ["--compression", "--partition", "--local-steps", "--functions", "--elastic-batch", "--sparsity", "--quantization-aware", "--lora"];
+
+    /// <summary>Returns the preferred recipe of a job's model; null if it has none.</summary>
+    public static Recipe? Find(TrainOptions job)
+    {
+        // A user's copy of a built-in workload may have other data, models or defaults.
+        bool isCustom = job.Task is NamedTask && !Workload.All.Any(builtIn => builtIn.Name == job.Task.Name);
+        if (isCustom || job.Resolved.IsOfEarlierRelease || job.Spec.InitFrom is not null) return null;
+        return job.Workload.PreferredRecipe?.Invoke(job.Model);
+    }
+
+    /// <summary>Returns whether the job's options and strategy suit the recipe.</summary>
+    public static bool Suits(TrainOptions job, Recipe preferred)
+    {
+        if (job.Spec.Optimizer is { } named) return named == preferred.Settings.Optimizer;
+        return job.Spec.LearningRate is null && FindObstacle(job) is null;
+    }
+
+    /// <summary>Says why a job has not taken the preferred recipe, or that the recipe ends before the job's step limit.</summary>
+    public static void Report(TrainOptions job)
+    {
+        if (job.Network is null || Find(job) is not { } preferred) return;
+        string optimizer = preferred.Settings.Optimizer;
+        if (job.Optimizer == optimizer)
+        {
+            ReportEarlyEnd(job);
+        }
+        else if (job.Spec is { Optimizer: null, LearningRate: null } && FindObstacle(job) is { } obstacle)
+        {
+            NoticeLog.Raise(NoticeCode.OptionEffect,
+                $"this job uses the recipe of --optimizer {job.Optimizer}, because that of {optimizer} does not suit {obstacle}");
+        }
+    }
+
+    private static void ReportEarlyEnd(TrainOptions job)
+    {
+        long steps = job.CountPlannedSteps(job.Data!.Rows);
+        if (job.HasOwnData || job.Spec is not { Epochs: null, MaxSteps: { } limit } || limit <= steps) return;
+        NoticeLog.Raise(NoticeCode.OptionEffect,
+            $"--max-steps is {limit}, but the default recipe ends after {Plural.Count(steps, "step")}: pass --epochs to train longer");
+    }
+
+    private static string? FindObstacle(TrainOptions job)
+    {
+        JobSpec spec = DataParallelTraining.Compresses(job) ? job.Spec : job.Spec with { Compression = null };
+        return job.StrategyKind.FindObstacleToMuon(spec) ?? Array.Find(NeedManySteps, spec.Has);
+    }
+}
