@@ -27,6 +27,19 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
         Assert.Equal(Auc(alone), Auc(resumed), 1e-4);
     }
 
+    [Fact]
+    public async Task A_mesh_divides_the_rows_with_the_losses_and_scores_of_one_worker()
+    {
+        string[] job = [Table, .. "--target y --model mlp --optimizer sgd --max-steps 10 --evaluate-every 5 --strategy mesh".Split(' ')];
+        JsonElement alone = await runs.AgainAsync([.. job, "--mesh", "dp=1"]);
+        JsonElement mesh = await runs.AgainAsync([.. job, "--mesh", "dp=2,pp=2", "--workers", "4"]);
+
+        Assert.DoesNotContain("undivided-rows", $"{mesh}", StringComparison.Ordinal);
+        TrainingResult.AssertSameLosses(alone.Losses(), mesh.Losses());
+        Assert.Equal(alone.GetProperty("test_loss").GetDouble(), mesh.GetProperty("test_loss").GetDouble(), 1e-4);
+        Assert.Equal(Auc(alone), Auc(mesh), 1e-4);
+    }
+
     [Theory]
     [InlineData(2, "")]
     [InlineData(4, "")]
@@ -44,7 +57,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
     [InlineData("local-sgd", true)]
     [InlineData("gossip", true)]
     [InlineData("local-sgd --data-rules 5", false)]
-    [InlineData("ddp --backup-workers 1", false)]
+    [InlineData("ddp --backup-workers 1", true)]
     public async Task Lossy_strategies_learn_a_sorted_table_and_note_if_it_is_undivided(string strategy, bool isDivided)
     {
         JsonElement result = await TrainAsync($"--max-steps 60 --workers 2 --strategy {strategy}");

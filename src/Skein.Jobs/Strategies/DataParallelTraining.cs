@@ -25,8 +25,8 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
 
     public override bool ScoresTogether => backups == 0;
 
-    public override string? WhyUndivided =>
-        backups == 0 ? null : "--backup-workers would never train a slow worker's share: use --balance instead";
+    // Otherwise the share of a worker that is always late would never be trained.
+    public override bool FetchesSamples => backups > 0;
 
     public override bool IsExact => asked.Compression is null;
 

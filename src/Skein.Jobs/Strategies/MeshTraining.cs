@@ -1,5 +1,6 @@
 using System.Globalization;
 using Skein.Training;
+using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -72,9 +73,8 @@ internal sealed class MeshTraining : TrainStrategy
 
     public override bool LeavesOutNonFinite { get; }
 
-    public override string? WhyUndivided => schedule is null && !DividesLayers
-        ? null
-        : "the ranks of pipeline or tensor parallelism compute the same samples: to divide it, use --strategy sharded";
+    // The ranks of one replica compute the same samples.
+    public override bool FetchesSamples => schedule is not null || DividesLayers;
 
     public override bool IsExact => spec.Compression is null;
 
@@ -270,8 +270,10 @@ internal sealed class MeshTraining : TrainStrategy
         TrainOptions asked = worker.Options;
         int count = Math.Max(1, asked.BatchSize / shape[MeshShape.Data] / asked.GradientAccumulation);
         Parameter first = worker.Model.parameters().First();
+        // From one owner, because each would pad its sequences to another length.
+        if (worker.Data.Division is { } division) count = Math.Min(count, division.RangeOf(division.FindOwner(0)).Count);
         long[] indices = [.. Enumerable.Range(0, Math.Min(count, worker.Data.Count)).Select(static index => (long)index)];
-        Tensor features = worker.Data.Gather(indices, first.device).Features;
+        Tensor features = worker.Data.Collect(indices, SharedReading.Of(worker.Group)).Features.to(first.device);
         return features.is_floating_point() && worker.Model is not IFullPrecisionInput ? features.to(first.dtype) : features;
     }
 

@@ -4,6 +4,7 @@ using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Training.Checkpointing;
+using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -24,6 +25,7 @@ internal sealed class NetworkFit : WorkerFit
     private readonly GradualPruning? pruning;
     private readonly RowLoans? loans;
     private readonly WorkerShare share;
+    private readonly HeldOutLinks heldOutLinks;
     private readonly StartingScore? start;
     private readonly long parameterCount;
     private readonly long? trainableCount;
@@ -55,9 +57,10 @@ internal sealed class NetworkFit : WorkerFit
         if (watching is not null && !isOnGpu) objective = objective.Watched(watching.Watch);
         loans = worker.Fold is null ? WorkerBalance.CreateLoans(worker) : null;
         share = new WorkerShare(worker);
+        heldOutLinks = new HeldOutLinks(worker);
         if (Recording.OwnedDirectory is not null) WorkerShare.NoteUndivided(worker);
         bool measuresStart = Splits.BaseComparison is not null && options.Strategy.CanValidate;
-        start = measuresStart ? new(Splits, (rows, token) => Trainer!.Evaluator.Measure(rows, token), AnsweringModel) : null;
+        start = measuresStart ? new(Splits, MeasureStart, AnsweringModel) : null;
         // The guard is last, so that the step that ends the run is recorded.
         ITrainerCallback?[] callbacks = [turns, quantization, pruning, pause, Recording, start, Progress, guard];
         Trainer = new Trainer(worker.Model, job.CreateOptimizer, objective)
@@ -78,7 +81,7 @@ internal sealed class NetworkFit : WorkerFit
             PlannedStep = spec.PlannedStep is { } planned ? TimeSpan.FromSeconds(planned) : null,
             LearningRate = ScheduleSettings.Of(options, Splits.Train.Count),
             MixedPrecision = PrecisionSettings.MixedOf(options.Precision),
-            Validation = ValidationOf(options, Splits, worker.Model),
+            Validation = heldOutLinks.Connect(ValidationOf(options, Splits, worker.Model)),
             StepCompleted = account is null ? null : account.Add,
             Callbacks = [.. callbacks.OfType<ITrainerCallback>()],
         };
@@ -164,7 +167,8 @@ internal sealed class NetworkFit : WorkerFit
 
     public override Task<bool> RunAsync(Supervision supervision, CancellationToken cancellationToken)
     {
-        supervision.Control.AbandonData = share.Abandon;
+        // The ranks of a divided model can only save together, so they wait for each other to the end.
+        if (!Options.Strategy.DividesModel) supervision.Control.AbandonData = share.Abandon;
         return fit.RunAsync(supervision, cancellationToken);
     }
 
@@ -173,7 +177,7 @@ internal sealed class NetworkFit : WorkerFit
     public override async Task<(double? Length, double? Loss)> MeasureFoldAsync(CancellationToken cancellationToken)
     {
         long? bestStep = Report!.Steps != Options.Spec.MaxSteps ? BestStep : null;
-        EvaluationReport test = await Trainer.EvaluateAsync(Splits.Test, cancellationToken);
+        EvaluationReport test = await EvaluateAsync(Splits.Test, cancellationToken);
         return (bestStep / FoldFit.UnitOfLength(Options), test.Loss);
     }
 
@@ -187,17 +191,17 @@ internal sealed class NetworkFit : WorkerFit
         if (isLeftToScoring) Job.Strategy.SynchronizeBuffers();
         bool validates = !isLeftToScoring && Data.Options is { ValidationMetrics: true, ScoredFits: null };
         TrainingData? heldOut = validates ? Splits with { Test = Splits.Validation!.Data } : null;
-        EvaluationReport? validation = heldOut is null ? null : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken);
+        EvaluationReport? validation = heldOut is null ? null : await EvaluateAsync(heldOut.Test, cancellationToken);
         // Otherwise the folds give the test loss.
         if (!isLeftToScoring && (Worker.Folds is null || Splits.Test != Splits.Train))
         {
-            test = heldOut?.Test == Splits.Test ? validation! : await Trainer.EvaluateAsync(Splits.Test, cancellationToken);
+            test = heldOut?.Test == Splits.Test ? validation! : await EvaluateAsync(Splits.Test, cancellationToken);
             guard?.Check(test, Report!.Steps);
             // Scoring gives the loss of weighted rows.
             if (Splits.Target is not { IsWeighted: true }) Recording.Add(test, Trainer.Position.TotalSteps);
         }
 
-        if (Splits.UnseenTest is { } unseen) unseenTest = await Trainer.EvaluateAsync(unseen, cancellationToken);
+        if (Splits.UnseenTest is { } unseen) unseenTest = await EvaluateAsync(unseen, cancellationToken);
         // Before the next collective, so that the other ranks are still there.
         IReadOnlyDictionary<string, double>? own = Evaluate(Splits), ownHeldOut = heldOut is null ? null : Evaluate(heldOut);
         double peak = LanguageUsage.MeasurePeak(Job.Strategy, Options.Workload, Worker.Device);
@@ -248,9 +252,16 @@ internal sealed class NetworkFit : WorkerFit
         pruning?.Dispose();
         loans?.Dispose();
         share.Dispose();
+        heldOutLinks.Dispose();
         start?.Dispose();
         return base.DisposeAsync();
     }
+
+    private Task<EvaluationReport> EvaluateAsync(Dataset<(Tensor Features, Tensor Labels)> split, CancellationToken cancellationToken) =>
+        Trainer.EvaluateAsync(heldOutLinks.Connect(split), cancellationToken);
+
+    private EvaluationReport? MeasureStart(Dataset<(Tensor Features, Tensor Labels)> split, CancellationToken cancellationToken) =>
+        Trainer.Evaluator.Measure(heldOutLinks.Connect(split), cancellationToken);
 
     /// <summary>Loads the model that training started from, and returns its test losses; null if there is none to compare.</summary>
     private async Task<TestLosses?> MeasureStartAgainAsync(NetworkSaving saving)

@@ -32,9 +32,11 @@ internal sealed class FetchedDataset : Dataset<(Tensor Features, Tensor Labels)>
     internal override Exception? DeferredError => source.DeferredError;
 
     /// <summary>Starts to answer the other ranks' requests for this rank's share.</summary>
-    public static SampleLinks Serve(Dataset<(Tensor Features, Tensor Labels)> source, ProcessGroup group) => source is TokenDataset tokens
-        ? new(group, samples => [.. MemoryMarshal.AsBytes(TokenExchange.Pack(tokens, samples).AsSpan())])
-        : new(group, IMovableRows.Of(source).ReadRows);
+    public static SampleLinks Serve(
+        Dataset<(Tensor Features, Tensor Labels)> source, ProcessGroup group, string name = SampleLinks.Training) =>
+        source is TokenDataset tokens
+            ? new(group, samples => [.. MemoryMarshal.AsBytes(TokenExchange.Pack(tokens, samples).AsSpan())], name)
+            : new(group, IMovableRows.Of(source).ReadRows, name);
 
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {

@@ -9,15 +9,17 @@ namespace Skein.Workloads;
 
 /// <summary>
 /// Lets the ranks of a job ask each other for samples at any time, without a collective. A connection carries one request at a time, and
-/// has a thread on the owner, so a long training step delays no answer. A job has at most one instance on each rank. Thread-safe.
+/// has a thread on the owner, so a long training step delays no answer. Thread-safe.
 /// </summary>
 /// <remarks>A message is a 32-bit length and its bytes. A negative length is the complement of that of an error's text.</remarks>
 internal sealed class SampleLinks : IDisposable
 {
-    private const string Name = "samples";
+    public const string Training = "samples";
+
     private const int MostMessageBytes = 1 << 30;
 
     private readonly Job job;
+    private readonly string name;
     private readonly Func<long[], byte[]> read;
     private readonly ConcurrentStack<PeerStream>[] idle;
     private readonly CancellationTokenRegistration onFailure;
@@ -28,13 +30,15 @@ internal sealed class SampleLinks : IDisposable
 
     /// <param name="group">All ranks of the job.</param>
     /// <param name="read">Returns the bytes of samples that this rank owns. Thread-safe.</param>
-    public SampleLinks(ProcessGroup group, Func<long[], byte[]> read)
+    /// <param name="name">Tells a rank's instances apart, one for each dataset.</param>
+    public SampleLinks(ProcessGroup group, Func<long[], byte[]> read, string name = Training)
     {
         job = group.Job;
         this.read = read;
+        this.name = name;
         idle = [.. Enumerable.Range(0, job.WorldSize).Select(static _ => new ConcurrentStack<PeerStream>())];
         onFailure = job.Failed.Register(Close);
-        job.AcceptLinks(Name, (_, stream) => StartServing(stream));
+        job.AcceptLinks(name, (_, stream) => StartServing(stream));
     }
 
     /// <summary>Returns each rank's bytes of the samples that are wanted from it.</summary>
@@ -89,7 +93,7 @@ internal sealed class SampleLinks : IDisposable
 
     private PeerStream Ask(int owner, long[] samples)
     {
-        if (!idle[owner].TryPop(out PeerStream? stream)) stream = Adopt(job.OpenLink(Name, job.Rank, owner, job.Options.Timeout));
+        if (!idle[owner].TryPop(out PeerStream? stream)) stream = Adopt(job.OpenLink(name, job.Rank, owner, job.Options.Timeout));
         Guard(owner, () => Send(stream, MemoryMarshal.AsBytes(samples.AsSpan()), isError: false));
         return stream;
     }
