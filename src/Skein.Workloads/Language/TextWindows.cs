@@ -77,8 +77,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
                 + "pass a part of it, or train without a federation, through skein train or JobRunner");
         }
 
-        (CorpusSplit training, CorpusSplit test, _) = windows.Prepare(files);
-        return new(WindowDataset.Load(training), WindowDataset.Load(test));
+        return windows.Load(files);
     }
 
     /// <summary>Tokenizes and splits the data. Collective.</summary>
@@ -114,21 +113,37 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         }
     }
 
-    private PreparedWindows Prepare(CorpusFiles files)
+    // Data in memory reports no audit, which would take most of the time.
+    private WorkloadData Load(CorpusFiles files)
     {
-        SplitRequest request = PlanSplit();
-        List<Notice> notices = request.Notices;
+        CutText cut = OpenAndCut(files, PlanSplit());
+        bool isLarge = cut.Sources.Training.Bytes > options.MostSmallBytes;
+        CorpusSplit training = cut.Training.Place(scored: null, isLarge, options);
+        CorpusSplit test = cut.Test.Place(cut.Test.Sample(null), isLarge, options);
+        return new(WindowDataset.Load(training), WindowDataset.Load(test));
+    }
+
+    private CutText OpenAndCut(CorpusFiles files, SplitRequest request)
+    {
         var sources = CorpusSources.Choose(files, job.TestData is { } path ? Find(path) : null, request);
-        files = sources.Training;
-        notices.AddRange(files.NoteUnusedOptions(job.Given, sources.Test));
-        PlainText text = Open(files, notices);
-        PlainText testText = sources.Test is null ? text : Open(sources.Test, notices);
+        request.Notices.AddRange(sources.Training.NoteUnusedOptions(job.Given, sources.Test));
+        PlainText text = Open(sources.Training, request.Notices);
+        PlainText testText = sources.Test is null ? text : Open(sources.Test, request.Notices);
         TextSides sides = Split(text, sources, request);
         TokenWindows training = Cut(sides.Training);
         TokenWindows test = Cut(sides.Test ?? TextSelection.OfAll(testText.Corpus));
         double heldOut = sources.Test is null ? job.ValidationSplit ?? HoldOut.DefaultShare : 0;
         CheckLength(test.Text.Length, testText, sources.Test is null ? heldOut : 1, "test");
         CheckLength(training.Text.Length, text, 1 - heldOut, "training");
+        return new(sources, text, testText, sides, training, test);
+    }
+
+    private PreparedWindows Prepare(CorpusFiles files)
+    {
+        SplitRequest request = PlanSplit();
+        List<Notice> notices = request.Notices;
+        var (sources, text, testText, sides, training, test) = OpenAndCut(files, request);
+        files = sources.Training;
         (SplitAudit audit, TextSelection? unseen) = TextOverlap.Audit(text, testText, test.Text, request);
 
         bool isLarge = files.Bytes > options.MostSmallBytes;
@@ -256,4 +271,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         IReadOnlyList<int> tokens = tokenizer.Encode(text);
         return tokens as int[] ?? [.. tokens];
     }
+
+    private sealed record CutText(
+        CorpusSources Sources, PlainText Text, PlainText TestText, TextSides Sides, TokenWindows Training, TokenWindows Test);
 }

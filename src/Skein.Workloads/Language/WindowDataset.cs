@@ -60,6 +60,9 @@ internal sealed class WindowDataset(CorpusSplit split) : TokenDataset(split)
 
     protected override EpochOrder? ShuffleSmall(long seed, int epoch) => null;
 
-    private static void Read(CorpusSplit windows, long window, Span<long> tokens) =>
-        System.Numerics.Tensors.TensorPrimitives.ConvertTruncating<int, long>(windows.Corpus.Read(windows.RangesOf(window)[0]), tokens);
+    private static void Read(CorpusSplit windows, long window, Span<long> tokens)
+    {
+        int[] values = windows.Corpus.Read(windows.RangesOf(window)[0]);
+        for (int at = 0; at < values.Length; at++) tokens[at] = values[at];
+    }
 }

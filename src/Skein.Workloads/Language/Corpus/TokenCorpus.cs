@@ -1,4 +1,5 @@
-using System.Numerics.Tensors;
+using System.Numerics;
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Data;
 using Skein.Training.Checkpointing;
@@ -96,8 +97,8 @@ internal sealed class TokenCorpus : TokenSource
             Span<byte> bytes = buffer[..(count * width)];
             Span<ushort> pairs = MemoryMarshal.Cast<byte, ushort>(bytes);
             store.Read(segments[at], (int)(start - starts[at]) * width, bytes);
-            if (width == sizeof(byte)) TensorPrimitives.ConvertTruncating<byte, int>(bytes, values);
-            else if (width == sizeof(ushort)) TensorPrimitives.ConvertTruncating<ushort, int>(pairs, values);
+            if (width == sizeof(byte)) Widen<byte>(bytes, values);
+            else if (width == sizeof(ushort)) Widen<ushort>(pairs, values);
             else bytes.CopyTo(MemoryMarshal.AsBytes(values));
             start += count;
             values = values[count..];
@@ -120,6 +121,14 @@ internal sealed class TokenCorpus : TokenSource
                 start += record.Length + (hasLabels ? 1 : 0);
             }
         }
+    }
+
+    // TensorPrimitives would stay unoptimized throughout a job's start, and take several times as long.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private static void Widen<T>(ReadOnlySpan<T> stored, Span<int> values)
+        where T : IBinaryInteger<T>
+    {
+        for (int at = 0; at < stored.Length; at++) values[at] = int.CreateTruncating(stored[at]);
     }
 
     private int FindSegment(long position)
