@@ -1,4 +1,5 @@
 using System.Numerics;
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 
 namespace Skein.ParameterServer;
@@ -10,6 +11,7 @@ internal static class Finite
     private const int Infinity = 0x7F80_0000;
 
     /// <summary>Tells whether no value is infinite or not a number, at the speed of memory.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public static bool All(ReadOnlySpan<float> values)
     {
         // Without the sign, infinity and NaNs are the integers from Infinity up.

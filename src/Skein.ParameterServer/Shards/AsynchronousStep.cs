@@ -1,3 +1,4 @@
+using System.Numerics.Tensors;
 using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Shards;
@@ -38,7 +39,8 @@ internal sealed class AsynchronousStep(ShardModel model, ShardGradients gradient
     {
         if (sum is null) return;
         gradients.MergeRows(rows, sum);
-        Normalize(sum);
+        gradients.Divide(sum, (float)weight);
+        Clip(sum);
         model.Apply(sum, rateSum / pushes);
         Reset();
     }
@@ -59,17 +61,16 @@ internal sealed class AsynchronousStep(ShardModel model, ShardGradients gradient
 
     private void Preview()
     {
-        StagedPush mean = gradients.RentEmpty();
-        gradients.AddDense(sum!, mean);
+        StagedPush mean = gradients.RentMean(sum!, (float)weight);
         if (clipping.LimitsNorm) gradients.MergeRows(rows, mean);
-        Normalize(mean);
+        foreach (SparseGradient merged in mean.Sparse) TensorPrimitives.Divide(merged.Rows, (float)weight, merged.Rows);
+        Clip(mean);
         model.Preview(mean, rateSum / pushes);
         mean.Release();
     }
 
-    private void Normalize(StagedPush gradient)
+    private void Clip(StagedPush gradient)
     {
-        gradients.Divide(gradient, (float)weight);
         gradients.Clamp(gradient, (float)clipping.MaxValue);
         if (!clipping.LimitsNorm) return;
         // Shards group the pushes differently and cannot wait for each other, so each assumes the share that it has of the pushes' norms.

@@ -1,4 +1,6 @@
+using System.Numerics;
 using System.Numerics.Tensors;
+using System.Runtime.CompilerServices;
 
 namespace Skein.ParameterServer.Shards;
 
@@ -27,10 +29,23 @@ internal sealed class ShardGradients(ShardLayout layout, StagingPool pool)
             Span<float> total = sum.Dense(start, length);
             start += length;
             if (!push.HasSlice(i)) continue;
-            if (sum.HasSlice(i)) TensorPrimitives.Add(total, gradient, total);
+            if (sum.HasSlice(i)) OptimizerKernel.Update(default(Addition), total, gradient);
             else gradient.CopyTo(total);
             sum.Present[i] = 1;
         }
+    }
+
+    /// <summary>Returns the dense slices of a sum divided by its weight, as a gradient that the caller releases.</summary>
+    public StagedPush RentMean(StagedPush sum, float weight)
+    {
+        StagedPush mean = pool.Rent();
+        mean.Present = [.. sum.Present];
+        foreach ((long start, int length) in layout.Places(sum.Present))
+        {
+            OptimizerKernel.Update(new Quotient(weight), mean.Dense(start, length), sum.Dense(start, length));
+        }
+
+        return mean;
     }
 
     /// <summary>Gives a sum without rows a copy of <paramref name="parts"/> in which each row occurs once.</summary>
@@ -48,7 +63,7 @@ internal sealed class ShardGradients(ShardLayout layout, StagingPool pool)
 
     public void Divide(StagedPush gradient, float divisor)
     {
-        if (divisor != 1) Change(gradient, divisor, static (values, by) => TensorPrimitives.Divide(values, by, values));
+        if (divisor != 1) Change(gradient, divisor, static (values, by) => OptimizerKernel.Update(new Quotient(by), values, values));
     }
 
     public void Scale(StagedPush gradient, float factor)
@@ -86,5 +101,28 @@ internal sealed class ShardGradients(ShardLayout layout, StagingPool pool)
     {
         foreach ((long start, int length) in layout.Places(gradient.Present)) change(gradient.Dense(start, length), operand);
         foreach (SparseGradient sparse in gradient.Sparse) change(sparse.Rows, operand);
+    }
+
+    // Every push needs these two, and TensorPrimitives would run unoptimized for a job's first thousand.
+    private readonly struct Addition : IUpdateFormula<float>
+    {
+        public static int StateVectors => 0;
+
+        [MethodImpl(MethodImplOptions.AggressiveInlining)]
+        public void Update(
+            ref Vector<float> parameter, Vector<float> gradient, ref Vector<float> first, ref Vector<float> second,
+            ref Vector<float> third) => parameter += gradient;
+    }
+
+    private readonly struct Quotient(float divisor) : IUpdateFormula<float>
+    {
+        private readonly Vector<float> divisors = new(divisor);
+
+        public static int StateVectors => 0;
+
+        [MethodImpl(MethodImplOptions.AggressiveInlining)]
+        public void Update(
+            ref Vector<float> parameter, Vector<float> gradient, ref Vector<float> first, ref Vector<float> second,
+            ref Vector<float> third) => parameter = gradient / divisors;
     }
 }
