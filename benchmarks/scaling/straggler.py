@@ -1,8 +1,8 @@
 """Times asynchronous parameter servers against `ddp --balance false` on four slow emulated hosts, one at a quarter of the speed.
 
-Both train on the same samples, and the report gives the quality that each reaches. Equal shares run at the slow host's pace, so the ideal
-ratio is 4 * 0.25 / 3.25 = 0.31. Both also wait for the slow host to start, so the report has the ratio of the training phases beside that
-of the whole commands. Needs root, iproute2, cgroup v1 and an idle machine.
+Both train on the same samples with the same optimizer, whose rate decays to zero, and the report gives the quality that each reaches. Equal
+shares run at the slow host's pace, so the ideal ratio is 4 * 0.25 / 3.25 = 0.31. Both also wait for the slow host to start, so the report
+has the ratio of the training phases beside that of the whole commands. Needs root, iproute2, cgroup v1 and an idle machine.
 """
 
 import argparse
@@ -19,6 +19,7 @@ HOSTS = 4
 CORE_SHARE = 0.5
 SLOW_SPEED = 0.25
 MEGABITS = 10_000
+WARMUP_SHARE = 0.2
 # The options of skein launch, and those of skein train.
 CASES = {
     "ddp": ("", "--strategy ddp --balance false"),
@@ -28,7 +29,9 @@ CASES = {
 
 def measure(options: argparse.Namespace, case: str, seed: int) -> Measurement:
     launcher_flags, train_flags = (flags.format(optimizer=options.optimizer).split() for flags in CASES[case])
-    train = [*options.skein, "train", *options.job, "--max-steps", str(options.steps), "--seed", str(seed), *train_flags]
+    schedule = f"--lr-schedule linear --warmup-steps {int(WARMUP_SHARE * options.steps)} --decay-steps {options.steps}"
+    recipe = f"--optimizer {options.optimizer} {schedule} --max-steps {options.steps} --seed {seed}".split()
+    train = [*options.skein, "train", *options.job, *recipe, *train_flags]
     with create_hosts(HOSTS, CORE_SHARE, MEGABITS, SLOW_SPEED) as hosts:
         return run_job(hosts, lambda index, run: launch(options.skein, train, hosts, index, run, None, launcher_flags))
 
@@ -42,7 +45,7 @@ def describe(runs: list[Measurement]) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--job", type=shlex.split, default="fashion-mnist --model cnn --epochs 10", help="the data and its options")
-    parser.add_argument("--optimizer", default="momentum", help="the job's optimizer, which the launcher's servers must run")
+    parser.add_argument("--optimizer", default="momentum", help="the optimizer of both cases, which servers must support")
     parser.add_argument("--steps", type=int, default=500)
     parser.add_argument("--seeds", type=int, nargs="+", default=[0, 1, 2])
     parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")], help="another build, such as the installed tool")
