@@ -1,3 +1,8 @@
+using System.CommandLine;
+using Skein.Cli.Launch;
+using Skein.Cli.Servers;
+using Skein.ParameterServer;
+
 namespace Skein.Cli.Tests;
 
 /// <summary>What does not fit of a job with parameter servers is one line that names it, before anything is started.</summary>
@@ -80,4 +85,24 @@ public sealed class ParameterServerUsageTests
             output.Where(line => line.StartsWith("  7.weight ", StringComparison.Ordinal)));
         Assert.DoesNotContain("", output);
     }
+
+    [Theory]
+    [InlineData("-n 4 --consistency async", false, true)]
+    [InlineData("-n 4 --consistency ssp:2 --step-every-push", true, false)]
+    [InlineData("-n 4 --consistency async --step-every-push false", false, false)]
+    [InlineData("-n 1 --consistency async", false, false)]
+    [InlineData("-n 4", false, false)]
+    public void A_launched_program_is_told_of_the_step_rule_unless_it_chooses_one(string options, bool stepsEveryPush, bool isTold)
+    {
+        ParseResult parsed = InProcess.Root.Parse($"launch --servers 1 {options} -- program");
+
+        JobSettings settings = LaunchCommand.ReadOptions(parsed).Servers!.Settings;
+
+        Assert.Equal(stepsEveryPush, settings.StepsEveryPush);
+        Assert.Equal(isTold, ServerSyntax.DescribeStepRule(parsed, settings) is not null);
+    }
+
+    [Fact]
+    public Task Synchronous_servers_cannot_step_on_every_push() => InProcess.RefusesAsync(
+        "--step-every-push needs --consistency…", "launch", "-n", "2", "--servers", "1", "--step-every-push", "--", "program");
 }

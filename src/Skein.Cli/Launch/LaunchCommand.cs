@@ -129,7 +129,7 @@ internal static class LaunchCommand
         var settings = LauncherEnvironment.Read(
             name => name.StartsWith("SKEIN_", StringComparison.Ordinal) ? Environment.GetEnvironmentVariable(name) : null);
         var timeout = settings.Timeout;
-        var servers = ReadServers(parsed, nodes * processes, timeout, settings.Secret is not null);
+        var servers = ReadServers(parsed, program, nodes * processes, timeout, settings.Secret is not null);
         var directory = parsed.GetValue(CommonOptions.RunDirectory);
         var faults = LaunchSettings.ReadFaults(spec, nodes * processes);
         if (faults is not null && directory is null)
@@ -201,7 +201,7 @@ internal static class LaunchCommand
 
     internal static PortRange? ReadPorts(ParseResult parsed) => parsed.GetValue(Ports) is { } range ? PortRange.Parse(range) : null;
 
-    private static ServerLaunch? ReadServers(ParseResult parsed, int ranks, TimeSpan timeout, bool canBeJoined)
+    private static ServerLaunch? ReadServers(ParseResult parsed, string[] program, int ranks, TimeSpan timeout, bool canBeJoined)
     {
         string[] given = [.. ServerSyntax.Own.Where(parsed.IsWritten).Select(static option => option.Name)];
         if (!given.Contains(ServerSyntax.ServersName))
@@ -227,6 +227,8 @@ internal static class LaunchCommand
         };
         return options.ToLaunch(ThisCommand.Prefix(), settings, coordinator =>
         {
+            // The recipes of skein train already suit the servers.
+            if (!NodeCommand.RunsTraining(program) && ServerSyntax.DescribeStepRule(parsed, settings) is { } note) Messages.Inform(note);
             if (!settings.Elastic || !canBeJoined) return;
             Console.Error.WriteLine(
                 $"to add workers, start them with the same SKEIN_JOB_SECRET and {CoordinatorClient.AddressVariable}={coordinator}");

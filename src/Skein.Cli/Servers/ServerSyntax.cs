@@ -1,4 +1,5 @@
 using System.CommandLine;
+using Skein.ParameterServer;
 
 namespace Skein.Cli.Servers;
 
@@ -8,12 +9,25 @@ internal static class ServerSyntax
     /// <summary>The name of the option for the number of servers.</summary>
     public const string ServersName = "--servers";
 
+    private static readonly Option<bool> StepEveryPush = NewOption.Flag(
+        "--step-every-push",
+        "With ssp or async, step the optimizer on every push instead of once per global batch; this needs a lower learning rate");
+
     /// <summary>The options that apply only to jobs with servers.</summary>
-    public static IReadOnlyList<Option> Own { get; } = JobFlags.Named(ShardServerOptions.Options);
+    public static IReadOnlyList<Option> Own { get; } = [.. JobFlags.Named(ShardServerOptions.Options), StepEveryPush];
 
     /// <summary>All options that <see cref="Read"/> reads.</summary>
     public static IEnumerable<Option> All => [.. Own, JobFlags.Get("--allow-non-finite")];
 
     /// <summary>Returns the options as they were written, unchecked.</summary>
-    public static ShardServerOptions Read(ParseResult parsed) => ShardServerOptions.Of(JobFlags.Read(parsed));
+    public static ShardServerOptions Read(ParseResult parsed) =>
+        ShardServerOptions.Of(JobFlags.Read(parsed)) with { StepsEveryPush = parsed.GetValue(StepEveryPush) };
+
+    /// <summary>Returns a note for programs that were written when servers stepped on every push; null if they are unaffected.</summary>
+    public static string? DescribeStepRule(ParseResult parsed, JobSettings job)
+    {
+        if (parsed.IsWritten(StepEveryPush) || job.Workers == 1 || Consistency.Parse(job.Consistency).Synchronous) return null;
+        return $"note: the servers step once per {job.Workers} pushes, so use one process's learning rate; if your program divides it by "
+            + $"the workers, pass {StepEveryPush.Name} ({StepEveryPush.Name} false hides this note)";
+    }
 }

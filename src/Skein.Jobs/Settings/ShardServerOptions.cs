@@ -37,6 +37,9 @@ public sealed record ShardServerOptions
     /// <summary>Whether <c>--balance</c> is false, and not merely left out.</summary>
     internal bool EqualShares { get; init; }
 
+    /// <inheritdoc cref="JobSettings.StepsEveryPush"/>
+    internal bool StepsEveryPush { get; init; }
+
     /// <summary>The number of consecutive workers that push as one, 1 or more; it divides the number of workers.</summary>
     public int Aggregate { get; init; } = 1;
 
@@ -115,6 +118,11 @@ public sealed record ShardServerOptions
                 throw new UsageException("--staleness-weighting needs --consistency ssp:BOUND or async: with bsp no gradient is stale");
             }
 
+            if (StepsEveryPush)
+            {
+                throw new UsageException("--step-every-push needs --consistency ssp:BOUND or async: with bsp a step has all pushes");
+            }
+
             if (DelayCompensation > 0)
             {
                 throw new UsageException("--delay-compensation needs --consistency ssp:BOUND or async: with bsp no gradient is delayed");
@@ -154,6 +162,7 @@ public sealed record ShardServerOptions
             DelayCompensation = DelayCompensation,
             Elastic = Balance,
             EqualShares = EqualShares,
+            StepsEveryPush = StepsEveryPush,
             AllowNonFinite = AllowNonFinite,
             Compression = ReadCompression(),
             Seed = seed,
