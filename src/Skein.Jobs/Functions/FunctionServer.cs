@@ -36,6 +36,7 @@ public static class FunctionServer
         builder.Services.Configure<HostOptions>(static host => host.ShutdownTimeout = StopTimeout);
         using var worker = new FunctionWorker();
         await using WebApplication application = builder.Build();
+        application.Lifetime.ApplicationStopping.Register(worker.Stop);
         application.Run(async context =>
         {
             InvocationResult result = await AnswerAsync(context, secret, worker);

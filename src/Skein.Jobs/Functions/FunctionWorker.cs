@@ -21,6 +21,7 @@ internal sealed class FunctionWorker : IDisposable
     private readonly SemaphoreSlim turn = new(1);
     private LoadedJob? last;
     private TemporaryDirectory? baseCopy;
+    private volatile bool isStopping;
 
     /// <summary>Answers an authenticated request. A failure is an answer too.</summary>
     /// <param name="body">The request, as JSON.</param>
@@ -52,6 +53,9 @@ internal sealed class FunctionWorker : IDisposable
         }
     }
 
+    /// <summary>Makes every invocation save and answer after its next step, because this instance is about to end.</summary>
+    public void Stop() => isStopping = true;
+
     public void Dispose()
     {
         Unload();
@@ -70,7 +74,10 @@ internal sealed class FunctionWorker : IDisposable
             throw new InvalidDataException($"the request is for worker {request.Worker}, but the job has {job.Options.WorldSize}");
         }
 
-        using var invocation = new InvocationTraining(request, new RoundFiles(job.Storage, request.JobId), timeLeft);
+        var files = new RoundFiles(job.Storage, request.JobId);
+        using var stop = new StopRequest();
+        _ = stop.WatchAsync(files, request.Until);
+        using var invocation = new InvocationTraining(request, files, () => isStopping || stop.HasArrived ? TimeSpan.MinValue : timeLeft());
         await using NetworkFit training =
             await NetworkFit.JoinAsync(new(job.Options with { Strategy = invocation }, new(), null, CPU), cancellationToken);
         TrainingReport report = await training.Trainer.FitAsync(training.Worker.Data, job.Options.Epochs, cancellationToken);

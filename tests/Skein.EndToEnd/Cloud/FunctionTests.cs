@@ -98,6 +98,42 @@ public sealed class FunctionTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Unix")]
+    public async Task SIGTERM_in_the_first_and_a_later_round_loses_no_step_that_a_function_has_taken()
+    {
+        string[] job = "digits --optimizer adam --outer diloco --local-steps 8 --fragments 2 --max-steps 14".Split(' ');
+        JsonElement expected = await runs.OnceAsync([.. job, "--strategy", "local-sgd", "--workers", "2"]);
+        await using var function = SkeinProcess.Start([Secret, ("PORT", "0")], "function");
+        using var client = new FunctionClient(await AddressAsync(function), JobSecret.FromHex(Secret.Item2!), null);
+        var files = new Training.Checkpointing.FolderStorage(PathOf("storage"));
+        var stepsOfFirst = new ConcurrentQueue<int>();
+        SkeinProcess? driver = null;
+        await using LoopbackFunction platform = await LoopbackFunction.StartAsync(async (request, hungUp) =>
+        {
+            if (request is { Worker: 0, From.Step: 0 or 8 })
+            {
+                driver!.Signal(SkeinProcess.Terminate);
+                var round = new RoundFiles(files, request.JobId);
+                while (!round.IsStopRequested(request.Until)) await Task.Delay(20, hungUp);
+            }
+
+            InvocationResult result = await client.SendAsync(request, hungUp);
+            if (request.Worker == 0) stepsOfFirst.Enqueue(result.Steps);
+            return result;
+        });
+        job = [.. job, "--functions", $"{platform.Url}", "--storage", PathOf("storage"), "--resume", "--grace", "120"];
+
+        for (int stop = 0; stop < 2; stop++)
+        {
+            await using (driver = Start(job, "run")) Assert.True(await driver.ExitAsync() == 75, string.Join('\n', driver.Errors));
+        }
+
+        AssertSameModel(expected, await TrainAsync(job, "run"));
+        // Rounds have four steps, and a stopped invocation takes one.
+        Assert.Equal([1, 3, 4, 1, 3, 2], stepsOfFirst);
+    }
+
+    [Fact]
     public async Task A_job_that_the_function_refuses_leaves_no_file()
     {
         await using LoopbackFunction platform =

@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Training;
 using Skein.Training.Checkpointing;
@@ -28,6 +27,7 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
     private Trainer trainer = null!;
     private Invocation template = null!;
     private RoundFiles files = null!;
+    private RoundRunner runner = null!;
     private bool hasStoredInputs;
     private long jobId, writerId, savedStep;
     private int savedWorkers, checkpoints;
@@ -63,15 +63,18 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
     public void OnFitStart(FitContext fit)
     {
         savedStep = fit.Position.TotalSteps;
-        if (savedStep > 0 && savedWorkers != Workers)
+        // A job that was stopped in its first round has a checkpoint of step 0.
+        bool isNew = savedStep == 0 && jobId == 0;
+        if (!isNew && savedWorkers != Workers)
         {
             throw new UsageException(savedWorkers == 0
                 ? "the checkpoint is from a job on processes, so it has no workers in --storage: resume it without --functions"
                 : $"--workers is {Workers}, but the job began with {savedWorkers} functions: resume it with --workers {savedWorkers}");
         }
 
-        if (savedStep == 0) jobId = ownId;
+        if (isNew) jobId = ownId;
         files = new RoundFiles(settings.Storage, jobId);
+        runner = new RoundRunner(invoker, files, trainer.Core.Control, worker.Options.Checkpoints.Grace);
         template = new Invocation
         {
             Job = worker.Options.ToRecord(worker.Options.RunDirectory!).ToJson(),
@@ -83,19 +86,20 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
             JobId = jobId,
             Seconds = settings.TimeLimit.TotalSeconds,
         };
-        if (savedStep == 0) TentativeStatus.Run(worker.Options.Status.File, () => RunFirstRound(fit));
+        if (isNew) TentativeStatus.Run(worker.Options.Status.File, () => RunFirstRound(fit));
     }
 
     public void OnStepStart(FitContext fit)
     {
-        if (Strategy.IsBetweenRounds) RunRound(fit);
+        if (Strategy.IsBetweenRounds && !TryRunRound(fit)) throw new RoundCanceledException(savedStep);
     }
 
     // Checkpoints are synchronous. The previous one stays usable in case this one is damaged.
     public void OnCheckpoint(FitContext fit, long totalSteps)
     {
         if (trainer.CheckpointsWritten == checkpoints) return;
-        files.KeepOnly(savedStep, totalSteps);
+        // The files of a stopped first round are ahead of its checkpoint.
+        if (totalSteps > savedStep) files.KeepOnly(savedStep, totalSteps);
         (savedStep, checkpoints) = (totalSteps, trainer.CheckpointsWritten);
     }
 
@@ -125,7 +129,8 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
         string? created = settings.Storage is FolderStorage { Name: var folder } && !Directory.Exists(folder) ? folder : null;
         try
         {
-            RunRound(fit);
+            // The trainer then saves the checkpoint that leads a resumed job to the round.
+            if (!TryRunRound(fit)) ((FitState)fit).End = FitEnd.Cancellation;
         }
         catch
         {
@@ -153,35 +158,27 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
         hasStoredInputs = true;
     }
 
-    private void RunRound(FitContext fit)
+    /// <summary>Returns false if the round was stopped, and its progress is stored.</summary>
+    private bool TryRunRound(FitContext fit)
     {
         if (!hasStoredInputs) StoreInputs();
         long start = Stopwatch.GetTimestamp(), step = fit.Position.TotalSteps;
         bool isSynchronized = Strategy.Synchronized.Any();
         if (isSynchronized) files.Write(RoundFiles.Synchronized(new(step, ownId)), Strategy.Synchronized);
-        Invocation round = template with
+        Invocation request = template with
         {
             From = new(step, writerId),
             Until = new(step + StepsOfRound(fit), ownId),
             IsSynchronized = isSynchronized,
         };
-        var shares = new Share[Workers];
-        try
-        {
-            var parallel = new ParallelOptions { MaxDegreeOfParallelism = Workers, CancellationToken = cancellationToken };
-            Parallel.ForAsync(
-                0, Workers, parallel, async (rank, token) => shares[rank] = await TrainAsync(round with { Worker = rank }, token)).Block();
-        }
-        catch (OperationCanceledException) when (savedStep > 0)
-        {
-            throw new RoundCanceledException(savedStep);
-        }
+        if (runner.RunAsync(request, Workers, cancellationToken).Block() is not { } round) return false;
 
-        writerId = ownId;
+        writerId = round.Request.Until.Driver;
         // Processes would all be held until the slowest had finished.
-        processSeconds += Workers * shares.Max(static share => share.TrainingSeconds);
-        Strategy.BeginRound(shares[0].Outcomes, Stopwatch.GetElapsedTime(start));
+        processSeconds += Workers * round.Workers.Max(static share => share.TrainingSeconds);
+        Strategy.BeginRound(round.ListOutcomes(), Stopwatch.GetElapsedTime(start));
         trainer.RequestCheckpoint();
+        return true;
     }
 
     /// <summary>A round ends at the next synchronization, or earlier if the trainer needs the model.</summary>
@@ -200,22 +197,4 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
 
         return steps;
     }
-
-    /// <summary>Takes one worker through a round, in as many invocations as the time limit requires.</summary>
-    private async Task<Share> TrainAsync(Invocation request, CancellationToken token)
-    {
-        var share = new Share([], 0);
-        while (request.From.Step < request.Until.Step)
-        {
-            InvocationResult result = await invoker.InvokeAsync(request, token);
-            float[] numbers = MemoryMarshal.Cast<byte, float>(result.Outcomes)[..(2 * result.Steps)].ToArray();
-            share.Outcomes.AddRange(numbers.Chunk(2).Select(static pair => new StepOutcome(pair[0], false, pair[1])));
-            share = share with { TrainingSeconds = share.TrainingSeconds + result.TrainingSeconds };
-            request = request with { From = new(request.From.Step + result.Steps, ownId), IsSynchronized = false };
-        }
-
-        return share;
-    }
-
-    private sealed record Share(List<StepOutcome> Outcomes, double TrainingSeconds);
 }

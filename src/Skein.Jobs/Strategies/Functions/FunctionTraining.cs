@@ -21,7 +21,7 @@ internal sealed class FunctionTraining(FunctionSettings settings, LocalSgdOption
     }
 }
 
-/// <summary>A signal arrived while functions were training a round, which is abandoned.</summary>
+/// <summary>SIGTERM arrived during a round, whose <see cref="RoundProgress"/> is stored.</summary>
 /// <param name="savedStep">The step of the driver's latest checkpoint.</param>
 internal sealed class RoundCanceledException(long savedStep) : OperationCanceledException
 {

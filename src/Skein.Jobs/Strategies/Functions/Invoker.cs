@@ -31,6 +31,7 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
     private long mostSteps;
     private long lastSuccess;
     private int unanswered;
+    private volatile bool isStopping;
 
     /// <summary>The pause after the first failure. It doubles, up to fifty times this.</summary>
     public TimeSpan FirstPause { get; init; } = TimeSpan.FromMilliseconds(100);
@@ -49,6 +50,9 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
 
     private int AttemptLimit => client.HasAnswered ? MostAttempts : MostAttemptsUnanswered;
 
+    /// <summary>Lets invocations fail once none of their attempts is running, because a new one would have no time to train.</summary>
+    public void StopRetrying() => isStopping = true;
+
     /// <summary>Returns the first successful result.</summary>
     /// <exception cref="UsageException">The function refused the invocation.</exception>
     /// <exception cref="IOException">Every attempt failed.</exception>
@@ -61,13 +65,15 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
         try
         {
             return await new Retry(FirstPause, 50 * FirstPause).RunAsync(
-                AnswerAsync, (error, _) => error is IOException && attempts - queued < AttemptLimit, cancellationToken);
+                AnswerAsync, (error, _) => error is IOException && MayRetry(), cancellationToken);
         }
         finally
         {
             await abandon.CancelAsync();
             await ((Task)Task.WhenAll(running)).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         }
+
+        bool MayRetry() => attempts - queued < AttemptLimit && (!isStopping || running.Count > 0);
 
         async Task<InvocationResult> AnswerAsync()
         {

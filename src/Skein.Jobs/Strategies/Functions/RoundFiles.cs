@@ -1,4 +1,5 @@
 using System.Globalization;
+using System.Text.Json;
 using Skein.Collectives.Files;
 using Skein.Core;
 using Skein.Training.Checkpointing;
@@ -13,6 +14,8 @@ namespace Skein.Jobs.Functions;
 internal sealed class RoundFiles(CheckpointStorage storage, long jobId)
 {
     private const string StepPrefix = "step-", BasePrefix = "base-";
+    private const string Stop = "stop", Progress = "progress.json";
+    private const int LargestProgress = 4 * Invocation.SizeLimit;
 
     // A read ends with its file.
     private const long WholeFile = 1L << 42;
@@ -20,13 +23,13 @@ internal sealed class RoundFiles(CheckpointStorage storage, long jobId)
     private readonly string folder = $"job-{jobId:x12}";
 
     /// <summary>Returns the name of the parameters that the driver has synchronized.</summary>
-    public static string Synchronized(StateKey key) => NameOf(key, "synchronized");
+    public static string Synchronized(StateKey key) => NameOf(key, "synchronized.safetensors");
 
     /// <summary>Returns the name of a worker's trainable parameters and buffers.</summary>
-    public static string Model(StateKey key, int worker) => NameOf(key, $"worker-{worker}.model");
+    public static string Model(StateKey key, int worker) => NameOf(key, $"worker-{worker}.model.safetensors");
 
     /// <summary>Returns the name of a worker's optimizer state, position and random generator.</summary>
-    public static string Optimizer(StateKey key, int worker) => NameOf(key, $"worker-{worker}.optimizer");
+    public static string Optimizer(StateKey key, int worker) => NameOf(key, $"worker-{worker}.optimizer.safetensors");
 
     public void Write(string name, IEnumerable<(string Name, Tensor Value)> tensors)
     {
@@ -51,12 +54,42 @@ internal sealed class RoundFiles(CheckpointStorage storage, long jobId)
     public void WriteListing(byte[] content) => storage.Write(folder, DataListing.FileName, new MemoryStream(content));
 
     /// <exception cref="FileNotFoundException">The storage does not have the list.</exception>
-    public byte[] ReadListing()
+    public byte[] ReadListing() => ReadBytes(DataListing.FileName, DataListing.LargestFile);
+
+    /// <summary>Asks a round's invocations to save and answer. No platform lets a second request reach a running one.</summary>
+    public void RequestStop(StateKey until) => storage.Write(folder, NameOf(until, Stop), new MemoryStream([1]));
+
+    public void WithdrawStop(StateKey until) => storage.Delete(folder, [NameOf(until, Stop)]);
+
+    public bool IsStopRequested(StateKey until)
     {
-        using var temporary = new TemporaryDirectory("skein-round-");
-        string path = temporary.PathOf(DataListing.FileName);
-        Download(DataListing.FileName, path);
-        return BoundedFile.ReadAllBytes(path, DataListing.LargestFile);
+        try
+        {
+            storage.Read(folder, NameOf(until, Stop), 0, stackalloc byte[1]);
+            return true;
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            // S3 answers 403 for a missing key unless the whole bucket may be listed.
+            return false;
+        }
+    }
+
+    public void WriteProgress(RoundProgress round)
+    {
+        using var content = new MemoryStream(JsonSerializer.SerializeToUtf8Bytes(round, Invocation.Json));
+        storage.Write(folder, NameOf(round.Request.From, Progress), content);
+    }
+
+    /// <summary>Returns the stopped round that began at a state; null if there is none, or if its files are gone.</summary>
+    public RoundProgress? FindProgress(StateKey from)
+    {
+        IReadOnlyDictionary<string, long> stored = storage.Files(folder);
+        if (!stored.ContainsKey(NameOf(from, Progress))) return null;
+        byte[] content = ReadBytes(NameOf(from, Progress), LargestProgress);
+        if (ForeignJson.ParseOrNull<RoundProgress>(content, Invocation.Json) is not { Request: { }, Workers: { } } round) return null;
+        IEnumerable<int> stepped = Enumerable.Range(0, round.Workers.Length).Where(round.HasStepped);
+        return stepped.All(worker => stored.ContainsKey(Model(round.Workers[worker].Reached, worker))) ? round : null;
     }
 
     /// <summary>Stores a file of the base model under its SHA-256, unless an earlier start of the job has.</summary>
@@ -89,7 +122,15 @@ internal sealed class RoundFiles(CheckpointStorage storage, long jobId)
     }
 
     private static string NameOf(StateKey key, string kind) =>
-        string.Create(CultureInfo.InvariantCulture, $"{StepPrefix}{key.Step}.{key.Driver:x12}.{kind}.safetensors");
+        string.Create(CultureInfo.InvariantCulture, $"{StepPrefix}{key.Step}.{key.Driver:x12}.{kind}");
+
+    private byte[] ReadBytes(string name, int limit)
+    {
+        using var temporary = new TemporaryDirectory("skein-round-");
+        string path = temporary.PathOf(name);
+        Download(name, path);
+        return BoundedFile.ReadAllBytes(path, limit);
+    }
 
     private void Download(string name, string path)
     {
