@@ -1,7 +1,6 @@
 using Skein.Training;
 using Skein.Training.Data;
 using TorchSharp;
-using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Federated;
@@ -51,7 +50,7 @@ internal sealed partial class ClientModel
     private void AverageStatistics(
         Dataset<(Tensor Features, Tensor Labels)> data, IEnumerable<long[]> batches, CancellationToken cancellationToken)
     {
-        using var average = new BatchNormAverage([.. model.modules().OfType<BatchNorm>()]);
+        using var average = new BatchNormAverage([.. model.modules().Select(BatchNormView.Find).OfType<BatchNormView>()]);
         using var noGradient = no_grad();
         foreach (long[] batch in batches)
         {

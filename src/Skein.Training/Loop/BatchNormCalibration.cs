@@ -1,7 +1,6 @@
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using TorchSharp;
-using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -20,6 +19,9 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
     // With the usual momentum, so many batches replace more than half of the statistics.
     private const int MostMissedBatches = 8;
 
+    // A single sample may have no variance.
+    private const int SmallestBatch = 2;
+
     private bool hasWarned;
 
     private Strategy Strategy => state.Strategy;
@@ -33,37 +35,48 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         if (Strategy.Workers == 1 || Strategy.NestedStrategy is not null) return;
         // Ranks that come and go, or stop separately, do not all reach this point.
         if (!source.EndsTogether) return;
-        BatchNorm[] layers = [.. ListModules().OfType<BatchNorm>().Where(TracksLocalStatistics)];
-        if (layers.Length == 0) return;
-        bool isMeasured = false;
-        if (Strategy.Traits.StepsIndependently) isMeasured = TryMeasure(layers);
-        if (!isMeasured && !source.MixesSamples) PoolIfDifferent(layers);
+        // A layer in evaluation mode is frozen.
+        IEnumerable<nn.Module> training = ListModules().Where(static module => module.training);
+        BatchNormView[] layers = [.. training.Select(SyncBatchNorm.FindStatistics).OfType<BatchNormView>()];
+        BatchNormView[] local = Array.FindAll(layers, static layer => !layer.IsSynchronized);
+        bool isStale = Strategy.Traits.StepsIndependently;
+        if (isStale && local.Length < layers.Length && TryMeasureTogether(layers, smallestBatch: local is [] ? 1 : SmallestBatch)) return;
+        if (local is []) return;
+        if (isStale && TryMeasure(local, worker => ListBatches(worker, SmallestBatch))) return;
+        if (!source.MixesSamples) PoolIfDifferent(local);
     }
-
-    // A layer in evaluation mode is frozen, and a synchronized one tracks the statistics that one process would.
-    private static bool TracksLocalStatistics(BatchNorm layer) =>
-        layer is { training: true, running_mean: not null } && BatchNormHooks.NormalizerOf(layer) is null;
 
     private IEnumerable<nn.Module> ListModules() => ModuleTree.All(state.Model).Select(ModuleTree.Unwrap);
 
+    private IEnumerable<StepSamples<TBatch>> ListBatches(int worker, int smallest) =>
+        source.ListCalibrationBatches(worker).Where(samples => samples.Count >= smallest);
+
+    /// <summary>Measures with as many passes on every rank, which synchronized layers need; false if a rank has no batch.</summary>
+    private bool TryMeasureTogether(BatchNormView[] layers, int smallestBatch)
+    {
+        double[][] counts = Strategy.Gather([ListBatches(Strategy.Rank, smallestBatch).Count()]);
+        int passes = (int)counts.Min(static row => row[0]);
+        return TryMeasure(layers, worker => ListBatches(worker, smallestBatch).Take(passes));
+    }
+
     /// <summary>Measures the statistics again, and returns false if no rank has a batch for that.</summary>
-    private bool TryMeasure(BatchNorm[] layers)
+    private bool TryMeasure(BatchNormView[] layers, Func<int, IEnumerable<StepSamples<TBatch>>> listBatches)
     {
         using DisposeScope scope = NewDisposeScope();
         using var modes = TrainingModes.Train(state.Model);
         // This turns off dropout. Containers stay in training mode, because the loss may need outputs that only training has.
-        foreach (nn.Module module in ListModules())
+        foreach (nn.Module module in ListModules().Except(layers.Select(static layer => layer.Module)))
         {
-            if (!layers.Contains(module) && !module.children().Any()) module.eval();
+            if (!module.children().Any()) module.eval();
         }
 
-        Tensor[] counters = [.. layers.Select(static layer => layer.num_batches_tracked).OfType<Tensor>()];
+        Tensor[] counters = [.. layers.Select(static layer => layer.Batches).OfType<Tensor>()];
         Tensor[] counts = Array.ConvertAll(counters, static counter => counter.clone());
         var pooled = new BatchNormPool(layers);
         // The driver of remote workers measures for each of them.
         for (int worker = Strategy.Rank; worker < Strategy.Workers; worker += Strategy.WorldSize)
         {
-            double samples = RunPasses(layers, worker);
+            double samples = RunPasses(layers, listBatches(worker));
             pooled.Add(samples);
         }
 
@@ -75,12 +88,11 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
     }
 
     /// <summary>Replaces the layers' statistics by those of a worker's samples, and returns the number of samples.</summary>
-    private double RunPasses(BatchNorm[] layers, int worker)
+    private double RunPasses(BatchNormView[] layers, IEnumerable<StepSamples<TBatch>> batches)
     {
         using var average = new BatchNormAverage(layers);
         using PassCollectives.Scope alone = PassCollectives.BeginAlone();
-        // A single sample may have no variance.
-        foreach (StepSamples<TBatch> samples in source.ListCalibrationBatches(worker).Where(static samples => samples.Count > 1))
+        foreach (StepSamples<TBatch> samples in batches)
         {
             using DisposeScope scope = NewDisposeScope();
             average.BeginBatch(samples.Count);
@@ -91,10 +103,10 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         return average.Weight;
     }
 
-    private void PoolIfDifferent(BatchNorm[] layers)
+    private void PoolIfDifferent(BatchNormView[] layers)
     {
         // A rank whose stream has ended early has the statistics of earlier weights.
-        double tracked = layers.Max(static layer => layer.num_batches_tracked?.ReadNumber() ?? 0);
+        double tracked = layers.Max(static layer => layer.Batches?.ReadNumber() ?? 0);
         double[][] trackedByRank = Strategy.Gather([tracked]);
         double leastCurrent = trackedByRank.Max(static row => row[0]) - MostMissedBatches;
         bool isMainStale = trackedByRank[0][0] < leastCurrent;

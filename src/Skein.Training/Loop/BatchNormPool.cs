@@ -1,17 +1,16 @@
 using TorchSharp;
-using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
 
 /// <summary>Pools several workers' running statistics of batch norm layers into those of all their samples.</summary>
-internal sealed class BatchNormPool(BatchNorm[] layers)
+internal sealed class BatchNormPool(BatchNormView[] layers)
 {
     // For each channel, the weighted sums of the mean, of the second moment and of the variance's logarithm.
     private const int SumsPerChannel = 3;
 
     // The last element is the sum of the weights.
-    private readonly double[] sums = new double[(SumsPerChannel * layers.Sum(static layer => layer.running_mean!.numel())) + 1];
+    private readonly double[] sums = new double[(SumsPerChannel * layers.Sum(static layer => layer.Mean.numel())) + 1];
 
     /// <summary>Whether no statistics with a weight have been added.</summary>
     public bool IsEmpty => sums[^1] == 0;
@@ -21,13 +20,13 @@ internal sealed class BatchNormPool(BatchNorm[] layers)
     {
         if (weight == 0) return;
         int next = 0;
-        foreach (BatchNorm layer in layers)
+        foreach (BatchNormView layer in layers)
         {
-            foreach ((double mean, double variance) in Read(layer.running_mean!).Zip(Read(layer.running_var!)))
+            foreach ((double mean, double variance) in Read(layer.Mean).Zip(Read(layer.Variance)))
             {
                 sums[next++] += weight * mean;
                 sums[next++] += weight * (variance + (mean * mean));
-                sums[next++] += weight * Math.Log(variance + layer.eps);
+                sums[next++] += weight * Math.Log(variance + layer.Epsilon);
             }
         }
 
@@ -43,18 +42,18 @@ internal sealed class BatchNormPool(BatchNorm[] layers)
     /// </summary>
     public double MeasureDisagreement() => ListLayers().Max(static entry =>
     {
-        var ratios = entry.Channels.Select(channel => (channel.Variance + entry.Layer.eps) / channel.TypicalVariance);
+        var ratios = entry.Channels.Select(channel => (channel.Variance + entry.Layer.Epsilon) / channel.TypicalVariance);
         return ratios.Order().ElementAt(entry.Channels.Length / 2);
     });
 
     /// <summary>Gives the layers the pooled statistics.</summary>
     public void Apply()
     {
-        foreach ((BatchNorm layer, Channel[] channels) in ListLayers())
+        foreach ((BatchNormView layer, Channel[] channels) in ListLayers())
         {
             using DisposeScope scope = NewDisposeScope();
-            HostStaging.Upload(tensor(Array.ConvertAll(channels, static channel => channel.Mean)), layer.running_mean!);
-            HostStaging.Upload(tensor(Array.ConvertAll(channels, static channel => channel.Variance)), layer.running_var!);
+            HostStaging.Upload(tensor(Array.ConvertAll(channels, static channel => channel.Mean)), layer.Mean);
+            HostStaging.Upload(tensor(Array.ConvertAll(channels, static channel => channel.Variance)), layer.Variance);
         }
     }
 
@@ -64,13 +63,13 @@ internal sealed class BatchNormPool(BatchNorm[] layers)
         return [.. HostStaging.ToHost(values.to(float64)).data<double>()];
     }
 
-    private IEnumerable<(BatchNorm Layer, Channel[] Channels)> ListLayers()
+    private IEnumerable<(BatchNormView Layer, Channel[] Channels)> ListLayers()
     {
         double weight = sums[^1];
         int next = 0;
-        foreach (BatchNorm layer in layers)
+        foreach (BatchNormView layer in layers)
         {
-            var channels = new Channel[layer.running_mean!.numel()];
+            var channels = new Channel[layer.Mean.numel()];
             for (int i = 0; i < channels.Length; i++)
             {
                 double mean = sums[next++] / weight;

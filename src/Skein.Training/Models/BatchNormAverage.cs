@@ -1,12 +1,8 @@
-using TorchSharp.Modules;
-
 namespace Skein.Training;
 
 /// <summary>Until it is disposed, makes the running statistics of batch norm layers a plain average over the following batches.</summary>
-internal sealed class BatchNormAverage(BatchNorm[] layers) : IDisposable
+internal sealed class BatchNormAverage(BatchNormView[] layers) : IDisposable
 {
-    private readonly double?[] momenta = Array.ConvertAll(layers, static layer => layer.momentum);
-
     /// <summary>The total weight of the batches so far.</summary>
     public double Weight { get; private set; }
 
@@ -14,11 +10,11 @@ internal sealed class BatchNormAverage(BatchNorm[] layers) : IDisposable
     public void BeginBatch(double weight)
     {
         Weight += weight;
-        foreach (BatchNorm layer in layers) layer.momentum = weight / Weight;
+        foreach (BatchNormView layer in layers) layer.SetMomentum(weight / Weight);
     }
 
     public void Dispose()
     {
-        foreach ((int index, BatchNorm layer) in layers.Index()) layer.momentum = momenta[index];
+        foreach (BatchNormView layer in layers) layer.SetMomentum(layer.Momentum);
     }
 }

@@ -20,12 +20,12 @@ public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
     // In an array, so that TorchSharp does not take it for a module of this one; without it its finalizer would free what is used here.
     private readonly BatchNorm[] replaced;
     private readonly double epsilon;
-    private readonly double? momentum;
     private readonly Parameter? weight;
     private readonly Parameter? bias;
     private readonly Tensor? running_mean;
     private readonly Tensor? running_var;
     private readonly Tensor? num_batches_tracked;
+    private double? momentum;
 
     /// <summary>Creates a replacement for <paramref name="norm"/> that uses its parameters and buffers.</summary>
     /// <param name="group">
@@ -83,6 +83,18 @@ public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
     /// <inheritdoc/>
     public override Tensor forward(Tensor input) => normalizer.Normalize(
         new BatchNormValues(weight, bias, running_mean, running_var, num_batches_tracked, epsilon, momentum), input, training);
+
+    /// <summary>Like <see cref="BatchNormView.Find"/>, but also for a layer of this class.</summary>
+    internal static BatchNormView? FindStatistics(nn.Module module)
+    {
+        if (module is not SyncBatchNorm { running_mean: { } mean } layer) return BatchNormView.Find(module);
+        return new(layer, mean, layer.running_var!, layer.num_batches_tracked, layer.epsilon)
+        {
+            Momentum = layer.momentum,
+            SetMomentum = value => layer.momentum = value,
+            IsSynchronized = true,
+        };
+    }
 
     /// <summary>Returns whether any batch norm layer of a model is synchronized.</summary>
     internal static bool IsIn(nn.Module model) =>

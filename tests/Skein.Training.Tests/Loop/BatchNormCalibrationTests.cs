@@ -40,6 +40,25 @@ public sealed class BatchNormCalibrationTests : IDisposable
         return true;
     });
 
+    [Theory]
+    [InlineData("local", false)]
+    [InlineData("local", true)]
+    [InlineData("gossip", false)]
+    public Task Synchronized_statistics_describe_the_averaged_weights(string kind, bool isHooked) => RankThreads.Run(2, async group =>
+    {
+        using Strategy strategy = Strategies.Create(kind, group);
+        using Sequential model = CreateModel();
+        using var normalizer = new GlobalBatchNorm(group);
+        if (isHooked) BatchNormHooks.Install((BatchNorm)model[1]).Normalizer = normalizer;
+        else SyncBatchNorm.Convert(model, group);
+        using var data = new InMemoryDataset(features.clone(), labels.clone());
+
+        await CreateTrainer(model, strategy).FitAsync(data, epochs: 2);
+
+        AssertStatisticsOf(features, model, meanTolerance: 1e-4);
+        return true;
+    });
+
     [Fact]
     public Task A_stream_is_measured_on_its_last_batches() => RankThreads.Run(2, async group =>
     {
@@ -180,9 +199,9 @@ public sealed class BatchNormCalibrationTests : IDisposable
     {
         using var scope = NewDisposeScope();
         Tensor inputs = ((Linear)model[0]).call(samples).detach();
-        var norm = (BatchNorm)model[1];
-        Models.AssertClose([.. inputs.mean([0]).data<float>()], [.. norm.running_mean!.data<float>()], 0, meanTolerance);
+        var norm = (nn.Module)model[1];
+        Models.AssertClose([.. inputs.mean([0]).data<float>()], [.. norm.get_buffer("running_mean")!.data<float>()], 0, meanTolerance);
         // A mean of the batches' variances only estimates the variance of all samples.
-        Models.AssertClose([.. inputs.var(0).data<float>()], [.. norm.running_var!.data<float>()], 0.1, 0);
+        Models.AssertClose([.. inputs.var(0).data<float>()], [.. norm.get_buffer("running_var")!.data<float>()], 0.1, 0);
     }
 }
