@@ -53,14 +53,19 @@ internal sealed unsafe class SharedRegions(int worldSize) : IDisposable
         for (int rank = 0; rank < worldSize; rank++) addresses[rank] = (nint)(region.Segments[rank].Address + offset);
     }
 
+    /// <summary>Unmaps the peers' memory. This rank's stays until its buffer is disposed, because tensors may still use it.</summary>
     public void Dispose()
     {
-        foreach (Region region in regions) region.Dispose();
-        regions = [];
+        lock (gate)
+        {
+            foreach (Region region in regions) region.UnmapPeers();
+        }
     }
 
     private sealed class Region(int number, SharedSegment[] segments, int rank) : IDisposable
     {
+        private bool hasPeers = true;
+
         public int Number => number;
 
         public SharedSegment[] Segments => segments;
@@ -69,9 +74,17 @@ internal sealed unsafe class SharedRegions(int worldSize) : IDisposable
 
         public long Length { get; } = segments[rank].Length;
 
+        public void UnmapPeers()
+        {
+            if (!hasPeers) return;
+            hasPeers = false;
+            foreach (SharedSegment segment in segments.Where((_, owner) => owner != rank)) segment.Dispose();
+        }
+
         public void Dispose()
         {
-            foreach (SharedSegment segment in segments) segment.Dispose();
+            UnmapPeers();
+            segments[rank].Dispose();
         }
     }
 }
