@@ -23,6 +23,9 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     /// <summary>The default of <see cref="PredictionOptions.MaxBoxes"/>.</summary>
     public int MostBoxes { get; init; } = BoxSelection.MostBoxes;
 
+    /// <summary>Whether each process scores the images that it owns, which are then in the order of their owners.</summary>
+    public bool ScoresOwnedImages { get; set; }
+
     internal override bool DividesRows => true;
 
     internal override bool SkipsBadRows => true;
@@ -47,8 +50,11 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         AnnotatedImage[] images, PredictionOptions options, bool withCharts = false, ReadingGroup? peers = null, int[]? groups = null)
     {
         (int most, int perClass) = (LimitOf(options), options.MaxBoxes ?? AveragePrecision.UsualPerClass);
-        // Whole chunks, so that an image is in the same batch on any number of processes.
-        var share = (peers ??= ReadingGroup.Alone).ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
+        peers ??= ReadingGroup.Alone;
+        // Undivided images are dealt in whole chunks, so that each is in the same batch on any number of processes.
+        IEnumerable<AnnotatedImage> share = ScoresOwnedImages
+            ? images.Where(image => image.Entry.Owner == peers.Rank)
+            : peers.ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
         IEnumerable<Box[][]> chunks = Run(share, options, chunk => detect(Pixels(chunk), options.Threshold, most));
         Box[][] found = Merge(peers.Together(() => chunks.SelectMany(static boxes => boxes).ToArray()), peers);
         AveragePrecision own = new(perClass), baseline = new(perClass);

@@ -31,8 +31,11 @@ internal sealed class PreparedDetection
         }
 
         ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task.CheckSize(), task.Group));
-        bool keep = listed.Sum(static images => (long)images.Length) * input.Shape.Length <= task.CacheBytes;
-        var scan = new ImageScan(input.Shape, keep, task.SkipBadImages, task.Group) { Earlier = task.Kept };
+        long count = listed.Sum(static images => (long)images.Length);
+        IsLarge = count >= task.Large?.Images && count * input.Shape.Length >= task.Large?.Bytes;
+        Owners = IsLarge && !task.NeedsAllImages && task.Group.Size > 1 ? task.Group : null;
+        bool keep = count / (Owners?.Size ?? 1) * input.Shape.Length <= task.CacheBytes;
+        var scan = new ImageScan(input.Shape, keep, task.SkipBadImages, task.Group, isDivided: Owners is not null) { Earlier = task.Kept };
         AnnotatedImage[][] parts = Array.ConvertAll(listed, images => Scan(images, scan, notices));
 
         (HasValidationFiles, Test) = (HasObjects(parts[1]), parts[2]);
@@ -44,6 +47,13 @@ internal sealed class PreparedDetection
         {
             throw new InvalidDataException(
                 $"{path} has too few different images with boxes to train on some and hold out others: add images");
+        }
+
+        if (IsLarge)
+        {
+            Training = OrderByOwner(Training);
+            Validation = OrderByOwner(Validation);
+            Test = OrderByOwner(Test);
         }
 
         Audit = RunAudit(task);
@@ -79,6 +89,12 @@ internal sealed class PreparedDetection
     /// <summary>Whether the data came with its own validation split.</summary>
     public bool HasValidationFiles { get; }
 
+    /// <inheritdoc cref="PreparedImages.IsLarge"/>
+    public bool IsLarge { get; }
+
+    /// <summary>The ranks, if each reads only the images that it owns; otherwise null. All have every annotation.</summary>
+    public ReadingGroup? Owners { get; }
+
     public SplitAudit Audit { get; }
 
     public IReadOnlyList<Notice> Notices => notices;
@@ -93,6 +109,8 @@ internal sealed class PreparedDetection
 
         int FindRarest(int at) => images[at].Boxes.Select(box => rarity[box.Label]).Append(rarity.Count).Min();
     }
+
+    private static AnnotatedImage[] OrderByOwner(AnnotatedImage[] images) => [.. images.OrderBy(static image => image.Entry.Place)];
 
     private static double Median(IEnumerable<double> values)
     {

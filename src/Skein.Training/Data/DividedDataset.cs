@@ -12,6 +12,15 @@ internal sealed record Division(long[] Starts, int Rank)
     public static Division Even(int count, int rank, int ranks) =>
         new([.. Enumerable.Range(0, ranks + 1).Select(one => (long)count * one / ranks)], rank);
 
+    /// <summary>Returns the division of samples that are in the order of their owners, given each one's owner.</summary>
+    public static Division OfOwners(IEnumerable<int> owners, int rank, int ranks)
+    {
+        var starts = new long[ranks + 1];
+        foreach (int owner in owners) starts[owner + 1]++;
+        for (int before = 0; before < ranks; before++) starts[before + 1] += starts[before];
+        return new(starts, rank);
+    }
+
     public (int First, int Count) RangeOf(int rank) => ((int)Starts[rank], (int)(Starts[rank + 1] - Starts[rank]));
 
     /// <summary>Returns the rank whose range has a sample.</summary>

@@ -4,6 +4,7 @@ using Skein.Data.Images;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Images;
+using Skein.Workloads.Tables;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Detection;
@@ -13,9 +14,9 @@ namespace Skein.Workloads.Detection;
 /// only on the seed, the epoch and the sample, so it is the same for any number of workers and after a resume.
 /// </summary>
 internal sealed class DetectionDataset(
-    AnnotatedImage[] images, ImagePreprocessing input, DetectionLoss loss, ImageAugmentation augmentation = ImageAugmentation.None,
+    PreparedDetection all, AnnotatedImage[] images, DetectionLoss loss, ImageAugmentation augmentation = ImageAugmentation.None,
     long? epochSeed = null)
-    : Dataset<(Tensor Features, Tensor Labels)>
+    : Dataset<(Tensor Features, Tensor Labels)>, IMovableRows
 {
     // The largest changes: a shift as a share of the side, logarithms of factors, and an offset in standard deviations.
     private const float MostShift = 0.125f, MostZoom = 0.2f, MostStretch = 0.05f, MostContrast = 0.15f, MostBrightness = 0.15f;
@@ -23,25 +24,44 @@ internal sealed class DetectionDataset(
     // An object of which less remains in view is not learned.
     private const float LeastVisible = 0.3f;
 
+    private readonly ImagePreprocessing input = all.Spec.Input;
+
     public AnnotatedImage[] Images => images;
 
     public override int Count => images.Length;
 
-    public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
+    internal override Division? Division { get; } =
+        all.Owners is { } ranks ? Division.OfOwners(images.Select(static image => image.Entry.Owner), ranks.Rank, ranks.Size) : null;
+
+    // A row is an image's pixels, because every rank has all boxes.
+    public int MeasureRow() => input.Shape.Length;
+
+    public byte[] ReadRows(long[] rows)
     {
-        (Tensor features, Tensor targets) = Read(samples, device);
+        var pixels = new byte[rows.Length * MeasureRow()];
+        ReadPixels(rows, null, pixels);
+        return pixels;
+    }
+
+    public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device) =>
+        // A rank without images still takes part in the passes of a sharded model, whose results it discards.
+        Gather(Owned.Count == 0 ? new long[samples.Length] : samples, null, device);
+
+    public (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, IBorrowedRows? borrowed, Device device)
+    {
+        (Tensor features, Tensor targets) = Read(samples, borrowed, device);
         // In the caller's dispose scope, so that the loss still finds the pinned copy.
         return (features, PinnedMemory.Upload(targets, device));
     }
 
-    private (Tensor Features, Tensor HostTargets) Read(ReadOnlySpan<long> samples, Device device)
+    private (Tensor Features, Tensor HostTargets) Read(ReadOnlySpan<long> samples, IBorrowedRows? borrowed, Device device)
     {
         ImageShape shape = input.Shape;
         (int count, int rows, int columns) = (samples.Length, shape.Height / Detector.Stride, shape.Width / Detector.Stride);
         using var scope = NewDisposeScope();
         Tensor pixels = empty([count, shape.Height, shape.Width, shape.Channels], uint8);
         Tensor targets = empty([count, rows * columns, DetectionLoss.Targets], float32);
-        ScannedImage.Read(Array.ConvertAll(samples.ToArray(), sample => images[sample].Scanned!), shape, pixels.bytes);
+        ReadPixels(samples.ToArray(), borrowed, pixels.bytes);
         var changes = new Change[count];
         for (int i = 0, length = rows * columns * DetectionLoss.Targets; i < count; i++)
         {
@@ -57,7 +77,26 @@ internal sealed class DetectionDataset(
     protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>
         augmentation == ImageAugmentation.None
         ? this
-        : new DetectionDataset(images, input, loss, augmentation, new SplitMix64(seed, ~epoch).Next(int.MaxValue));
+        : new DetectionDataset(all, images, loss, augmentation, new SplitMix64(seed, ~epoch).Next(int.MaxValue));
+
+    // Every rank's range then has its share of each batch.
+    protected internal override EpochOrder? Shuffle(long seed, int epoch) =>
+        all.IsLarge ? BlockShuffle.Even(Count, rowBytes: int.MaxValue, seed, epoch) : null;
+
+    private void ReadPixels(long[] samples, IBorrowedRows? borrowed, Span<byte> batch)
+    {
+        int length = MeasureRow();
+        ScannedImage[] owned = [.. samples.Where(sample => borrowed?.Contains(sample) != true).Select(sample => images[sample].Scanned!)];
+        ScannedImage.Read(owned, input.Shape, batch[..(owned.Length * length)]);
+        if (borrowed is null) return;
+        // From the end, so that each owned image moves to its place before another overwrites it.
+        for (int i = samples.Length - 1, unmoved = owned.Length; i >= 0; i--)
+        {
+            Span<byte> image = batch.Slice(i * length, length);
+            if (borrowed.Contains(samples[i])) borrowed.Read(samples[i], image);
+            else batch.Slice(--unmoved * length, length).CopyTo(image);
+        }
+    }
 
     private static Tensor Apply(Change[] changes, Tensor features)
     {

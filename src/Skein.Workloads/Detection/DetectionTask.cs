@@ -47,6 +47,7 @@ internal sealed class DetectionTask : LearningTask
         OrientsBoxesBySize = !options.Rules.WeighsBoxOrientation,
         Seed = options.Seed,
         Rules = options.Rules,
+        NeedsAllImages = options.NeedsAllRows,
         CacheBytes = ImageFootprint.ReadCacheBytes(),
     };
 
@@ -99,6 +100,7 @@ internal sealed class DetectionTask : LearningTask
         ImageShape shape = spec.Input.Shape;
         var footprint = new ImageFootprint(shape, images.Training.Length, images.Validation.Length + images.Test.Length)
         {
+            IsDivided = images.IsLarge,
             ScoredImages = DetectionPredictor.CountChunkImages(shape),
             CacheBytes = ImageFootprint.ReadCacheBytes(),
         };
@@ -114,16 +116,18 @@ internal sealed class DetectionTask : LearningTask
         string usual = options.Rules.MirrorsBoxesOnlyOnRequest ? "shift" : "flip";
         usual = options.Resolved.Choose("augment", usual);
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? usual, ignoreCase: true);
-        DataReport report = Report(images).With(NoteUndivided(images, options)).With(Mirroring.Check(augmentation, spec.Labels));
+        DataReport report = Report(images).With(Mirroring.Check(augmentation, spec.Labels));
         return new NetworkData(this, options, network.WithData(report, _ =>
         {
-            var validation = new DetectionDataset(images.Validation, spec.Input, loss);
-            var training = new DetectionDataset(images.Training, spec.Input, loss, augmentation)
+            var validation = new DetectionDataset(images, images.Validation, loss);
+            var training = new DetectionDataset(images, images.Training, loss, augmentation)
             {
                 Checksum = ChecksumOf(images.Training, withLabels: options.Rules.ChecksumsBoxLabels),
+                IsLarge = images.IsLarge,
+                HasAlikeShares = true,
                 PreprocessingDigest = Describe(spec with { Baseline = [] }, model).DigestPreprocessing(),
             };
-            return new(training, images.Test.Length == 0 ? validation : new(images.Test, spec.Input, loss))
+            return new(training, images.Test.Length == 0 ? validation : new(images, images.Test, loss))
             {
                 // It only draws a curve and chooses no epoch, so the score on these images is not optimistic.
                 Validation = new(validation) { EverySteps = steps * Math.Max(1, epochs / Validations) },
@@ -157,6 +161,7 @@ internal sealed class DetectionTask : LearningTask
     public override TaskScore Score(ScoreContext context)
     {
         using DetectionPredictor predictor = PredictorOf(context.Model, SpecOf(context.Description));
+        predictor.ScoresOwnedImages = context.Rows.Division is not null;
         AnnotatedImage[] images = ((DetectionDataset)context.Rows).Images;
         bool isTest = context.Purpose == ScorePurpose.Test;
         RowKeys? keys = isTest ? context.Splits.Split?.Of(RowRole.Test) : null;
@@ -175,6 +180,9 @@ internal sealed class DetectionTask : LearningTask
     {
         DetectorSpec? initial = options.Initial is null ? null : SpecOf(options.Initial.Description);
         ImageTask settings = SettingsOf(options);
+        // Dividing a set changes the order of its epochs.
+        bool divides = options.Resolved.Choose("divides-images", true, earlier: false);
+        if (divides) settings = settings with { Large = (ImageClassificationTask.LargeImages, ImageClassificationTask.LargeBytes) };
         var images = new PreparedDetection(options.Data, settings, initial);
         if (!settings.OrientsBoxesBySize) return images;
 
@@ -189,13 +197,6 @@ internal sealed class DetectionTask : LearningTask
             .Append(image.Scanned!.Hash))
         .Concat(from image in images where withLabels from box in image.Boxes select (long)Identifier.Of(box.Label).Hash)
         .Aggregate(0u, static (sum, value) => BitOperations.Crc32C(sum, (ulong)value));
-
-    private static Notice[] NoteUndivided(PreparedDetection images, TaskOptions options)
-    {
-        bool isLarge = images.Training.Length >= ImageClassificationTask.LargeImages;
-        if (!isLarge || options.Workers.Total == 1) return [];
-        return [new(NoticeCode.UndividedRows, $"every worker needs all of {images.Name}, because a detector does not divide its images")];
-    }
 
     private static DataReport Report(PreparedDetection images)
     {

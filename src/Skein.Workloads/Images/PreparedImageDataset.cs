@@ -9,7 +9,9 @@ internal sealed class PreparedImageDataset(PreparedImages all, LabeledImages ima
 {
     public override int Count => images.Classes.Count;
 
-    internal override Division? Division { get; } = all.Owners is { } ranks ? new(StartsOf(images, ranks.Size), ranks.Rank) : null;
+    internal override Division? Division { get; } = all.Owners is { } ranks
+        ? Division.OfOwners(images.Scanned.Select(static image => image.Entry.Owner), ranks.Rank, ranks.Size)
+        : null;
 
     public override string FindPath(long sample) => images.Scanned[(int)sample].Entry.Path;
 
@@ -21,13 +23,5 @@ internal sealed class PreparedImageDataset(PreparedImages all, LabeledImages ima
     {
         ScannedImage.Read(Array.ConvertAll(samples, sample => images.Scanned[(int)sample]), all.Preprocessing.Shape, pixels);
         for (int i = 0; i < samples.Length; i++) labels[i] = images.Classes[(int)samples[i]];
-    }
-
-    private static long[] StartsOf(LabeledImages images, int ranks)
-    {
-        var starts = new long[ranks + 1];
-        foreach (ScannedImage image in images.Scanned) starts[image.Entry.Owner + 1]++;
-        for (int rank = 0; rank < ranks; rank++) starts[rank + 1] += starts[rank];
-        return starts;
     }
 }
