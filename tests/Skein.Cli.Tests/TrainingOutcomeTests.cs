@@ -41,6 +41,34 @@ public sealed class TrainingOutcomeTests : IDisposable
         Assert.Equal(Math.Log(10), run.GuessingLoss!.Value, 0.05);
     }
 
+    [Theory]
+    [InlineData("--rounds 20 --batch-size 512 --learning-rate 1e-7", "guessing…accuracy…remove --learning-rate")]
+    [InlineData("--rounds 3 --privacy clients --noise-multiplier 50", "guessing…accuracy…differential privacy")]
+    [InlineData("--rounds 3", null)]
+    [InlineData("--rounds 1 --learning-rate 0.001", null)]
+    public async Task A_federation_is_judged_by_its_published_scores(string options, string? expected)
+    {
+        await InProcess.SucceedsAsync(["federated", "simulate", "--clients", "3", "--run-dir", Run, .. options.Split(' ')]);
+
+        AssertOutcome(expected);
+    }
+
+    [Theory]
+    [InlineData("train", true, "guessing…auc…inputs")]
+    [InlineData("train", false, null)]
+    [InlineData("federated simulate --clients 2", true, "guessing…auc…inputs")]
+    [InlineData("federated simulate --clients 2", false, null)]
+    public async Task Trees_are_at_chance_if_half_of_the_test_labels_contradict_them(string command, bool flips, string? expected)
+    {
+        string training = WriteTable("train.csv", first: 0, static _ => false);
+        string test = WriteTable("test.csv", first: 1000, row => flips && row % 4 < 2);
+
+        await InProcess.SucceedsAsync(
+            [.. command.Split(' '), training, "--test-data", test, "--target", "y", "--model", "trees", "--trees", "50", "--run-dir", Run]);
+
+        AssertOutcome(expected);
+    }
+
     [Fact]
     public async Task A_language_model_is_compared_with_the_frequencies_of_its_tokens()
     {
@@ -119,6 +147,13 @@ public sealed class TrainingOutcomeTests : IDisposable
         File.Delete(Path.Combine(Run, "summary.json"));
 
         await InProcess.RefusesAsync($"{Run} has not finished…--resume", ["replay", Run]);
+    }
+
+    private void AssertOutcome(string? expected)
+    {
+        Finding? found = Diagnosis.Of(Run).SingleOrDefault(static one => one.Cause is "at-chance" or "diverging-loss" or "overconfident");
+        if (expected is null) Assert.Null(found);
+        else MessageAssert.Names(expected, $"{found?.Evidence}; {found?.Remedy}");
     }
 
     private string WriteTable(string name, int first, Func<int, bool> isFlipped)

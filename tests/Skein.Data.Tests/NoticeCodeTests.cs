@@ -23,13 +23,13 @@ public sealed class NoticeCodeTests
     }
 
     [Fact]
-    public void A_private_run_may_publish_only_the_notices_that_follow_from_its_settings()
+    public void A_private_run_may_publish_only_the_notices_that_follow_from_its_settings_and_public_scores()
     {
         string[] expected =
         [
-            "assumed-threshold", "budget-spent", "counted-rows", "exact-sample-count", "finished-federation", "large-delta", "large-noise",
-            "outside-guarantee", "personal-models", "seeded-noise", "slow-secure-sum", "understated-epsilon", "unfinished-run",
-            "unused-option", "withheld-score",
+            "assumed-threshold", "at-chance", "budget-spent", "counted-rows", "exact-sample-count", "finished-federation", "large-delta",
+            "large-noise", "outside-guarantee", "personal-models", "seeded-noise", "slow-secure-sum", "understated-epsilon",
+            "unfinished-run", "unused-option", "withheld-score",
         ];
         IEnumerable<Notice> known = Enum.GetValues<NoticeCode>().Select(static code => new Notice(code, ""));
         Notice[] all = [.. known, new("later-code", NoticeLevel.Warning, ""), new("1000", NoticeLevel.Warning, "")];

@@ -75,7 +75,7 @@ internal enum NoticeCode
     [Warning] WorseThanBaseline,
     [Warning] WorseThanInitial,
     [Warning] DivergingLoss,
-    [Warning] AtChance,
+    [Warning(IsPublishable = true)] AtChance,
     [Warning] Overconfident,
     [Warning] WorkloadWarning,
     [Warning(IsPublishable = true)] AssumedThreshold,

@@ -47,6 +47,7 @@ public static class Diagnosis
             if (replay is not null && SpeedChecks.SharedCores(replay) is { } remark) notes.Add(remark);
             if (replay is not null && new CommunicationCheck(run, replay).DescribeDoubt() is { } doubt) notes.Add(doubt);
             if (OutcomeChecks.DescribeStall(run) is { } stall) notes.Add(stall);
+            if (OutcomeChecks.DescribeMissingScore(run) is { } unscored) notes.Add(unscored);
             if (replay is null && run.Rounds.Count == 0) notes.Add("too few steps are recorded to judge speed, memory and loss");
             foreach (string note in notes) leftOut?.Invoke(note);
         }

@@ -46,6 +46,14 @@ internal static class OutcomeChecks
         static double Median(double[] values) => values.Order().ElementAt(values.Length / 2);
     }
 
+    /// <summary>Returns a note if a finished federation has no test score, as under differential privacy; otherwise null.</summary>
+    public static string? DescribeMissingScore(RunRecord run)
+    {
+        JsonElement summary = RunReader.ReadObject(run.Directory, RunFiles.Summary);
+        bool isUnscored = run.Rounds.Count > 0 && summary.Number("rounds") > 0 && summary.Number("test_loss") is null;
+        return isUnscored ? "the run has no test score, so its model was not judged: each site can measure it with --compare" : null;
+    }
+
     /// <summary>Adds the run's lossy methods, if it has any, to the usual remedy for a loss that grows.</summary>
     public static string AddLossyMethods(RunRecord run, string remedy) =>
         run.Methods.BlameLossyMethods() is { } blame ? $"{remedy}; the cause may also be {blame}" : remedy;

@@ -132,6 +132,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
         byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RunFiles.Ledger), cancellationToken);
         DurableFile.Write(Path.Combine(run.FullPath, RunFiles.Ledger), file => file.Write(ledger));
         var outcome = new FederatedOutcome(summary, description, server.Model) { Privacy = privacy };
+        if (!server.DevicesHaveOwnData) outcome = outcome with { TestData = data?.Test };
         if (job.Schema is not null && privacy is null)
         {
             IEnumerable<int> members = rounds.SelectMany(static record => record.Round.Members).Distinct().Order();

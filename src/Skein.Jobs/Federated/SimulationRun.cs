@@ -25,6 +25,7 @@ internal sealed class SimulationRun(
         foreach (Notice warning in PrivacyWarnings.OfSimulation(job, simulation, data.Clients.Count)) NoticeLog.Raise(warning);
         TrainSummary trained = await TrainAsync(refit, cancellationToken);
         FederatedOutcome outcome = data.Score(trained, simulation.Model, simulation.Privacy?.Round);
+        outcome = outcome with { HasPersonalModels = simulation.HasPersonalModels };
         Comparison? comparison = null;
         FederatedResult result = await run.ConcludeAsync(outcome with { Model = (refit ?? simulation).Model, AfterSaving = ExtendAsync });
         bool showsAccuracies = simulation.Privacy is null && (job.Schema is null || simulation.HasPersonalModels);

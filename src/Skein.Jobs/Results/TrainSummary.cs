@@ -398,8 +398,8 @@ public sealed record TrainSummary
     public double? BaselineLoss { get; init; }
 
     /// <summary>
-    /// The <see cref="TestLoss"/> of predicting only how frequent each class or token is. Null unless the model is a network that
-    /// classifies, or a built-in language model; also null for a custom workload.
+    /// The <see cref="TestLoss"/> of predicting only how frequent each class or token is. Null unless the model is a
+    /// classifier, or a built-in language model; also null for a custom workload.
     /// </summary>
     public double? GuessingLoss { get; init; }
 

@@ -64,7 +64,12 @@ internal class SimulationData(FederatedTask task) : IDisposable
     {
         model.eval();
         using (no_grad()) summary = AddMetrics(summary, model);
-        return new(summary, Describe(isPrivate: privacy is not null), model) { Privacy = privacy, HasTestData = HasTestData };
+        return new(summary, Describe(isPrivate: privacy is not null), model)
+        {
+            Privacy = privacy,
+            HasTestData = HasTestData,
+            TestData = Samples.Test,
+        };
     }
 
     /// <summary>Adds the <see cref="ClientComparisons"/> of a user's own data, after <see cref="Score"/>.</summary>

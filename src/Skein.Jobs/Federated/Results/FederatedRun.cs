@@ -1,6 +1,7 @@
 using System.Text.Json.Nodes;
 using Skein.Core.Runs;
 using Skein.Federated.Privacy;
+using Skein.Training.Data;
 using Skein.Training.Recording;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -68,6 +69,7 @@ internal sealed class FederatedRun : IDisposable
         }
 
         if (outcome.AfterSaving is { } extend) summary = await extend(summary);
+        if (FederatedWarning.Find(job, outcome, summary) is { } warning) summary = summary.With([warning]);
         return Results.Finish(outcome.Privacy, summary);
     }
 
@@ -103,6 +105,12 @@ internal sealed record FederatedOutcome(TrainSummary Summary, ModelDescription D
 
     /// <summary>Whether the score is known to come from separate test data.</summary>
     public bool HasTestData { get; init; }
+
+    /// <summary>The scored samples, which are public under differential privacy; null if only the sites have them.</summary>
+    public InMemoryDataset? TestData { get; init; }
+
+    /// <summary>Whether the clients keep models of their own.</summary>
+    public bool HasPersonalModels { get; init; }
 
     /// <summary>The names of the sites of a coordinator with a schema; otherwise null, and under differential privacy.</summary>
     public IEnumerable<string>? Sites { get; init; }

@@ -1,0 +1,67 @@
+using static Skein.Jobs.OutcomeEvidence;
+
+namespace Skein.Jobs;
+
+/// <summary>Warns of a federation that has diverged or ended at chance. It uses only published figures and public test data.</summary>
+internal static class FederatedWarning
+{
+    // A regression has exploded if its squared error is twice that of the mean.
+    private const double ExplodedR2 = -1;
+
+    /// <summary>Returns the warning; null for a healthy run, and for one that is too short to judge.</summary>
+    public static Notice? Find(FederatedJob job, FederatedOutcome outcome, TrainSummary summary)
+    {
+        bool hasTokens = outcome.TestData?.Labels.dim() > 1;
+        bool hasClasses = hasTokens || summary.TestAccuracy is not null;
+        Guessing? guessing = hasClasses && outcome.TestData is { } test ? Guessing.Estimate(test) : null;
+        TrainSummary run = summary with
+        {
+            // A round without updates has no loss.
+            LossHistory = [.. summary.LossHistory.Where(static loss => !float.IsNaN(loss))],
+            GuessingLoss = HasLogLoss(summary.Workload) ? guessing?.Loss : null,
+            Perplexity = hasTokens ? Math.Exp(summary.TestLoss) : null,
+        };
+        // Epsilon does not cover these, so they must not even decide whether there is a warning.
+        if (outcome.Privacy is not null)
+        {
+            run = run with { LossHistory = [], TrainLoss = double.NaN, Steps = 0, BaselineRmseGlobalMean = null };
+        }
+
+        var evidence = new OutcomeEvidence(run, guessing);
+        // The loss of a refit starts again.
+        if (!run.Refitted && evidence.DescribeDivergence() is { } rise)
+        {
+            return Warn(NoticeCode.DivergingLoss, rise, Blame(job, isUnstable: true));
+        }
+
+        // The shared part of personal models need not predict anything.
+        if (outcome.HasPersonalModels || evidence.DescribeChance() is not { } chance) return null;
+        bool isUnstable = !evidence.FitsTrainingData && (evidence.Curve.HasSpiked || HasExploded(run));
+        return isUnstable || !IsCutShort(job, run, evidence.Curve) ? Warn(NoticeCode.AtChance, chance, Blame(job, isUnstable)) : null;
+    }
+
+    private static bool HasExploded(TrainSummary run)
+    {
+        // An untrained model does not know the frequencies of the classes yet, and so starts above guessing.
+        double? limit = 1 + (2 * run.GuessingLoss);
+        return run.TestLoss > limit || run.LossHistory.Any(loss => loss > limit) || run.TestMetrics?.GetValueOrDefault("r2") < ExplodedR2;
+    }
+
+    private static bool IsCutShort(FederatedJob job, TrainSummary run, LossCurve curve)
+    {
+        bool isShort = (job.Spec.Trees ?? job.Spec.Rounds) < FederationDefaults.Usual.Rounds;
+        if (!isShort) return false;
+        return run.Steps < (long)FewestSteps * run.ClientsPerRound || curve.IsStillFalling;
+    }
+
+    private static string Blame(FederatedJob job, bool isUnstable)
+    {
+        List<string> causes = [];
+        if (job.LearningRate is { } rate) causes.Add($"the learning rate: {(isUnstable ? "lower" : "remove")} --learning-rate {rate:G6}");
+        if (job.Privacy.Scope is not null) causes.Add("the noise of differential privacy: add clients or data, or allow a larger epsilon");
+        if (job.Compression is { } compression) causes.Add($"--compression {compression}: remove it");
+        if (job.Strategy != FederatedJob.DefaultStrategy) causes.Add($"--strategy {job.Strategy}: try {FederatedJob.DefaultStrategy}");
+        if (causes.Count > 0) return string.Join("; or else ", causes);
+        return isUnstable ? "the learning rate: lower --learning-rate" : $"{UselessInputs}; or else too few rounds";
+    }
+}

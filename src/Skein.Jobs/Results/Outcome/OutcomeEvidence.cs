@@ -1,0 +1,85 @@
+using Skein.Hosting.Observability;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>The figures that show that a training has failed, for any kind of model.</summary>
+/// <param name="run">Its summary, with the test scores.</param>
+/// <param name="guessing">The scores of guessing; null if they are unknown, or the labels are not classes or tokens.</param>
+internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
+{
+    /// <summary>Nobody expects a good model of fewer steps.</summary>
+    public const int FewestSteps = 50;
+
+    /// <summary>The cause to name if no setting is suspect.</summary>
+    public const string UselessInputs = "inputs that do not predict the target: check the data, or try another --model or --learning-rate";
+
+    // Fewer test labels prove nothing.
+    private const int FewestLabels = 50;
+
+    // A model is at chance if it avoids less than these shares of the errors of guessing, of its loss, or of its squared error.
+    private const double LeastAccuracyGain = 0.15, LeastLossGain = 0.15, LeastTokenLossGain = 0.03, LeastR2 = 0.002;
+    private const double LeastAuc = 0.55;
+
+    // If one class is more frequent, a good model may have the accuracy of guessing too.
+    private const double EvenShare = 0.6;
+
+    public LossCurve Curve { get; } = new(run.LossHistory, run.GuessingLoss);
+
+    public bool FitsTrainingData => run.TrainLoss < (1 - LeastLossGain) * run.GuessingLoss;
+
+    private bool HasEnoughLabels => (guessing?.Labels ?? run.TestRows) is not < FewestLabels;
+
+    /// <summary>Returns whether a workload's loss is a cross-entropy. A program's own may have any loss function.</summary>
+    public static bool HasLogLoss(string workload) => Workload.Registered.All(registered => registered.Name != workload);
+
+    public static Notice Warn(NoticeCode code, string evidence, string cause) =>
+        new(code, $"{evidence}; {OutcomeChecks.LikelyCause}{cause}");
+
+    /// <summary>Describes a training loss that has ended far above an earlier level; otherwise null.</summary>
+    public string? DescribeDivergence()
+    {
+        if (Curve.FindRise() is not var (from, to)) return null;
+        string end = double.IsFinite(to) ? $"{to:G3}" : "a non-finite value";
+        string rise = $"training diverged: the loss rose from {from:G3} to {end}";
+        return DescribeChance() is { } chance ? $"{rise}, and {chance}" : rise;
+    }
+
+    /// <summary>Describes a model at chance; otherwise null.</summary>
+    public string? DescribeChance() =>
+        HasEnoughLabels && CompareWithChance() is { } figures ? $"the model is hardly better than guessing ({figures})" : null;
+
+    /// <summary>Describes a test loss far above that of guessing; otherwise null.</summary>
+    public string? DescribeOverconfidence() => HasEnoughLabels && Verdict.HasLossFarAboveGuessing(run)
+        ? $"the model's probabilities are worse than guessing (test loss {run.TestLoss:G3} against {run.GuessingLoss:G3})"
+        : null;
+
+    /// <summary>Returns the figures that show a model at chance; null for a better one, and for a task without such a measure.</summary>
+    private string? CompareWithChance()
+    {
+        if (guessing is null && run.TestCharts is null)
+        {
+            double? r2 = run.TestResiduals is null ? null : run.TestMetrics!.GetValueOrDefault("r2", double.NaN);
+            if (run.TestRmse / run.BaselineRmseGlobalMean is { } ratio) r2 = 1 - (ratio * ratio);
+            return r2 < LeastR2 ? $"r2 {r2:0.000}" : null;
+        }
+
+        if (run.TestMetrics is { } metrics)
+        {
+            double auc = metrics.GetValueOrDefault("auc", double.NaN);
+            // On many rows, a weak signal is still a signal.
+            bool isSignificant = run.TestIntervals?.GetValueOrDefault("auc") is [> 0.5, _];
+            return auc < LeastAuc && !isSignificant ? $"auc {auc:0.000} against 0.5" : null;
+        }
+
+        double? lossGain = 1 - (run.TestLoss / run.GuessingLoss);
+        if (run.Perplexity is not null)
+        {
+            return lossGain < LeastTokenLossGain ? $"test loss {run.TestLoss:G3} against {guessing!.Loss:G3} from token frequencies" : null;
+        }
+
+        if (guessing!.Accuracy > EvenShare || lossGain >= LeastLossGain) return null;
+        double? accuracyGain = (run.TestAccuracy - guessing.Accuracy) / (1 - guessing.Accuracy);
+        return accuracyGain < LeastAccuracyGain ? $"accuracy {run.TestAccuracy:0.000} against {guessing.Accuracy:0.000}" : null;
+    }
+}
