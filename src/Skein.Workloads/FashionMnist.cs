@@ -3,6 +3,7 @@ using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Images;
 using Skein.Workloads.Models;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -16,6 +17,9 @@ internal static class FashionMnist
     // Mean and deviation of the training images' pixels, scaled to 0..1.
     private const double Mean = 0.2860;
     private const double StandardDeviation = 0.3530;
+
+    private static readonly Recipe CnnRecipe = new(
+        new(Epochs: 1, BatchSize: 384, Optimizer: "muon", LearningRate: 0.018, WarmupSteps: 5), Recipe.TaperedTrapezoid, Patience: null);
 
     internal static Workload Workload { get; } = new()
     {
@@ -33,6 +37,7 @@ internal static class FashionMnist
         SampleShape = [1, 28, 28],
         External = FashionMnistFiles.Data,
         Defaults = new Hyperparameters(Epochs: 3, BatchSize: 96, Optimizer: "momentum", LearningRate: 0.04, WarmupSteps: 400),
+        PreferredRecipe = static model => model == "cnn" ? CnnRecipe : null,
         DescribeModel = static model => new()
         {
             Architecture = new("fashion-mnist", model),

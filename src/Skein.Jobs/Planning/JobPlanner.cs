@@ -116,8 +116,8 @@ public sealed class JobPlanner
         int workers = Spec.Workers!.Value;
         await runner.InstallLibTorch();
         ModelProfile profile = await Measurements.ProfileAsync(runner, Spec with { Device = null });
-        // Tensor parallelism takes neither adapters nor Muon.
-        if (options.Lora is not null || options.Optimizer == OptimizerChoice.MuonName) profile = profile with { TensorLimits = null };
+        // Tensor parallelism takes neither adapters nor Muon. Where Muon is only the default, it takes the classic recipe.
+        if (options.Lora is not null || Spec.Optimizer == OptimizerChoice.MuonName) profile = profile with { TensorLimits = null };
         CollectiveCosts collectives = link is null
             ? await Measurements.CollectivesAsync(runner, workers, sizeof(float) * profile.ParameterCount)
             : CollectiveCosts.OfLink(link.BytesPerSecond, link.Latency.TotalSeconds);

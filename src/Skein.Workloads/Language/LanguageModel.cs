@@ -38,6 +38,7 @@ internal static class LanguageModel
             Models = [.. Sizes.Select(size => size.ToChoice(options))],
             LoadDataAsync = _ => Task.FromResult(TextWindows.Load(chosen)),
             Defaults = Sizes[0].Defaults,
+            PreferredRecipe = name => name == Sizes[0].Name ? CreateTinyRecipe(options) : null,
             Loss = CrossEntropy,
             // Over positions that count, however many each window has.
             Objective = new Objective(static (logits, labels) => LossSum.CrossEntropy(logits, labels, classDimension: -1)),
@@ -77,6 +78,15 @@ internal static class LanguageModel
         Input = new("int64", [options.Context!.Value]),
     };
 
+    internal static Gpt Build(GptConfiguration shape) =>
+        CausalAttention.HasLargeProducts(shape.Context) ? OneDnnMatmul.Prefer(new Gpt(shape)) : new Gpt(shape);
+
+    private static Recipe CreateTinyRecipe(LanguageOptions options)
+    {
+        Size tiny = Sizes[0];
+        return MuonRecipe.Create(tiny.ShapeFor(options), isBible: tiny.Fill(options) == tiny.Fill(new LanguageOptions()));
+    }
+
     private static Size FindSize(string? model) => Array.Find(Sizes, size => size.Name == model) ?? Sizes[0];
 
     /// <summary>The mean over all positions, in float32: sums of small probabilities are no good in fewer bits.</summary>
@@ -102,8 +112,5 @@ internal static class LanguageModel
                 CreateDeferred = () => Build(shape with { DefersWeights = true }),
             };
         }
-
-        private static Gpt Build(GptConfiguration shape) =>
-            CausalAttention.HasLargeProducts(shape.Context) ? OneDnnMatmul.Prefer(new Gpt(shape)) : new Gpt(shape);
     }
 }

@@ -53,6 +53,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         long loadedTokens = isInMemory ? training.Tokens + test.Tokens : 0;
         Func<MemoryUse, MemoryNeed?>? ofModel = workload.EstimateHostMemory;
         workload = workload with { EstimateHostMemory = use => LanguageFootprint.Estimate(ofModel, training.Count, loadedTokens, use) };
+        workload = MuonRecipe.Fit(workload, training.Count);
         return workload.WithData(report, _ => new(Open(training), Open(test))
         {
             Validation = prepared.Validation is { } heldOut ? new(new WindowDataset(heldOut)) : null,

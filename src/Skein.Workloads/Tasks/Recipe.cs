@@ -9,6 +9,7 @@ namespace Skein.Workloads.Tasks;
 internal sealed record Recipe(Hyperparameters Settings, Func<long, long, double>? Decay, int? Patience)
 {
     private const double FallingShare = 0.7;
+    private const double UntaperedSteps = 250;
 
     /// <summary>Skein's own schedules, by the names that runs store. A name keeps its curve for good.</summary>
     public static IReadOnlyDictionary<string, Func<long, long, double>?> Decays { get; } = new Dictionary<string, Func<long, long, double>?>
@@ -17,6 +18,7 @@ internal sealed record Recipe(Hyperparameters Settings, Func<long, long, double>
         ["cosine"] = Hyperparameters.CosineDecay,
         ["linear"] = DecayLinearly,
         ["trapezoid"] = Trapezoid,
+        ["tapered-trapezoid"] = TaperedTrapezoid,
     };
 
     /// <summary>The samples after which training ends within its epochs, unless an option sets its length; null for all.</summary>
@@ -27,6 +29,10 @@ internal sealed record Recipe(Hyperparameters Settings, Func<long, long, double>
 
     /// <summary>Holds the learning rate, and then lowers it linearly to 0.</summary>
     public static double Trapezoid(long step, long steps) => Math.Min(1, DecayLinearly(step, steps) / FallingShare);
+
+    /// <summary>The same for a rate that is too high for a long run, in which it also falls with the square root of the step.</summary>
+    public static double TaperedTrapezoid(long step, long steps) =>
+        Trapezoid(step, steps) * Math.Sqrt(UntaperedSteps / Math.Max(step, UntaperedSteps));
 
     public static double DecayLinearly(long step, long steps) => Math.Max(0, 1 - ((double)step / steps));
 }

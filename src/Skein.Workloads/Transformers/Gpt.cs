@@ -11,12 +11,12 @@ namespace Skein.Workloads.Language;
 /// A decoder also takes packed rows; see <see cref="InputLayer"/>.
 /// </summary>
 /// <remarks>
-/// Weights are initialized from N(0, 0.02²), and residual output projections are scaled by 1/√(2 × layers). The query, key and value
+/// By default, weights start from N(0, 0.02²), and residual output projections are scaled by 1/√(2 × layers). The query, key and value
 /// projections are separate layers, for tensor parallelism.
 /// </remarks>
 internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
 {
-    private const double InitialDeviation = 0.02;
+    private const double InitialDeviation = 0.02, ScaledEmbeddingDeviation = 0.5;
 
     private readonly ModuleList<nn.Module<Tensor, Tensor>> layers;
     private readonly RotaryPositions?[] rotaries;
@@ -113,7 +113,7 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         }
         else
         {
-            nn.init.normal_(table.parameters().Single(), 0, InitialDeviation);
+            nn.init.normal_(table.parameters().Single(), 0, shape.ScalesInitialWeights ? ScaledEmbeddingDeviation : InitialDeviation);
         }
 
         return table;
@@ -135,7 +135,10 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         return element.expand(shape);
     }
 
-    internal static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias, double deviation = InitialDeviation)
+    internal static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias) =>
+        Linear(shape, inputs, outputs, hasBias, shape.ScalesInitialWeights ? 1 / Math.Sqrt(inputs) : InitialDeviation);
+
+    private static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias, double deviation)
     {
         if (shape.IsPretrained)
         {

@@ -139,6 +139,12 @@ internal sealed record GptConfiguration
     /// <summary>True when weights will be loaded, so that the matrices are created as placeholders without memory.</summary>
     public bool IsPretrained { get; init; }
 
+    /// <summary>
+    /// Whether new embeddings, and the layers that read the residual stream, start with outputs of about unit size. Muon's large first
+    /// steps would drown the small weights of GPT-2's initialization.
+    /// </summary>
+    public bool ScalesInitialWeights { get; init; }
+
     /// <summary>Whether new matrices are <c>DeferredWeights</c>, which each rank initializes only as far as it needs them.</summary>
     public bool DefersWeights { get; init; }
 

@@ -1,0 +1,33 @@
+using Skein.Workloads.Tasks;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>The preferred recipe of <c>gpt-tiny</c>.</summary>
+internal static class MuonRecipe
+{
+    // A shorter text gains more from twice the steps than it loses by their synchronizations.
+    private const int FewestLargeSteps = 200;
+
+    // About a quarter of an epoch, after which the model is as good as after a whole one of the classic recipe.
+    private const int BibleSteps = 300;
+
+    private static readonly Hyperparameters Large =
+        new(Epochs: 1, BatchSize: 48, Optimizer: "muon", LearningRate: 0.025, WarmupSteps: 5, WeightDecay: 0.05);
+
+    private static readonly Hyperparameters Small = Large with { BatchSize = 24, LearningRate = 0.018 };
+
+    /// <param name="shape">The model.</param>
+    /// <param name="isBible">Whether the text is the built-in one, with the default tokenizer and context length.</param>
+    public static Recipe Create(GptConfiguration shape, bool isBible) => new(Large, Recipe.TaperedTrapezoid, Patience: null)
+    {
+        SampleBudget = isBible ? BibleSteps * Large.BatchSize : null,
+        CreateModel = defers => LanguageModel.Build(shape with { ScalesInitialWeights = true, DefersWeights = defers }),
+    };
+
+    /// <summary>Returns the workload with the batch size that suits its number of training windows.</summary>
+    public static Workload Fit(Workload workload, long windows)
+    {
+        if (windows >= FewestLargeSteps * Large.BatchSize || workload.PreferredRecipe is not { } unfitted) return workload;
+        return workload with { PreferredRecipe = model => unfitted(model) is { } recipe ? recipe with { Settings = Small } : null };
+    }
+}
