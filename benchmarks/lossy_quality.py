@@ -32,6 +32,9 @@ STRATEGIES = {
     "ssp": "parameter-server --consistency ssp:3",
     "auto": "auto --transport tcp",
 }
+# Parameter servers cannot run Muon, the corpus's default, so they are also compared with one process that has their recipe.
+CLASSIC = "single --optimizer adamw"
+SERVERS = ["async", "ssp"]
 # On a fast link, `auto` would stay exact.
 SLOW_LINK = {"SKEIN_EMULATE_LATENCY": "10ms", "SKEIN_EMULATE_BANDWIDTH": "50Mbit"}
 
@@ -66,7 +69,7 @@ def list_data(claims: Path, folder: Path) -> dict[str, list[str]]:
 
 
 def train(skein: list[str], data: list[str], run: Run) -> Result:
-    strategy = STRATEGIES.get(run.strategy, SINGLE)
+    strategy = STRATEGIES.get(run.strategy, run.strategy)
     options = f"--strategy {strategy} --workers {run.workers} --seed {run.seed} --json".split()
     environment = os.environ | {"OMP_NUM_THREADS": "1"}
     if run.strategy == "auto":
@@ -101,12 +104,17 @@ def print_table(arguments: argparse.Namespace) -> None:
     def select(data: str, strategy: str, workers: int) -> list[Result]:
         return [results[Run(data, strategy, workers, seed)] for seed in range(arguments.seeds)]
 
+    def list_changes(data: str, strategy: str, alone: str) -> str:
+        return ", ".join(compare(select(data, strategy, workers), select(data, alone, 1)) for workers in arguments.workers)
+
     print("| Strategy |", " | ".join(arguments.data), "|")
     for strategy in arguments.strategies:
         cells = []
         for data in arguments.data:
-            changes = [compare(select(data, strategy, workers), select(data, SINGLE, 1)) for workers in arguments.workers]
-            cells.append(", ".join(changes))
+            cell = list_changes(data, strategy, SINGLE)
+            if data == "corpus" and strategy in SERVERS:
+                cell += f" (from AdamW: {list_changes(data, strategy, CLASSIC)})"
+            cells.append(cell)
         print(f"| {strategy} |", " | ".join(cells), "|")
 
 
@@ -121,12 +129,12 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=3)
     arguments = parser.parse_args()
 
-    teams = [(SINGLE, 1), *itertools.product(arguments.strategies, arguments.workers)]
+    teams = [(SINGLE, 1), (CLASSIC, 1), *itertools.product(arguments.strategies, arguments.workers)]
     with tempfile.TemporaryDirectory() as folder:
         data_arguments = list_data(arguments.claims, Path(folder))
         for seed, data, (strategy, workers) in itertools.product(range(arguments.seeds), arguments.data, teams):
             run = Run(data, strategy, workers, seed)
-            if run in read_results(arguments.results):
+            if run in read_results(arguments.results) or (strategy == CLASSIC and data != "corpus"):
                 continue
             result = train(arguments.skein, data_arguments[data], run)
             print(run, result, file=sys.stderr)

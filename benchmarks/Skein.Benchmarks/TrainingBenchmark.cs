@@ -15,11 +15,11 @@ internal static class TrainingBenchmark
 
     private static readonly Training[] Trainings =
     [
-        new("mlp", "fashion-mnist", BatchSize: 96, Steps: 1250),
-        new("cnn", "fashion-mnist", BatchSize: 96, Steps: 625),
-        new("resnet18", "fashion-mnist", BatchSize: 96, Steps: 6),
-        new("gpt-tiny", "language-model", BatchSize: 24, Steps: 150),
-        new("gpt-small", "language-model", BatchSize: 24, Steps: 4),
+        new("mlp", "fashion-mnist", "momentum", BatchSize: 96, Steps: 1250),
+        new("cnn", "fashion-mnist", "momentum", BatchSize: 96, Steps: 625),
+        new("resnet18", "fashion-mnist", "momentum", BatchSize: 96, Steps: 6),
+        new("gpt-tiny", "language-model", "adamw", BatchSize: 24, Steps: 150),
+        new("gpt-small", "language-model", "adamw", BatchSize: 24, Steps: 4),
     ];
 
     private static readonly Option<string[]> Models = new Option<string[]>("--models")
@@ -86,7 +86,7 @@ internal static class TrainingBenchmark
             skein,
             [
                 "train", training.Workload, "--model", training.Model, "--workers", $"{workers}", "--batch-size", $"{training.BatchSize}",
-                "--max-steps", $"{training.Steps}", "--json", "--run-dir", run,
+                "--max-steps", $"{training.Steps}", "--optimizer", training.Optimizer, "--json", "--run-dir", run,
             ],
             redirect: true);
         try
@@ -120,5 +120,5 @@ internal static class TrainingBenchmark
         return record.RootElement.GetProperty("elapsed_seconds").GetDouble();
     }
 
-    private sealed record Training(string Model, string Workload, int BatchSize, int Steps);
+    private sealed record Training(string Model, string Workload, string Optimizer, int BatchSize, int Steps);
 }

@@ -69,15 +69,18 @@ def unzip(path: Path) -> Tensor:
     return torch.frombuffer(bytearray(gzip.decompress(path.read_bytes())), dtype=torch.uint8)
 
 
-def load_data(name: str) -> tuple[int, Callable[[Tensor], tuple[Tensor, Tensor]]]:
+def load_data(name: str, is_test: bool = False) -> tuple[int, Callable[[Tensor], tuple[Tensor, Tensor]]]:
     """Returns the number of samples, and a function that gathers a batch."""
     if name in GPT:
         context = GPT[name][3]
-        rows = unzip(Path(__file__).parents[2] / "data" / "kjv.txt.gz").unfold(0, context + 1, context)
+        text = unzip(Path(__file__).parents[2] / "data" / "kjv.txt.gz")
+        training, test = text.tensor_split([len(text) * 9 // 10])
+        rows = (test if is_test else training).unfold(0, context + 1, context)
         return len(rows), lambda indices: (rows[indices, :context].long(), rows[indices, 1:].long())
     folder = Path(os.environ.get("SKEIN_DATA_DIR", "/usr/share/datasets/fashion-mnist"))
-    pixels = unzip(folder / "train-images-idx3-ubyte.gz")[16:].reshape(-1, 1, 28, 28)
-    classes = unzip(folder / "train-labels-idx1-ubyte.gz")[8:].long()
+    split = "t10k" if is_test else "train"
+    pixels = unzip(folder / f"{split}-images-idx3-ubyte.gz")[16:].reshape(-1, 1, 28, 28)
+    classes = unzip(folder / f"{split}-labels-idx1-ubyte.gz")[8:].long()
     return len(classes), lambda indices: (pixels[indices].float().sub_(72.93).div_(90.015), classes[indices])
 
 

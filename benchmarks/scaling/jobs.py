@@ -8,13 +8,15 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from hosts import Host
 
 TIMEOUT_SECONDS = 1800
+# Without these, PyTorch returns every large tensor to the system, and spends much of a step on page faults.
+PEER_ALLOCATOR = ["env", "MALLOC_MMAP_MAX_=0", "MALLOC_TRIM_THRESHOLD_=4294967296"]
 
 
 @dataclass
@@ -25,6 +27,8 @@ class Measurement:
     sent: int
     summary: dict[str, Any]
     output: str
+    # The lines of the run's metrics.jsonl.
+    metrics: list[dict[str, Any]] = field(default_factory=list)
 
 
 def launch(
@@ -72,4 +76,5 @@ def run_job(hosts: list[Host], build_command: Callable[[int, Path], list[str]]) 
                 process.wait(TIMEOUT_SECONDS)
         file = folder / "run" / "summary.json"
         summary = json.loads(file.read_text()) if file.exists() else {}
-        return Measurement(seconds, max(host.count_sent_bytes() for host in hosts), summary, (folder / "log").read_text())
+        metrics = [json.loads(line) for file in folder.glob("run/metrics.jsonl") for line in file.read_text().splitlines()]
+        return Measurement(seconds, max(host.count_sent_bytes() for host in hosts), summary, (folder / "log").read_text(), metrics)

@@ -22,15 +22,13 @@ from typing import Any
 
 from generated import dataset
 from hosts import Host, create_hosts
-from jobs import TIMEOUT_SECONDS, Measurement, launch, run_job
+from jobs import PEER_ALLOCATOR, TIMEOUT_SECONDS, Measurement, launch, run_job
 from PIL import Image
 
 ROOT = Path(__file__).resolve().parents[2]
 FASHION = Path("/usr/share/datasets/fashion-mnist")
 HOSTS = 4
 CORE_SHARE = 0.45
-# Without these, PyTorch returns every large tensor to the system, and spends much of a step on page faults.
-PEER_ALLOCATOR = ["env", "MALLOC_MMAP_MAX_=0", "MALLOC_TRIM_THRESHOLD_=4294967296"]
 
 
 @dataclass(frozen=True)
@@ -54,9 +52,9 @@ class Case:
 
 
 WORKLOADS = {
-    "cnn": Workload("fashion-mnist --model cnn --epochs 2", 96, 1250, peer="cnn"),
-    "gpt-tiny": Workload("language-model --text {text} --model gpt-tiny", 24, 250, peer="gpt-tiny"),
-    "resnet18": Workload("{images} --model resnet18 --epochs 1", 48, 15, peer="resnet18"),
+    "cnn": Workload("fashion-mnist --model cnn --epochs 2 --optimizer momentum", 96, 1250, peer="cnn"),
+    "gpt-tiny": Workload("language-model --text {text} --model gpt-tiny --optimizer adamw", 24, 250, peer="gpt-tiny"),
+    "resnet18": Workload("{images} --model resnet18 --epochs 1 --optimizer adamw", 48, 15, peer="resnet18"),
     "bert": Workload("{intents} --target category --model {bert} --epochs 3", 32, 50),
     "table": Workload("{table} --target y --model mlp", 1024, 2000),
 }

@@ -41,7 +41,7 @@ internal static class AccuracyBenchmark
                     $"{parsed.GetValue(Epochs)}", "--seed", $"{seed}",
                 ];
                 TrainRun run = await TrainRun.RunAsync(
-                    parsed.GetValue(TrainRun.Skein)!, [.. common, .. method.Arguments], cancellationToken);
+                    parsed.GetValue(TrainRun.Skein)!, [.. common, .. method.ArgumentsWithOptimizer], cancellationToken);
                 runs[method.Name].Add(run);
                 Console.Error.WriteLine(string.Create(
                     CultureInfo.InvariantCulture,

@@ -31,6 +31,9 @@ internal sealed record Method(string Name, params string[] Arguments)
         new("choco-qsgd", "--strategy", "gossip", "--topology", "exponential", "--compression", "qsgd:4", "--consensus-step", "0.3"),
     ];
 
+    /// <summary>The options, with the classic recipe's optimizer unless they name one. The default would differ among methods.</summary>
+    public string[] ArgumentsWithOptimizer => Arguments.Contains("--optimizer") ? Arguments : [.. Arguments, "--optimizer", "momentum"];
+
     /// <summary>The number of steps after which the workers meet.</summary>
     public int LocalSteps =>
         Array.IndexOf(Arguments, "--local-steps") is var at and >= 0 ? int.Parse(Arguments[at + 1], CultureInfo.InvariantCulture) : 1;

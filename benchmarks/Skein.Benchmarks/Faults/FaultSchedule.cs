@@ -38,7 +38,7 @@ internal static class FaultSchedule
         string[] training =
         [
             "fashion-mnist", "--model", "cnn", "--batch-size", "256", "--epochs", "100000", "--transport", "tcp",
-            "--elastic", $"1:{workers}",
+            "--optimizer", "momentum", "--elastic", $"1:{workers}",
         ];
         string directory = Directory.CreateTempSubdirectory("skein-chaos-").FullName;
         try

@@ -63,6 +63,7 @@ internal static class AgreementBenchmark
             [
                 "language-model", "--model", parsed.GetValue(Model)!, "--context", "64", "--batch-size", "24", "--text", text.Path,
                 "--workers", $"{workers}", .. options.Split(' '), "--epochs", $"{steps}", "--max-steps", $"{steps}",
+                "--optimizer", "adamw",
             ],
             cancellationToken);
     }

@@ -127,8 +127,9 @@ internal static class PlanBenchmark
     private static async Task<JsonElement> PredictAsync(
         string skein, Configuration configuration, string[] training, CancellationToken cancellationToken)
     {
+        string classic = training[0] == "language-model" ? "adamw" : "momentum";
         string output = await ChildProcess.OutputAsync(
-            skein, ["plan", .. training, "--workers", $"{configuration.Workers}", "--json"], cancellationToken);
+            skein, ["plan", .. training, "--optimizer", classic, "--workers", $"{configuration.Workers}", "--json"], cancellationToken);
         JsonElement report = JsonDocument.Parse(output.TrimEnd().Split('\n')[^1]).RootElement;
         return report.GetProperty("plans").EnumerateArray().First(configuration.Is);
     }
