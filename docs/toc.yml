@@ -60,6 +60,7 @@
     - href: reference/errors.md
     - href: reference/environment.md
     - href: reference/trainer.md
+    - href: reference/recipes.md
     - href: reference/collectives.md
     - href: reference/support-matrix.md
     - href: reference/security.md

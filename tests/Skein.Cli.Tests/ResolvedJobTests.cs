@@ -4,7 +4,6 @@ using Skein.Cli.Plan;
 using Skein.Jobs.Functions;
 using Skein.TestKit;
 using Skein.Training;
-using Skein.Training.Checkpointing;
 using Skein.Training.Planning;
 using Skein.Workloads;
 using Skein.Workloads.Blending;

@@ -143,7 +143,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
                 ("RANK", $"{rank}"), ("WORLD_SIZE", "2"), ("MASTER_ADDR", "127.0.0.1"), ("MASTER_PORT", $"{store.Endpoint.Port}"),
                 ("SKEIN_LAUNCHER_STORE", "1"), ("SKEIN_JOB_SECRET", secret.ToHex()), ("SKEIN_TRANSPORT", "shm"),
             ],
-            "train", "fashion-mnist", "--model", model, "--run-dir", Path.Combine(directory, model));
+            "train", "fashion-mnist", "--model", model, "--optimizer", "momentum", "--run-dir", Path.Combine(directory, model));
     }
 
     [Theory]

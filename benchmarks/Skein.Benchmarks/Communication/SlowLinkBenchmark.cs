@@ -89,6 +89,7 @@ internal static class SlowLinkBenchmark
         [
             "fashion-mnist", "--model", "cnn", "--epochs", "100", "--max-steps", $"{steps}", "--seed", $"{parsed.GetValue(Seed)}",
         ];
-        return TrainRun.RunAsync(parsed.GetValue(TrainRun.Skein)!, launch, [.. common, .. method.ArgumentsWithOptimizer], cancellationToken);
+        string[] training = [.. common, .. method.ArgumentsWithOptimizer];
+        return TrainRun.RunAsync(parsed.GetValue(TrainRun.Skein)!, launch, training, cancellationToken);
     }
 }

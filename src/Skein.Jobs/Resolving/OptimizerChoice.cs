@@ -50,6 +50,9 @@ public static class OptimizerChoice
     /// <summary>Returns whether an optimizer shrinks the weights directly, instead of adding an L2 penalty to the gradient.</summary>
     internal static bool DecouplesDecay(string? optimizer) => optimizer is "adamw" or MuonName;
 
+    /// <summary>Returns whether the length of an optimizer's steps does not follow the size of its gradients.</summary>
+    internal static bool NormalizesGradients(string optimizer) => optimizer is "adam" or "adamw" or MuonName;
+
     /// <summary>Refuses Muon for a feature that cannot run it.</summary>
     /// <exception cref="UsageException">The optimizer is Muon.</exception>
     internal static void RefuseMuon(string? optimizer, string feature)

@@ -46,7 +46,7 @@ internal static class RecipeChoice
         if (preferred is null) return chosen;
         return chosen with
         {
-            Settings = FitRateToBatch(settings, job.Spec.BatchSize),
+            Settings = FitToBatch(settings, job),
             SampleBudget = usual.SampleBudget is null ? null : recipe.Choose("sample-budget", usual.SampleBudget),
         };
     }
@@ -93,11 +93,16 @@ internal static class RecipeChoice
     private static Recipe FindClassic(TrainOptions job) =>
         new(job.Workload.DefaultsOf(job.Model), job.Workload.LearningRateSchedule, job.Data?.Splits?.Validation?.Patience);
 
-    // A smaller batch takes more and noisier steps, each as long as before (the square-root rule of Malladi et al. 2022).
-    private static Hyperparameters FitRateToBatch(Hyperparameters settings, int? batchSize)
+    private static Hyperparameters FitToBatch(Hyperparameters settings, TrainOptions job)
     {
-        if (batchSize is not { } given || given >= settings.BatchSize) return settings;
-        return settings with { LearningRate = settings.LearningRate * Math.Sqrt((double)given / settings.BatchSize) };
+        if (job.Spec.BatchSize is not { } given) return settings;
+        double growth = (double)given / settings.BatchSize;
+        // A smaller batch takes more and noisier steps, each as long as before (the square-root rule of Malladi et al. 2022).
+        if (growth <= 1) return settings with { LearningRate = settings.LearningRate * Math.Sqrt(growth) };
+
+        // The recipe has no steps to spare.
+        int mostEpochs = Math.Max(settings.Epochs, FindClassic(job).Settings.Epochs);
+        return settings with { Epochs = (int)Math.Min(Math.Round(growth * settings.Epochs), mostEpochs) };
     }
 
     private static string?[] ListConditions(TrainOptions job)

@@ -154,8 +154,10 @@ internal sealed record TrainOptions
     /// <summary>These options before the world size and the strategy adjusted them; see <see cref="JobResolver.Resize"/>.</summary>
     public TrainOptions? Unsized { get; init; }
 
-    private long? BudgetSteps =>
-        Spec is { Epochs: null, DecaySteps: null } && Recipe?.SampleBudget is { } samples ? CountBatches(samples) : null;
+    // A larger batch keeps the recipe's number of steps.
+    private long? BudgetSteps => Spec is { Epochs: null, DecaySteps: null } && Recipe?.SampleBudget is { } samples
+        ? Math.Max(1, samples / Math.Min(BatchSize, Recipe.Settings.BatchSize))
+        : null;
 
     /// <summary>Returns a network's steps on a training split of <paramref name="samples"/>, regardless of <c>--max-steps</c>.</summary>
     public long CountPlannedSteps(long samples) => Math.Min(Epochs * CountBatches(samples), BudgetSteps ?? long.MaxValue);

@@ -45,7 +45,8 @@ public sealed partial record JobSpec
 
     /// <summary>Optimizer: sgd, momentum, adam, adamw or muon.</summary>
     [JobOption(
-        HelpGroup.Common, "--optimizer", "O", "Optimizer: sgd, momentum, adam, adamw or muon [default: set by the workload]",
+        HelpGroup.Common, "--optimizer", "O",
+        "Optimizer: sgd, momentum, adam, adamw or muon [default: set by the workload; not muon if --learning-rate is set]",
         Choices = ["sgd", "momentum", "adam", "adamw", "muon"], For = Strategies.All,
         FederatedHelp = "Optimizer of local training, restarted in each round: sgd, momentum, adam, adamw [default: sgd; adam for a "
         + "table; adamw for BERT]")]

@@ -51,7 +51,7 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
     {
         ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, spec.Gossip == Push ? Push : Average);
         GossipTraining strategy = Create(spec, asked, resolved);
-        bool adaptsAdam = resolved.Choose("adapts-adam", true, earlier: false) && asked.Optimizer is "adam" or "adamw";
+        bool adaptsAdam = resolved.Choose("adapts-adam", true, earlier: false) && OptimizerChoice.NormalizesGradients(asked.Optimizer);
         // Compression and skewed data already keep the workers further apart.
         bool raisesRate = adaptsAdam && spec.LearningRate is null && asked.Compression is null && strategy.Partition is null;
         double factor = raisesRate ? LocalAdamRate.ComputeFactor(asked.WorldSize) : 1;

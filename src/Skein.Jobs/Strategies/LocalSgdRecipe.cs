@@ -21,12 +21,14 @@ internal sealed record LocalSgdRecipe(LocalSgdOptions Options, double LearningRa
         ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, spec.Outer);
         var usual = new LocalSgdOptions();
         // The run stores the rule instead of its results, because the number of workers may change.
-        bool adaptsAdam = resolved.Choose("adapts-adam", true, earlier: false) && asked.Optimizer is "adam" or "adamw";
+        bool adaptsAdam = resolved.Choose("adapts-adam", true, earlier: false) && OptimizerChoice.NormalizesGradients(asked.Optimizer);
         int steps = resolved.Choose("local-steps", usual.LocalSteps);
         int fragments = resolved.Choose("fragments", usual.Fragments);
         long synchronousSteps = resolved.Choose("synchronous-steps", usual.SynchronousSteps);
         fragments = spec.Fragments ?? fragments;
-        if (adaptsAdam) steps = Math.Min(steps, Math.Max(AdamStepsOfAllWorkers / asked.WorldSize, Math.Max(FewestAdamSteps, fragments)));
+        // Muon's few, long steps part even two workers quickly.
+        int adaptedSteps = asked.Optimizer == OptimizerChoice.MuonName ? FewestAdamSteps : AdamStepsOfAllWorkers / asked.WorldSize;
+        if (adaptsAdam) steps = Math.Min(steps, Math.Max(adaptedSteps, Math.Max(FewestAdamSteps, fragments)));
         steps = spec.LocalSteps ?? steps;
 
         // A user who sets long rounds or the outer step size expects the paper's other settings.

@@ -6,7 +6,7 @@ namespace Skein.Workloads.Language;
 internal static class MuonRecipe
 {
     // A shorter text gains more from twice the steps than it loses by their synchronizations.
-    private const int FewestLargeSteps = 200;
+    private const int FewestLargeSteps = 100;
 
     // About a quarter of an epoch, after which the model is as good as after a whole one of the classic recipe.
     private const int BibleSteps = 300;

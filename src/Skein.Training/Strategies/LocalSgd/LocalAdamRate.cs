@@ -16,10 +16,10 @@ internal static class LocalAdamRate
     /// <summary>Returns the factor on one process's learning rate.</summary>
     public static double ComputeFactor(int ranks) => Math.Min(Math.Cbrt(ranks), LargestFactor);
 
-    /// <summary>Applies that factor to an Adam or AdamW optimizer until the result is disposed; returns null for any other.</summary>
+    /// <summary>Applies that factor to Adam, AdamW or Muon until the result is disposed; returns null for any other.</summary>
     public static IDisposable? Raise(optim.Optimizer optimizer, int ranks)
     {
-        if (optimizer is not (Adam or AdamW)) return null;
+        if (optimizer is not (Adam or AdamW or Optimizers.Muon)) return null;
         (optim.ILearningRateController Group, double Rate)[] before =
             [.. optimizer.ParamGroups.Select(static group => (group, group.LearningRate))];
         foreach ((optim.ILearningRateController group, double rate) in before) group.LearningRate = rate * ComputeFactor(ranks);

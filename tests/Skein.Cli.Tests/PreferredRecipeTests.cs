@@ -1,0 +1,128 @@
+using Skein.TestKit;
+using Skein.Workloads;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>New runs prefer Muon's recipe, and everything that relies on the classic one keeps it.</summary>
+public sealed class PreferredRecipeTests : IDisposable
+{
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-recipe-").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [InlineData("", "muon", 0.018, 384, 1)]
+    [InlineData("workers 8", "muon", 0.018, 384, 1)]
+    [InlineData("workers 2 strategy sharded", "muon", 0.018, 384, 1)]
+    [InlineData("workers 2 compression none", "muon", 0.018, 384, 1)]
+    [InlineData("batch-size 96", "muon", 0.009, 96, 1)]
+    [InlineData("batch-size 768", "muon", 0.018, 768, 2)]
+    [InlineData("batch-size 6000", "muon", 0.018, 6000, 3)]
+    [InlineData("optimizer muon learning-rate 0.1", "muon", 0.1, 384, 1)]
+    [InlineData("learning-rate 0.1", "momentum", 0.1, 96, 3)]
+    [InlineData("optimizer momentum", "momentum", 0.04, 96, 3)]
+    [InlineData("optimizer adamw", "adamw", 0.001, 96, 3)]
+    [InlineData("resolved defaults=released", "momentum", 0.04, 96, 3)]
+    [InlineData("workers 2 strategy parameter-server", "momentum", 0.04, 96, 3)]
+    [InlineData("workers 2 backup-workers 1", "momentum", 0.04, 96, 3)]
+    [InlineData("workers 2 strategy local-sgd local-steps 50", "momentum", 0.04, 96, 3)]
+    public void The_options_select_the_documented_recipe(string options, string optimizer, double rate, int batch, int epochs)
+    {
+        TrainOptions job = Resolve("fashion-mnist", options);
+
+        Assert.Equal((optimizer, rate, batch, epochs), (job.Optimizer, job.LearningRate, job.BatchSize, job.Epochs));
+    }
+
+    [Theory]
+    [InlineData("", 300L, 300)]
+    [InlineData("max-steps 20", 20L, 300)]
+    [InlineData("max-steps 2000", 300L, 300)]
+    [InlineData("batch-size 24", 600L, 600)]
+    [InlineData("batch-size 96", 300L, 300)]
+    [InlineData("epochs 2", null, 2000)]
+    [InlineData("context 32", null, 1000)]
+    public void The_rate_reaches_zero_at_the_end_of_the_budget_or_the_epochs(string options, long? maxSteps, long planned)
+    {
+        TrainOptions job = Resolve("language-model", options);
+        Func<long, double> rate = ScheduleSettings.Of(job, samples: 48_000);
+
+        Assert.Equal(maxSteps, job.MaxSteps);
+        Assert.Equal(job.LearningRate, rate(50));
+        Assert.InRange(rate(planned - 1), double.Epsilon, job.LearningRate / 100);
+        Assert.Equal(0, rate(planned));
+    }
+
+    [Fact]
+    public void A_long_run_has_half_the_rate_after_four_times_the_untapered_steps()
+    {
+        TrainOptions job = Resolve("language-model", "epochs 10");
+
+        Assert.Equal(0.0125, ScheduleSettings.Of(job, samples: 48_000)(1000), 1e-12);
+    }
+
+    [Fact]
+    public void A_copy_of_a_built_in_workload_keeps_its_own_defaults()
+    {
+        Workload.Register(Workload.Find("fashion-mnist")! with { Name = "copied-clothes", Defaults = new(2, 12, "adam", 0.003) });
+
+        TrainOptions job = Resolve("copied-clothes", "");
+
+        Assert.Equal(("adam", 0.003, 12), (job.Optimizer, job.LearningRate, job.BatchSize));
+    }
+
+    [Theory]
+    [InlineData("", "optimizer adamw", "adamw", 0.002)]
+    [InlineData("", "workers 2 strategy tensor", "adamw", 0.002)]
+    [InlineData("workers 2 strategy tensor", "", "adamw", 0.002)]
+    [InlineData("", "workers 2 strategy pipeline", "muon", 0.025)]
+    public void Stored_values_never_mix_the_two_recipes(string first, string second, string optimizer, double rate)
+    {
+        string stored = Resolve("language-model", first).Resolved.Format();
+
+        TrainOptions job = Resolve("language-model", $"{second} resolved {stored}");
+
+        Assert.Equal((optimizer, rate), (job.Optimizer, job.LearningRate));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_resumed_run_keeps_Muon_beside_a_learning_rate_and_refuses_a_strategy_without_it()
+    {
+        JobSpec job = CreateTextJob();
+        TrainSummary whole = await TrainAsync(job, "whole");
+        await TrainAsync(job with { PauseAt = 0.5 }, "paused");
+        JobSpec resumed = job with { Resume = true, RunDirectory = Path.Combine(folder, "paused") };
+
+        var refusal = Assert.Throws<UsageException>(() => JobResolver.ValidateToRun(resumed with { Strategy = "tensor", Workers = 2 }));
+        TrainSummary finished = await NewTaskTests.TrainAsync(resumed with { LearningRate = 0.018 });
+
+        MessageAssert.Names("checkpoint…muon…tensor parallelism", refusal.Message);
+        Assert.Equal(whole.ParameterChecksum, finished.ParameterChecksum);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_strategy_without_Muon_trains_the_classic_recipe_and_says_so()
+    {
+        JobSpec job = CreateTextJob();
+
+        TrainSummary classic = await TrainAsync(job with { Optimizer = "adamw" }, "classic");
+        TrainSummary tensor = await TrainAsync(job with { Strategy = "tensor" }, "tensor");
+
+        Assert.Equal(classic.TestLoss, tensor.TestLoss, 1e-4);
+        Assert.Contains(tensor.Notices, static notice => notice.Text.Contains("recipe of --optimizer adamw", StringComparison.Ordinal));
+    }
+
+    private static TrainOptions Resolve(string workload, string options)
+    {
+        var spec = new JobSpec { Workload = workload };
+        foreach (string[] pair in options.Split(' ', StringSplitOptions.RemoveEmptyEntries).Chunk(2)) spec = spec.With(pair[0], pair[1]);
+        return JobResolver.Validate(spec, spec.Workers ?? 1);
+    }
+
+    private JobSpec CreateTextJob() =>
+        new() { Workload = TaskSamples.All["LanguageModelTask"].Write(folder), Task = "language-model", Context = 8, MaxSteps = 4 };
+
+    private Task<TrainSummary> TrainAsync(JobSpec job, string run) =>
+        NewTaskTests.TrainAsync(job with { RunDirectory = Path.Combine(folder, run) });
+}
