@@ -36,11 +36,11 @@ internal sealed class ChunkQueue
         next[lane] += next.Length;
         local.Enqueue(chunk);
         highestStep = Math.Max(highestStep, chunk / held.Length);
-        return new ChunkGrant(chunk, meetingStep, [.. next], [.. held.SelectMany(static chunks => chunks)]);
+        return Describe(chunk);
     }
 
-    /// <summary>Forgets the chunks of a worker that the job continues without. Their steps may be over, so nobody trains them.</summary>
-    public void Drop(int worker) => held[worker].Clear();
+    /// <summary>Returns the job's progress, as a grant of this chunk. A lost worker's chunks stay held, for a resume to train.</summary>
+    public ChunkGrant Describe(long chunk) => new(chunk, meetingStep, [.. next], [.. held.SelectMany(static chunks => chunks)]);
 }
 
 /// <summary>A worker's request for its next chunk.</summary>

@@ -77,7 +77,12 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
             EqualShares = spec.RequestedBalance == false,
         };
         DataPartition? partition = spec.Partition is { } text ? DataPartition.Parse(text) : null;
-        if (pushes) return new PushTraining(options, partition, spec.Restarts ?? 0, asked);
+        if (pushes)
+        {
+            bool validates = resolved.Choose("validates", true, earlier: false);
+            return new PushTraining(options, partition, spec.Restarts ?? 0, validates, asked);
+        }
+
         if (spec.Restarts is not (null or 0))
         {
             throw new UsageException(

@@ -16,7 +16,7 @@ internal sealed class PushTraining : GossipTraining
     private readonly OptionalGroup dataGroup;
 
     /// <exception cref="UsageException">Something does not go with it.</exception>
-    public PushTraining(GossipOptions options, DataPartition? partition, int restarts, TrainOptions asked)
+    public PushTraining(GossipOptions options, DataPartition? partition, int restarts, bool validates, TrainOptions asked)
         : base(Push, options, partition)
     {
         if (asked.Compression is { Rules: var rules })
@@ -38,6 +38,7 @@ internal sealed class PushTraining : GossipTraining
 
         options.Validate(asked.WorldSize);
         this.restarts = restarts;
+        CanValidate = validates;
         dataGroup = asked.DataGroup;
     }
 
@@ -45,12 +46,13 @@ internal sealed class PushTraining : GossipTraining
 
     public override bool HasGroup => DividesRows;
 
-    // Workers that depend on each other's samples cannot drop one, which the default must be able to.
-    public override bool MayFormGroup => Options.EqualShares && Partition is null;
+    public override bool CanValidate { get; }
+
+    public override bool MayFormGroup => Partition is null;
 
     public override string? WhyUndivided => MayFormGroup
         ? dataGroup.Obstacle ?? FindObstacleOfLauncher()
-        : "--gossip push must outlive a lost worker's share: to divide it, pass --balance false without --partition";
+        : "--partition deals the samples by their labels: remove it";
 
     public override bool FetchesSamples => true;
 
@@ -87,6 +89,7 @@ internal sealed class PushTraining : GossipTraining
         };
     }
 
+    // Unless the launcher tolerates losses, it ends the job with any worker, so the workers may as well depend on each other's samples.
     private static string? FindObstacleOfLauncher()
     {
         if (Environment.GetEnvironmentVariable(WorkerEvents.DispensableVariable) is not null)

@@ -238,6 +238,23 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         return new ChunkGrant(reply.Chunk, reply.MeetingStep, [.. reply.Next], [.. reply.Held]);
     }
 
+    /// <summary>Returns a fit's progress, even if the job has failed; null if the coordinator does not answer promptly.</summary>
+    internal async Task<ChunkGrant?> FindProgressAsync(int fit)
+    {
+        var request = new Protocol.TakeChunkRequest { Worker = Id, Fit = fit, Count = 0 };
+        using var limit = new CancellationTokenSource(LateReplyTimeout);
+        try
+        {
+            using AsyncUnaryCall<Protocol.TakeChunkReply> call = calls.TakeChunkAsync(request, headers, cancellationToken: limit.Token);
+            Protocol.TakeChunkReply reply = await call.ResponseAsync.ConfigureAwait(false);
+            return new ChunkGrant(reply.Chunk, reply.MeetingStep, [.. reply.Next], [.. reply.Held]);
+        }
+        catch (RpcException)
+        {
+            return null;
+        }
+    }
+
     /// <summary>Fails the job and this member's waits at once, even if the coordinator does not answer.</summary>
     internal void Abandon(string reason)
     {

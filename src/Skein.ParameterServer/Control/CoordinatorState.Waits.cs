@@ -28,6 +28,8 @@ internal sealed partial class CoordinatorState
     {
         lock (gate)
         {
+            // The survivors of a failed job ask for no chunks, to learn which ones are trained.
+            if (count == 0 && chunksOfFit?.Fit == fit) return chunksOfFit.Value.Queue.Describe(chunk: 0);
             ThrowUnlessAlive(worker);
             if (options.Elastic || fit < chunksOfFit?.Fit)
             {

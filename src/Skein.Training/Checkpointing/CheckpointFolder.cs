@@ -166,8 +166,10 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     public void Write(CheckpointIndex index, bool hasRivals = false)
     {
         string folder = NameOf(index.Step);
+        // A rival that has written its index has finished, so its files are safe to delete.
+        IEnumerable<string> replaced = hasRivals ? TryRead(index.Step)?.Files.Keys ?? [] : [];
         storage.Write(folder, CheckpointIndex.FileName, new MemoryStream(index.Write()));
-        IEnumerable<string> others = hasRivals ? [Attempts, Superseded, Finished] : storage.Files(folder).Keys;
+        IEnumerable<string> others = hasRivals ? [Attempts, Superseded, Finished, .. replaced] : storage.Files(folder).Keys;
         storage.Delete(folder, [.. others.Where(file => file != CheckpointIndex.FileName && !index.Files.ContainsKey(file))]);
         storage.Write("", LatestFile, new MemoryStream(Encoding.UTF8.GetBytes($"{folder}\n")));
     }
@@ -258,7 +260,8 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         }
     }
 
-    private CheckpointIndex? TryRead(long step)
+    /// <summary>Returns a checkpoint's index; null if the checkpoint is incomplete or damaged.</summary>
+    public CheckpointIndex? TryRead(long step)
     {
         try
         {

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Training.Data;
 
 namespace Skein.Training.Checkpointing;
 
@@ -66,7 +67,9 @@ internal sealed record EmergencyCheckpoint(
         var folder = new CheckpointFolder(Options.Storage);
         try
         {
-            if (folder.IsUsable(about.Step)) return about.Step;
+            CheckpointIndex? existing = folder.IsUsable(about.Step) ? folder.TryRead(about.Step) : null;
+            if (existing is not null && !HasMoreWork(state, existing)) return about.Step;
+            if (existing is { IsAutomatic: false }) about = about with { IsAutomatic = false };
             if (acceptsLaterStep && folder.Latest(static _ => { }) is { } latest && latest.Step > about.Step) return latest.Step;
             HeldPart[] held = [.. parts.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement))];
             // Even beside a chosen writer, a survivor that tires of waiting saves the same step alone.
@@ -77,6 +80,21 @@ internal sealed record EmergencyCheckpoint(
         {
             Options.Warn($"the checkpoint of step {about.Step} was not written: {error.Message}");
             return null;
+        }
+    }
+
+    // One slow worker holds the position back, however far the others have trained.
+    private bool HasMoreWork(TrainingState state, CheckpointIndex existing)
+    {
+        long samples = TrainedRanges.CountSamples(state);
+        try
+        {
+            return samples > 0 && samples > TrainedRanges.CountSamples(new Checkpoint(Options.Storage, existing).State);
+        }
+        catch (Exception error) when (error is IOException or InvalidDataException)
+        {
+            // It is damaged, or another survivor has just replaced it.
+            return true;
         }
     }
 

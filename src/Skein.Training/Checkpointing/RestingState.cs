@@ -28,12 +28,12 @@ internal sealed class RestingState
     public bool IsHeld => Volatile.Read(ref held) is not null;
 
     /// <summary>Replaces the state. Its memory must stay valid until the next call, or <see cref="Release"/>, has returned.</summary>
-    /// <param name="checkpoint">Saves it; null if this rank cannot.</param>
+    /// <param name="checkpoint">Saves it; null if this rank cannot, or nothing is trained.</param>
     /// <param name="position">Where the training is.</param>
     /// <param name="read">Returns the state.</param>
     public void Hold(EmergencyCheckpoint? checkpoint, TrainingPosition position, Func<TrainingState> read)
     {
-        lock (gate) held = checkpoint is null || position.TotalSteps == 0 ? null : new(checkpoint, position, read);
+        lock (gate) held = checkpoint is null ? null : new(checkpoint, position, read);
     }
 
     /// <summary>Forgets the state, after waiting for any save.</summary>

@@ -249,7 +249,8 @@ public sealed class TrainingCheckpoints : IDisposable
         if (!IsWriting) return;
         Hold(othersWait: false);
         CheckpointIndex about = Describe(position) with { IsAutomatic = isAutomatic };
-        writer.Begin(parts(), about, hasRivals: IsStopping, index => folder.Finish(index, options));
+        // Any other rank may fail or stop waiting, and then save the same step alone.
+        writer.Begin(parts(), about, hasRivals: IsStopping || strategy.WorldSize > 1, index => folder.Finish(index, options));
         if (options.IsSynchronous) Wait();
     }
 

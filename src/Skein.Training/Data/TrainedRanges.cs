@@ -12,6 +12,10 @@ internal sealed class TrainedRanges
     private readonly SortedDictionary<int, List<int>> epochs = [];
     private int epochLength;
 
+    /// <summary>Returns the number of samples in a state's ranges.</summary>
+    public static long CountSamples(TrainingState saved) =>
+        saved.Numbers(StateKinds.TrainedRanges).Skip(1).Chunk(3).Sum(static range => range is [_, long start, long end] ? end - start : 0);
+
     /// <summary>Forgets the ranges if the data now has another length, and thus another order.</summary>
     public void Expect(int length)
     {

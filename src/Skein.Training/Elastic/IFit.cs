@@ -5,7 +5,7 @@ namespace Skein.Training.Elastic;
 /// <summary>One rank's part in a fit for one generation: a network, a learner, or a rank that waits for others.</summary>
 internal interface IFit : IAsyncDisposable
 {
-    /// <summary>The last step that this rank has completed, counted from the start of the run.</summary>
+    /// <summary>The last step in this rank's model, from the start of the run. A snapshot's position may be earlier.</summary>
     long Steps { get; }
 
     /// <summary>Whether the fit has taken over the state. Until then, the state from which it is to continue still counts.</summary>

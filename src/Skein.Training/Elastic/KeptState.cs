@@ -85,5 +85,9 @@ internal sealed class KeptState(Redundancy? redundancy, RestingState resting) : 
         if (Exchanged is not null) Rest(Exchanged);
     }
 
-    private void Rest(TrainingState state) => resting.Hold(Emergency, EmergencyCheckpoint.PositionOf(state), () => state);
+    private void Rest(TrainingState state)
+    {
+        TrainingPosition position = EmergencyCheckpoint.PositionOf(state);
+        resting.Hold(position.TotalSteps > 0 ? Emergency : null, position, () => state);
+    }
 }

@@ -132,8 +132,11 @@ internal sealed partial class Supervisor
         long? stored = UnsavedSteps.FindStoredStep(options);
         // One rank lacks the others' generators and residuals, so only the checkpoints that the user has asked for resume bit for bit.
         bool keepsToSchedule = Log is null && options.EverySteps is not null && stored is not null;
-        if (isSound && !keepsToSchedule) stored = SaveAlone(error) ?? await SaveWithSurvivorsAsync(error).ConfigureAwait(false) ?? stored;
-        if (!IsQuiet) progress.ReportFailure(options, stored);
+        long? saved = null;
+        if (isSound && !keepsToSchedule) saved = SaveAlone(error) ?? await SaveWithSurvivorsAsync(error).ConfigureAwait(false);
+        stored = saved ?? stored;
+        // An elastic job's save is behind only if it has gone back to an earlier model.
+        if (!IsQuiet) progress.ReportFailure(options, stored, isRewound: Log is null && saved < progress.Reached);
         if (stored >= progress.Reached) ReportRollback(stored.Value);
     }
 
@@ -148,7 +151,7 @@ internal sealed partial class Supervisor
 
     private bool Hold(Exception? cause)
     {
-        if (isCaptured || fit is not { HasState: true } || fit.Capture(cause) is not { } snapshot) return false;
+        if (isCaptured || fit is not { HasState: true, Steps: > 0 } || fit.Capture(cause) is not { } snapshot) return false;
         if (snapshot.IsWhole) resting.Hold(Emergency, snapshot.Position, () => new([snapshot.Read()]));
         else if (cause is SkeinException && snapshot.ReadWeights is { } read) HoldWeights(snapshot.Position, read);
         return resting.IsHeld;

@@ -16,7 +16,7 @@ internal sealed class TrainerFit<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch
     /// <summary>The report of the whole fit; null until it has finished.</summary>
     public TrainingReport? Report { get; private set; }
 
-    public long Steps => core.Position.TotalSteps;
+    public long Steps => core.Fit?.RewoundFrom ?? core.Position.TotalSteps;
 
     public bool HasState => core.HasState;
 

@@ -50,11 +50,16 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
     /// <summary>Says that a job which cannot continue is saved, or how many steps are lost.</summary>
     /// <param name="options">The job's checkpoints.</param>
     /// <param name="stored">The step that can be resumed; null or 0 if there is none.</param>
-    public void ReportFailure(CheckpointOptions options, long? stored)
+    /// <param name="isRewound">Whether the save has succeeded, at an earlier step so that a resume skips no batch.</param>
+    public void ReportFailure(CheckpointOptions options, long? stored, bool isRewound = false)
     {
         if (!HasTrained) return;
         string message = $"{Failure}, but step {stored} is saved in {options.Storage.Name}, and can be resumed";
-        if (!(stored >= Reached))
+        if (isRewound)
+        {
+            message += $"; training had reached step {Reached}, and a resume repeats only the work that was unfinished or unshared";
+        }
+        else if (!(stored >= Reached))
         {
             string lost = DescribeLoss(stored ?? 0);
             string remedy = stored > 0

@@ -29,6 +29,12 @@ internal sealed class FitControl
     /// <summary>Does the same for waits for samples that other workers hold.</summary>
     public Action<string>? AbandonData { get; set; }
 
+    /// <summary>Whether that fit's ranks do not wait for each other, so that one may be stopped for a loss that it has not seen.</summary>
+    public bool IsAsynchronous { get; set; }
+
+    /// <summary>Whether a rank was already lost when the request to stop came, as when a launcher ends a failed job.</summary>
+    public bool HasFailedBeforeStop { get; set; }
+
     /// <summary>Whether a supervisor makes the last save. Otherwise the trainer does.</summary>
     public bool IsSupervised { get; set; }
 

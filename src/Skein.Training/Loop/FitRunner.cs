@@ -110,7 +110,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         }
         catch (Exception error)
         {
-            state.SharedWork?.Rewind();
+            source.Rewind(fit, error);
             foreach (ITrainerCallback callback in fit.Callbacks) callback.OnFitInterrupted(fit, error);
             throw;
         }

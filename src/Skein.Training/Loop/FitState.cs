@@ -42,6 +42,9 @@ internal sealed class FitState(
     /// <summary>Why the fit ends early; null while it does not. The same on all ranks.</summary>
     public FitEnd? End { get; set; }
 
+    /// <summary>The total steps that training had reached when a failure moved the position back; null without one.</summary>
+    public long? RewoundFrom { get; set; }
+
     /// <summary>Whether the ranks have agreed to save at the next step boundary.</summary>
     public bool IsSaveDue { get; set; }
 

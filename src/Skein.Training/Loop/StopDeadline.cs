@@ -44,8 +44,9 @@ internal sealed class StopDeadline : IDisposable
 
     private async Task WatchAsync(TimeSpan grace, CancellationToken cancellationToken)
     {
+        control.HasFailedBeforeStop = findSave()?.Job.HasLostRank == true;
         // The launcher of a failed job waits only for announced saves, and this rank may be in the middle of a long step.
-        if (findSave()?.Job.HasLostRank == true) WorkerEvents.Report(WorkerEventKind.Saving);
+        if (control.HasFailedBeforeStop || control.IsAsynchronous) WorkerEvents.Report(WorkerEventKind.Saving);
         for (int quarter = 1; quarter < Quarters; quarter++)
         {
             Job? job = findSave()?.Job;

@@ -79,7 +79,12 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         state.Position = state.Position.AtEpoch(epoch.Epoch + 1);
         state.Strategy.TrainedAhead.Forget(epoch.Epoch);
         state.Schedules.EndEpoch(source.JobPosition);
-        if (fit.Evaluations is null) state.Schedules.Measured(epoch.Loss);
+        if (state.Schedules.FollowsTrainingLoss(validates: fit.Evaluations is not null))
+        {
+            double loss = state.SharedWork?.AverageLoss(epoch.Loss) ?? epoch.Loss;
+            state.Schedules.Measured(loss);
+        }
+
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEpochEnd(fit, epoch);
     }
 

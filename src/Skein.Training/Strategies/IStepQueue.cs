@@ -34,6 +34,10 @@ internal interface IStepQueue
     /// <summary>Waits until all workers are here. Afterwards this rank's state includes the chunks that they have trained.</summary>
     void Meet();
 
+    /// <summary>After a failure, brings the model up to date with the other workers' updates, as far as they can be had.</summary>
+    /// <returns>The job's progress as of that model; null if the latest grant is all that is known.</returns>
+    ChunkGrant? Salvage();
+
     /// <summary>After a fit, gives rank 0's best model to the ranks that may have rejoined too late to keep it. Collective.</summary>
     void UpdateRejoinedRanks() { }
 }

@@ -17,6 +17,9 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether each worker currently runs its passes on other weights than those of the common model.</summary>
     public bool StepsIndependently { get; init; }
 
+    /// <summary>The number of latest steps for which this rank's model may currently lack another rank's updates.</summary>
+    public long UnsharedSteps { get; init; }
+
     /// <summary>Whether the strategy chooses its own method, and steps in lockstep whenever the training needs that.</summary>
     public bool FallsBackToLockstep { get; init; }
 

@@ -45,10 +45,7 @@ internal sealed record FaultCell(StrategyVariant Variant, string? Compression, W
     public int Victim => Draw(1).Next(Variant.FollowsFirstWorker ? 1 : 0, Variant.Workers);
 
     /// <summary>The number of steps before the fault.</summary>
-    public int Step => Draw(2).Next(EarliestStep, (2 * CountedProblem.StepsPerEpoch) + 1);
-
-    // Until their first validation, asynchronous workers may not know that any step is complete.
-    private int EarliestStep => Variant.IsAsynchronous ? CountedProblem.StepsPerEpoch + 1 : CountedProblem.StepsPerEpoch / 2;
+    public int Step => Draw(2).Next(CountedProblem.StepsPerEpoch / 2, (2 * CountedProblem.StepsPerEpoch) + 1);
 
     public JobSpec Configure(JobSpec job)
     {

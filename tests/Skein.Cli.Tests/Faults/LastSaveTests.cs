@@ -42,7 +42,7 @@ public sealed class LastSaveTests : IDisposable
     }
 
     [Fact]
-    public async Task A_timeout_in_a_synchronization_saves_the_local_steps()
+    public async Task A_timeout_in_a_synchronization_saves_the_round_for_a_resume_to_repeat()
     {
         JobSpec job = Job with { Strategy = "local-sgd", LocalSteps = 4 };
         await using var cluster = new ThreadCluster(job, workers: 2, timeout: TimeSpan.FromSeconds(8));
@@ -55,7 +55,7 @@ public sealed class LastSaveTests : IDisposable
 
         Assert.IsType<CollectiveTimeoutException>((await cluster.RunAsync())[1]);
 
-        Assert.InRange(Checkpoint.Open(new FolderStorage(Path.Combine(run, RunFiles.CheckpointFolder))).Index.Step, FaultStep, 12);
+        Assert.Equal(8, Checkpoint.Open(new FolderStorage(Path.Combine(run, RunFiles.CheckpointFolder))).Index.Step);
     }
 
     [Fact]

@@ -69,7 +69,7 @@ public sealed class StrategyFaultTests : IDisposable
         bool isComplete = survivors.All(static end => end is null);
         if (cell.Fault != WorkerFault.Killed) Assert.Equal(!cell.HasSigterm, isComplete);
         long lostSteps = isComplete ? TrainSummary.Read(Run)!.StepsLost ?? 0 : await ResumeAsync(job, cell, survivors);
-        AssertEachSampleOnce(cell, lostSteps);
+        AssertEachSampleOnce(cell, lostSteps, isCrash: !isComplete && !cell.HasSigterm);
         AssertModel(cell, undisturbedLoss);
     }
 
@@ -160,7 +160,8 @@ public sealed class StrategyFaultTests : IDisposable
         bool returnsToMirror = cell.IsElastic && cell.Variant.DividesState;
         // Such a checkpoint also lists the samples that were trained beyond its step.
         bool mayLag = cell.Variant.FollowsFirstWorker || (cell.Variant.IsAsynchronous && cell.LosesWorker);
-        if (cell.KeepsModel && !returnsToMirror && !mayLag) Assert.Equal(0, lost);
+        int unshared = cell.Fault == WorkerFault.Killed ? cell.Variant.StepsAhead : 0;
+        if (cell.KeepsModel && !returnsToMirror && !mayLag) Assert.InRange(lost, 0, unshared);
         if (cell.KeepsModel && !cell.KeepsState) AssertSaid("optimizer");
         if (lost > 0 && cell.Variant.DividesState) AssertSaid($" {lost} steps are lost");
         else if (!cell.HasSigterm) AssertSaid($"step {saved} is saved");
@@ -177,17 +178,18 @@ public sealed class StrategyFaultTests : IDisposable
 
     private void AssertSaid(string words) => Assert.Contains(lines, line => line.Contains(words, StringComparison.Ordinal));
 
-    private void AssertEachSampleOnce(FaultCell cell, long lostSteps)
+    private void AssertEachSampleOnce(FaultCell cell, long lostSteps, bool isCrash)
     {
         double perSample = cell.Variant.PassesPerSample;
         double[] excess = [.. problem.TakePasses().Select(passes => (passes / perSample) - CountedProblem.Epochs)];
         double skippedSteps = excess.Sum(static passes => Math.Max(0, -passes)) / CountedProblem.BatchSize;
         double repeatedSteps = excess.Sum(static passes => Math.Max(0, passes)) / CountedProblem.BatchSize;
         Print($"the samples of {skippedSteps} steps were skipped, and those of {repeatedSteps} repeated");
-        Assert.InRange(skippedSteps, 0, cell.LosesWorker ? cell.Variant.StepsAhead : 0);
+        Assert.InRange(skippedSteps, 0, cell.LosesWorker && !isCrash ? cell.Variant.StepsAhead : 0);
         // The survivors have also begun the step that the loss interrupts, and a first worker saves without waiting for the others.
         bool isInterrupted = cell.LosesWorker || (cell.HasSigterm && cell.Variant.FollowsFirstWorker);
         long mostRepeated = isInterrupted ? lostSteps + 1 + cell.Variant.StepsUnreported : 0;
+        if (isCrash && !cell.Variant.IsAsynchronous) mostRepeated += cell.Variant.StepsAhead;
         Assert.InRange(repeatedSteps, cell.Variant.DividesState ? lostSteps : 0, mostRepeated);
     }
 

@@ -62,7 +62,7 @@ internal sealed record StrategyVariant(string Command)
     /// <summary>Whether each worker has all weights even so, and can save them without the optimizer's state.</summary>
     public bool HasWholeWeights { get; private init; }
 
-    /// <summary>The most steps that the others take before they miss a worker, whose samples in them are not trained.</summary>
+    /// <summary>The most steps that the others take before they miss a worker. Only a resume after a crash repeats them.</summary>
     public int StepsAhead { get; private init; }
 
     /// <summary>The most steps that the survivor who saves may not have heard of, and that a resume repeats.</summary>

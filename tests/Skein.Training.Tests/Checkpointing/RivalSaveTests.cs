@@ -1,3 +1,5 @@
+using Skein.Collectives;
+using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -10,6 +12,25 @@ public sealed class RivalSaveTests : IDisposable
     private readonly string directory = Directory.CreateTempSubdirectory("skein-rivals-").FullName;
 
     public void Dispose() => Directory.Delete(directory, recursive: true);
+
+    [Fact]
+    public void A_periodic_checkpoint_keeps_the_file_of_a_rank_that_is_saving_alone()
+    {
+        string step = Directory.CreateDirectory(Path.Combine(directory, CheckpointFolder.NameOf(0))).FullName;
+        string part = Path.Combine(step, "part-0-of-1-0123abcd.safetensors");
+        File.WriteAllBytes(part, [1]);
+
+        Ranks.Run(2, TransportKind.Tcp, group =>
+        {
+            using DisposeScope scope = NewDisposeScope();
+            using var strategy = new DataParallel(group);
+            using var checkpoints = new TrainingCheckpoints(new(directory) { IsSynchronous = true }, strategy);
+            checkpoints.Save(static () => [new("model", "a", ones(4), Placement.Whole(4))], default);
+            Assert.Equal(0, checkpoints.Latest);
+        });
+
+        Assert.True(File.Exists(part));
+    }
 
     [Theory]
     [InlineData(false)]

@@ -85,6 +85,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         resumedIndex = null;
         if (Current is null) return;
         state.Control.Abandon = fit.Strategy.Others.Abandon;
+        state.Control.IsAsynchronous = fit.Strategy.Queue is not null;
         HashSet<string> sharded = [];
         if (state.Membership is not null && fit.Strategy.DividesParameters)
         {

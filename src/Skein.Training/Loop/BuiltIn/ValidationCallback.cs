@@ -73,7 +73,9 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
 
     public void OnEpochEnd(FitContext fit, EpochInfo epoch)
     {
-        if (settings.EverySteps is null || IsStepDue) Validate(epoch.Epoch);
+        // A resume may repeat the end of an epoch that was validated before the failure.
+        bool isRepeated = Evaluations.All.Count > 0 && Evaluations.TotalSteps >= state.Position.TotalSteps;
+        if (settings.EverySteps is null ? !isRepeated : IsStepDue) Validate(epoch.Epoch);
     }
 
     public void OnStepBoundary(FitContext fit)

@@ -1,3 +1,4 @@
+using Skein.Collectives;
 using Skein.Core;
 using Skein.Training.Data;
 
@@ -15,19 +16,24 @@ namespace Skein.Training;
 /// <param name="isPinned">Whether each worker trains its own part of every step.</param>
 internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epochLength, int batchSize, bool isPinned)
 {
+    // More than a worker reserves at once.
+    private const int MostUnreported = 64;
+
     private readonly TrainingPosition origin = state.Position;
+    private readonly StepPositions positions = new(state.Position, epochLength, batchSize);
 
     // The chunks that are being read or trained.
     private readonly Queue<long> unfinished = new();
 
-    // The chunks that were trained after the latest grant, which still lists them as held.
-    private readonly List<long> unreported = [];
+    // The latest chunks that this rank has trained, which the queue may still list as held.
+    private readonly Queue<long> unreported = new();
 
     // A chunk that is taken, but whose epoch has not begun here.
     private long? waiting = queue.Worker;
     private ChunkGrant? grant;
     private long metAt;
     private long trainedChunks;
+    private long averagedChunks;
 
     /// <summary>Whether the next chunk to train belongs to the current step.</summary>
     public bool HasChunkOfStep => unfinished.TryPeek(out long chunk) && chunk / queue.Workers == Step;
@@ -66,7 +72,8 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// <summary>Records that the oldest chunk from <see cref="Take"/> is trained.</summary>
     public void FinishChunk()
     {
-        unreported.Add(unfinished.Dequeue());
+        if (unreported.Count == MostUnreported) unreported.Dequeue();
+        unreported.Enqueue(unfinished.Dequeue());
         trainedChunks++;
     }
 
@@ -75,6 +82,18 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     {
         queue.Meet();
         metAt = Step;
+    }
+
+    /// <summary>Returns the mean of the ranks' losses, weighted by their chunks since the last call. Collective.</summary>
+    public double AverageLoss(double local)
+    {
+        long chunks = trainedChunks - averagedChunks;
+        averagedChunks = trainedChunks;
+        Meet();
+        // A rank that has had no samples has no loss.
+        Span<double> sums = double.IsNaN(local) ? [0, 0] : [local * chunks, chunks];
+        state.Strategy.Sum(sums);
+        return sums[0] / sums[1];
     }
 
     /// <summary>Returns this rank's range of so many samples to evaluate, in proportion to the chunks it has trained. Collective.</summary>
@@ -94,21 +113,28 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// <summary>
     /// After a failure, moves the position back to the job's first unfinished step, and records the samples that are trained beyond it.
     /// </summary>
-    public void Rewind()
+    public void Rewind(Exception cause)
     {
+        // A slow rank's own grant may be many steps old.
+        if (cause is SkeinException && state.Checkpoints.Current is not null) grant = queue.Salvage() ?? grant;
         if (grant is null) return;
-        ChunkGrant known = grant with { Held = [.. grant.Held.Except(unreported)] };
+        // A chunk that is still held after a meeting belongs to a worker that the job has continued without.
+        long[] held = [.. grant.Held.Except(unreported).Where(chunk => chunk / queue.Workers >= metAt)];
+        ChunkGrant known = grant with { Held = held };
         long firstUnfinished = known.Held.Concat(known.Next).Min();
         long step = Math.Clamp(firstUnfinished / queue.Workers, metAt, Step);
+        long reached = Step;
         long end = known.Next.Max();
         for (long chunk = step * queue.Workers; chunk < end; chunk++)
         {
             if (!known.IsTrained(chunk)) continue;
             SampleRange range = Locate(chunk);
-            state.Strategy.TrainedAhead.Add(FindPosition(chunk / queue.Workers).Epoch, range.Start, range.Start + range.Count);
+            state.Strategy.TrainedAhead.Add(positions.Find(chunk / queue.Workers).Epoch, range.Start, range.Start + range.Count);
+            reached = Math.Max(reached, (chunk + 1) / queue.Workers);
         }
 
-        state.Position = FindPosition(step);
+        state.Fit!.RewoundFrom = origin.TotalSteps + reached;
+        state.Position = positions.Find(step);
     }
 
     private long TakeChunk()
@@ -116,37 +142,17 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         long firstUnfinished = unfinished.Count > 0 ? unfinished.Peek() : long.MaxValue;
         bool wantsMeeting = state.Fit!.OwnRequests() != ControlRequests.None;
         grant = queue.Take(new ChunkRequest(Step, firstUnfinished, wantsMeeting));
-        unreported.Clear();
         return grant.Chunk;
     }
 
     private SampleRange Locate(long chunk)
     {
         (long step, long part) = Math.DivRem(chunk, queue.Workers);
-        int start = (int)FindPosition(step).Samples;
+        int start = (int)positions.Find(step).Samples;
         int size = Math.Min(batchSize, epochLength - start);
         int ranks = queue.Workers * queue.RanksPerWorker;
         int first = DistributedSampler.Split(size, ranks, (int)part * queue.RanksPerWorker).Start;
         int end = DistributedSampler.Split(size, ranks, ((int)part + 1) * queue.RanksPerWorker).Start;
         return new SampleRange(start + first, end - first, size);
     }
-
-    /// <summary>Returns the position before a step. The first epoch may have begun with another batch size.</summary>
-    private TrainingPosition FindPosition(long step)
-    {
-        // A position may name its step alone.
-        long done = origin.Samples > 0 && origin.Samples < epochLength ? origin.Samples : (long)origin.Step * batchSize;
-        long stepsOfFirstEpoch = CountBatches(epochLength - done);
-        TrainingPosition position = origin with { Step = (int)(origin.Step + step), Samples = done + (step * batchSize) };
-        if (step >= stepsOfFirstEpoch)
-        {
-            (long epochs, long ofEpoch) = Math.DivRem(step - stepsOfFirstEpoch, CountBatches(epochLength));
-            position = new() { Epoch = origin.Epoch + 1 + (int)epochs, Step = (int)ofEpoch, Samples = ofEpoch * batchSize };
-        }
-
-        long samples = ((long)(position.Epoch - origin.Epoch) * epochLength) + position.Samples - done;
-        return position with { TotalSteps = origin.TotalSteps + step, TotalSamples = origin.TotalSamples + samples };
-    }
-
-    private long CountBatches(long samples) => (samples + batchSize - 1) / batchSize;
 }

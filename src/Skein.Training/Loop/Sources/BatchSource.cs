@@ -43,6 +43,9 @@ internal abstract class BatchSource<TBatch>(TrainerState state)
     /// <summary>Called after the fit's last step. Collective.</summary>
     public virtual void Finish(FitState fit) { }
 
+    /// <summary>After a failure, moves the position back before the first batch that this rank's model may lack.</summary>
+    public virtual void Rewind(FitState fit, Exception cause) { }
+
     /// <summary>Lists a few of a worker's training batches again, each as one micro-batch, to measure batch norm statistics.</summary>
     public abstract IEnumerable<StepSamples<TBatch>> ListCalibrationBatches(int worker);
 

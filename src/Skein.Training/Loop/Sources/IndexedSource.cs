@@ -1,3 +1,4 @@
+using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compatibility;
 using Skein.Training.Data;
@@ -128,6 +129,24 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         work.Meet();
         // The error was found too late for a meeting within the fit.
         if (fit.End is null && data.DeferredError is { } late) throw late;
+    }
+
+    public override void Rewind(FitState fit, Exception cause)
+    {
+        if (State.SharedWork is { } work) work.Rewind(cause);
+        else if (cause is SkeinException) RewindUnsharedSteps(fit);
+    }
+
+    private void RewindUnsharedSteps(FitState fit)
+    {
+        long unshared = strategy.Traits.UnsharedSteps;
+        // The survivors of an elastic job pool their local steps, and a preempted job must not lose its round to a late peer.
+        bool isPreempted = State.Control.SavesOnStop(fit.CancellationToken) && !State.Control.HasFailedBeforeStop;
+        if (unshared == 0 || isPreempted || State.Membership is not null || State.Checkpoints.Current is null) return;
+        long trained = State.Position.TotalSteps - start.Rank.TotalSteps;
+        var positions = new StepPositions(start.Rank, sampler.Length, trainer.BatchSize);
+        fit.RewoundFrom = State.Position.TotalSteps;
+        State.Position = positions.Find(Math.Max(0, trained - unshared));
     }
 
     private void BeginSharing(IStepQueue queue, int epochs)

@@ -79,6 +79,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         ExchangesOnlyGradients = true,
         AcceptsUnequalShares = true,
         NeedsOneDevice = true,
+        UnsharedSteps = inner?.Traits.UnsharedSteps ?? 0,
     };
 
     /// <inheritdoc/>

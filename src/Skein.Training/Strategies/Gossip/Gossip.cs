@@ -19,7 +19,7 @@ namespace Skein.Training;
 /// same step, at most world-size steps later. At the end of a fit the ranks average exactly, so all have the same parameters. Bitwise
 /// deterministic. If a rank fails, all ranks fail with an error that names it. Not thread-safe.
 /// </remarks>
-public sealed class Gossip : GroupStrategy
+public sealed class Gossip : GroupStrategy, IDeclaresTraits
 {
     private readonly GossipOptions options;
     private readonly IReadOnlyList<int> neighbours;
@@ -46,6 +46,9 @@ public sealed class Gossip : GroupStrategy
         neighbours = [.. graph[group.Rank].Order()];
         history = new ConsensusHistory(this.options.MeasureEvery);
     }
+
+    // An update leaves its rank in the next step, and then travels one link in each: at worst halfway around a ring.
+    StrategyTraits IDeclaresTraits.Traits => GroupTraits with { UnsharedSteps = apart ? 1 + (WorldSize / 2) : 0 };
 
     /// <summary>The mixing weights used to average with neighbours.</summary>
     public MixingMatrix Mixing { get; }
@@ -141,6 +144,7 @@ public sealed class Gossip : GroupStrategy
         if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
         else step.JoinOtherPasses();
         step.Update(last);
+        apart = true;
         MeetAfterUpdate(Mix);
         return last with { Stop = stop };
     }
@@ -152,7 +156,6 @@ public sealed class Gossip : GroupStrategy
         else AverageCopies(copies);
         parameters!.Add(change);
         GiveParameters();
-        apart = true;
         if (history.IsDue(++steps)) history.Add(steps, Measure());
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }

@@ -51,7 +51,12 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     public CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. outer.Fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
 
-    StrategyTraits IDeclaresTraits.Traits => GroupTraits with { AcceptsUnequalShares = true, NeedsOneDevice = true };
+    StrategyTraits IDeclaresTraits.Traits => GroupTraits with
+    {
+        AcceptsUnequalShares = true,
+        NeedsOneDevice = true,
+        UnsharedSteps = outer.UnsharedSteps,
+    };
 
     /// <summary>
     /// Records the current parameters as the baseline for the next synchronization. If the set of trainable parameters has changed, the

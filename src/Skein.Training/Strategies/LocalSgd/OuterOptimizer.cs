@@ -34,6 +34,17 @@ internal sealed class OuterOptimizer : IDisposable
 
     public bool HasPending => fragments.Exists(static fragment => fragment.HasStepped);
 
+    /// <summary>The most steps that any fragment has not synchronized.</summary>
+    public long UnsharedSteps
+    {
+        get
+        {
+            long most = 0;
+            foreach (ParameterFragment fragment in fragments) most = Math.Max(most, fragment.UnsharedSteps);
+            return most;
+        }
+    }
+
     /// <summary>The number of steps until a fragment next synchronizes, 1 or more.</summary>
     public long StepsToSynchronization => Steps < options.SynchronousSteps
         ? 1
@@ -61,7 +72,12 @@ internal sealed class OuterOptimizer : IDisposable
     public List<ParameterFragment> Advance()
     {
         Steps++;
-        foreach (ParameterFragment fragment in fragments) fragment.HasStepped = true;
+        foreach (ParameterFragment fragment in fragments)
+        {
+            fragment.HasStepped = true;
+            fragment.UnsharedSteps++;
+        }
+
         return [.. fragments.Where((_, index) => Steps <= options.SynchronousSteps || Steps % options.LocalSteps == Phase(index))];
     }
 

@@ -30,6 +30,9 @@ internal sealed class CoordinatorQueue(
     private int fit;
     private bool isFitPinned;
 
+    /// <summary>Loads a failed job's parameters into the model. Returns false if a server is gone.</summary>
+    public required Func<bool> TryPullAfterFailure { get; init; }
+
     public int Worker => coordinator.Id;
 
     public int Workers => settings.Workers;
@@ -58,6 +61,14 @@ internal sealed class CoordinatorQueue(
         if (passedOn == reserved.Count) Reserve(request);
         IEnumerable<long> trained = reserved.Take(passedOn).Where(chunk => chunk < request.FirstUnfinished);
         return latest! with { Chunk = reserved[passedOn++], Held = [.. latest!.Held.Except(trained)] };
+    }
+
+    public ChunkGrant? Salvage()
+    {
+        if (coordinator.View.Failure is null) return null;
+        // In this order, so that the parameters include every chunk that counts as trained.
+        ChunkGrant? progress = coordinator.FindProgressAsync(fit).Block();
+        return progress is not null && TryPullAfterFailure() ? progress : null;
     }
 
     public void Meet()

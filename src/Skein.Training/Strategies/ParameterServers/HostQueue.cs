@@ -30,6 +30,8 @@ internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueu
         return grant ?? new ChunkGrant(numbers[0], numbers[1], Next: [0], Held: []);
     }
 
+    public ChunkGrant? Salvage() => leader?.Salvage();
+
     public void Meet()
     {
         leader?.Meet();

@@ -34,6 +34,21 @@ public sealed partial class ParameterServerStrategy
         }
     }
 
+    private bool TryPullAfterFailure()
+    {
+        try
+        {
+            using ParameterServerClient reader = client!.ReconnectAfterFailure();
+            reader.PullAll(values!.Memory);
+            TakePulled();
+            return true;
+        }
+        catch (SkeinException)
+        {
+            return false;
+        }
+    }
+
     // The launcher of a failed job waits only for announced saves, and this worker may be in the middle of a long step.
     private void AnnounceSalvage()
     {

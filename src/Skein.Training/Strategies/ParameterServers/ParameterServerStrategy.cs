@@ -60,7 +60,11 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         member = new JobMember(coordinator, Settings);
         Others = member;
         coordinator.JobEnded.Register(AnnounceSalvage);
-        if (CoordinatorQueue.IsUsed(Settings)) Queue = new CoordinatorQueue(coordinator, member, Settings, PullLatest, AddWait);
+        if (CoordinatorQueue.IsUsed(Settings))
+        {
+            Queue = new CoordinatorQueue(coordinator, member, Settings, PullLatest, AddWait) { TryPullAfterFailure = TryPullAfterFailure };
+        }
+
         AssignsSamplesDynamically = work is not null;
     }
 

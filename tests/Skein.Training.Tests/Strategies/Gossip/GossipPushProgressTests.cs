@@ -161,6 +161,31 @@ public sealed class GossipPushProgressTests : IDisposable
     }
 
     [Fact]
+    public async Task A_plateau_schedule_follows_the_mean_loss_on_every_rank()
+    {
+        double[] rates = await Peers.Run(2, async place =>
+        {
+            using GossipPush strategy = await GossipPush.JoinAsync(place, new() { EqualShares = true });
+            using nn.Module<Tensor, Tensor> model = CreateZeroWeight();
+            // Rank 0's loss falls, but the mean rises.
+            int slope = place.Rank == 0 ? -1 : 3;
+            int steps = 0;
+            var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 1), ComputeLoss)
+            {
+                Strategy = strategy,
+                BatchSize = Batch,
+                EpochScheduler = static optimizer => optim.lr_scheduler.ReduceLROnPlateau(optimizer, factor: 0.5, patience: 0),
+            };
+            await trainer.FitAsync(numbered, epochs: 3);
+            return trainer.Optimizer!.ParamGroups.First().LearningRate;
+
+            Tensor ComputeLoss(Tensor output, Tensor labels) => (0 * output.mean()) + 100 + (slope * steps++);
+        });
+
+        Assert.Equal([0.25, 0.25], rates);
+    }
+
+    [Fact]
     public async Task A_rank_without_progress_is_dropped_and_does_not_save()
     {
         using var finished = new ManualResetEventSlim();

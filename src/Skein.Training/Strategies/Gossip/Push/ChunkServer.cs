@@ -20,12 +20,10 @@ internal sealed class ChunkServer(int[] ranks, bool isPinned)
         lock (gate) return firstSteps[worker] == 0 ? queue.Take(worker, request) : TakeAfterRejoining(worker, request);
     }
 
-    /// <summary>Gives up the chunks of a lost rank.</summary>
-    public void Drop(int rank)
+    /// <summary>Returns the job's progress as a rank counts it, without granting a chunk.</summary>
+    public ChunkGrant Describe(int rank)
     {
-        int worker = Array.IndexOf(ranks, rank);
-        if (worker < 0) return;
-        lock (gate) queue.Drop(worker);
+        lock (gate) return CountFrom(firstSteps[Array.IndexOf(ranks, rank)], queue.Describe(chunk: 0)) with { Chunk = 0 };
     }
 
     /// <summary>Records that a restarted rank begins with this step of the fit.</summary>
@@ -43,6 +41,12 @@ internal sealed class ChunkServer(int[] ranks, bool isPinned)
         ChunkGrant grant = queue.Take(worker, request);
         // Its own chunks have piled up while it was away.
         while (isPinned && grant.Chunk < firstChunk + ranks.Length) grant = queue.Take(worker, request);
+        return CountFrom(firstStep, grant);
+    }
+
+    private ChunkGrant CountFrom(long firstStep, ChunkGrant grant)
+    {
+        long firstChunk = firstStep * ranks.Length;
         return new(grant.Chunk - firstChunk, grant.MeetingStep - firstStep, Shift(grant.Next), Shift(grant.Held));
 
         long[] Shift(long[] chunks) => [.. chunks.Select(chunk => chunk - firstChunk)];

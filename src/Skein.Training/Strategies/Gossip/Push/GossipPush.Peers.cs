@@ -40,7 +40,10 @@ public sealed partial class GossipPush
     /// <summary>Takes chunks from the queue on rank 0. Its workers are the ranks that were alive at the start of the fit.</summary>
     private sealed class StepQueue(GossipPush push) : IStepQueue
     {
+        private const int StepsBetweenReports = 4;
+
         private ChunkClient? client;
+        private long reportedStep;
 
         public int Worker => Array.IndexOf(push.workers, push.network.Rank);
 
@@ -66,6 +69,7 @@ public sealed partial class GossipPush
 
         public void Begin(bool isPinned)
         {
+            reportedStep = 0;
             if (!push.comesBack) push.meeting!.Round("the start of a fit", [], StartServer);
             push.exchange!.AllowRelays();
             if (push.meeting is not MeetingGuest guest) return;
@@ -76,7 +80,6 @@ public sealed partial class GossipPush
             byte[] StartServer(byte[]?[] all)
             {
                 push.host!.Chunks = new ChunkServer(push.workers, isPinned);
-                foreach (int lost in push.workers.Where(push.network.IsLost)) push.host.Chunks.Drop(lost);
                 return [];
             }
         }
@@ -88,6 +91,12 @@ public sealed partial class GossipPush
             // Before its first step, a fit has collectives that a restarted rank would repeat alone.
             if (push.host is { IsAsked: true } && request.Step > 0) Admit(request.Step);
             ChunkGrant grant = client?.Take(request) ?? push.host!.Chunks!.Take(0, request);
+            if (request.Step >= reportedStep + StepsBetweenReports)
+            {
+                reportedStep = request.Step;
+                push.host?.PublishQueue();
+            }
+
             push.CommunicationTime += Stopwatch.GetElapsedTime(start);
             return grant;
         }
@@ -96,6 +105,17 @@ public sealed partial class GossipPush
         {
             push.AverageModels();
             push.exchange!.AllowRelays();
+        }
+
+        public ChunkGrant? Salvage()
+        {
+            if (!push.training) return null;
+            ChunkGrant? progress = push.meeting is MeetingGuest guest ? guest.LatestProgress : push.host!.Chunks!.Describe(0);
+            // An interrupted average has taken all weight, and has left the last estimate in place.
+            if (push.exchange!.Sum.Weight > 0) push.exchange.Sum.Fold(push.own);
+            push.parameters!.Write(push.own);
+            push.GiveParameters();
+            return progress;
         }
 
         public void UpdateRejoinedRanks()

@@ -37,6 +37,9 @@ internal sealed class MeetingGuest : Meeting
     /// <summary>The number of grants that <see cref="ReceiveGrant"/> would return without waiting.</summary>
     public int ArrivedGrants => grants.Count;
 
+    /// <summary>The latest state of the queue that rank 0 has sent in this fit; null if there is none.</summary>
+    public ChunkGrant? LatestProgress { get; private set; }
+
     /// <summary>Waits until rank 0 is there.</summary>
     public static async Task<MeetingGuest> JoinAsync(PushNetwork network, int maximumLength, CancellationToken cancellationToken)
     {
@@ -68,7 +71,11 @@ internal sealed class MeetingGuest : Meeting
     /// <summary>Waits for the answer to the oldest <see cref="RequestChunk"/>.</summary>
     public ChunkGrant ReceiveGrant() => WaitFor(grants, "training");
 
-    public void DiscardGrants() => grants.Clear();
+    public void DiscardGrants()
+    {
+        grants.Clear();
+        LatestProgress = null;
+    }
 
     /// <inheritdoc/>
     public override async ValueTask DisposeAsync()
@@ -158,11 +165,13 @@ internal sealed class MeetingGuest : Meeting
         if (kind == Ping) awaitsPing = false;
         else Volatile.Write(ref heardAt, Stopwatch.GetTimestamp());
 
+        if (kind is Chunk or QueueState) LatestProgress = ChunkMessages.ReadGrant(content);
+
         // A save without a stop concerns only rank 0, which writes it.
         if (kind == Requested && number != (long)ControlRequests.Save) TryAddRequests((ControlRequests)number);
         else if (kind == Unshared) SetupsDiffer = true;
         else if (kind == Bring) answers.Enqueue((number, content));
-        else if (kind == Chunk) grants.Enqueue(ChunkMessages.ReadGrant(content));
+        else if (kind == Chunk) grants.Enqueue(LatestProgress!);
         else if (kind == Lost) Network.MarkLost((int)number, incarnation);
         else if (kind == Alive) Network.MarkAlive((int)number, incarnation);
         else if (kind == Dropped && number == Network.Rank) isDropped = true;

@@ -74,6 +74,20 @@ internal sealed class MeetingHost : Meeting
         }
     }
 
+    /// <summary>Tells every rank which chunks are trained, since even one that is too slow to ask may have to save the job.</summary>
+    public void PublishQueue()
+    {
+        lock (gate)
+        {
+            foreach (Guest? guest in guests)
+            {
+                if (guest is not { IsSeated: true }) continue;
+                byte[] progress = ChunkMessages.Encode(Chunks!.Describe(guest.Peer));
+                _ = guest.Connection.SendAsync(Frame(QueueState, 0, content: progress));
+            }
+        }
+    }
+
     /// <summary>Drops the ranks that have been silent for the timeout, unless they wait for rank 0.</summary>
     public void DropStalled()
     {
@@ -288,7 +302,6 @@ internal sealed class MeetingHost : Meeting
 
     private void SayLost(Guest guest)
     {
-        Chunks?.Drop(guest.Peer);
         Network.MarkLost(guest.Peer, guest.Incarnation);
         Network.Options.Logger.LogInformation("rank {Peer} disconnected from rank 0", guest.Peer);
         Tell(Frame(Lost, guest.Peer, guest.Incarnation));

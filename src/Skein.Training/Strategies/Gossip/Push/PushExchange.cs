@@ -50,8 +50,11 @@ internal sealed class PushExchange : IDisposable
         WaitForMessages(meeting);
         RescaleAfterLoss();
         meeting.ForgetStop();
-        double weight = Sum.TakeAll(parameters);
-        byte[] share = FinalAverage.Encode(parameters, weight);
+        // If rank 0 is lost in the round, this estimate is the model to save.
+        Sum.Fold(parameters);
+        var mass = new float[Sum.Length];
+        double weight = Sum.TakeAll(mass);
+        byte[] share = FinalAverage.Encode(mass, weight);
         byte[] answer = meeting.Round("the average of the models", share, all => FinalAverage.Answer(all, Sum.Length));
         FinalAverage average = FinalAverage.Decode(answer, Sum.Length, network.WorldSize);
         average.Mean.CopyTo(parameters);

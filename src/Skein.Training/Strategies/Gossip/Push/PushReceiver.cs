@@ -60,6 +60,8 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
 
             network.WaitBriefly(changed);
             if (Stopwatch.GetElapsedTime(start) < network.Options.Timeout) continue;
+            // Without rank 0 the job is over, so this rank must save it.
+            if (peer == 0) network.Abandon("the messages of rank 0 have stopped arriving");
             throw new CollectiveTimeoutException(
                 $"rank {network.Rank} waited {network.Options.Timeout.TotalSeconds:0.###} s for the last of {count} messages of rank " +
                 $"{peer}, before averaging the models");
