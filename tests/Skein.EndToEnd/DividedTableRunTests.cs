@@ -84,8 +84,8 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData("--servers 1 --consistency async", "parameter-server", true)]
-    [InlineData("--nodes 1", "gossip --gossip push --balance false", true)]
-    [InlineData("--tolerate-losses", "gossip --gossip push --balance false", false)]
+    [InlineData("--nodes 1", "gossip --gossip push", true)]
+    [InlineData("--tolerate-losses", "gossip --gossip push", false)]
     public async Task Launched_asynchronous_workers_learn_a_sorted_table(string launch, string strategy, bool isDivided)
     {
         hasLargeFile = true;

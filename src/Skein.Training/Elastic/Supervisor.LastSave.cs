@@ -106,12 +106,16 @@ internal sealed partial class Supervisor
         if (SaveAlone(error) is { } step)
         {
             SavedAlone?.Invoke();
+            if (IsRewound(step) && !IsQuiet) Emergency?.Options.Warn($"step {step} is saved; {progress.DescribeRewind()}");
             return DescribeStop(resting.Read(), step, cancellationToken);
         }
 
         ReportFailedStop(error);
         return hasSavedEarlierFits ? new StateSavedException(0) : null;
     }
+
+    // An elastic job's save is behind only if it has gone back to an earlier model.
+    private bool IsRewound(long? savedStep) => Log is null && savedStep < progress.Reached;
 
     private void ReportFailedStop(Exception error)
     {
@@ -135,8 +139,7 @@ internal sealed partial class Supervisor
         long? saved = null;
         if (isSound && !keepsToSchedule) saved = SaveAlone(error) ?? await SaveWithSurvivorsAsync(error).ConfigureAwait(false);
         stored = saved ?? stored;
-        // An elastic job's save is behind only if it has gone back to an earlier model.
-        if (!IsQuiet) progress.ReportFailure(options, stored, isRewound: Log is null && saved < progress.Reached);
+        if (!IsQuiet) progress.ReportFailure(options, stored, IsRewound(saved));
         if (stored >= progress.Reached) ReportRollback(stored.Value);
     }
 

@@ -57,7 +57,7 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
         string message = $"{Failure}, but step {stored} is saved in {options.Storage.Name}, and can be resumed";
         if (isRewound)
         {
-            message += $"; training had reached step {Reached}, and a resume repeats only the work that was unfinished or unshared";
+            message += $"; {DescribeRewind()}";
         }
         else if (!(stored >= Reached))
         {
@@ -82,6 +82,10 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
         string remedy = Stored > 0 ? $"--resume continues from the checkpoint of step {Stored}" : advice;
         options.Warn($"training was cancelled after step {Reached} without a checkpoint, so {DescribeLoss(Stored)}: {remedy}");
     }
+
+    /// <summary>Explains why a successful save is of an earlier step than the last one.</summary>
+    public string DescribeRewind() =>
+        $"training had reached step {Reached}, and a resume repeats only the work that was unfinished or unshared";
 
     private string DescribeLoss(long stored)
     {
