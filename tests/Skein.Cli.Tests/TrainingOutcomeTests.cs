@@ -70,6 +70,17 @@ public sealed class TrainingOutcomeTests : IDisposable
     }
 
     [Fact]
+    public async Task Trees_that_overshoot_have_diverged()
+    {
+        string table = WriteTable("train.csv", first: 0, static row => row % 5 == 0);
+
+        await InProcess.SucceedsAsync(
+            ["train", table, "--target", "y", "--model", "trees", "--trees", "30", "--tree-option", "learning_rate=20", "--run-dir", Run]);
+
+        AssertOutcome("diverged…learning_rate=20");
+    }
+
+    [Fact]
     public async Task A_language_model_is_compared_with_the_frequencies_of_its_tokens()
     {
         string text = Path.Combine(folder, "text.txt");

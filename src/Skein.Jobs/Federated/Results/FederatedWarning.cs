@@ -58,6 +58,7 @@ internal static class FederatedWarning
     {
         List<string> causes = [];
         if (job.LearningRate is { } rate) causes.Add($"the learning rate: {(isUnstable ? "lower" : "remove")} --learning-rate {rate:G6}");
+        if (BlameTreeOptions(job.Spec) is { } options) causes.Add(options);
         if (job.Privacy.Scope is not null) causes.Add("the noise of differential privacy: add clients or data, or allow a larger epsilon");
         if (job.Compression is { } compression) causes.Add($"--compression {compression}: remove it");
         if (job.Strategy != FederatedJob.DefaultStrategy) causes.Add($"--strategy {job.Strategy}: try {FederatedJob.DefaultStrategy}");

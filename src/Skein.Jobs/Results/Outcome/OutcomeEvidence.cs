@@ -12,7 +12,7 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
     public const int FewestSteps = 50;
 
     /// <summary>The cause to name if no setting is suspect.</summary>
-    public const string UselessInputs = "inputs that do not predict the target: check the data, or try another --model or --learning-rate";
+    public const string UselessInputs = "inputs that do not predict the target: check the data, or try another --model";
 
     // Fewer test labels prove nothing.
     private const int FewestLabels = 50;
@@ -35,6 +35,10 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
 
     public static Notice Warn(NoticeCode code, string evidence, string cause) =>
         new(code, $"{evidence}; {OutcomeChecks.LikelyCause}{cause}");
+
+    /// <summary>Names the tree options of a job as a cause; null if it has none.</summary>
+    public static string? BlameTreeOptions(JobSpec spec) =>
+        spec.TreeOptions is [_, ..] options ? $"--tree-option {string.Join(", ", options)}: try the defaults" : null;
 
     /// <summary>Describes a training loss that has ended far above an earlier level; otherwise null.</summary>
     public string? DescribeDivergence()

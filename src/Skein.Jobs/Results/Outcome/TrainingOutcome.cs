@@ -13,8 +13,8 @@ namespace Skein.Jobs;
 /// <param name="guessing">The scores of guessing; null if the labels are not classes or tokens.</param>
 internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessing? guessing)
 {
-    // With a higher rate, a boosting round can overshoot.
-    private const double SafeBoostingRate = 0.5;
+    // With usual options, a boosted loss never exceeds that of guessing by this much, even with class weights.
+    private const double Overshoot = 2;
 
     private readonly OutcomeEvidence evidence = new(run, guessing);
 
@@ -49,15 +49,18 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
     // Trees and blends stop when they cease to improve, so few steps excuse only a run that an option has ended.
     private Notice? JudgeLearner()
     {
-        bool mayOvershoot = job.Spec.LearningRate > SafeBoostingRate;
-        string rate = $"the learning rate: use a --learning-rate below {SafeBoostingRate}";
-        if (mayOvershoot && evidence.DescribeDivergence() is { } rise) return Warn(NoticeCode.DivergingLoss, rise, rate);
-        if (mayOvershoot && evidence.DescribeOverconfidence() is { } loss) return Warn(NoticeCode.Overconfident, loss, rate);
+        string? options = BlameTreeOptions(job.Spec);
+        if (options is not null && DescribeOvershoot() is { } rise) return Warn(NoticeCode.DivergingLoss, rise, options);
         if (evidence.DescribeChance() is not { } chance) return null;
-        if (mayOvershoot) return Warn(NoticeCode.AtChance, chance, rate);
+        string cause = options is null ? UselessInputs : $"{options}; or else {UselessInputs}";
         bool isCutShort = job.Spec is { MaxSteps: < FewestSteps } or { Trees: < FewestSteps } or { PauseAt: not null };
-        return isCutShort ? null : Warn(NoticeCode.AtChance, chance, UselessInputs);
+        return isCutShort ? null : Warn(NoticeCode.AtChance, chance, cause);
     }
+
+    // The first loss of trees is measured after their first round, which may have diverged already.
+    private string? DescribeOvershoot() => run.TrainLoss > run.GuessingLoss + Overshoot
+        ? $"training diverged: the loss rose from {run.GuessingLoss:G3} to {run.TrainLoss:G3}"
+        : evidence.DescribeDivergence();
 
     private Notice? JudgeNetwork()
     {
@@ -93,7 +96,7 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
         bool isLossy = RunMethods.Read(run.RunDirectory).BlameLossyMethods() is not null;
         if (isLossy || job.Spec.LearningRate > UsualRate) return BlameInstability();
         if (evidence.FitsTrainingData) return BlameOverfitting();
-        return run.Perplexity is null ? UselessInputs : "too little training: add text, or raise --epochs";
+        return run.Perplexity is null ? $"{UselessInputs} or --learning-rate" : "too little training: add text, or raise --epochs";
     }
 
     private string BlameOverfitting() => $"overfitting, since the training loss is {run.TrainLoss:G3}: add data, or use fewer --epochs";
