@@ -1,6 +1,9 @@
+using System.Net;
 using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
 using Skein.Data.Images;
 using Skein.TestKit;
+using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Images;
 using static TorchSharp.torch;
@@ -29,6 +32,68 @@ public sealed class FetchedDatasetTests
         AssertSameBatches(
             group, new NoiseImages(null) { Augmentation = ImageAugmentation.Flip },
             new NoiseImages(new([0, 25, 25, Samples], group.Rank)) { Augmentation = ImageAugmentation.Flip }));
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Pushing_ranks_train_each_sample_once_an_epoch_across_a_stop()
+    {
+        // An epoch's last batch has fewer samples than there are ranks.
+        const int Epochs = 20, BatchSize = 29;
+        string folder = Directory.CreateTempSubdirectory("skein-fetched-").FullName;
+        int[] passes = new int[Samples];
+        using var stop = new CancellationTokenSource();
+        var secret = JobSecret.Generate();
+        await using var store = TcpStoreServer.Start(new IPEndPoint(IPAddress.Loopback, 0), secret);
+
+        Ranks.Run(3, TransportKind.Tcp, group => Assert.Throws<TrainingCanceledException>(() => Fit(group, stop.Token)));
+        Ranks.Run(2, TransportKind.Tcp, group => Fit(group, CancellationToken.None));
+
+        Directory.Delete(folder, recursive: true);
+        Assert.All(passes, static count => Assert.Equal(Epochs, count));
+
+        void Fit(ProcessGroup group, CancellationToken cancellationToken)
+        {
+            using var whole = new InMemoryDataset(ones(Samples, 1), arange(Samples));
+            var division = Division.Even(Samples, group.Rank, group.WorldSize);
+            (int first, int count) = division.RangeOf(group.Rank);
+            using var divided = new DividedDataset<(Tensor, Tensor)>(whole.Subset([.. Enumerable.Range(first, count)]), division);
+            using SampleLinks links = FetchedDataset.Serve(divided, group);
+            var place = new ProcessGroupOptions
+            {
+                Rank = group.Rank,
+                WorldSize = group.WorldSize,
+                JobId = $"push-{group.WorldSize}",
+                MasterPort = store.Endpoint.Port,
+                StoreHostedByLauncher = true,
+                Secret = secret,
+                Timeout = Limit,
+            };
+            using GossipPush strategy = GossipPush.JoinAsync(place, cancellationToken: CancellationToken.None).Block();
+            using nn.Module<Tensor, Tensor> model = nn.Linear(1, 1);
+            Trainer trainer = null!;
+            trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), CountSamples)
+            {
+                Strategy = strategy,
+                BatchSize = BatchSize,
+                Checkpoints = new(folder) { Resume = true },
+                StepCompleted = step =>
+                {
+                    if (step.Step != 4) return;
+                    trainer.RequestCheckpoint();
+                    group.Barrier();
+                    stop.Cancel();
+                    group.Barrier();
+                },
+            };
+            trainer.FitAsync(new FetchedDataset(divided, links), Epochs, cancellationToken).Block();
+        }
+
+        Tensor CountSamples(Tensor output, Tensor labels)
+        {
+            foreach (long sample in labels.data<long>()) Interlocked.Increment(ref passes[sample]);
+            return output.mean();
+        }
+    }
 
     [Fact]
     public void An_owners_error_reaches_the_rank_that_asked() => Ranks.Run(2, TransportKind.Tcp, static group =>
