@@ -55,9 +55,6 @@ public sealed class OptionValueTests
     [InlineData("--elastic is 1:2, … --strategy pipeline … 2:2 …", "train --strategy pipeline --elastic 1:2")]
     [InlineData("--redundancy is 2, … 1", "train --strategy parameter-server --redundancy 2")]
     [InlineData("--evaluate-every is 0: …", "train --evaluate-every 0")]
-    [InlineData(
-        "--evaluate-every is 9, but with --balance …",
-        "train --strategy parameter-server --consistency async --balance --evaluate-every 9")]
     [InlineData("--planned-step is 0: …", "train --planned-step 0")]
     [InlineData("… loss … 1: … 0.5", "simulate allreduce --loss 1")]
     public Task A_value_that_makes_no_sense_is_one_line_and_code_2(string message, string arguments) =>

@@ -77,9 +77,8 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
         Assert.Empty(second.Errors);
         Assert.Equal(0, code);
         Assert.Equal(2, result.GetProperty("world_size").GetInt32());
-        var samples = TrainingResult.RankSamples(Run);
-        Assert.Equal(Epochs * Samples, samples.Sum());
-        Assert.All(samples, share => Assert.InRange(share, 1, (Epochs * Samples) - 1));
+        Assert.Equal(Epochs * 30, result.GetProperty("steps").GetInt32());
+        Assert.InRange(result.OfSteps("own_samples").Sum(), 1, (Epochs * Samples) - 1);
         Assert.Equal([Epochs * 30], result.Numbers<long>("server_updates"));
     }
 

@@ -109,21 +109,20 @@ public sealed class ParameterServerTests(TrainingRuns runs)
     {
         var job = await runs.OnceAsync(
             "digits", "--strategy", "parameter-server", "--workers", "2", "--consistency", "async", "--balance", "--epochs", "2");
-        Assert.Equal(2 * 1437, TrainingResult.RankSamples(job.RunDirectory()).Sum());
-        Assert.Equal([2 * 60], job.Numbers<long>("server_updates")); // 60 chunks of 24 samples, the last one of 21
+        Assert.Equal(2 * 30, job.GetProperty("steps").GetInt64());
+        Assert.Equal([2 * 60], job.Numbers<long>("server_updates")); // two chunks in each step
         // Its own updates and those that it has missed are no more than all.
         double[] missed = job.OfSteps("update_staleness");
-        Assert.Equal(job.OfSteps("step").Length, missed.Length);
+        Assert.Equal(job.OfSteps("own_samples").Count(static samples => samples > 0), missed.Length);
         Assert.InRange(missed.Length + missed.Sum(), 0, 2 * 60);
         Assert.Equal(2, job.GetProperty("epochs").GetInt32());
     }
 
     [Fact]
-    public async Task A_worker_that_stops_within_an_epoch_leaves_nobody_waiting_for_its_chunk()
+    public async Task A_balanced_job_counts_the_steps_of_all_workers()
     {
         var job = await runs.DigitsAsync($"{Served} --workers 2 --consistency async --balance --epochs 1 --straggler 1:30");
-        Assert.InRange(job.GetProperty("steps").GetInt64(), 1, Steps);
+        Assert.Equal(30, job.GetProperty("steps").GetInt64());
         Assert.Equal([60], job.Numbers<long>("server_updates"));
-        Assert.Equal(1437, TrainingResult.RankSamples(job.RunDirectory()).Sum());
     }
 }

@@ -14,7 +14,7 @@ public sealed class ElasticFitTests
     [Fact]
     public async Task Fits_of_some_steps_go_through_all_of_an_epoch()
     {
-        // 100 samples in chunks of 24 / 2 are nine: six in the first fit, and in the second the other three and three of the next epoch.
+        // An epoch has five steps: three in the first fit, and in the second the other two and one of the next epoch.
         (List<int> Samples, long Reported)[] workers = await RunAsync(async worker =>
         {
             Trainer trainer = worker.Trainer(maxSteps: 3);
@@ -24,27 +24,17 @@ public sealed class ElasticFitTests
         });
         IGrouping<int, int>[] times = [.. workers.SelectMany(static worker => worker.Samples).GroupBy(static sample => sample)];
         Assert.Equal(100, times.Length);
-        Assert.Equal(36, times.Count(static sample => sample.Count() == 2));
-        Assert.Equal(136, workers.Sum(static worker => worker.Reported));
-        Assert.All(workers, static worker => Assert.Equal(worker.Samples.Count, worker.Reported));
+        Assert.Equal(24, times.Count(static sample => sample.Count() == 2));
+        Assert.All(workers, static worker => Assert.Equal(124, worker.Reported));
     }
 
     [Fact]
-    public async Task A_worker_that_ended_an_epoch_earlier_goes_on_with_the_others()
+    public async Task The_step_limit_of_worker_0_is_that_of_the_job()
     {
-        // Worker 0 ends after a chunk, and worker 1 trains the other eight of the epoch and four of the next.
         (List<int> Samples, long Reported)[] workers = await RunAsync(async worker =>
-        {
-            await worker.Trainer(maxSteps: worker.Strategy.Rank == 0 ? 1 : 12).FitAsync(worker.Data, 100);
-            TrainingReport rest = await worker.Trainer().FitAsync(worker.Data, 2);
-            Assert.Equal(2, rest.Epochs);
-            return rest.Samples;
-        });
-        Assert.All(
-            workers.SelectMany(static worker => worker.Samples).GroupBy(static sample => sample),
-            static sample => Assert.Equal(3, sample.Count()));
-        Assert.Equal(300, workers.Sum(static worker => worker.Samples.Count));
-        Assert.Equal(300 - (100 + (4 * 12)), workers.Sum(static worker => worker.Reported));
+            (await worker.Trainer(maxSteps: worker.Strategy.Rank == 0 ? 2 : null).FitAsync(worker.Data, 100)).Steps);
+        Assert.Equal(2 * 24, workers.Sum(static worker => worker.Samples.Count));
+        Assert.All(workers, static worker => Assert.Equal(2, worker.Reported));
     }
 
     [Fact]
@@ -55,9 +45,12 @@ public sealed class ElasticFitTests
         var sampler = new DistributedSampler(100, 20, 0, 1, seed: 3);
         sampler.SetEpoch(1);
         int[] rest = [.. sampler.Order.ToArray()[60..].Select(static sample => (int)sample)];
-        int[] expected = [.. rest.Concat(Enumerable.Range(0, 100)).Order()];
+        // As with any strategy, a fit that starts within an epoch also ends within one.
+        sampler.SetEpoch(3);
+        int[] last = [.. sampler.Order.ToArray()[..60].Select(static sample => (int)sample)];
+        int[] expected = [.. rest.Concat(Enumerable.Range(0, 100)).Concat(last).Order()];
         Assert.Equal(expected, workers.SelectMany(static worker => worker.Samples).Order());
-        Assert.Equal(140, workers.Sum(static worker => worker.Reported));
+        Assert.All(workers, static worker => Assert.Equal(200, worker.Reported));
     }
 
     [Fact]

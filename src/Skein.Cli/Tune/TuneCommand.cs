@@ -78,7 +78,9 @@ internal static class TuneCommand
             TrialDirectory = parsed.GetValue(TrialDirectory),
         };
         if (parsed.GetValue(Submit) is { } submit) tuner = WithCluster(tuner, submit, parsed);
-        bool pauses = scheduler is null ? tuner.CanPause(space, spec) : scheduler == "asha";
+        // Stored studies of such servers began without a scheduler, and must resume with the same command.
+        bool hasElasticServers = spec is { Balance: true, Consistency: not null };
+        bool pauses = scheduler is null ? !hasElasticServers && tuner.CanPause(space, spec) : scheduler == "asha";
         var study = new Study(space)
         {
             Trials = parsed.GetValue(Trials),

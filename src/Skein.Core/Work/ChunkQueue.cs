@@ -11,23 +11,25 @@ namespace Skein.Core;
 /// </remarks>
 internal sealed class ChunkQueue
 {
-    private readonly Queue<long>[] held;
+    private readonly Dictionary<int, Queue<long>> held;
+    private readonly int chunksPerStep;
     private readonly long[] next;
     private long highestStep;
     private long meetingStep = -1;
 
-    /// <param name="workers">The number of workers.</param>
+    /// <param name="workers">The number of workers at the start. Further ones may take chunks that are not pinned.</param>
     /// <param name="isPinned">Whether worker w gets part w of every step, instead of the next free chunk.</param>
     public ChunkQueue(int workers, bool isPinned)
     {
-        held = [.. Enumerable.Range(0, workers).Select(static worker => new Queue<long>([worker]))];
+        chunksPerStep = workers;
+        held = Enumerable.Range(0, workers).ToDictionary(static worker => worker, static worker => new Queue<long>([worker]));
         next = [.. Enumerable.Range(workers, isPinned ? workers : 1).Select(static chunk => (long)chunk)];
     }
 
     /// <summary>Records a worker's progress, and gives it another chunk.</summary>
     public ChunkGrant Take(int worker, ChunkRequest request)
     {
-        Queue<long> local = held[worker];
+        if (!held.TryGetValue(worker, out Queue<long>? local)) held[worker] = local = new();
         while (local.Count > 0 && local.Peek() < request.FirstUnfinished) local.Dequeue();
         if (request.WantsMeeting && meetingStep < request.Step) meetingStep = highestStep;
 
@@ -35,12 +37,28 @@ internal sealed class ChunkQueue
         long chunk = next[lane];
         next[lane] += next.Length;
         local.Enqueue(chunk);
-        highestStep = Math.Max(highestStep, chunk / held.Length);
+        highestStep = Math.Max(highestStep, chunk / chunksPerStep);
         return Describe(chunk);
     }
 
     /// <summary>Returns the job's progress, as a grant of this chunk. A lost worker's chunks stay held, for a resume to train.</summary>
-    public ChunkGrant Describe(long chunk) => new(chunk, meetingStep, [.. next], [.. held.SelectMany(static chunks => chunks)]);
+    public ChunkGrant Describe(long chunk) => new(chunk, meetingStep, [.. next], [.. held.Values.SelectMany(static chunks => chunks)]);
+
+    /// <summary>Removes the chunks before a step that workers other than the living ones hold, for the caller to train.</summary>
+    /// <returns>Those chunks, and whether such workers also hold later ones.</returns>
+    public (long[] Chunks, bool HasMore) Adopt(IEnumerable<int> living, long step)
+    {
+        List<long> adopted = [];
+        bool hasMore = false;
+        foreach (int lost in held.Keys.Except(living))
+        {
+            Queue<long> chunks = held[lost];
+            while (chunks.Count > 0 && chunks.Peek() / chunksPerStep < step) adopted.Add(chunks.Dequeue());
+            hasMore |= chunks.Count > 0;
+        }
+
+        return ([.. adopted], hasMore);
+    }
 }
 
 /// <summary>A worker's request for its next chunk.</summary>

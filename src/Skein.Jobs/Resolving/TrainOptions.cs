@@ -191,16 +191,6 @@ internal sealed record TrainOptions
             + $"{nearest}, or a different number of workers");
     }
 
-    /// <summary>Checks the options for workers that do not synchronize during training.</summary>
-    /// <param name="reason">The option that makes them so.</param>
-    /// <exception cref="UsageException">They are to measure the model together.</exception>
-    public void RefuseEvaluations(string reason)
-    {
-        if (Spec.EvaluateEvery is not { } every) return;
-        throw new UsageException(
-            $"--evaluate-every is {every}, but with {reason} the workers do not synchronize until the end: remove the option");
-    }
-
     /// <summary>Returns these options once it is known that the strategy's workers can share a step.</summary>
     /// <exception cref="UsageException">They cannot; shows the arithmetic.</exception>
     public TrainOptions Checked()

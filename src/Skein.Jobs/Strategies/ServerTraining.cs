@@ -43,8 +43,6 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
     // After a failure, a worker fetches it from the servers.
     public override bool HoldsState => true;
 
-    public override bool CanValidate => !server.Balance;
-
     // Servers refuse non-finite gradients.
     public override bool LeavesOutNonFinite => true;
 
@@ -124,7 +122,6 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
             throw new UsageException("--algorithm needs --strategy ddp: parameter servers do not use all-reduce");
         }
 
-        if (server.Balance) asked.RefuseEvaluations("--balance");
         JobSettings settings = server.ToSettings(
             asked.WorldSize, ServerRecipe.NameOptimizer(asked), ServerRecipe.FindWeightDecay(asked), asked.Seed,
             ShardServerOptions.ReadTimeout());
@@ -177,10 +174,6 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
         return summary with
         {
             Transport = (isAggregated ? summary.Transport : null) ?? "tcp",
-            // In an elastic job each worker knows its own only.
-            SamplesPerSecond = servers.Settings.Elastic
-                ? usage.Sum(static rank => rank.Samples) / summary.WallSeconds
-                : summary.SamplesPerSecond,
             Servers = servers.Settings.Servers,
             Consistency = servers.Settings.Consistency,
             Compression = servers.Settings.Compression,

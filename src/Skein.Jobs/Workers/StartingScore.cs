@@ -56,10 +56,10 @@ internal sealed class StartingScore(
 
     private bool TryMeasure(FitState fit)
     {
-        if (evaluate(data.Test, fit.CancellationToken) is not { } report) return false;
+        if (evaluate(data.Test, fit.EvaluationToken) is not { } report) return false;
         if (data.UnseenTest is { } rows)
         {
-            if (evaluate(rows, fit.CancellationToken) is not { } unseen) return false;
+            if (evaluate(rows, fit.EvaluationToken) is not { } unseen) return false;
             unseenLoss = unseen.Loss;
         }
 

@@ -57,7 +57,7 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
     {
         Identify(request.Worker, context);
         SumResult result = await state.SumAsync(
-            request.Name, request.Worker, [.. request.Values], context.CancellationToken).ConfigureAwait(false);
+            request.Name, request.Worker, [.. request.Values], request.KeepsJobOpen, context.CancellationToken).ConfigureAwait(false);
         return new Protocol.SumReply { Sums = { result.Sums }, Workers = { result.Workers } };
     });
 
@@ -69,7 +69,7 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
             WorkItem item = await state.TakeWorkAsync(
                 request.Worker, request.Epoch, request.Chunks, request.Completed, request.Last,
                 context.CancellationToken).ConfigureAwait(false);
-            var reply = new Protocol.TakeWorkReply { Left = item.Left, Next = item.Next, Unfinished = { item.Unfinished } };
+            var reply = new Protocol.TakeWorkReply { Left = item.Left };
             if (item.Chunk is { } chunk) reply.Chunk = chunk;
             return reply;
         });
@@ -87,6 +87,22 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
                 Next = { grant.Next },
                 Held = { grant.Held },
             });
+        });
+
+    public override Task<Protocol.AdoptChunksReply> AdoptChunks(Protocol.AdoptChunksRequest request, ServerCallContext context) =>
+        GuardAsync(() =>
+        {
+            Identify(request.Worker, context);
+            (long[] chunks, bool hasMore) = state.AdoptChunks(request.Worker, request.BeforeStep);
+            return Task.FromResult(new Protocol.AdoptChunksReply { Chunks = { chunks }, HasMore = hasMore });
+        });
+
+    public override Task<Protocol.AdmissionReply> AwaitAdmission(Protocol.AdmissionRequest request, ServerCallContext context) =>
+        GuardAsync(async () =>
+        {
+            Identify(request.Worker, context);
+            Admission admission = await state.AwaitAdmissionAsync(request.Worker, context.CancellationToken).ConfigureAwait(false);
+            return new Protocol.AdmissionReply { Step = admission.Step, MissedSums = admission.MissedSums };
         });
 
     public override Task<Protocol.KeepReply> Keep(Protocol.KeepRequest request, ServerCallContext context) => GuardAsync(() =>

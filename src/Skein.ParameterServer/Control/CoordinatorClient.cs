@@ -75,6 +75,9 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     /// <summary>Proves to the job's servers that a stream is this member's.</summary>
     internal Guid Token { get; }
 
+    /// <summary>Whether extra workers may still join after this worker's sums.</summary>
+    internal bool KeepsJobOpen { get; set; }
+
     /// <summary>The latest job state received from the coordinator.</summary>
     public JobView View => view;
 
@@ -191,99 +194,18 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     /// <exception cref="ParameterServerException">The job failed, the workers disagree, or one did not contribute in time.</exception>
     public async Task<SumResult> SumAsync(string name, ReadOnlyMemory<double> values, CancellationToken cancellationToken = default)
     {
-        var request = new Protocol.SumRequest { Name = name, Worker = Id };
+        var request = new Protocol.SumRequest { Name = name, Worker = Id, KeepsJobOpen = KeepsJobOpen };
         foreach (double value in values.Span) request.Values.Add(value);
         Protocol.SumReply reply = await CallAsync(calls.SumAsync, request, cancellationToken).ConfigureAwait(false);
         if (!reply.Workers.Contains(Id)) throw new ParameterServerException(view.Failure ?? $"worker {Id} is no longer part of the job");
         return new SumResult([.. reply.Sums], [.. reply.Workers]);
     }
 
-    /// <summary>
-    /// Reports a data chunk as completed and takes the next one of the epoch. If other workers hold all remaining chunks, it waits, because
-    /// a failed worker's chunk is reassigned. Workers only.
-    /// </summary>
-    /// <param name="epoch">The epoch, which has its own chunks.</param>
-    /// <param name="chunks">Into how many chunks an epoch's work is divided, the same for all workers.</param>
-    /// <param name="completed">The chunk that was taken before; null at first.</param>
-    /// <param name="cancellationToken">Cancels the operation.</param>
-    /// <returns>A chunk from 0 to <paramref name="chunks"/> - 1; null when all of the epoch are completed.</returns>
-    /// <exception cref="ParameterServerException">
-    /// The job failed, the workers disagree, or a held chunk was not completed in time.
-    /// </exception>
-    public async Task<int?> TakeWorkAsync(int epoch, int chunks, int? completed, CancellationToken cancellationToken = default) =>
-        (await TakeWorkItemAsync(epoch, chunks, completed, cancellationToken).ConfigureAwait(false)).Chunk;
-
-    /// <summary>Like <see cref="TakeWorkAsync"/>, and also returns which chunks are complete.</summary>
-    internal async Task<WorkItem> TakeWorkItemAsync(int epoch, int chunks, int? completed, CancellationToken cancellationToken = default)
-    {
-        var request = new Protocol.TakeWorkRequest { Worker = Id, Epoch = epoch, Chunks = chunks, Completed = completed ?? -1 };
-        Protocol.TakeWorkReply reply = await CallAsync(calls.TakeWorkAsync, request, cancellationToken).ConfigureAwait(false);
-        return new WorkItem(reply.HasChunk ? reply.Chunk : null, reply.Left) { Next = reply.Next, Unfinished = reply.Unfinished };
-    }
-
-    /// <inheritdoc cref="CoordinatorState.TakeChunk"/>
-    internal async Task<ChunkGrant> TakeChunkAsync(int fit, bool isPinned, ChunkRequest asked, int count)
-    {
-        var request = new Protocol.TakeChunkRequest
-        {
-            Worker = Id,
-            Fit = fit,
-            IsPinned = isPinned,
-            Step = asked.Step,
-            FirstUnfinished = asked.FirstUnfinished,
-            WantsMeeting = asked.WantsMeeting,
-            Count = count,
-        };
-        Protocol.TakeChunkReply reply = await CallAsync(calls.TakeChunkAsync, request, CancellationToken.None).ConfigureAwait(false);
-        return new ChunkGrant(reply.Chunk, reply.MeetingStep, [.. reply.Next], [.. reply.Held]);
-    }
-
-    /// <summary>Returns a fit's progress, even if the job has failed; null if the coordinator does not answer promptly.</summary>
-    internal async Task<ChunkGrant?> FindProgressAsync(int fit)
-    {
-        var request = new Protocol.TakeChunkRequest { Worker = Id, Fit = fit, Count = 0 };
-        using var limit = new CancellationTokenSource(LateReplyTimeout);
-        try
-        {
-            using AsyncUnaryCall<Protocol.TakeChunkReply> call = calls.TakeChunkAsync(request, headers, cancellationToken: limit.Token);
-            Protocol.TakeChunkReply reply = await call.ResponseAsync.ConfigureAwait(false);
-            return new ChunkGrant(reply.Chunk, reply.MeetingStep, [.. reply.Next], [.. reply.Held]);
-        }
-        catch (RpcException)
-        {
-            return null;
-        }
-    }
-
-    /// <summary>Fails the job and this member's waits at once, even if the coordinator does not answer.</summary>
-    internal void Abandon(string reason)
-    {
-        _ = FailAsync(reason);
-        Show(view with { Failure = reason });
-    }
+    /// <summary>Fails this member's waits at once, even if the coordinator does not answer. The job is not told.</summary>
+    internal void Abandon(string reason) => Show(view with { Failure = reason });
 
     /// <summary>Makes the next heartbeat restart the timeouts of the workers that wait for this one.</summary>
     internal void ReportProgress() => Volatile.Write(ref hasProgressed, true);
-
-    /// <summary>Reports a data chunk as completed without taking another. Workers only.</summary>
-    /// <exception cref="ParameterServerException">The job failed, or the workers disagree.</exception>
-    public Task CompleteWorkAsync(int epoch, int chunks, int completed, CancellationToken cancellationToken = default)
-    {
-        var request = new Protocol.TakeWorkRequest { Worker = Id, Epoch = epoch, Chunks = chunks, Completed = completed, Last = true };
-        return CallAsync(calls.TakeWorkAsync, request, cancellationToken);
-    }
-
-    /// <summary>
-    /// Returns the number of incomplete data chunks of an epoch; 0 if the epoch was not split into <paramref name="chunks"/> chunks.
-    /// Workers only.
-    /// </summary>
-    /// <exception cref="ParameterServerException">The job failed.</exception>
-    public async Task<int> WorkLeftAsync(int epoch, int chunks, CancellationToken cancellationToken = default)
-    {
-        var request = new Protocol.TakeWorkRequest { Worker = Id, Epoch = epoch, Chunks = chunks, Completed = -1, Last = true };
-        Protocol.TakeWorkReply reply = await CallAsync(calls.TakeWorkAsync, request, cancellationToken).ConfigureAwait(false);
-        return reply.Left;
-    }
 
     /// <summary>Stores a shared value on the coordinator, for other workers to read until the job ends. Worker 0 only.</summary>
     /// <param name="name">The value's name. An existing value of that name is replaced.</param>

@@ -6,14 +6,11 @@ namespace Skein.ParameterServer.Control;
 /// <content>Sums, work and what is kept, which workers wait for.</content>
 internal sealed partial class CoordinatorState
 {
-    /// <summary>The most chunks that a worker takes in one call.</summary>
-    public const int MostChunks = 8;
-
     private readonly Dictionary<string, SumRound> sums = [];
     private readonly Dictionary<int, WorkQueue> work = [];
     private readonly Dictionary<string, ByteString> kept = [];
     private readonly Signal changed = new();
-    private (int Fit, ChunkQueue Queue)? chunksOfFit;
+    private long endedSums;
     private TimeSpan lastProgress;
 
     /// <summary>Restarts the timeouts of all waits. A worker that waits makes no progress, so this one is being waited for.</summary>
@@ -22,42 +19,20 @@ internal sealed partial class CoordinatorState
         lock (gate) lastProgress = Now;
     }
 
-    /// <summary>Gives a worker its next chunks of a fit, and returns the last one. The fit's first request creates the queue.</summary>
-    /// <exception cref="ParameterServerException">The job failed or is elastic, or the workers are in different fits.</exception>
-    public ChunkGrant TakeChunk(int worker, int fit, bool isPinned, ChunkRequest request, int count)
-    {
-        lock (gate)
-        {
-            // The survivors of a failed job ask for no chunks, to learn which ones are trained.
-            if (count == 0 && chunksOfFit?.Fit == fit) return chunksOfFit.Value.Queue.Describe(chunk: 0);
-            ThrowUnlessAlive(worker);
-            if (options.Elastic || fit < chunksOfFit?.Fit)
-            {
-                throw new ParameterServerException(
-                    $"worker {worker} asked for a chunk of fit {fit}, which the job does not share: every worker must make the same calls");
-            }
-
-            if (chunksOfFit?.Fit != fit) chunksOfFit = (fit, new ChunkQueue(options.Workers, isPinned));
-            ChunkQueue queue = chunksOfFit.Value.Queue;
-            ChunkGrant grant = queue.Take(worker, request);
-            for (int taken = 1; taken < Math.Min(count, MostChunks); taken++)
-            {
-                grant = queue.Take(worker, request with { FirstUnfinished = 0 });
-            }
-
-            return grant;
-        }
-    }
-
     /// <summary>Adds a worker's values to those that the other workers contribute under the same name, and waits for them.</summary>
     /// <exception cref="ParameterServerException">The job failed, the workers disagree, or one did not contribute in time.</exception>
-    public Task<SumResult> SumAsync(string name, int worker, double[] values, CancellationToken cancellationToken)
+    public Task<SumResult> SumAsync(string name, int worker, double[] values, bool keepsJobOpen, CancellationToken cancellationToken)
     {
         SumRound? round;
         lock (gate)
         {
             ThrowUnlessAlive(worker);
-            if (!sums.TryGetValue(name, out round)) sums.Add(name, round = new SumRound(name, values.Length));
+            if (membership.IsNewcomer(worker))
+            {
+                throw new ParameterServerException($"worker {worker} has joined during a fit, so its first call must be that fit");
+            }
+
+            if (!sums.TryGetValue(name, out round)) sums.Add(name, round = new(name, values.Length) { KeepsJobOpen = keepsJobOpen });
             round.Contribute(worker, values);
             UpdateSums();
             changed.Set();
@@ -124,7 +99,7 @@ internal sealed partial class CoordinatorState
                 if (queue.IsComplete) return new WorkItem(null, 0);
                 ThrowUnlessAlive(worker);
                 if (queue.Take(worker) is not { } chunk) return null;
-                return new WorkItem(chunk, queue.Left) { Next = queue.Next, Unfinished = [.. queue.Unfinished] };
+                return new WorkItem(chunk, queue.Left);
             },
             () =>
             {
@@ -205,9 +180,11 @@ internal sealed partial class CoordinatorState
         {
             if (!round.TryEnd(awaited)) continue;
             sums.Remove(name);
+            endedSums++;
 
             // A worker that joined now would begin with a sum that the others are past, and all would wait for one another.
-            membership.Close();
+            if (round.KeepsJobOpen) membership.RequireAdmission();
+            else membership.Close();
         }
     }
 
@@ -220,11 +197,4 @@ internal sealed partial class CoordinatorState
 /// <summary>The work that a worker gets: a chunk, or none because its epoch is complete or it asked for none.</summary>
 /// <param name="Chunk">The chunk.</param>
 /// <param name="Left">How many chunks of the epoch are not complete.</param>
-internal sealed record WorkItem(int? Chunk, int Left)
-{
-    /// <inheritdoc cref="WorkQueue.Next"/>
-    public int Next { get; init; }
-
-    /// <inheritdoc cref="WorkQueue.Unfinished"/>
-    public IReadOnlyList<int> Unfinished { get; init; } = [];
-}
+internal sealed record WorkItem(int? Chunk, int Left);

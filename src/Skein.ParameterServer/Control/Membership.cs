@@ -12,14 +12,18 @@ internal sealed class Membership(CoordinatorOptions options)
     private readonly ShardMap shards = new(options.Servers, options.Replicas);
     private readonly SortedDictionary<int, Member> workers = [];
     private readonly HashSet<int> absent = [];
+    private readonly HashSet<int> newcomers = [];
     private TimeSpan lastTick;
-    private bool closed;
+    private bool requiresAdmission;
 
     /// <summary>The job's state as members see it; another object after every change.</summary>
     public JobView View { get; private set; } = new() { Settings = options.Settings };
 
     /// <summary>The workers that everybody's contribution is waited for: those alive, and those that the job still expects.</summary>
-    public IReadOnlyCollection<int> AwaitedWorkers => [.. View.Workers.Concat(MissingWorkers).Order()];
+    public IReadOnlyCollection<int> AwaitedWorkers => [.. View.Workers.Except(newcomers).Concat(MissingWorkers).Order()];
+
+    /// <summary>Whether extra workers can no longer join.</summary>
+    public bool IsClosed { get; private set; }
 
     private IEnumerable<int> MissingWorkers =>
         Enumerable.Range(0, options.Workers).Where(rank => !workers.ContainsKey(rank) && !absent.Contains(rank));
@@ -70,7 +74,14 @@ internal sealed class Membership(CoordinatorOptions options)
     }
 
     /// <summary>Lets no worker join in addition from now on.</summary>
-    public void Close() => closed = true;
+    public void Close() => IsClosed = true;
+
+    /// <summary>Makes further extra workers newcomers, for which nobody waits until they are admitted.</summary>
+    public void RequireAdmission() => requiresAdmission = true;
+
+    public bool IsNewcomer(int worker) => newcomers.Contains(worker);
+
+    public void Admit(int worker) => newcomers.Remove(worker);
 
     /// <summary>A member finished well. A server has to stay until all workers have left.</summary>
     public void Leave(Member member)
@@ -149,7 +160,8 @@ internal sealed class Membership(CoordinatorOptions options)
                     + "that workers can join");
             }
 
-            if (closed) throw new ParameterServerException($"{process}: the workers of this job have finished training");
+            if (IsClosed) throw new ParameterServerException($"{process}: the workers of this job have finished training");
+            if (requiresAdmission) newcomers.Add(rank);
         }
         else if (rank < 0 || rank >= options.Workers)
         {

@@ -7,6 +7,9 @@ internal sealed class SumRound(string name, int length)
 {
     private readonly SortedDictionary<int, double[]> contributions = [];
 
+    /// <summary>Whether extra workers may still join after this sum.</summary>
+    public bool KeepsJobOpen { get; init; }
+
     /// <summary>The sum, once every awaited worker has contributed.</summary>
     public SumResult? Result { get; private set; }
 

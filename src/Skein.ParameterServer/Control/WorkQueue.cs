@@ -20,12 +20,6 @@ internal sealed class WorkQueue(int chunks)
     /// <summary>True when every chunk was completed.</summary>
     public bool IsComplete => Left == 0;
 
-    /// <summary>The first chunk that has never been handed out.</summary>
-    public int Next => next;
-
-    /// <summary>The chunks below <see cref="Next"/> that are not completed, in order.</summary>
-    public IEnumerable<int> Unfinished => held.Values.Concat(returned).Order();
-
     /// <summary>The chunk that each worker holds, by worker.</summary>
     public IReadOnlyDictionary<int, int> Held => held;
 

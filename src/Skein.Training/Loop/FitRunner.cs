@@ -153,7 +153,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         }
 
         // A cancelled fit must end within its grace period, and the best model was calibrated for its validation.
-        bool calibrates = fit.End != FitEnd.Cancellation && fit.CommonModel is not { IsKept: true };
+        bool calibrates = fit.End != FitEnd.Cancellation && !HasBestModel(fit);
         state.Strategy.CompleteFit(calibrates ? calibration.Run : null);
         // After a failed save, the supervisor tries again, and needs the last step's weights instead of the best ones.
         bool savesAgain = state.Control is { IsSupervised: true, IsSavingToStop: true } && state.Checkpoints.SavedStep is null;
@@ -161,6 +161,14 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         if (fit.End != FitEnd.Cancellation && state.DivergenceRemedy is { } remedy) state.Strategy.CheckFinite(remedy);
         FitEnd end = fit.End ?? (fit.Steps == trainer.MaxSteps && fit.CompletedEpochs < epochs ? FitEnd.MaxSteps : FitEnd.Epochs);
         return fit.Report(fit.Steps, fit.CompletedEpochs, end);
+    }
+
+    /// <summary>Returns whether the fit has kept a model, which a rank that has joined late may not know. Collective.</summary>
+    private bool HasBestModel(FitState fit)
+    {
+        if (fit.CommonModel is not { } model) return false;
+        if (state.Strategy.Queue?.Elastic is null) return model.IsKept;
+        return state.LargestOfRanks(model.IsKept ? 1 : 0) > 0;
     }
 
     private OptimizerStep<TBatch> CreateStep(StepBatch<TBatch> batch)

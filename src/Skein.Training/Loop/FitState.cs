@@ -24,6 +24,9 @@ internal sealed class FitState(
 
     public CancellationToken CancellationToken => cancellationToken;
 
+    /// <summary>Cancels an evaluation on all ranks. A rank that the fit can do without leaves after its next step instead.</summary>
+    public CancellationToken EvaluationToken => Strategy.Queue?.Elastic is { IsDispensable: true } ? default : cancellationToken;
+
     /// <summary>The built-in and the user's callbacks, in calling order.</summary>
     public ITrainerCallback[] Callbacks { get; set; } = [];
 
@@ -104,7 +107,15 @@ internal sealed class FitState(
     /// <summary>Finds out which requests the ranks have, after a step that carried one. Collective.</summary>
     public void AgreeOnRequests()
     {
-        ControlRequests agreed = trainer.Control.Agree(Strategy.Others, OwnRequests());
+        ControlRequests local = OwnRequests();
+        ControlRequests agreed = trainer.Control.Agree(Strategy.Others, local);
+        bool isElastic = Strategy.Queue?.Elastic is not null;
+        if (isElastic && local.HasFlag(ControlRequests.Cancel) && !agreed.HasFlag(ControlRequests.Cancel))
+        {
+            TrainingReport report = Report(Steps, CompletedEpochs, FitEnd.Cancellation);
+            throw new TrainingCanceledException($"this worker left the job after step {Steps}", report, null, cancellationToken);
+        }
+
         IsSaveDue = agreed.HasFlag(ControlRequests.Save);
         hasNewcomers = agreed.HasFlag(ControlRequests.Resize);
         // Parameter servers do not relay this request.
@@ -112,7 +123,7 @@ internal sealed class FitState(
         if (agreed.HasFlag(ControlRequests.Cancel)) End = FitEnd.Cancellation;
         else if (agreed.HasFlag(ControlRequests.Finish)) End = FitEnd.Requested;
         // Some strategies relay the flag but not the request. Without checkpoints or resizing, it can only mean a stop.
-        else if (trainer.Checkpoints.Current is null && trainer.Membership is null) End = FitEnd.Cancellation;
+        else if (trainer.Checkpoints.Current is null && trainer.Membership is null && !isElastic) End = FitEnd.Cancellation;
         else Strategy.ClearStopRequest();
     }
 

@@ -5,7 +5,7 @@ namespace Skein.Training;
 /// <summary>A strategy's connection to the job's <see cref="ChunkQueue"/>, for workers whose steps do not synchronize.</summary>
 internal interface IStepQueue
 {
-    /// <summary>This rank's worker, from 0.</summary>
+    /// <summary>This rank's worker, from 0. One that has joined the job later is <see cref="Workers"/> or above.</summary>
     int Worker { get; }
 
     int Workers { get; }
@@ -15,6 +15,9 @@ internal interface IStepQueue
 
     /// <summary>Whether a worker may train more chunks than another.</summary>
     bool AllowsSharing { get; }
+
+    /// <summary>Null unless workers may be added, and the chunks of lost ones are reassigned.</summary>
+    IElasticWork? Elastic => null;
 
     /// <summary>Whether this rank must not save when it fails, as when the job continues without it.</summary>
     bool LeavesLastSaveToOthers => false;

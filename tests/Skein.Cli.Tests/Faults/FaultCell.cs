@@ -42,7 +42,7 @@ internal sealed record FaultCell(StrategyVariant Variant, string? Compression, W
     /// <summary>Whether it must end with the model of the same job without the fault.</summary>
     public bool IsRepeatable => IsExact || (!LosesWorker && !Variant.IsAsynchronous && Compression != "auto");
 
-    public int Victim => Draw(1).Next(Variant.FollowsFirstWorker ? 1 : 0, Variant.Workers);
+    public int Victim => Draw(1).Next(Variant.Workers);
 
     /// <summary>The number of steps before the fault.</summary>
     public int Step => Draw(2).Next(CountedProblem.StepsPerEpoch / 2, (2 * CountedProblem.StepsPerEpoch) + 1);

@@ -159,14 +159,13 @@ public sealed class StrategyFaultTests : IDisposable
         if (cell.KeepsModel) Assert.Empty(Checkpoint.Open(storage).Verify());
         bool returnsToMirror = cell.IsElastic && cell.Variant.DividesState;
         // Such a checkpoint also lists the samples that were trained beyond its step.
-        bool mayLag = cell.Variant.FollowsFirstWorker || (cell.Variant.IsAsynchronous && cell.LosesWorker);
+        bool mayLag = cell.Variant.IsAsynchronous && cell.LosesWorker;
         int unshared = cell.Fault == WorkerFault.Killed ? cell.Variant.StepsAhead : 0;
         if (cell.KeepsModel && !returnsToMirror && !mayLag) Assert.InRange(lost, 0, unshared);
         if (cell.KeepsModel && !cell.KeepsState) AssertSaid("optimizer");
         if (lost > 0 && cell.Variant.DividesState) AssertSaid($" {lost} steps are lost");
         else if (!cell.HasSigterm) AssertSaid($"step {saved} is saved");
-        Exception?[] savers = cell.Variant.FollowsFirstWorker ? survivors[..1] : survivors;
-        if (cell.HasSigterm && cell.KeepsModel) Assert.Equal(saved, savers.Max(FindSavedStep));
+        if (cell.HasSigterm && cell.KeepsModel) Assert.Equal(saved, survivors.Max(FindSavedStep));
 
         await using var cluster = new ThreadCluster(job with { Resume = true }, cell.Variant.Workers) { HasFewestPorts = true };
         Assert.All(await cluster.RunAsync(), Assert.Null);
@@ -186,9 +185,8 @@ public sealed class StrategyFaultTests : IDisposable
         double repeatedSteps = excess.Sum(static passes => Math.Max(0, passes)) / CountedProblem.BatchSize;
         Print($"the samples of {skippedSteps} steps were skipped, and those of {repeatedSteps} repeated");
         Assert.InRange(skippedSteps, 0, cell.LosesWorker && !isCrash ? cell.Variant.StepsAhead : 0);
-        // The survivors have also begun the step that the loss interrupts, and a first worker saves without waiting for the others.
-        bool isInterrupted = cell.LosesWorker || (cell.HasSigterm && cell.Variant.FollowsFirstWorker);
-        long mostRepeated = isInterrupted ? lostSteps + 1 + cell.Variant.StepsUnreported : 0;
+        // The survivors have also begun the step that the loss interrupts.
+        long mostRepeated = cell.LosesWorker ? lostSteps + 1 + cell.Variant.StepsUnreported : 0;
         if (isCrash && !cell.Variant.IsAsynchronous) mostRepeated += cell.Variant.StepsAhead;
         Assert.InRange(repeatedSteps, cell.Variant.DividesState ? lostSteps : 0, mostRepeated);
     }
@@ -197,7 +195,7 @@ public sealed class StrategyFaultTests : IDisposable
     {
         TrainSummary summary = TrainSummary.Read(Run)!;
         Print($"the loss is {summary.TestLoss}, and {expected} without the fault");
-        if (!cell.Variant.FollowsFirstWorker) Assert.Equal(CountedProblem.Steps, summary.Steps);
+        Assert.Equal(CountedProblem.Steps, summary.Steps);
         if (cell.IsRepeatable) Assert.Equal(expected, summary.TestLoss, 1e-4 * expected);
         // An untrained model has a loss of about 1.
         else Assert.InRange(summary.TestLoss, 0, expected + 0.1);

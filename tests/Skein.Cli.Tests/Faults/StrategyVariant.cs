@@ -40,7 +40,7 @@ internal sealed record StrategyVariant(string Command)
         Served("--aggregate 2") with { IsExact = true, Workers = 4 },
         Served("--consistency ssp:2") with { IsAsynchronous = true },
         Served("--consistency async") with { IsAsynchronous = true },
-        Served("--consistency async --balance true") with { IsAsynchronous = true, FollowsFirstWorker = true },
+        Served("--consistency async --balance true") with { IsAsynchronous = true },
     ];
 
     public string Strategy => Command.Split(' ')[0];
@@ -52,9 +52,6 @@ internal sealed record StrategyVariant(string Command)
 
     /// <summary>Whether its result depends on timing.</summary>
     public bool IsAsynchronous { get; private init; }
-
-    /// <summary>Whether worker 0 must survive, and the job's steps count only that worker's chunks.</summary>
-    public bool FollowsFirstWorker { get; private init; }
 
     /// <summary>Whether a lost worker takes state with it that no survivor has.</summary>
     public bool DividesState { get; private init; }

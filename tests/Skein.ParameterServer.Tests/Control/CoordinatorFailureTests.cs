@@ -67,7 +67,7 @@ public class CoordinatorFailureTests
         var state = new CoordinatorState(new CoordinatorOptions { Workers = 2, Timeout = TimeSpan.FromSeconds(3), Clock = clock });
         await state.RegisterAsync(new WorkerRegistration(0));
         await state.RegisterAsync(new WorkerRegistration(1));
-        Task<SumResult> waiting = state.SumAsync("end", 0, [1], CancellationToken.None);
+        Task<SumResult> waiting = state.SumAsync("end", 0, [1], keepsJobOpen: false, CancellationToken.None);
         for (int step = 0; step < 1000; step++)
         {
             state.RecordProgress();
@@ -75,7 +75,7 @@ public class CoordinatorFailureTests
             await Task.Yield();
         }
 
-        await state.SumAsync("end", 1, [2], CancellationToken.None);
+        await state.SumAsync("end", 1, [2], keepsJobOpen: false, CancellationToken.None);
         Assert.Equal([3], (await waiting.WaitAsync(Members.Limit)).Sums);
     }
 

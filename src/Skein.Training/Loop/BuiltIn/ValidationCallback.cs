@@ -62,7 +62,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     /// <summary>Before a resumed fit's first step, repeats a validation that a signal or a failure had interrupted.</summary>
     public void CatchUp()
     {
-        if (!state.IsContinuation) return;
+        if (!state.IsContinuation || state.SharedWork is { HasJoinedLate: true }) return;
         bool isEpochEnd = state.Position.Step == 0;
         if (Evaluations.IsOver) state.Fit!.End = FitEnd.Patience;
         else if (settings.EverySteps is null ? isEpochEnd && Evaluations.TotalSteps < state.Position.TotalSteps : IsStepDue)
@@ -98,7 +98,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     private FitEnd? Evaluate(FitState fit, int epoch)
     {
         Calibration.Run();
-        if (evaluator.Measure(settings.Data, fit.CancellationToken, settings.Judge) is not { } report) return FitEnd.Cancellation;
+        if (evaluator.Measure(settings.Data, fit.EvaluationToken, settings.Judge) is not { } report) return FitEnd.Cancellation;
         // All ranks decide by the first rank's value, whatever the function depends on.
         double value = state.Strategy.Gather([settings.Judge?.Conclude(state.Strategy) ?? settings.Value(report)])[0][0];
         EvaluationInfo info = Evaluations.Add(fit.Steps, epoch, report, value);

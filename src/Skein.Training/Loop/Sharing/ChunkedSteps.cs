@@ -4,7 +4,9 @@ using Skein.Training.Telemetry;
 namespace Skein.Training;
 
 /// <summary>Trains each of the job's steps as one strategy step for each chunk that this rank has taken of it.</summary>
-internal sealed class ChunkedSteps<TBatch>(SharedWork work)
+/// <param name="work">This rank's part in the fit.</param>
+/// <param name="locate">Returns a range of the samples of any epoch.</param>
+internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRange, SharedSamples<TBatch>> locate)
 {
     private IEnumerator<SharedSamples<TBatch>>? reader;
 
@@ -24,16 +26,16 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work)
     /// <inheritdoc cref="BatchSource{TBatch}.Train"/>
     public (StepOutcome Outcome, int LocalSamples) Train(FitState fit, OptimizerStep<TBatch> step)
     {
+        work.TrainAdopted ??= CreateAdoptedStep(fit, step);
+        work.ReplaceLostWorkers();
         double loss = 0;
         double weight = 0;
         int samples = 0;
         while (work.HasChunkOfStep)
         {
             SharedSamples<TBatch> chunk = reader!.Current;
-            step.Batch.MoveTo(chunk);
-            // Requests travel through the queue.
-            step.Batch.Requests = ControlRequests.None;
-            last = step.Run(fit.Position);
+            work.BeginChunk();
+            last = Run(fit, step, chunk);
             work.FinishChunk();
             loss += (double)last.Loss * last.Weight * chunk.Count;
             weight += (double)last.Weight * chunk.Count;
@@ -47,4 +49,18 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work)
         if (weight > 0) last = new StepOutcome((float)(loss / weight), Stop: false, (float)(weight / samples));
         return (last with { Stop = work.IsMeetingStep }, samples);
     }
+
+    private static StepOutcome Run(FitState fit, OptimizerStep<TBatch> step, SharedSamples<TBatch> chunk)
+    {
+        step.Batch.MoveTo(chunk);
+        // Requests travel through the queue.
+        step.Batch.Requests = ControlRequests.None;
+        return step.Run(fit.Position);
+    }
+
+    private Action<int, SampleRange> CreateAdoptedStep(FitState fit, OptimizerStep<TBatch> step) => (epoch, range) =>
+    {
+        using SharedSamples<TBatch> chunk = locate(epoch, range);
+        Run(fit, step, chunk);
+    };
 }

@@ -29,4 +29,14 @@ internal static class SharedSetup
         trainer.Strategy.LoopCheck.Warn($"{Difference}, so each trains its own steps: make them equal to let faster ranks train more");
         return false;
     }
+
+    /// <summary>Returns rank 0's step limit. Workers that are started separately may have another one, or none. Collective.</summary>
+    public static long ShareStepLimit(Strategy strategy, long? local)
+    {
+        long limit = strategy.Others.OfFirst(local ?? long.MaxValue);
+        if (local is null || local == limit) return limit;
+        NoticeLog.Raise(NoticeCode.OptionEffect,
+            $"the limit of {local} steps on worker {strategy.Rank} has no effect, because the job's steps are shared: set it on worker 0");
+        return limit;
+    }
 }

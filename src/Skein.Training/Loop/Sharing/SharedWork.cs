@@ -29,7 +29,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     private readonly Queue<long> unreported = new();
 
     // A chunk that is taken, but whose epoch has not begun here.
-    private long? waiting = queue.Worker;
+    private long? waiting = queue.Worker < queue.Workers ? queue.Worker : null;
     private ChunkGrant? grant;
     private long metAt;
     private long trainedChunks;
@@ -41,7 +41,21 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// <summary>Whether the workers agree on their requests after the current step. Valid once its chunks are trained.</summary>
     public bool IsMeetingStep => grant?.MeetingStep == Step;
 
+    /// <summary>Whether this rank has joined after the fit's first step.</summary>
+    public bool HasJoinedLate { get; private set; }
+
+    /// <summary>Trains samples of an epoch in place of a lost worker. It must be set before the first step.</summary>
+    public Action<int, SampleRange>? TrainAdopted { get; set; }
+
     private long Step => state.Position.TotalSteps - origin.TotalSteps;
+
+    /// <summary>Enters the fit. If the others have gone on without this rank, it moves the position to their step.</summary>
+    public void Join()
+    {
+        metAt = queue.Elastic?.Join() ?? 0;
+        HasJoinedLate = metAt > 0;
+        if (HasJoinedLate) state.Position = positions.Find(metAt);
+    }
 
     /// <summary>Takes chunks of the next <paramref name="steps"/> steps on demand, and yields this rank's samples of each.</summary>
     public IEnumerable<SampleRange> Take(long steps)
@@ -69,6 +83,12 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         }
     }
 
+    /// <summary>Trains the chunks of earlier steps that lost workers have left to this one.</summary>
+    public void ReplaceLostWorkers() => Train(queue.Elastic?.Adopt(Step) ?? []);
+
+    /// <summary>Announces that the oldest chunk from <see cref="Take"/> is trained next.</summary>
+    public void BeginChunk() => queue.Elastic?.BeginChunk(unfinished.Peek());
+
     /// <summary>Records that the oldest chunk from <see cref="Take"/> is trained.</summary>
     public void FinishChunk()
     {
@@ -80,6 +100,8 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// <summary>Waits between two steps until all chunks before the position are trained. Collective.</summary>
     public void Meet()
     {
+        long[] adopted = queue.Elastic?.AdoptAll(Step) ?? [];
+        Train(adopted);
         queue.Meet();
         metAt = Step;
     }
@@ -101,10 +123,12 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     public (int First, int Count)? DivideBySpeed(int samples)
     {
         if (isPinned) return null;
+        // A loss during the gather renumbers the ranks.
+        int place = state.Strategy.Rank;
         long[] chunks = [.. state.Strategy.Gather([trainedChunks]).Select(static rank => (long)rank[0])];
         long total = chunks.Sum();
         if (total == 0) return null;
-        long before = chunks.Take(state.Strategy.Rank).Sum();
+        long before = chunks.Take(place).Sum();
         int first = (int)(samples * before / total);
         int end = (int)(samples * (before + trainedChunks) / total);
         return (first, end - first);
@@ -135,6 +159,20 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
 
         state.Fit!.RewoundFrom = origin.TotalSteps + reached;
         state.Position = positions.Find(step);
+    }
+
+    private void Train(long[] adopted)
+    {
+        foreach (long chunk in adopted)
+        {
+            long step = chunk / queue.Workers;
+            int epoch = positions.Find(step).Epoch;
+            SampleRange range = Locate(chunk);
+            // A worker that came to a meeting had trained its earlier chunks, even if it has not reported them.
+            if (step < metAt || state.Strategy.TrainedAhead.Covers(epoch, range)) continue;
+            queue.Elastic!.BeginChunk(chunk);
+            TrainAdopted!(epoch, range);
+        }
     }
 
     private long TakeChunk()

@@ -37,6 +37,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     private bool IsDynamic => strategy.AssignsSamplesDynamically;
 
+    private bool IsElastic => strategy.Queue?.Elastic is not null;
+
     // Such a fit also ends within an epoch, after as many samples as its epochs have.
     private bool StartsMidEpoch => start.Fit.Step > 0;
 
@@ -57,7 +59,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
             strategy, data,
             [
                 ("the seed", trainer.Seed), ("the batch size", trainer.BatchSize), ("the shuffling", trainer.Shuffle),
-                ("the dropping of the last batch", trainer.DropLast), ("the most steps", IsDynamic ? null : trainer.MaxSteps),
+                ("the dropping of the last batch", trainer.DropLast), ("the most steps", IsDynamic || IsElastic ? null : trainer.MaxSteps),
                 ("the partition", trainer.Partition), .. settings,
             ]);
     }
@@ -78,10 +80,11 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (State.IsContinuation) start = start with { Fit = State.NextFitStart };
         State.Position = start.Rank;
         jobSteps = (long)start.Rank.Epoch * sampler.BatchesPerEpoch;
+        long maxSteps = IsElastic ? SharedSetup.ShareStepLimit(strategy, trainer.MaxSteps) : trainer.MaxSteps ?? long.MaxValue;
         if (strategy.Queue is { } queue && data.Division is null) BeginSharing(queue, epochs);
 
         long planned = (long)epochs * sampler.BatchesPerEpoch, done = start.Rank.TotalSteps - start.Fit.TotalSteps;
-        stepLimit = Math.Min(trainer.MaxSteps ?? long.MaxValue, StartsMidEpoch ? planned : long.MaxValue);
+        stepLimit = Math.Min(maxSteps, StartsMidEpoch ? planned : long.MaxValue);
         plannedEnd = start.Fit.After(planned, sampler);
         int completedEpochs = StartsMidEpoch ? (int)(done / sampler.BatchesPerEpoch) : start.Rank.Epoch - start.Fit.Epoch;
         return new FitProgress(start.Fit.TotalSteps, completedEpochs, Math.Min(stepLimit, planned));
@@ -97,7 +100,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         isExhausted = false;
         if (IsDynamic) sampler.SetEpoch(State.Position.Epoch);
         else sampler.GoTo(State.Position);
-        EpochOrder order = OrderOfEpoch();
+        EpochOrder order = OrderOfEpoch(sampler);
         BatchShares? next = ReviewShares(fit);
         do
         {
@@ -151,12 +154,28 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     private void BeginSharing(IStepQueue queue, int epochs)
     {
+        if (IsElastic && trainer.Partition is not null && strategy.WorldSize > 1)
+        {
+            throw new NotSupportedException(
+                $"{nameof(trainer.Partition)} fixes each worker's samples, but an elastic job's workers come and go: remove --balance");
+        }
+
         setupsDiffer = !SharedSetup.TryAgree(queue, trainer, data, epochs);
         if (setupsDiffer) return;
-        bool isPinned = !queue.AllowsSharing || ownShare is not null || trainer.BatchSize < queue.Workers;
+        bool keepsShares = !queue.AllowsSharing || ownShare is not null || trainer.BatchSize < queue.Workers;
+        bool isPinned = keepsShares && !IsElastic;
         queue.Begin(isPinned);
         State.SharedWork = new SharedWork(State, queue, sampler.Length, trainer.BatchSize, isPinned);
-        chunked = new ChunkedSteps<TBatch>(State.SharedWork);
+        State.SharedWork.Join();
+        start = start with { Rank = State.Position };
+        chunked = new ChunkedSteps<TBatch>(State.SharedWork, LocateInEpoch);
+    }
+
+    private SharedSamples<TBatch> LocateInEpoch(int epoch, SampleRange range)
+    {
+        DistributedSampler ofEpoch = epoch == sampler.Epoch ? sampler : CreateSampler(count, strategy.Rank, strategy.WorldSize);
+        if (ofEpoch != sampler) ofEpoch.SetEpoch(epoch);
+        return new(placement.Held.ForEpoch(trainer.Seed, epoch), State.Device, OrderOfEpoch(ofEpoch), range, trainer.GradientAccumulation);
     }
 
     /// <summary>Enumerates the rest of the epoch with the current shares.</summary>
@@ -202,12 +221,13 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     }
 
     /// <summary>The only place that decides the order of an epoch's samples.</summary>
-    private EpochOrder OrderOfEpoch() => data.Weights?.Draw(OrderOfPlaces(), trainer.Seed, sampler.Epoch) ?? OrderOfPlaces();
+    private EpochOrder OrderOfEpoch(DistributedSampler ofEpoch) =>
+        data.Weights?.Draw(OrderOfPlaces(ofEpoch), trainer.Seed, ofEpoch.Epoch) ?? OrderOfPlaces(ofEpoch);
 
-    private EpochOrder OrderOfPlaces() =>
-        ownShare is not null ? EpochOrders.Of(ownShare.Arrange(sampler))
+    private EpochOrder OrderOfPlaces(DistributedSampler ofEpoch) =>
+        ownShare is not null ? EpochOrders.Of(ownShare.Arrange(ofEpoch))
         : !trainer.Shuffle ? EpochOrders.Sequential
-        : data.Shuffle(trainer.Seed, sampler.Epoch) ?? EpochOrders.Of(sampler.Order);
+        : data.Shuffle(trainer.Seed, ofEpoch.Epoch) ?? EpochOrders.Of(ofEpoch.Order);
 
     private DistributedSampler CreateSampler(int samples, int rank, int worldSize) =>
         new(samples, trainer.BatchSize, rank, worldSize, trainer.Seed, trainer.Shuffle, trainer.DropLast);

@@ -10,16 +10,16 @@ namespace Skein.Training;
 /// <param name="coordinator">The worker's connection.</param>
 /// <param name="member">The worker.</param>
 /// <param name="settings">The job's settings.</param>
-/// <param name="pull">Loads the servers' current parameters into the model.</param>
+/// <param name="served">The worker's model.</param>
 /// <param name="waited">Receives the duration of each wait.</param>
 internal sealed class CoordinatorQueue(
-    CoordinatorClient coordinator, JobMember member, JobSettings settings, Action pull, Action<TimeSpan> waited) : IStepQueue
+    CoordinatorClient coordinator, JobMember member, JobSettings settings, ServedParameters served, Action<TimeSpan> waited) : IStepQueue
 {
     // A short fit would be divided badly if its first calls took many chunks.
-    private const int ChunksPerIncrease = 64;
+    private const int ChunksPerIncrease = 16;
 
-    // A call costs about a millisecond of CPU time and a round trip, so it takes chunks for this long.
-    private static readonly TimeSpan BetweenCalls = TimeSpan.FromMilliseconds(100);
+    // A call costs a few milliseconds of CPU time and a round trip, so it takes chunks for this long.
+    private static readonly TimeSpan BetweenCalls = TimeSpan.FromMilliseconds(250);
 
     // The chunks that the last call has taken, of which so many are passed on.
     private readonly List<long> reserved = [];
@@ -30,8 +30,10 @@ internal sealed class CoordinatorQueue(
     private int fit;
     private bool isFitPinned;
 
-    /// <summary>Loads a failed job's parameters into the model. Returns false if a server is gone.</summary>
-    public required Func<bool> TryPullAfterFailure { get; init; }
+    public IElasticWork? Elastic { get; init; }
+
+    /// <summary>Whether the latest fit gives each chunk to the first worker that asks.</summary>
+    public bool IsSharing => fit > 0 && !isFitPinned;
 
     public int Worker => coordinator.Id;
 
@@ -39,9 +41,9 @@ internal sealed class CoordinatorQueue(
 
     public bool AllowsSharing => IsShared(settings);
 
-    /// <summary>Returns whether a job's trainers take chunks from the queue. Elastic workers use <see cref="WorkChunks"/>.</summary>
+    /// <summary>Returns whether a job's trainers take chunks from the queue.</summary>
     public static bool IsUsed(JobSettings job) =>
-        job is { Workers: > 1, Elastic: false } && !Consistency.Parse(job.Consistency).Synchronous;
+        job.Elastic || (job.Workers > 1 && !Consistency.Parse(job.Consistency).Synchronous);
 
     /// <summary>Returns whether faster workers train more chunks. A bound on staleness keeps their numbers of pushes equal.</summary>
     public static bool IsShared(JobSettings job) => !job.EqualShares && Consistency.Parse(job.Consistency).Bound is null;
@@ -68,15 +70,20 @@ internal sealed class CoordinatorQueue(
         if (coordinator.View.Failure is null) return null;
         // In this order, so that the parameters include every chunk that counts as trained.
         ChunkGrant? progress = coordinator.FindProgressAsync(fit).Block();
-        return progress is not null && TryPullAfterFailure() ? progress : null;
+        return progress is not null && served.TryPullAfterFailure() ? progress : null;
     }
 
     public void Meet()
     {
         long start = Stopwatch.GetTimestamp();
         member.AddUp([1]);
-        pull();
+        served.PullLatest();
         waited(Stopwatch.GetElapsedTime(start));
+    }
+
+    public void UpdateRejoinedRanks()
+    {
+        if (Elastic is not null) served.ShareChanges();
     }
 
     private void Reserve(ChunkRequest request)

@@ -38,6 +38,9 @@ internal sealed class FixedState : IDisposable
         digest = hash.GetHashAndReset();
     }
 
+    /// <summary>Whether it is cheap to <see cref="Share"/>, which always sends the values.</summary>
+    public bool IsSmall => TensorBytes.Length(Values) <= PieceBytes;
+
     private Tensor[] Values => [.. state.Select(static entry => entry.Value)];
 
     /// <summary>All of a model's, and which of the parameters that servers hold are frozen.</summary>

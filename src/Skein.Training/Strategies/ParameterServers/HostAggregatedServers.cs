@@ -140,7 +140,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     {
         ArgumentNullException.ThrowIfNull(step);
         leader?.BeginFit();
-        double rate = leader?.Accept(step.Optimizer) ?? 0;
+        double rate = leader?.Rates.Accept(step.Optimizer) ?? 0;
         float loss = step.Backward(1).Loss;
         step.Probe?.Check();
         TakeGradients();

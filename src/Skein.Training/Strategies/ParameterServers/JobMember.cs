@@ -15,6 +15,8 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     private long sums;
     private long comparisons;
     private long told;
+    private long rules;
+    private volatile bool isAbandoned;
     private bool disposed;
 
     public int Id => coordinator.Id;
@@ -31,6 +33,9 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
     /// <summary>Whether the job can do without this worker, because it is elastic and its worker 0 lives.</summary>
     public bool IsDispensable => settings.Elastic && Id != 0 && coordinator.View.Workers.Contains(0);
+
+    /// <summary>Whether this worker saves after a failure. One that has waited in vain for the others cannot rely on worker 0.</summary>
+    public bool SavesLast => isAbandoned || !IsDispensable;
 
     /// <summary>Whether a queue brings all workers to the same step for <see cref="OfAny"/>.</summary>
     public bool MeetsForRequests { get; set; }
@@ -49,6 +54,9 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         else if (result.Workers.Count < WorldSize) throw Missing(result.Workers);
         return result;
     }
+
+    /// <summary>Counts the sums that the others have made before this worker joined.</summary>
+    public void SkipSums(long missed) => sums += missed;
 
     /// <summary>
     /// Compares what all workers have to have in common, as worker 0 says it. A job that is not elastic ends if it differs.
@@ -71,13 +79,10 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     }
 
     /// <summary>Returns what worker 0 says, and waits for it.</summary>
-    public long OfFirst(long own) => Guard(() =>
-    {
-        string name = $"of-first-{told++}";
-        if (Id != 0) return BitConverter.ToInt64(coordinator.FetchAsync(name).Block().Span);
-        coordinator.KeepAsync(name, BitConverter.GetBytes(own)).Block();
-        return own;
-    });
+    public long OfFirst(long own) => Broadcast($"of-first-{told++}", own);
+
+    /// <summary>Waits until worker 0 has set the servers' rules. Counted apart, since an extra worker may take no step in a fit.</summary>
+    public void AwaitRules() => Broadcast($"rules-{rules++}", 0);
 
     public ControlRequests OfAny(ControlRequests own)
     {
@@ -88,8 +93,11 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
             return IsPreempted ? SaveAndStop : own;
         }
 
+        bool mayLeaveAlone = IsDispensable && own.HasFlag(ControlRequests.Cancel);
+        if (mayLeaveAlone) own &= ~ControlRequests.Cancel;
         var counts = AddUp(
             [(int)(own & ControlRequests.Cancel), (int)(own & ControlRequests.Save), (int)(own & ControlRequests.Finish)]).Sums;
+        if (mayLeaveAlone && counts[0] == 0) coordinator.LeaveAsync().Block();
         // A cancelled fit has not ended well, but one that a callback stops has.
         if (counts[0] > 0) Failed = true;
         else if (counts[2] > 0) Failed = false;
@@ -102,13 +110,23 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
     public void Abandon(string reason)
     {
-        if (!disposed && !IsDispensable) coordinator.Abandon(reason);
+        if (disposed) return;
+        isAbandoned = true;
+        // The signal may have reached only this worker, and worker 0 may merely be slow.
+        if (!IsDispensable) _ = coordinator.FailAsync(reason);
+        coordinator.Abandon(reason);
     }
 
     public void ExplainLeaving(Exception? error) => coordinator.ExplainLeavingAsync(error).Block();
 
-    /// <summary>Waits until all workers that have not left are here.</summary>
-    public void Meet() => Place(coordinator.SumAsync($"meeting-{sums++}", new double[] { 1 }).Block().Workers);
+    /// <summary>Waits until all workers that have not left have ended the fit. No worker can join afterwards.</summary>
+    public void EndFit()
+    {
+        coordinator.KeepsJobOpen = false;
+        SumResult all = coordinator.SumAsync($"meeting-{sums++}", new double[] { 1 }).Block();
+        Place(all.Workers);
+        MeetsForRequests = false;
+    }
 
     /// <summary>Ends the job, telling all why.</summary>
     public void Fail(string message) => coordinator.FailAsync(message).Block();
@@ -157,6 +175,13 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
         return false;
     }
+
+    private long Broadcast(string name, long own) => Guard(() =>
+    {
+        if (Id != 0) return BitConverter.ToInt64(coordinator.FetchAsync(name).Block().Span);
+        coordinator.KeepAsync(name, BitConverter.GetBytes(own)).Block();
+        return own;
+    });
 
     private string[] Told(string name) =>
         Encoding.UTF8.GetString(coordinator.FetchAsync(name).Block().Span).Split('\n');

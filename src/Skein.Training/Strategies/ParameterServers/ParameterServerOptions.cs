@@ -28,6 +28,9 @@ public sealed record ParameterServerOptions
     /// </summary>
     public bool? Overlap { get; init; }
 
+    /// <summary>Whether the job may span several hosts; null to decide by the coordinator's address.</summary>
+    internal bool? SpansHosts { get; init; }
+
     /// <summary>
     /// Reads the options from the environment: <c>SKEIN_COORDINATOR</c>, the job secret, and the rank set by the launcher.
     /// </summary>

@@ -2,7 +2,6 @@ using System.Diagnostics;
 using Skein.Collectives;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
-using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -18,9 +17,9 @@ namespace Skein.Training;
 /// The optimizer runs on the servers. The <see cref="Trainer"/>'s optimizer must match it (see <see cref="JobOptimizer"/>) and supplies the
 /// learning rate. Disposing leaves the job cleanly, unless a fit or another call failed or was cancelled, in which case this worker counts
 /// as failed. Not thread-safe.
-/// <para>With <c>bsp</c>, servers sum the gradients in rank order and apply one update. Workers start their first step together, so that
-/// none finishes before the others begin; with <c>--balance</c>, each starts as soon as it joins. If a process exits before joining, its
-/// launcher fails the job at once, unless it is a worker that <c>--balance</c> can do without.</para>
+/// <para>With <c>bsp</c>, servers sum the gradients in rank order and apply one update. Workers start their first step together,
+/// except that with <c>--balance</c>, or if they share an asynchronous fit across hosts, each starts once it and worker 0 are ready. If a
+/// process exits before joining, its launcher fails the job at once, unless it is a worker that <c>--balance</c> can do without.</para>
 /// <para>Each worker has one authenticated TCP stream per shard, and control traffic uses gRPC. A push is a 72-byte header and raw
 /// little-endian FP32 values, applied only once complete. A pull returns what has changed, so frozen parameters are transferred only once.
 /// The servers apply momentum even when pushes are compressed.</para>
@@ -31,19 +30,12 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     private readonly CoordinatorClient coordinator;
     private readonly JobMember member;
     private readonly TimeSpan timeout;
-    private readonly WorkChunks? work;
+    private readonly ServedParameters served;
+    private readonly ElasticWork? elastic;
+    private readonly CoordinatorQueue? queue;
     private nn.Module? model;
-    private ParameterServerClient? client;
-    private RemoteEmbedding[] embeddings = [];
-    private HeldParameters? held;
-    private HostParameters? values;
-    private PushCompression? compression;
-    private EarlyGradients? early;
-    private bool overlaps;
-    private byte[] served = [];
-    private optim.Optimizer? accepted;
-    private double[] rates = [1];
-    private long clock;
+    private GradientPushes? pushes;
+    private bool mayStartAlone;
     private long? staleness;
     private int fits;
     private StepOutcome last;
@@ -56,20 +48,18 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         Settings = JobSettings.Parse(coordinator.View.Settings);
         timeout = TimeSpan.FromSeconds(Settings.TimeoutSeconds);
         Synchronous = Consistency.Parse(Settings.Consistency).Synchronous;
-        work = Settings.Elastic ? new WorkChunks(coordinator, Settings.Workers, TrainedAhead) : null;
         member = new JobMember(coordinator, Settings);
         Others = member;
         coordinator.JobEnded.Register(AnnounceSalvage);
-        if (CoordinatorQueue.IsUsed(Settings))
-        {
-            Queue = new CoordinatorQueue(coordinator, member, Settings, PullLatest, AddWait) { TryPullAfterFailure = TryPullAfterFailure };
-        }
-
-        AssignsSamplesDynamically = work is not null;
+        served = new ServedParameters(coordinator, member, Settings, GiveParameters);
+        Rates = new ServerRates(served, member, Settings.Optimizer, OptimizedOf);
+        if (Settings.Elastic) elastic = new ElasticWork(coordinator, member, Settings.Workers, served.PullLatest, AddWait);
+        if (CoordinatorQueue.IsUsed(Settings)) queue = new(coordinator, member, Settings, served, AddWait) { Elastic = elastic };
+        Queue = queue;
     }
 
     /// <inheritdoc/>
-    /// <remarks>In an elastic job this is the worker's id during a fit, and its index among the remaining workers afterwards.</remarks>
+    /// <remarks>In an elastic job this is the worker's id until the workers first meet, and then its index among them.</remarks>
     public override int Rank => member.Rank;
 
     /// <inheritdoc/>
@@ -81,15 +71,17 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     /// <summary>True if the servers add all workers' gradients up before they update.</summary>
     internal bool Synchronous { get; }
 
+    internal ServerRates Rates { get; }
+
     /// <summary>The assignment of parameters to servers; null until a model is attached.</summary>
-    public ServerPlacement? ServerPlacement => client?.Placement;
+    public ServerPlacement? ServerPlacement => served.Client?.Placement;
 
     /// <summary>Bytes sent to the servers so far.</summary>
-    public long BytesSent => client?.BytesSent ?? 0;
+    public long BytesSent => served.Client?.BytesSent ?? 0;
 
     StrategyTraits IDeclaresTraits.Traits => DefaultTraits with
     {
-        RunsPassesTogether = Synchronous && !AssignsSamplesDynamically,
+        RunsPassesTogether = Synchronous && !Settings.Elastic,
         AcceptsUnfreezing = true,
     };
 
@@ -135,42 +127,10 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
         IsFitting = true;
-        if (work is null) return new FitStart(at, at);
-        TrainingPosition begin = fits == 0 ? work.Begin(at, sampler) : work.Continue(at, sampler);
-        BeginFit();
-        return new FitStart(begin, begin);
+        // An extra worker may get no chunk, and so take no step.
+        if (Settings.Elastic) BeginFit();
+        return new FitStart(at, at);
     }
-
-    /// <inheritdoc/>
-    public override IEnumerable<StateTensor> State(nn.Module model) =>
-    [
-        // All workers go on with the buffers of the first.
-        .. base.State(model).Select(static part => part with { Placement = new(TensorSlice.Whole(part.Placement.Slice.Shape)) }),
-        .. Kept(),
-    ];
-
-    /// <summary>Returns what the first worker has not sent yet of its gradients; what others have is lost with them.</summary>
-    internal IEnumerable<StateTensor> Kept() => coordinator.Id == 0 && compression is not null ? compression.State() : [];
-
-    IEnumerable<StateTensor> IServedModel.PullState() =>
-        salvaged ?? (coordinator.Id == 0 ? new ServerState(client!, held!, Settings.Optimizer).Pull() : []);
-
-    void IServedModel.PushState(TrainingState saved) => member.Guard(() =>
-    {
-        if (coordinator.Id == 0)
-        {
-            values!.ToHost();
-            client!.Replace(values.Memory);
-            new ServerState(client, held!, Settings.Optimizer).Push(saved);
-        }
-
-        // The others come here when the servers have it.
-        member.OfFirst(0);
-        client!.PullAll(values!.Memory);
-        values.ToDevice();
-        served = values.Digest();
-        NoteResumed(saved);
-    });
 
     /// <inheritdoc/>
     protected internal override StepInfo WithMeasurements(StepInfo step)
@@ -185,14 +145,8 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     protected internal override void ClearStopRequest()
     {
         member.Failed = false;
-        // Makes the servers forget who wanted to stop.
-        client!.Return(clock);
+        pushes!.Resume();
     }
-
-    // An elastic job's workers take chunks of the epoch from the coordinator's queue, each counted once.
-    /// <inheritdoc/>
-    protected internal override IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler) =>
-        work is null ? base.AssignSamples(sampler) : work.Take(sampler, AddWait);
 
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
@@ -203,7 +157,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
 
     private StepOutcome Push(TrainingStep step)
     {
-        if (work is not null && step.Batch is null)
+        if (Settings.Elastic && step.Batch is null)
         {
             throw new NotSupportedException(
                 "an elastic parameter-server job assigns samples to workers during training, which needs a Trainer; a custom training loop "
@@ -211,93 +165,33 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         }
 
         BeginFit();
-        double rate = Accept(step.Optimizer);
+        double rate = Rates.Accept(step.Optimizer);
 
-        (StepOutcome own, IReadOnlySet<int> sent) = Backward(step);
+        (StepOutcome own, IReadOnlySet<int> sent) = pushes!.Backward(step);
         step.Probe?.Check();
         TakeGradients();
-        using var gradients = new StepGradients(held!, embeddings);
+        using var gradients = new StepGradients(served.Held!, served.Embeddings);
         if (step.Weight == 0 && !Synchronous) gradients.Clear();
         step.HasChanged = true;
-        LookAhead(step.Batch);
-        long pulled = client!.Updates;
+        served.LookAhead(step.Batch);
+        long pulled = served.Client!.Updates;
         StepOutcome outcome = Exchange(step, gradients.Memory, gradients.Rows, rate, own, step.Weight, sent);
 
         // Where every worker tells its own loss, one without samples has none in this step.
         if (Synchronous) return outcome;
-        staleness = pulled < 0 ? null : Math.Max(0, client.Updates - pulled - 1);
+        staleness = pulled < 0 ? null : Math.Max(0, served.Client.Updates - pulled - 1);
         float scale = (float)step.ScaleOfOwn;
         if (step.HasSamples) last = own with { Loss = scale * own.Loss, Weight = scale * own.Weight };
         return last with { Stop = outcome.Stop || member.IsPreempted };
     }
 
-    /// <summary>Lets tables know what the next step needs; null where that is not known, so that they forget what they have.</summary>
-    private void LookAhead(StepBatch? batch)
-    {
-        if (embeddings.Length == 0) return;
-        IReadOnlyList<(Tensor Now, Tensor Next)> batches = batch?.WithNext() ?? [];
-        foreach (RemoteEmbedding embedding in embeddings) embedding.LookAhead(batches);
-    }
-
-    private (StepOutcome Own, IReadOnlySet<int> SentAhead) Backward(TrainingStep step)
-    {
-        // A layer that is computed again during the backward pass would pull rows then, and a probed LoRA base looks trainable.
-        if (!overlaps || embeddings.Length > 0 || step.Probe is not null) return (step.Backward(1), new HashSet<int>());
-        early ??= new EarlyGradients(model!, held!, client!);
-        IReadOnlySet<int> sent;
-        StepOutcome own;
-        try
-        {
-            own = step.Backward(1, early.Begin);
-        }
-        finally
-        {
-            long start = Stopwatch.GetTimestamp();
-            sent = early.End();
-            CommunicationTime += Stopwatch.GetElapsedTime(start);
-        }
-
-        return (own, sent);
-    }
-
-    /// <summary>Pushes one step's gradients, and pulls the parameters into the model.</summary>
-    /// <param name="step">Supplies the clipping limits.</param>
-    /// <param name="gradients">One for each of <see cref="HeldParameters.All"/>.</param>
-    /// <param name="rows">Those of tables.</param>
-    /// <param name="learningRate">The step's.</param>
-    /// <param name="own">What this worker found.</param>
-    /// <param name="weight">This push's part of the weight by which the servers divide a global batch's gradient.</param>
-    /// <param name="sentAhead">See <see cref="StepPush.SentAhead"/>.</param>
+    /// <inheritdoc cref="GradientPushes.Exchange"/>
     internal StepOutcome Exchange(
         TrainingStep step, IReadOnlyList<ParameterMemory> gradients, IReadOnlyList<RowGradients> rows, double learningRate,
         StepOutcome own, double weight, IReadOnlySet<int> sentAhead)
     {
-        bool addsUpToMean = Synchronous && !step.IsSum;
-        var push = new StepPush
-        {
-            Clock = clock++,
-            LearningRate = learningRate,
-            Loss = own.Loss,
-            Weight = addsUpToMean ? null : weight,
-            IsPartOfBatch = true,
-            MaxNorm = step.MaxNorm,
-            MaxValue = step.MaxValue,
-            Stop = own.Stop,
-            Work = work?.Current,
-            Gradients = gradients,
-            SentAhead = sentAhead,
-            Rows = rows,
-        };
-        long start = Stopwatch.GetTimestamp();
-        PullAnswer answer = client!.PushPull(push, values!.Memory, [.. embeddings.Select(static table => table.Ahead).OfType<RowPull>()]);
-        TakePulled();
-        compression?.Settle();
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
-        work?.Pushed();
+        StepOutcome outcome = pushes!.Exchange(step, gradients, rows, learningRate, own, weight, sentAhead);
         member.ReportProgress();
-        StepOutcome outcome = Synchronous
-            ? new StepOutcome((float)answer.Loss, answer.Stop, addsUpToMean ? 1 : (float)answer.Weight)
-            : own;
         // A fit that was cancelled has not ended well; a loop of one's own ends as it wants to.
         member.Failed |= outcome.Stop && IsFitting;
         return outcome;
@@ -310,40 +204,12 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         taking = true;
 
         // The servers wait for nobody who has completed a fit; now they have to again, before anybody's first push.
-        if (fits > 0) client!.Return(clock);
+        if (fits > 0) pushes!.Resume();
 
-        // Workers that do not wait for one another begin together here too: whoever started first would otherwise train alone.
-        if (fits > 0 || !Settings.Elastic) held!.Agree(member);
+        // With fixed shares, whoever started first would train its share alone.
+        bool startsAlone = fits == 0 && mayStartAlone && (Settings.Elastic || queue!.IsSharing);
+        if (!startsAlone) served.Held!.Agree(member);
         fits++;
-    }
-
-    /// <summary>Refuses an optimizer of the trainer that is not the job's, and lets servers know in what its groups differ.</summary>
-    /// <returns>The learning rate to push with.</returns>
-    internal double Accept(optim.Optimizer optimizer)
-    {
-        try
-        {
-            bool isNew = !ReferenceEquals(optimizer, accepted);
-            if (isNew) JobOptimizer.Check(optimizer, Settings.Optimizer, held!.Trained, OptimizedOf);
-            accepted = optimizer;
-            double rate = optimizer.ParamGroups.Max(static group => group.LearningRate);
-            double[] now = [.. optimizer.ParamGroups.Select(group => rate > 0 ? group.LearningRate / rate : 1)];
-            if (!now.SequenceEqual(rates) || (isNew && now.Length > 1)) SetRules(optimizer, now, isNew);
-            return rate;
-        }
-        catch (InvalidOperationException error)
-        {
-            member.Fail(error.Message);
-            throw;
-        }
-    }
-
-    private void SetRules(optim.Optimizer optimizer, double[] now, bool isNew)
-    {
-        rates = now;
-        if (coordinator.Id == 0) client!.SetRules(JobOptimizer.Rules(optimizer, Settings.Optimizer, held!.All, now, OptimizedOf));
-        // Whoever does not wait for the first worker's pushes could else have an update before.
-        if (isNew) member.OfFirst(0);
     }
 
     /// <summary>True if a trainer's fit is under way: until it ends, this worker has not done what it is there for.</summary>
@@ -353,22 +219,17 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     protected internal override void Finish()
     {
         long start = Stopwatch.GetTimestamp();
-        LookAhead(null);
-        client!.Leave();
-        member.Meet();
-        member.MeetsForRequests = false;
-        PullLatest();
-        served = values!.Digest();
+        served.LookAhead(null);
+        served.Client!.Leave();
+        member.EndFit();
+        served.PullLatest();
+        served.RecordValues();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         IsFitting = taking = false;
     }
 
     /// <inheritdoc/>
-    protected override void BroadcastBuffers()
-    {
-        using var buffers = FixedState.OfBuffers(model!, coordinator.Id);
-        buffers.Unify(member.AddUp);
-    }
+    protected override void BroadcastBuffers() => served.ShareBuffers();
 
     /// <inheritdoc/>
     protected internal override void Sum(Span<double> values) => member.AddUp(values.ToArray()).Sums.ToArray().CopyTo(values);
@@ -380,33 +241,19 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         member.Failed |= IsFitting;
         if (taking && !member.Failed) StopPushing();
         taking = false;
-        early?.Dispose();
-        client?.Dispose();
-        values?.Dispose();
-        foreach (StateTensor part in salvaged ?? []) part.Value.Dispose();
+        pushes?.Dispose();
+        served.Dispose();
         await member.DisposeAsync().ConfigureAwait(false);
     }
 
     private void AddWait(TimeSpan waited) => CommunicationTime += waited;
-
-    private void PullLatest()
-    {
-        client!.Pull(-1, values!.Memory);
-        TakePulled();
-    }
-
-    private void TakePulled()
-    {
-        values!.ToDevice();
-        GiveParameters();
-    }
 
     // The servers are not to wait for one whose own loop is over.
     private void StopPushing()
     {
         try
         {
-            client!.Leave();
+            served.Client!.Leave();
         }
         catch (SkeinException)
         {

@@ -13,7 +13,7 @@ namespace Skein.Training;
 /// <remarks>
 /// With a <see cref="Trainer"/>, rows are prefetched with the previous step's push if the indices are a view of the batch, such as one of
 /// its columns. Indices computed by the model cost a round trip.
-/// <para>Rows are also fetched on demand in custom training loops, with streaming datasets or <c>--balance</c>, and in an epoch's first
+/// <para>Rows are also fetched on demand in custom training loops, with streaming datasets, and in an epoch's first
 /// step. Optimizer state changes only for the rows in an update.</para>
 /// </remarks>
 public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>

@@ -138,8 +138,8 @@ public sealed class ParameterServerJobTests
             return (await strategy.GetStatisticsAsync())[0].Updates;
         })));
 
-        // 100 samples in chunks of 24 / 2, in two fits of one epoch.
-        Assert.Equal([2 * 9, 2 * 9], updates);
+        // Five steps of two chunks, in two fits of one epoch.
+        Assert.Equal([2 * 10, 2 * 10], updates);
     }
 
     public static TheoryData<string, string, Func<IEnumerable<Parameter>, optim.Optimizer>> Refused() => new()

@@ -114,10 +114,10 @@ public sealed class ParameterServerTests : IDisposable
     {
         Outcome[] actual = await RunAsync(Settings(2, 2, "async") with { Elastic = true }, Mlp, steps: null);
 
-        // 100 samples in chunks of 24 / 2, twice.
-        Assert.All(actual[0].Shards, shard => Assert.Equal(2 * 9, shard.Updates));
+        // Five steps of two chunks, twice.
+        Assert.All(actual[0].Shards, shard => Assert.Equal(2 * 10, shard.Updates));
         Assert.Equal(actual[0].Parameters, actual[1].Parameters);
-        Assert.Equal(2 * 9, actual.Sum(static worker => worker.Losses.Count));
+        Assert.All(actual, static worker => Assert.Equal(2 * 5, worker.Losses.Count));
     }
 
     [Theory]

@@ -110,10 +110,12 @@ public sealed class SharedWorkTests : IDisposable
         Assert.Equal(Enumerable.Repeat(ManyEpochs, Samples), resumed[0].Counts);
     }
 
-    [Fact]
-    public async Task Early_stopping_ends_all_workers_with_the_best_epoch()
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task Early_stopping_ends_all_workers_with_the_best_epoch(bool isElastic)
     {
-        Worker[] workers = await RunAsync(Settings("async"), static worker => worker.Validates = true);
+        Worker[] workers = await RunAsync(Settings("async") with { Elastic = isElastic }, static worker => worker.Validates = true);
 
         Assert.All(workers, static worker => Assert.Equal((FitEnd.Patience, 3), (worker.Report!.End, worker.Report.Epochs)));
         Assert.All(workers, static worker => Assert.Equal(Enumerable.Repeat(1, Samples), worker.Counts));
@@ -197,6 +199,88 @@ public sealed class SharedWorkTests : IDisposable
         }
     }
 
+    [Theory]
+    [InlineData("fails before its push", 1)]
+    [InlineData("fails before its push", (2 * Steps) - 1)]
+    [InlineData("fails after its push", 20)]
+    [InlineData("is preempted", 3)]
+    public async Task An_elastic_job_trains_each_sample_once_without_a_worker_that(string fault, int chunkOfSurvivor)
+    {
+        using var isAhead = new ManualResetEventSlim();
+        using var hasStruck = new ManualResetEventSlim();
+        Worker[] workers = await RunAsync(Settings("async") with { Elastic = true }, worker =>
+        {
+            worker.OnChunk = worker.Rank == 0 ? Survive : _ => Strike(worker);
+            if (worker.Rank == 1) worker.OnStep = EndStep;
+        });
+
+        Assert.Equal(Enumerable.Repeat(Epochs, Samples), workers[0].Counts);
+        Assert.Equal(Steps, workers[0].Report!.Steps);
+        Assert.NotNull(workers[1].Error);
+
+        void Survive(int chunk)
+        {
+            if (chunk != chunkOfSurvivor) return;
+            isAhead.Set();
+            Assert.True(hasStruck.Wait(Limit));
+        }
+
+        void Strike(Worker worker)
+        {
+            Assert.True(isAhead.Wait(Limit));
+            if (fault == "is preempted") worker.SaveAndStop();
+            if (fault != "fails before its push") return;
+            hasStruck.Set();
+            throw new InvalidTimeZoneException();
+        }
+
+        void EndStep()
+        {
+            hasStruck.Set();
+            if (fault == "fails after its push") throw new InvalidTimeZoneException();
+        }
+    }
+
+    [Fact]
+    public async Task A_worker_that_joins_after_the_best_epoch_trains_and_ends_with_that_model()
+    {
+        await using TestServers servers = await TestServers.StartAsync(Settings("async") with { Workers = 1, Elastic = true });
+        var hasValidated = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+        Worker[] workers = [.. Enumerable.Range(0, 2).Select(static rank => new Worker(rank) { Validates = true, IsEndless = true })];
+        workers[0].OnChunk = chunk =>
+        {
+            if (chunk > Samples / Batch) hasValidated.TrySetResult();
+        };
+        workers[1].OnChunk = chunk => workers[1].WantsToStop = chunk > Samples / Batch;
+
+        Task first = FitAsync(workers[0], servers.Options(0));
+        await hasValidated.Task.WaitAsync(Limit);
+        await Task.WhenAll(first, FitAsync(workers[1], servers.Options(0) with { Rank = null })).WaitAsync(Limit);
+
+        Assert.All(workers, static worker => Assert.Equal(Enumerable.Repeat(1, Samples), worker.Counts));
+        Assert.All(workers, worker => Assert.Equal(workers[0].Chunks + workers[1].Chunks, worker.Report!.Steps));
+        EvaluationInfo last = workers[1].Report!.Evaluations[^1];
+        Assert.Equal(last.Epoch + 1, -last.Value / Batch, 0.01);
+    }
+
+    [Fact]
+    public async Task Across_hosts_a_worker_trains_before_a_slower_one_has_started()
+    {
+        await using TestServers servers = await TestServers.StartAsync(Settings("async"));
+        var hasTrained = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+        Worker[] workers = [new(0), new(1)];
+        workers[0].OnChunk = chunk =>
+        {
+            if (chunk == Steps) hasTrained.SetResult();
+        };
+
+        Task first = FitAsync(workers[0], servers.Options(0) with { SpansHosts = true });
+        await hasTrained.Task.WaitAsync(Limit);
+        await Task.WhenAll(first, FitAsync(workers[1], servers.Options(1)));
+
+        Assert.All(workers, static worker => Assert.Equal(Enumerable.Repeat(Epochs, Samples), worker.Counts));
+    }
+
     [Fact]
     public void Trained_samples_equal_a_set_of_the_added_ranges()
     {
@@ -240,11 +324,22 @@ public sealed class SharedWorkTests : IDisposable
         });
     }
 
-    private sealed class Worker(int rank)
+    private async Task FitAsync(Worker worker, ParameterServerOptions options)
+    {
+        await using ParameterServerStrategy strategy = await ParameterServerStrategy.JoinAsync(options);
+        await worker.FitAsync(strategy, new CheckpointOptions(directory) { Resume = true });
+    }
+
+    private sealed class Worker(int rank) : ITrainerCallback
     {
         public int Rank => rank;
 
         public int FitEpochs { get; set; } = Epochs;
+
+        /// <summary>Whether only <see cref="WantsToStop"/> ends the fit.</summary>
+        public bool IsEndless { get; init; }
+
+        public bool WantsToStop { get; set; }
 
         public long? MaxSteps { get; set; }
 
@@ -275,6 +370,11 @@ public sealed class SharedWorkTests : IDisposable
 
         public Exception? Error { get; private set; }
 
+        public void OnStepBoundary(FitContext fit)
+        {
+            if (WantsToStop) fit.RequestStop();
+        }
+
         public async Task FitAsync(Strategy strategy, CheckpointOptions checkpoints)
         {
             using var data = new InMemoryDataset(eye(Samples), zeros(Samples, 1));
@@ -294,7 +394,8 @@ public sealed class SharedWorkTests : IDisposable
                 MaxSteps = MaxSteps,
                 LearningRate = Rate,
                 Checkpoints = checkpoints,
-                Validation = Validates ? new(data) { LargerIsBetter = true, Patience = 2, KeepBest = true } : null,
+                Callbacks = [this],
+                Validation = Validates ? new(data) { LargerIsBetter = true, Patience = IsEndless ? null : 2, KeepBest = true } : null,
                 StepCompleted = step =>
                 {
                     Seen.Add(step);
@@ -308,7 +409,7 @@ public sealed class SharedWorkTests : IDisposable
             };
             try
             {
-                Report = await trainer.FitAsync(data, FitEpochs, cancellation.Token);
+                Report = await trainer.FitAsync(data, IsEndless ? int.MaxValue : FitEpochs, cancellation.Token);
             }
             catch (Exception error) when (error is TrainingCanceledException or InvalidTimeZoneException)
             {

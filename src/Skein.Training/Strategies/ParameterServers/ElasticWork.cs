@@ -1,0 +1,82 @@
+using System.Diagnostics;
+using Skein.Collectives;
+using Skein.ParameterServer.Control;
+
+namespace Skein.Training;
+
+/// <summary>
+/// A worker's part in the fits of an elastic job. Worker 0 trains the chunks of lost workers, because the job cannot outlive it. Extra
+/// workers can join until the first fit ends. Not thread-safe.
+/// </summary>
+/// <param name="coordinator">The worker's connection.</param>
+/// <param name="member">The worker.</param>
+/// <param name="workers">The number of workers that the job began with, and of chunks in a step.</param>
+/// <param name="pull">Loads the servers' current parameters into the model.</param>
+/// <param name="waited">Receives the duration of each wait.</param>
+internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember member, int workers, Action pull, Action<TimeSpan> waited)
+    : IElasticWork
+{
+    // Servers remember the applied chunks of the last two blocks.
+    private const int ChunksPerBlock = 1 << 16;
+
+    // The job's state when no lost worker held a chunk.
+    private JobView? settled;
+    private (int Block, int Chunk)? current;
+    private long chunksOfEarlierFits;
+    private long metAt;
+    private bool hasJoined;
+
+    public bool IsDispensable => member.IsDispensable;
+
+    public long Join()
+    {
+        chunksOfEarlierFits += metAt * workers;
+        metAt = 0;
+        settled = null;
+        if (hasJoined) return 0;
+        hasJoined = true;
+        coordinator.KeepsJobOpen = true;
+        if (member.Id < workers) return 0;
+
+        (long step, long missedSums) = coordinator.AwaitAdmissionAsync().Block();
+        member.SkipSums(missedSums);
+        pull();
+        return step;
+    }
+
+    public void BeginChunk(long chunk)
+    {
+        (long block, long place) = Math.DivRem(chunksOfEarlierFits + chunk, ChunksPerBlock);
+        current = ((int)block, (int)place);
+    }
+
+    /// <summary>Returns the name by which servers recognize the next push if it is repeated; null if it is not of a chunk.</summary>
+    public (int Block, int Chunk)? TakePushName()
+    {
+        (int, int)? name = current;
+        current = null;
+        return name;
+    }
+
+    public long[] Adopt(long step)
+    {
+        JobView view = coordinator.View;
+        if (member.Id != 0 || step == 0 || ReferenceEquals(view, settled)) return [];
+        (long[] chunks, bool hasMore) = coordinator.AdoptChunksAsync(step).Block();
+        settled = hasMore ? null : view;
+        return chunks;
+    }
+
+    public long[] AdoptAll(long step)
+    {
+        long start = Stopwatch.GetTimestamp();
+        member.AddUp([1]);
+        waited(Stopwatch.GetElapsedTime(start));
+        metAt = step;
+        // The sum's reply may overtake the view without the lost worker.
+        settled = null;
+        long[] chunks = Adopt(step);
+        if (chunks.Length > 0) pull();
+        return chunks;
+    }
+}

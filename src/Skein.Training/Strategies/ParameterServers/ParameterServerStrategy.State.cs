@@ -1,0 +1,45 @@
+using Skein.Core;
+using Skein.Training.Checkpointing;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <content>The state for checkpoints, including a failed job's last one.</content>
+public sealed partial class ParameterServerStrategy
+{
+    bool IServedModel.IsSalvaged => served.IsSalvaged;
+
+    /// <inheritdoc/>
+    public override IEnumerable<StateTensor> State(nn.Module model) =>
+    [
+        // All workers go on with the buffers of the first.
+        .. base.State(model).Select(static part => part with { Placement = new(TensorSlice.Whole(part.Placement.Slice.Shape)) }),
+        .. Kept(),
+    ];
+
+    /// <inheritdoc cref="ServedParameters.ListResiduals"/>
+    internal IEnumerable<StateTensor> Kept() => served.ListResiduals();
+
+    IEnumerable<StateTensor> IServedModel.PullState() => served.PullState();
+
+    void IServedModel.PushState(TrainingState saved) => member.Guard(() =>
+    {
+        served.PushState(saved);
+        NoteResumed(saved);
+    });
+
+    void IServedModel.Salvage(Exception cause, Action<string> warn)
+    {
+        if (served.IsSalvaged || !member.SavesLast) return;
+        WorkerEvents.Report(WorkerEventKind.Saving);
+        // The other workers must stop pushing.
+        if (coordinator.View.Failure is null) member.Fail(cause.Message);
+        served.Salvage(warn);
+    }
+
+    // The launcher of a failed job waits only for announced saves, and this worker may be in the middle of a long step.
+    private void AnnounceSalvage()
+    {
+        if (IsFitting && coordinator.View.Failure is not null && member.SavesLast) WorkerEvents.Report(WorkerEventKind.Saving);
+    }
+}

@@ -1,0 +1,199 @@
+using Skein.Collectives;
+using Skein.ParameterServer;
+using Skein.ParameterServer.Control;
+using Skein.Training.Checkpointing;
+using Skein.Training.Compression;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>Keeps a worker's model equal to the servers' parameters, and moves their state for checkpoints. Not thread-safe.</summary>
+/// <param name="coordinator">The worker's connection.</param>
+/// <param name="member">The worker.</param>
+/// <param name="settings">The job's settings.</param>
+/// <param name="pulled">Called when the parameters have new values.</param>
+internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember member, JobSettings settings, Action pulled) : IDisposable
+{
+    private nn.Module? model;
+    private HostParameters? values;
+    private PushCompression? compression;
+    private StateTensor[]? salvaged;
+
+    // The digest of the values that the servers had when this worker last stopped training.
+    private byte[] digest = [];
+
+    /// <summary>The connection to the servers; null before <see cref="Open"/>.</summary>
+    public ParameterServerClient? Client { get; private set; }
+
+    /// <summary>The dense parameters; null before <see cref="Open"/>.</summary>
+    public HeldParameters? Held { get; private set; }
+
+    public IReadOnlyList<RemoteEmbedding> Embeddings { get; private set; } = [];
+
+    public bool IsSalvaged => salvaged is not null;
+
+    /// <summary>Registers a model with the servers, which start from worker 0's values, and pulls theirs.</summary>
+    public void Open(nn.Module model, HeldParameters held, ParameterServerOptions options)
+    {
+        this.model = model;
+        Held = held;
+        values = new HostParameters(held);
+        Embeddings = [.. ModuleTree.OfType<RemoteEmbedding>(model)];
+        var names = Embeddings.GroupBy(static embedding => embedding.Spec.Name);
+        if (names.FirstOrDefault(static same => same.Count() > 1) is { Key: { } twice })
+        {
+            throw new ArgumentException(
+                $"two tables of the model are named '{twice}': give each its own name, or use one module twice", nameof(model));
+        }
+
+        if (held.All.Count + Embeddings.Count == 0)
+        {
+            throw new ArgumentException("the model has no parameters to place on the parameter servers", nameof(model));
+        }
+
+        ParameterSpec[] specs = [.. held.All.Select(static entry => new ParameterSpec(entry.Name, entry.Parameter.numel()))];
+        TableSpec[] tables = [.. Embeddings.Select(embedding => new TableSpec(
+            embedding.Spec.Name, embedding.Spec.Rows, embedding.Spec.Dimension, embedding.Spec.InitialDeviation, settings.Seed))];
+        var method = CompressionSpec.Parse(settings.Compression);
+        if (method != CompressionSpec.None) compression = new PushCompression(method, held.All, settings.Seed + coordinator.Id);
+        var timeout = TimeSpan.FromSeconds(settings.TimeoutSeconds);
+        Client = ParameterServerClient.Open(
+            coordinator, options.Secret, specs, tables, settings.Servers, timeout, compression is null ? null : compression.Encode);
+        foreach ((int index, RemoteEmbedding embedding) in Embeddings.Index()) embedding.Bind(Client, index);
+        if (coordinator.Id == 0) Client.Initialize(values.Memory);
+        Client.Pull(Client.StartClock, values.Memory);
+        RecordValues();
+        TakePulled();
+    }
+
+    /// <summary>Follows parameters that have moved, or have been frozen or unfrozen.</summary>
+    /// <exception cref="InvalidOperationException">Parameters were added, removed or replaced.</exception>
+    public void Rebind(HeldParameters held)
+    {
+        ModelParameters.CheckSame(Held!.All, held.All);
+        values!.Dispose();
+        Held = held;
+        values = new HostParameters(held);
+    }
+
+    /// <summary>Records that the current values are those of the servers.</summary>
+    public void RecordValues() => digest = values!.Digest();
+
+    /// <summary>Returns whether the parameters have changed since <see cref="RecordValues"/>.</summary>
+    public bool HasChanged()
+    {
+        values!.ToHost();
+        return !values.Digest().SequenceEqual(digest);
+    }
+
+    /// <summary>Between fits, gives worker 0's parameters to the servers and all workers, and its buffers too. Collective.</summary>
+    public void ShareChanges()
+    {
+        bool isChanged = HasChanged();
+        if (isChanged && coordinator.Id == 0) Client!.Replace(values!.Memory);
+        SumResult changes = member.AddUp([isChanged ? 1 : 0]);
+        if (changes.Sums[0] > 0)
+        {
+            Client!.PullAll(values!.Memory);
+            RecordValues();
+            TakePulled();
+        }
+
+        ShareBuffers();
+    }
+
+    /// <summary>Gives all workers the buffers of the first. Collective.</summary>
+    public void ShareBuffers()
+    {
+        using var buffers = FixedState.OfBuffers(model!, coordinator.Id);
+        buffers.Unify(member.AddUp);
+    }
+
+    /// <summary>Lets tables know what the next step needs; null where that is not known, so that they forget what they have.</summary>
+    public void LookAhead(StepBatch? batch)
+    {
+        if (Embeddings.Count == 0) return;
+        IReadOnlyList<(Tensor Now, Tensor Next)> batches = batch?.WithNext() ?? [];
+        foreach (RemoteEmbedding embedding in Embeddings) embedding.LookAhead(batches);
+    }
+
+    /// <summary>Pushes gradients, and pulls the parameters and the next step's rows.</summary>
+    public PullAnswer PushPull(StepPush push)
+    {
+        PullAnswer answer = Client!.PushPull(push, values!.Memory, [.. Embeddings.Select(static table => table.Ahead).OfType<RowPull>()]);
+        TakePulled();
+        compression?.Settle();
+        return answer;
+    }
+
+    public void PullLatest()
+    {
+        Client!.Pull(-1, values!.Memory);
+        TakePulled();
+    }
+
+    /// <summary>Returns worker 0's compression residuals. Those of the others are not saved.</summary>
+    public IEnumerable<StateTensor> ListResiduals() => coordinator.Id == 0 && compression is not null ? compression.State() : [];
+
+    /// <inheritdoc cref="IServedModel.PullState"/>
+    public IEnumerable<StateTensor> PullState() =>
+        salvaged ?? (coordinator.Id == 0 ? new ServerState(Client!, Held!, settings.Optimizer).Pull() : []);
+
+    /// <inheritdoc cref="IServedModel.PushState"/>
+    public void PushState(TrainingState saved)
+    {
+        if (coordinator.Id == 0)
+        {
+            values!.ToHost();
+            Client!.Replace(values.Memory);
+            new ServerState(Client, Held!, settings.Optimizer).Push(saved);
+        }
+
+        // The others wait here until the servers have it.
+        member.OfFirst(0);
+        Client!.PullAll(values!.Memory);
+        values.ToDevice();
+        RecordValues();
+    }
+
+    /// <summary>Loads a failed job's parameters into the model. Returns false if a server is gone.</summary>
+    /// <param name="readMore">Reads further state through the same connection.</param>
+    public bool TryPullAfterFailure(Action<ParameterServerClient>? readMore = null)
+    {
+        try
+        {
+            using ParameterServerClient reader = Client!.ReconnectAfterFailure();
+            reader.PullAll(values!.Memory);
+            TakePulled();
+            readMore?.Invoke(reader);
+            return true;
+        }
+        catch (SkeinException)
+        {
+            return false;
+        }
+    }
+
+    /// <summary>Fetches the state for a failed job's last checkpoint.</summary>
+    public void Salvage(Action<string> warn)
+    {
+        bool isPulled = TryPullAfterFailure(reader => salvaged = [.. new ServerState(reader, Held!, settings.Optimizer).Pull()]);
+        // This worker's copy of the parameters is a whole model, unless its tables were on the servers.
+        if (isPulled || Embeddings.Count > 0) return;
+        salvaged = [];
+        warn("a server is gone, so a last checkpoint has this worker's parameters, and resuming it restarts the optimizer");
+    }
+
+    public void Dispose()
+    {
+        Client?.Dispose();
+        values?.Dispose();
+        foreach (StateTensor part in salvaged ?? []) part.Value.Dispose();
+    }
+
+    private void TakePulled()
+    {
+        values!.ToDevice();
+        pulled();
+    }
+}
