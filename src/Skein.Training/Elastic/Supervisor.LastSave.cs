@@ -58,6 +58,7 @@ internal sealed partial class Supervisor
     /// <summary>Says how many steps are lost because the job ends without a save; nothing if there are none. Thread-safe.</summary>
     public void ReportUnsavedSteps()
     {
+        if (Control.HasLeftJob) return;
         if (!isDelivered && Emergency is { } emergency) progress.Add(fit).ReportCancellation(emergency.Options, Control.IsTerminated());
     }
 
@@ -90,7 +91,7 @@ internal sealed partial class Supervisor
         // If a peer has diverged, this rank's weights are suspect too, unless the job would have continued with them.
         bool hasDiverged = error is DivergenceException or ReplicaMismatchException or ParameterServerException { IsDivergence: true }
             || (Log is null && Group?.HasDivergedRank == true);
-        if (isDelivered || hasDiverged) return null;
+        if (isDelivered || hasDiverged || Control.HasLeftJob) return null;
 
         // The peers were signalled too, so losing them is a part of the stop.
         bool isStop = error is OperationCanceledException || (error is SkeinException && cancellationToken.IsCancellationRequested);

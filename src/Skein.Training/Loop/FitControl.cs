@@ -35,6 +35,9 @@ internal sealed class FitControl
     /// <summary>Whether a rank was already lost when the request to stop came, as when a launcher ends a failed job.</summary>
     public bool HasFailedBeforeStop { get; set; }
 
+    /// <summary>Whether this rank has left a job that continues without it, so that it has nothing to save or lose.</summary>
+    public bool HasLeftJob { get; set; }
+
     /// <summary>Whether a supervisor makes the last save. Otherwise the trainer does.</summary>
     public bool IsSupervised { get; set; }
 

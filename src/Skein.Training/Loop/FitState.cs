@@ -112,6 +112,7 @@ internal sealed class FitState(
         bool isElastic = Strategy.Queue?.Elastic is not null;
         if (isElastic && local.HasFlag(ControlRequests.Cancel) && !agreed.HasFlag(ControlRequests.Cancel))
         {
+            trainer.Control.HasLeftJob = true;
             TrainingReport report = Report(Steps, CompletedEpochs, FitEnd.Cancellation);
             throw new TrainingCanceledException($"this worker left the job after step {Steps}", report, null, cancellationToken);
         }
