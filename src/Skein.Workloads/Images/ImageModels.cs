@@ -15,7 +15,7 @@ internal static class ImageModels
 
     public static nn.Module<Tensor, Tensor> Create(string model, ImageShape shape, int classes) => model switch
     {
-        Cnn => CreateCnn(shape, classes),
+        Cnn => CreateCnn(shape, classes, startsSmall: false),
         ResNet => new ResNet(ResNetLayout.Depth18, shape.Channels, classes, Math.Max(shape.Height, shape.Width) > LargestSmallSide),
         _ when Array.Find(ResNetWeights.Layouts, known => ResNetWeights.Prefix + known.Name == model) is { } layout =>
             new ResNet(layout, shape.Channels, classes, downsamples: true),
@@ -36,8 +36,8 @@ internal static class ImageModels
 
     private static NetworkSize SizeOfCnn(ImageShape shape, int classes)
     {
-        // A pooled value comes with its index, in int64.
-        const int PooledValues = 3;
+        // A pooled value comes with its index, in int64, and its ReLU.
+        const int PooledValues = 4;
         (double side, double pixels, int channels) = (Math.Max(shape.Height, shape.Width), shape.Height * shape.Width, shape.Channels);
         NetworkSize size = default;
         if (side > LargestSmallSide)
@@ -49,7 +49,7 @@ internal static class ImageModels
         for (int filters = 32; filters <= 64 || side > LargestFinalSide; filters *= 2)
         {
             int outputs = Math.Min(filters, 128);
-            size += NetworkSize.OfConvolution(channels, outputs, 3, pixels, operators: 2);
+            size += NetworkSize.OfConvolution(channels, outputs, 3, pixels, operators: 1);
             (side, pixels, channels) = (side / 2, pixels / 4, outputs);
             size += new NetworkSize(0, PooledValues * channels * pixels);
         }
@@ -57,17 +57,26 @@ internal static class ImageModels
         return size + NetworkSize.OfLinear(channels * pixels, 128, operators: 2) + NetworkSize.OfLinear(128, classes, operators: 2);
     }
 
-    // Without dropout and batch norm, so that any number of workers computes the same losses.
-    private static Sequential CreateCnn(ImageShape shape, int classes)
+    /// <summary>Builds <see cref="Cnn"/>. It has no dropout or batch norm, so any number of workers computes the same losses.</summary>
+    /// <param name="shape">The input.</param>
+    /// <param name="classes">The number of outputs.</param>
+    /// <param name="startsSmall">Whether filters keep PyTorch's initialization, which is 0.4 times He's and suits a short run.</param>
+    public static Sequential CreateCnn(ImageShape shape, int classes, bool startsSmall)
     {
         (int height, int width, int channels) = shape;
         List<nn.Module<Tensor, Tensor>> layers = [];
-        if (Math.Max(height, width) > LargestSmallSide) AddConvolution(16, stride: 2);
+        if (Math.Max(height, width) > LargestSmallSide)
+        {
+            AddConvolution(16, stride: 2);
+            layers.Add(nn.ReLU());
+        }
+
         for (int filters = 32; filters <= 64 || Math.Max(height, width) > LargestFinalSide; filters *= 2)
         {
             AddConvolution(Math.Min(filters, 128), stride: 1);
             long[] window = [Math.Min(2, height), Math.Min(2, width)];
-            layers.Add(nn.MaxPool2d(window));
+            // The two commute, and in this order the ReLU has a quarter of the work.
+            layers.AddRange(nn.MaxPool2d(window), nn.ReLU());
             (height, width) = (height / (int)window[0], width / (int)window[1]);
         }
 
@@ -76,8 +85,8 @@ internal static class ImageModels
         void AddConvolution(int filters, int stride)
         {
             Conv2d convolution = nn.Conv2d(channels, filters, 3, stride, padding: 1);
-            nn.init.kaiming_normal_(convolution.weight!, nonlinearity: nn.init.NonlinearityType.ReLU);
-            layers.AddRange(convolution, nn.ReLU());
+            if (!startsSmall) nn.init.kaiming_normal_(convolution.weight!, nonlinearity: nn.init.NonlinearityType.ReLU);
+            layers.Add(convolution);
             (height, width, channels) = ((height + stride - 1) / stride, (width + stride - 1) / stride, filters);
         }
     }

@@ -108,6 +108,7 @@ public static class ImageWorkload
         workload = workload with
         {
             Defaults = defaults with { Epochs = epochs },
+            PreferredRecipe = model => model == ImageModels.Cnn ? CnnRecipe.Choose(images.Training.Count, shape, classes) : null,
             SampleShape = [shape.Channels, shape.Height, shape.Width],
             DescribeModel = model => Describe(preprocessing, target, start?.Architecture ?? model),
             EstimateHostMemory = use => footprint.Estimate(ImageModels.SizeOf(start?.Architecture ?? use.Model, shape, classes), use),

@@ -1,0 +1,66 @@
+using Skein.Cli.Tests.Faults;
+using Skein.Data.Tests.Images;
+using Skein.Workloads;
+using Skein.Workloads.Images;
+
+namespace Skein.Cli.Tests;
+
+public sealed class ImageRecipeTests : IDisposable
+{
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-image-recipe-").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [InlineData(400, 28, 96, 0.9524)]
+    [InlineData(4800, 5, 96, 0.5333)]
+    [InlineData(960_000, 4, 192, 0.005)]
+    public void More_images_get_fewer_epochs_and_less_weight_decay(int images, int epochs, int batch, double decay)
+    {
+        Hyperparameters settings = CnnRecipe.Choose(images, new(96, 96, 3), classes: 2)!.Settings;
+
+        Assert.Equal((epochs, batch, decay), (settings.Epochs, settings.BatchSize, settings.WeightDecay));
+    }
+
+    [Theory]
+    [InlineData(399, 32)]
+    [InlineData(5000, 129)]
+    public void Few_or_large_images_keep_adamw(int images, int side) => Assert.Null(CnnRecipe.Choose(images, new(side, side, 3), 2));
+
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData(null, 96)]
+    [InlineData(0.002, 48)]
+    public async Task A_folder_trains_with_muon_unless_the_rate_is_set_and_resumes_on_two_workers(double? rate, int batch)
+    {
+        var job = new JobSpec { Workload = WriteStripes(), LearningRate = rate, Epochs = 2, Seed = 1 };
+        TrainSummary whole = (await new JobRunner().RunAsync(job with { RunDirectory = Path.Combine(folder, "whole") })).Summary!;
+        job = job with { RunDirectory = Path.Combine(folder, "paused") };
+        await new JobRunner().RunAsync(job with { PauseAt = 0.5 });
+
+        await using (var cluster = new ThreadCluster(job with { Resume = true, Strategy = "ddp" }, workers: 2))
+        {
+            Assert.All(await cluster.RunAsync(), Assert.Null);
+        }
+
+        TrainSummary resumed = TrainSummary.Read(job.RunDirectory)!;
+        Assert.Equal(batch, resumed.GlobalBatchSize);
+        Assert.Equal(whole.Steps / 2, resumed.ResumedFromStep);
+        Assert.Equal(whole.TestLoss, resumed.TestLoss, tolerance: 1e-3);
+        Assert.Equal(1, resumed.TestAccuracy);
+    }
+
+    private string WriteStripes()
+    {
+        var noise = new Random(1);
+        string root = Path.Combine(folder, "stripes");
+        for (int image = 0; image < 600; image++)
+        {
+            bool runsDown = image % 2 == 0;
+            byte[] file = TestImages.Encode(4, 4, (y, x) => TestImages.Gray(((runsDown ? x : y) % 2 * 150) + noise.Next(100)));
+            TestImages.Save(Path.Combine(root, runsDown ? "down" : "across", $"{image}.png"), file);
+        }
+
+        return root;
+    }
+}
