@@ -80,7 +80,7 @@ def run(*words: object) -> Any:
 
 def train_alone(skein: str, folder: Path, name: str, seed: int) -> float:
     options = ["--test-data", folder / "tested", "--seed", seed, "--run-dir", folder / f"alone-{name}"]
-    return float(run(skein, "train", folder / name, *options)["test_metrics"]["auc"])
+    return float(run(skein, "train", folder / name, "--optimizer", "adamw", *options)["test_metrics"]["auc"])
 
 
 def federate(skein: str, folder: Path, options: list[str]) -> float:
