@@ -119,6 +119,26 @@ public sealed class FineTuneOutcomeTests : IDisposable
     }
 
     [Fact]
+    public async Task A_trained_model_that_resumes_at_step_0_is_not_taken_for_the_base()
+    {
+        string run = Path.Combine(folder, "crashed");
+        JobSpec job = Overfitting with { Strategy = "local-sgd", LocalSteps = 32, EvaluateEvery = 4, MaxSteps = 4, RunDirectory = run };
+        await using (var cluster = new ThreadCluster(job, workers: 2))
+        {
+            cluster.Stepped = (process, step) =>
+            {
+                if (step == 3) cluster.Kill(process);
+            };
+            Assert.All(await cluster.RunAsync(), Assert.NotNull);
+        }
+
+        TrainSummary resumed = await TrainOnTwoWorkersAsync(job with { Resume = true });
+
+        Assert.Equal(0, resumed.ResumedFromStep);
+        Assert.Equal(await EvaluateAsync(Base, job.TestData!), resumed.BaselineLoss!.Value, 1e-5);
+    }
+
+    [Fact]
     public async Task A_run_that_resumes_with_other_test_data_reports_no_baseline_but_says_that_the_base_was_saved()
     {
         JobSpec job = Overfitting with { Epochs = 1, LearningRate = 30 };
@@ -264,7 +284,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
 
     private async Task<TrainSummary> TrainOnTwoWorkersAsync(JobSpec job)
     {
-        job = job with { Workers = 2, RunDirectory = Path.Combine(folder, $"run-{runs++}") };
+        job = job with { Workers = 2, RunDirectory = job.RunDirectory ?? Path.Combine(folder, $"run-{runs++}") };
         await using (var cluster = new ThreadCluster(job, workers: 2)) Assert.Equal([null, null], await cluster.RunAsync());
         return TrainSummary.Read(job.RunDirectory)!;
     }

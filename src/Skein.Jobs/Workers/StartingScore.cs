@@ -34,7 +34,9 @@ internal sealed class StartingScore(
     public TestLosses? Losses => measuredChecksum == TestChecksum ? new(loss, double.IsNaN(unseenLoss) ? null : unseenLoss) : null;
 
     /// <summary>Whether the run was resumed with other test data than it began with.</summary>
-    public bool HasOtherTestData => Losses is null && !double.IsNaN(measuredChecksum);
+    public bool HasOtherTestData => Losses is null && IsMeasured;
+
+    private bool IsMeasured => !double.IsNaN(measuredChecksum);
 
     private double TestChecksum => data.Test.Checksum ?? 0;
 
@@ -47,7 +49,8 @@ internal sealed class StartingScore(
         fit.ExtraState.Register("start.unseen_loss", () => unseenLoss, saved => unseenLoss = saved);
         fit.ExtraState.Register("start.test_checksum", () => measuredChecksum, saved => measuredChecksum = saved);
         fit.ExtraState.Register("start.answers", answers);
-        if (fit.Position.TotalSteps > 0) return;
+        // After a crash, a trained model may resume at step 0.
+        if (fit.Position.TotalSteps > 0 || IsMeasured) return;
         var state = (FitState)fit;
         if (!TryMeasure(state)) state.End = FitEnd.Cancellation;
     }
