@@ -68,7 +68,7 @@ internal sealed record EmergencyCheckpoint(
         try
         {
             CheckpointIndex? existing = folder.IsUsable(about.Step) ? folder.TryRead(about.Step) : null;
-            if (existing is not null && !HasMoreWork(state, existing)) return about.Step;
+            if (existing is not null && !ShouldReplace(state, existing)) return about.Step;
             if (existing is { IsAutomatic: false }) about = about with { IsAutomatic = false };
             if (acceptsLaterStep && folder.Latest(static _ => { }) is { } latest && latest.Step > about.Step) return latest.Step;
             HeldPart[] held = [.. parts.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement))];
@@ -84,12 +84,16 @@ internal sealed record EmergencyCheckpoint(
     }
 
     // One slow worker holds the position back, however far the others have trained.
-    private bool HasMoreWork(TrainingState state, CheckpointIndex existing)
+    private bool ShouldReplace(TrainingState state, CheckpointIndex existing)
     {
         long samples = TrainedRanges.CountSamples(state);
+        if (samples == 0) return false;
         try
         {
-            return samples > 0 && samples > TrainedRanges.CountSamples(new Checkpoint(Options.Storage, existing).State);
+            TrainingState saved = new Checkpoint(Options.Storage, existing).State;
+            // A lost server has taken the optimizer's state with it, so that checkpoint has the last copy.
+            if (HasOptimizerState(saved) && !HasOptimizerState(state)) return false;
+            return samples > TrainedRanges.CountSamples(saved);
         }
         catch (Exception error) when (error is IOException or InvalidDataException)
         {
@@ -97,6 +101,9 @@ internal sealed record EmergencyCheckpoint(
             return true;
         }
     }
+
+    private static bool HasOptimizerState(TrainingState state) =>
+        state.Names.Any(static name => name.StartsWith("optimizer.", StringComparison.Ordinal));
 
     // Rotation would replace a good checkpoint by an incomplete one.
     private string? FirstIncomplete(TrainingState state) =>

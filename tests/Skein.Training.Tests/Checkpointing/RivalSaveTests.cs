@@ -33,6 +33,30 @@ public sealed class RivalSaveTests : IDisposable
     }
 
     [Theory]
+    [InlineData(true, 2)]
+    [InlineData(false, 1)]
+    public void More_work_replaces_a_checkpoint_only_with_the_optimizers_state(bool hasOptimizerState, float expectedWeight)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        var options = new CheckpointOptions(directory);
+        using var strategy = new SingleProcess();
+        using var checkpoints = new TrainingCheckpoints(options, strategy);
+        var emergency = new EmergencyCheckpoint(options, checkpoints.Describe, []);
+        StateTensor momentum = StateTensor.Whole("optimizer.momentum_buffer", ones(1), "a");
+        StateTensor[] earlier = [StateTensor.Whole("model", ones(1), "a"), momentum];
+        StateTensor ranges = StateTensor.OfNumbers(StateKinds.TrainedRanges, [100, 0, 10, 20]);
+        List<StateTensor> later = [StateTensor.Whole("model", 2 * ones(1), "a"), ranges];
+        if (hasOptimizerState) later.Add(momentum);
+
+        emergency.WriteAlone(new TrainingState([earlier]), default);
+        emergency.WriteAlone(new TrainingState([later]), default);
+
+        TrainingState saved = Checkpoint.Open(options.Storage, 0).State;
+        Assert.Equal(expectedWeight, saved["model.a"][0].Read().item<float>());
+        Assert.Contains(momentum.Name, saved.Names);
+    }
+
+    [Theory]
     [InlineData(false)]
     [InlineData(true)]
     public void A_last_save_keeps_the_files_of_a_rival_whose_index_comes_later(bool isJoint)
