@@ -10,6 +10,9 @@ internal static class CnnRecipe
     // With fewer images, Muon needs as many epochs as AdamW.
     private const int FewestImages = 400;
 
+    // On chest X-rays, the only set of two classes that was measured, Muon's test accuracy was two points lower.
+    private const int FewestClasses = 3;
+
     // With larger images, the larger batch would cost too much memory.
     private const int MostPixels = 128 * 128;
 
@@ -29,7 +32,7 @@ internal static class CnnRecipe
     /// <summary>Returns the recipe for a number of training images; null if AdamW's suits them better.</summary>
     public static Recipe? Choose(int images, ImageShape shape, int classes)
     {
-        if (images < FewestImages || shape.Height * shape.Width > MostPixels) return null;
+        if (images < FewestImages || classes < FewestClasses || shape.Height * shape.Width > MostPixels) return null;
 
         (int batch, double rate) = images < ManyImages ? (SmallBatch, SmallBatchRate) : (LargeBatch, LargeBatchRate);
         int epochs = Math.Max(FewestEpochs, (int)Math.Round(EpochScale / Math.Sqrt(images)));

@@ -17,15 +17,17 @@ public sealed class ImageRecipeTests : IDisposable
     [InlineData(960_000, 4, 192, 0.005)]
     public void More_images_get_fewer_epochs_and_less_weight_decay(int images, int epochs, int batch, double decay)
     {
-        Hyperparameters settings = CnnRecipe.Choose(images, new(96, 96, 3), classes: 2)!.Settings;
+        Hyperparameters settings = CnnRecipe.Choose(images, new(96, 96, 3), classes: 3)!.Settings;
 
         Assert.Equal((epochs, batch, decay), (settings.Epochs, settings.BatchSize, settings.WeightDecay));
     }
 
     [Theory]
-    [InlineData(399, 32)]
-    [InlineData(5000, 129)]
-    public void Few_or_large_images_keep_adamw(int images, int side) => Assert.Null(CnnRecipe.Choose(images, new(side, side, 3), 2));
+    [InlineData(399, 32, 3)]
+    [InlineData(5000, 129, 3)]
+    [InlineData(5000, 32, 2)]
+    public void Few_or_large_images_and_two_classes_keep_adamw(int images, int side, int classes) =>
+        Assert.Null(CnnRecipe.Choose(images, new(side, side, 3), classes));
 
     [Theory]
     [Trait("Tier", "Full")]
@@ -56,9 +58,10 @@ public sealed class ImageRecipeTests : IDisposable
         string root = Path.Combine(folder, "stripes");
         for (int image = 0; image < 600; image++)
         {
-            bool runsDown = image % 2 == 0;
-            byte[] file = TestImages.Encode(4, 4, (y, x) => TestImages.Gray(((runsDown ? x : y) % 2 * 150) + noise.Next(100)));
-            TestImages.Save(Path.Combine(root, runsDown ? "down" : "across", $"{image}.png"), file);
+            int direction = image % 3;
+            byte[] file = TestImages.Encode(
+                4, 4, (y, x) => TestImages.Gray((new[] { x, y, x + y }[direction] % 2 * 150) + noise.Next(100)));
+            TestImages.Save(Path.Combine(root, $"direction-{direction}", $"{image}.png"), file);
         }
 
         return root;
