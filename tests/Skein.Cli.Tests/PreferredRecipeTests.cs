@@ -20,6 +20,9 @@ public sealed class PreferredRecipeTests : IDisposable
     [InlineData("batch-size 6000", "muon", 0.018, 6000, 3)]
     [InlineData("optimizer muon learning-rate 0.1", "muon", 0.1, 384, 1)]
     [InlineData("learning-rate 0.1", "momentum", 0.1, 96, 3)]
+    [InlineData("warmup-steps 400", "momentum", 0.04, 96, 3)]
+    [InlineData("lr-schedule cosine decay-steps 1875", "momentum", 0.04, 96, 3)]
+    [InlineData("optimizer muon lr-schedule cosine", "muon", 0.018, 384, 1)]
     [InlineData("optimizer momentum", "momentum", 0.04, 96, 3)]
     [InlineData("optimizer adamw", "adamw", 0.001, 96, 3)]
     [InlineData("resolved defaults=released", "momentum", 0.04, 96, 3)]
@@ -59,6 +62,25 @@ public sealed class PreferredRecipeTests : IDisposable
 
         Assert.Equal(0.0125, ScheduleSettings.Of(job, samples: 48_000)(1000), 1e-12);
     }
+
+    [Theory]
+    [InlineData(4, null, "muon", 0.018)]
+    [InlineData(5, null, "adamw", 0.002)]
+    [InlineData(5, "muon", "muon", 0.018)]
+    public void Many_epochs_on_a_short_text_keep_the_classic_recipe(int epochs, string? named, string optimizer, double rate)
+    {
+        JobSpec spec = CreateTextJob() with { Epochs = epochs, Optimizer = named };
+
+        TrainOptions job = JobResolver.PrepareData(JobResolver.Validate(spec, worldSize: 1));
+
+        Assert.Equal((optimizer, rate), (job.Optimizer, job.LearningRate));
+    }
+
+    [Theory]
+    [InlineData("", "use --optimizer muon with a --learning-rate below 0.018")]
+    [InlineData("learning-rate 0.1", "use a --learning-rate below 0.1")]
+    public void Advice_on_the_rate_keeps_the_optimizer(string options, string advice) =>
+        Assert.Equal(advice, RecipePreference.AdviseLowerRate(Resolve("fashion-mnist", options)));
 
     [Fact]
     public void A_copy_of_a_built_in_workload_keeps_its_own_defaults()

@@ -166,6 +166,9 @@ public sealed class JobPlanner
         using var directory = new TemporaryDirectory("skein-plan-");
         // Enough epochs for the steps, however few samples there are.
         JobSpec trial = Apply(prediction.Plan) with { Epochs = steps, MaxSteps = steps, RunDirectory = directory.FullPath };
+        // So many epochs must not select another recipe than the planned one.
+        bool usesMuon = options.Optimizer == OptimizerChoice.MuonName && prediction.Plan.Tensor == 1;
+        if (usesMuon) trial = trial with { Optimizer = options.Optimizer };
         JobResult result = await runner.RunIsolatedAsync(trial, null, cancellationToken);
         if (result.Summary is not { } summary)
         {

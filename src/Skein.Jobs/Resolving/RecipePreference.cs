@@ -11,6 +11,9 @@ internal static class RecipePreference
     private static readonly string[] NeedManySteps =
         ["--compression", "--partition", "--local-steps", "--functions", "--elastic-batch", "--sparsity", "--quantization-aware", "--lora"];
 
+    // Its high rate needs its own decay, and a usual warm-up would outlast it.
+    private static readonly string[] ChangeSchedule = ["--lr-schedule", "--warmup-steps"];
+
     /// <summary>Returns the preferred recipe of a job's model; null if it has none.</summary>
     public static Recipe? Find(TrainOptions job)
     {
@@ -24,7 +27,7 @@ internal static class RecipePreference
     public static bool Suits(TrainOptions job, Recipe preferred)
     {
         if (job.Spec.Optimizer is { } named) return named == preferred.Settings.Optimizer;
-        return job.Spec.LearningRate is null && FindObstacle(job) is null;
+        return job.Spec.LearningRate is null && FindObstacle(job, preferred) is null;
     }
 
     /// <summary>Says why a job has not taken the preferred recipe, or that the recipe ends before the job's step limit.</summary>
@@ -36,11 +39,18 @@ internal static class RecipePreference
         {
             ReportEarlyEnd(job);
         }
-        else if (job.Spec is { Optimizer: null, LearningRate: null } && FindObstacle(job) is { } obstacle)
+        else if (job.Spec is { Optimizer: null, LearningRate: null } && FindObstacle(job, preferred) is { } obstacle)
         {
             NoticeLog.Raise(NoticeCode.OptionEffect,
                 $"this job uses the recipe of --optimizer {job.Optimizer}, because that of {optimizer} does not suit {obstacle}");
         }
+    }
+
+    /// <summary>Advises a lower learning rate. It names a default Muon, because a rate alone would select the classic recipe.</summary>
+    public static string AdviseLowerRate(TrainOptions job)
+    {
+        bool hasDefaultMuon = job is { Optimizer: OptimizerChoice.MuonName, Spec.Optimizer: null };
+        return $"use {(hasDefaultMuon ? "--optimizer muon with " : "")}a --learning-rate below {job.LearningRate:G6}";
     }
 
     private static void ReportEarlyEnd(TrainOptions job)
@@ -51,9 +61,10 @@ internal static class RecipePreference
             $"--max-steps is {limit}, but the default recipe ends after {Plural.Count(steps, "step")}: pass --epochs to train longer");
     }
 
-    private static string? FindObstacle(TrainOptions job)
+    private static string? FindObstacle(TrainOptions job, Recipe preferred)
     {
+        if (job.Spec.Epochs > preferred.MostEpochs) return $"more than {preferred.MostEpochs} epochs on so little data";
         JobSpec spec = DataParallelTraining.Compresses(job) ? job.Spec : job.Spec with { Compression = null };
-        return job.StrategyKind.FindObstacleToMuon(spec) ?? Array.Find(NeedManySteps, spec.Has);
+        return job.StrategyKind.FindObstacleToMuon(spec) ?? NeedManySteps.Concat(ChangeSchedule).FirstOrDefault(spec.Has);
     }
 }

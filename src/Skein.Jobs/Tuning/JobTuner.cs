@@ -135,8 +135,15 @@ public sealed record JobTuner
     private static string? FormatSharedDefaults(JobSpec shared, TrainOptions first, IEnumerable<TrainOptions> jobs)
     {
         if (jobs.Any(static job => job.Network is null)) return jobs.All(job => job.Task == first.Task) ? first.Resolved.Format() : null;
-        // A searched rate or optimizer must not select the recipe of the other trials, or of the run with the defaults.
-        JobSpec unsearched = first.Spec with { Optimizer = shared.Optimizer, LearningRate = shared.LearningRate };
+        // A searched option must not select the recipe of the other trials, or of the run with the defaults.
+        JobSpec unsearched = first.Spec with
+        {
+            Optimizer = shared.Optimizer,
+            LearningRate = shared.LearningRate,
+            LrSchedule = shared.LrSchedule,
+            WarmupSteps = shared.WarmupSteps,
+            Epochs = shared.Epochs,
+        };
         return RecipeChoice.Format(first with { Spec = unsearched });
     }
 

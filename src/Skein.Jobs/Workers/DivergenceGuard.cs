@@ -9,9 +9,9 @@ namespace Skein.Jobs;
 /// <summary>Ends a run whose loss becomes NaN or infinite, and names the step and the rank where that began.</summary>
 /// <param name="group">The ranks, where all learn the loss of all in every step; null: each learns its own.</param>
 /// <param name="rank">This one.</param>
-/// <param name="learningRate">For the error.</param>
+/// <param name="rateAdvice">The error's advice on the learning rate.</param>
 /// <param name="leavesOut">Whether such a step changes nothing, so that training goes on.</param>
-internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double learningRate, bool leavesOut = false) : ITrainerCallback
+internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rateAdvice, bool leavesOut = false) : ITrainerCallback
 {
     /// <summary>Called with a step that a non-finite loss ends early.</summary>
     public Action<long>? Diverging { get; init; }
@@ -23,8 +23,8 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
     private long steps;
 
     /// <summary>Returns the advice for a run that has diverged; null if it may.</summary>
-    public static string? RemedyFor(double learningRate, bool allowsNonFinite) =>
-        allowsNonFinite ? null : $"use a --learning-rate below {learningRate}, or pass --allow-non-finite to continue anyway";
+    public static string? RemedyFor(string rateAdvice, bool allowsNonFinite) =>
+        allowsNonFinite ? null : $"{rateAdvice}, or pass --allow-non-finite to continue anyway";
 
     /// <summary>Looks at the loss of each batch.</summary>
     /// <exception cref="InvalidOperationException">
@@ -62,7 +62,7 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
         throw new DivergenceException($"the loss on the test data is {evaluation.Loss} after step {steps}; {Remedy}");
     }
 
-    private string Remedy => RemedyFor(learningRate, allowsNonFinite: false)
+    private string Remedy => RemedyFor(rateAdvice, allowsNonFinite: false)
         + (BlameLossyMethods?.Invoke() is { } blame ? $"; the cause may also be {blame}" : "");
 
     private DivergenceException Error(double value, long step) =>

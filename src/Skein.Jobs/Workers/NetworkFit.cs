@@ -41,10 +41,11 @@ internal sealed class NetworkFit : WorkerFit
         if (Recording.OwnedDirectory is not null && !worker.IsSuccessor) ReportSize();
 
         account = spec.Where ? new StepAccount() : null;
+        string rateAdvice = RecipePreference.AdviseLowerRate(options);
         guard = spec.AllowNonFinite
             ? null
             : new DivergenceGuard(
-                options.Strategy.SharesLosses ? worker.Group : null, rank, options.LearningRate, options.Strategy.LeavesOutNonFinite)
+                options.Strategy.SharesLosses ? worker.Group : null, rank, rateAdvice, options.Strategy.LeavesOutNonFinite)
             { Diverging = Recording.AddUnfinished, BlameLossyMethods = () => TrainingOutcome.BlameOptions(options) };
         quantization = spec.QuantizationAware ? new() : null;
         pruning = spec.Sparsity is { } sparsity ? new(sparsity) : null;
@@ -87,7 +88,7 @@ internal sealed class NetworkFit : WorkerFit
         };
         // Reading each loss at once would make the host wait for the GPU.
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;
-        Trainer.Core.DivergenceRemedy = DivergenceGuard.RemedyFor(options.LearningRate, spec.AllowNonFinite);
+        Trainer.Core.DivergenceRemedy = DivergenceGuard.RemedyFor(rateAdvice, spec.AllowNonFinite);
         // Finding out would rewind the generator, which workers that are threads share.
         Trainer.Core.CallsCollectives = false;
         Trainer.Core.MemoryRemedy = capacity => MemoryAdvice.ForFullGpu(options, capacity);

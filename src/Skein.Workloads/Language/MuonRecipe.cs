@@ -8,6 +8,9 @@ internal static class MuonRecipe
     // A shorter text gains more from twice the steps than it loses by their synchronizations.
     private const int FewestLargeSteps = 100;
 
+    // With more, Muon memorizes such a text, and its test loss ends far above AdamW's.
+    private const int MostShortEpochs = 4;
+
     // About a quarter of an epoch, after which the model is as good as after a whole one of the classic recipe.
     private const int BibleSteps = 300;
 
@@ -24,10 +27,12 @@ internal static class MuonRecipe
         CreateModel = defers => LanguageModel.Build(shape with { ScalesInitialWeights = true, DefersWeights = defers }),
     };
 
-    /// <summary>Returns the workload with the batch size that suits its number of training windows.</summary>
+    /// <summary>Returns the workload with the recipe that suits its number of training windows.</summary>
     public static Workload Fit(Workload workload, long windows)
     {
         if (windows >= FewestLargeSteps * Large.BatchSize || workload.PreferredRecipe is not { } unfitted) return workload;
-        return workload with { PreferredRecipe = model => unfitted(model) is { } recipe ? recipe with { Settings = Small } : null };
+        return workload with { PreferredRecipe = model => unfitted(model) is { } recipe ? FitToShortText(recipe) : null };
     }
+
+    private static Recipe FitToShortText(Recipe recipe) => recipe with { Settings = Small, MostEpochs = MostShortEpochs };
 }

@@ -24,6 +24,9 @@ internal sealed record Recipe(Hyperparameters Settings, Func<long, long, double>
     /// <summary>The samples after which training ends within its epochs, unless an option sets its length; null for all.</summary>
     public int? SampleBudget { get; init; }
 
+    /// <summary>The most <c>--epochs</c> for which jobs prefer this recipe; null for any number.</summary>
+    public int? MostEpochs { get; init; }
+
     /// <summary>Creates the model with initial weights that suit this recipe, deferred if the argument says so; or null.</summary>
     public Func<bool, nn.Module<Tensor, Tensor>>? CreateModel { get; init; }
 

@@ -56,7 +56,7 @@ public sealed class OneBadRankTests
                 _ => new PipelineParallel(group),
             };
             int calls = 0;
-            var guard = new DivergenceGuard(kind is "local" or "gossip" ? null : group, group.Rank, 0.1);
+            var guard = new DivergenceGuard(kind is "local" or "gossip" ? null : group, group.Rank, "lower the rate");
             var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), new Objective(Loss).Watched(guard.Watch))
             {
                 Strategy = strategy,

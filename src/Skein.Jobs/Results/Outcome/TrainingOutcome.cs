@@ -85,7 +85,7 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
 
     private string BlameInstability()
     {
-        string rate = $"the learning rate: use a --learning-rate below {job.LearningRate:G6}";
+        string rate = $"the learning rate: {RecipePreference.AdviseLowerRate(job)}";
         if (RunMethods.Read(run.RunDirectory).BlameLossyMethods() is not { } lossy) return rate;
         return job.Spec.LearningRate > UsualRate ? $"{rate}; or else {lossy}" : $"{lossy}; or else {rate}";
     }
