@@ -35,6 +35,7 @@ internal static class CnnRecipe
         if (images < FewestImages || classes < FewestClasses || shape.Height * shape.Width > MostPixels) return null;
 
         (int batch, double rate) = images < ManyImages ? (SmallBatch, SmallBatchRate) : (LargeBatch, LargeBatchRate);
+        batch = AvoidTinyLastBatch(images, batch);
         int epochs = Math.Max(FewestEpochs, (int)Math.Round(EpochScale / Math.Sqrt(images)));
         double epochSteps = Math.Ceiling((double)images / batch);
         epochs = Math.Max(epochs, (int)Math.Ceiling(FewestSteps / epochSteps));
@@ -44,5 +45,13 @@ internal static class CnnRecipe
         {
             CreateModel = _ => ImageModels.CreateCnn(shape, classes, startsSmall: true),
         };
+    }
+
+    // The mean gradient of a few images is so large that it would steer Muon's next steps too.
+    private static int AvoidTinyLastBatch(int images, int batch)
+    {
+        const int FewestLastImages = 8, Change = 24;
+        int[] sizes = [batch, batch + Change, batch - Change];
+        return sizes.FirstOrDefault(size => images % size is 0 or >= FewestLastImages, batch);
     }
 }

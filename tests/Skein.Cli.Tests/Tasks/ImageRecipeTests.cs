@@ -23,6 +23,13 @@ public sealed class ImageRecipeTests : IDisposable
     }
 
     [Theory]
+    [InlineData(577, 120)]
+    [InlineData(481, 72)]
+    [InlineData(584, 96)]
+    public void The_batch_size_avoids_a_tiny_last_batch(int images, int batch) =>
+        Assert.Equal(batch, CnnRecipe.Choose(images, new(32, 32, 3), classes: 3)!.Settings.BatchSize);
+
+    [Theory]
     [InlineData(399, 32, 3)]
     [InlineData(5000, 129, 3)]
     [InlineData(5000, 32, 2)]
