@@ -1,4 +1,3 @@
-using Skein.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
