@@ -22,6 +22,9 @@ internal enum WorkerEventKind
 
     /// <summary>The ranks that the worker has given up as frozen, separated by spaces. They may never end by themselves.</summary>
     DroppedRanks,
+
+    /// <summary>The worker has printed how many steps a cancelled job loses.</summary>
+    Cancelled,
 }
 
 /// <summary>

@@ -1,3 +1,4 @@
+using Skein.Core;
 using Skein.Core.Platform;
 using Skein.Hosting.Clusters;
 
@@ -23,6 +24,8 @@ internal sealed partial class WorkerGroup
         bool areRunning = workers.Exists(static worker => worker.Rank is not null && !worker.Exited.IsCompleted);
         bool couldSave = hadGrace || NodeCommand.RunsTraining([options.Program, .. options.Arguments]);
         if (!areRunning || !couldSave || workers.Exists(HasSaved)) return;
+        // After Ctrl-C, ranks that have said what is lost are only slow to exit.
+        if (!hadGrace && ReadEvents().Values.Any(static events => events.Has(WorkerEventKind.Cancelled))) return;
         bool hasRunOut = hadGrace && !interruption.Second.IsCompleted;
         string limit = hasRunOut ? $" within --grace {options.Grace.TotalSeconds:0.###}" : "";
         options.LossSurvived(

@@ -81,6 +81,7 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
         string advice = isTerminated ? "raise --grace, or set --checkpoint-interval" : "SIGTERM saves before it stops a job";
         string remedy = Stored > 0 ? $"--resume continues from the checkpoint of step {Stored}" : advice;
         options.Warn($"training was cancelled after step {Reached} without a checkpoint, so {DescribeLoss(Stored)}: {remedy}");
+        WorkerEvents.Report(WorkerEventKind.Cancelled);
     }
 
     /// <summary>Explains why a successful save is of an earlier step than the last one.</summary>
