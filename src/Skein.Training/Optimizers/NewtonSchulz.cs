@@ -5,13 +5,17 @@ namespace Skein.Training.Optimizers;
 
 /// <summary>Moves all singular values of a matrix close to 1, with the five Newton-Schulz iterations of Jordan et al. 2024.</summary>
 /// <remarks>
-/// GPUs compute in bfloat16, as PyTorch does. CPUs compute in float32, because most have no fast bfloat16 products. Float64 is kept.
+/// GPUs compute large matrices in bfloat16, as PyTorch does. CPUs compute in float32, because most have no fast bfloat16 products. Float64
+/// is kept.
 /// </remarks>
 internal static class NewtonSchulz
 {
     private const int Iterations = 5;
     private const float A = 3.4445f, B = -4.775f, C = 2.0315f;
     private const double SmallestNorm = 1e-7;
+
+    // Up to this shorter side, the products are cheap on a GPU. In bfloat16, the number of ranks would change a small model's losses.
+    private const int LargestExactSide = 256;
 
     // The momentum of a dead unit decays towards 0, and subnormal products of such values would slow down the CPU.
     private const double Negligible = 1e-9;
@@ -21,7 +25,8 @@ internal static class NewtonSchulz
     {
         using DisposeScope scope = NewDisposeScope();
         using IDisposable? noAutocast = Autocast.Current?.Suspend();
-        ScalarType type = values.device_type == DeviceType.CUDA ? ScalarType.BFloat16 : float32;
+        bool isLargeOnGpu = values.device_type == DeviceType.CUDA && shape.Shorter > LargestExactSide;
+        ScalarType type = isLargeOnGpu ? ScalarType.BFloat16 : float32;
         if (values.dtype == float64) type = float64;
         Tensor matrix = values.contiguous().view(shape.Rows, shape.Columns).to(type);
         matrix = nn.functional.hardshrink(matrix.div(matrix.norm().clamp_min_(SmallestNorm)), Negligible);
