@@ -9,15 +9,25 @@ namespace Skein.Jobs;
 internal static class ReleasedJobFile
 {
     /// <summary>Adds them to the specification that was read from <paramref name="path"/>, if it is such a file.</summary>
-    public static JobSpec Complete(JobSpec spec, string path)
+    public static JobSpec Complete(JobSpec spec, string path, bool namesFormat)
     {
         string run = Path.GetDirectoryName(Path.GetFullPath(path))!;
         bool isInRun = Path.GetFileName(path) == RunFiles.Job && File.Exists(Path.Combine(run, RunFiles.Membership));
-        if (!isInRun || spec is not { Resolved: null, Model: { } model }) return spec;
+        if (spec is not { Resolved: null, Model: { } model }) return spec;
+        if (!isInRun) return namesFormat ? KeepClassicRecipe(spec) : spec;
 
         // A job on the user's data has its data rules to select the released defaults, also in a copy of the file.
         if (spec.DataRules is not { } version) return spec with { Resolved = ResolvedValues.OfEarlierRelease };
         bool mayHaveProbed = spec.InitFrom is null && new DataRuleSet(version) is { ProbesText: true, StoresDefaults: false };
         return mayHaveProbed ? spec with { Resolved = ReleasedTextChoice.Recover(run, ResolvedJob.ModelName, model) } : spec;
+    }
+
+    // A copy of a built-in workload's file is known only by the fields that every run records.
+    private static JobSpec KeepClassicRecipe(JobSpec spec)
+    {
+        bool isRecord = spec is { Strategy: not null, Workers: not null, Seed: not null, Optimizer: null };
+        Workload? workload = Workload.All.FirstOrDefault(builtIn => builtIn.Name == spec.Workload);
+        if (!isRecord || StrategyTable.IsFederated(spec.Strategy) || workload?.PreferredRecipe?.Invoke(spec.Model!) is null) return spec;
+        return spec with { Resolved = $"optimizer={workload.DefaultsOf(spec.Model!).Optimizer}" };
     }
 }

@@ -40,8 +40,9 @@ internal static class RecipePreference
         }
         else if (job.Spec is { Optimizer: null, LearningRate: null } && FindObstacle(job, preferred) is { } obstacle)
         {
+            string classic = job.Recipe!.Settings.Optimizer;
             NoticeLog.Raise(NoticeCode.OptionEffect,
-                $"this job uses the recipe of --optimizer {job.Optimizer}, because that of {optimizer} does not suit {obstacle}");
+                $"this job uses the recipe of --optimizer {classic}, because that of {optimizer} does not suit {obstacle}");
         }
     }
 

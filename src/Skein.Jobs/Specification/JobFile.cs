@@ -19,8 +19,9 @@ internal sealed class JobFile(string source)
             if (Directory.Exists(path)) throw new UsageException($"{path} is a folder: pass a file, such as a run's {RunFiles.Job}");
             using var reader = new StreamReader(
                 new MemoryStream(BoundedFile.ReadAllBytes(path, SizeLimit)), new UTF8Encoding(false, throwOnInvalidBytes: true));
-            JobSpec spec = Parse(reader.ReadToEnd(), path);
-            return ReleasedJobFile.Complete(spec, path);
+            string text = reader.ReadToEnd();
+            JobSpec spec = Parse(text, path);
+            return ReleasedJobFile.Complete(spec, path, namesFormat: text.Contains(JobSpec.FormatName, StringComparison.Ordinal));
         }
         catch (Exception error) when (error is FileNotFoundException or DirectoryNotFoundException)
         {

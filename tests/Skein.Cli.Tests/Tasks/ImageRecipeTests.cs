@@ -42,7 +42,7 @@ public sealed class ImageRecipeTests : IDisposable
     [InlineData(0.002, 48)]
     public async Task A_folder_trains_with_muon_unless_the_rate_is_set_and_resumes_on_two_workers(double? rate, int batch)
     {
-        var job = new JobSpec { Workload = WriteStripes(), LearningRate = rate, Epochs = 2, Seed = 1 };
+        var job = new JobSpec { Workload = WriteStripes(), LearningRate = rate, Epochs = 4, Seed = 1 };
         TrainSummary whole = (await new JobRunner().RunAsync(job with { RunDirectory = Path.Combine(folder, "whole") })).Summary!;
         job = job with { RunDirectory = Path.Combine(folder, "paused") };
         await new JobRunner().RunAsync(job with { PauseAt = 0.5 });
