@@ -40,7 +40,10 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         BatchNormView[] layers = [.. training.Select(SyncBatchNorm.FindStatistics).OfType<BatchNormView>()];
         BatchNormView[] local = Array.FindAll(layers, static layer => !layer.IsSynchronized);
         bool isStale = Strategy.Traits.StepsIndependently;
-        if (isStale && local.Length < layers.Length && TryMeasureTogether(layers, smallestBatch: local is [] ? 1 : SmallestBatch)) return;
+        // While all passes have had equal weights, a synchronized layer holds the statistics that one process would.
+        bool hadEqualWeights = Strategy.Traits.AveragesEveryStep || state.Position.TotalSteps <= 1;
+        bool measuresTogether = isStale && !hadEqualWeights && local.Length < layers.Length;
+        if (measuresTogether && TryMeasureTogether(layers, smallestBatch: local is [] ? 1 : SmallestBatch)) return;
         if (local is []) return;
         if (isStale && TryMeasure(local, worker => ListBatches(worker, SmallestBatch))) return;
         if (!source.MixesSamples) PoolIfDifferent(local);

@@ -17,6 +17,9 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether each worker currently runs its passes on other weights than those of the common model.</summary>
     public bool StepsIndependently { get; init; }
 
+    /// <summary>Whether workers that update their own weights make them equal again after every step.</summary>
+    public bool AveragesEveryStep { get; init; }
+
     /// <summary>The number of latest steps for which this rank's model may currently lack another rank's updates.</summary>
     public long UnsharedSteps { get; init; }
 

@@ -20,6 +20,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
 {
     private readonly OuterOptimizer outer;
     private readonly bool isPaced;
+    private readonly bool averagesEveryStep;
     private RoundPacer? pacer;
     private StepOutcome last;
     private bool stopRequested;
@@ -33,6 +34,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         options ??= new LocalSgdOptions();
         outer = new OuterOptimizer(options);
         isPaced = options.LocalSteps >= RoundPacer.FewestLocalSteps;
+        averagesEveryStep = options.LocalSteps == 1;
         AveragesParameters = true;
     }
 
@@ -54,6 +56,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     StrategyTraits IDeclaresTraits.Traits => GroupTraits with
     {
         AcceptsUnequalShares = true,
+        AveragesEveryStep = averagesEveryStep,
         NeedsOneDevice = true,
         UnsharedSteps = outer.UnsharedSteps,
     };
