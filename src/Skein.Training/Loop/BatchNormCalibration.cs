@@ -27,7 +27,8 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
     private Strategy Strategy => state.Strategy;
 
     /// <summary>Updates the statistics where that is needed. Collective.</summary>
-    public void Run()
+    /// <param name="fitSteps">The steps of this fit so far. Every fit starts with equal weights.</param>
+    public void Run(long fitSteps)
     {
         // A model that has taken no step keeps the statistics that it came with.
         if (state.Position.TotalSteps == 0) return;
@@ -41,7 +42,7 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         BatchNormView[] local = Array.FindAll(layers, static layer => !layer.IsSynchronized);
         bool isStale = Strategy.Traits.StepsIndependently;
         // While all passes have had equal weights, a synchronized layer holds the statistics that one process would.
-        bool hadEqualWeights = Strategy.Traits.AveragesEveryStep || state.Position.TotalSteps <= 1;
+        bool hadEqualWeights = Strategy.Traits.AveragesEveryStep || fitSteps <= 1;
         bool measuresTogether = isStale && !hadEqualWeights && local.Length < layers.Length;
         if (measuresTogether && TryMeasureTogether(layers, smallestBatch: local is [] ? 1 : SmallestBatch)) return;
         if (local is []) return;

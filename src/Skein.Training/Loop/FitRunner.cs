@@ -154,7 +154,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
 
         // A cancelled fit must end within its grace period, and the best model was calibrated for its validation.
         bool calibrates = fit.End != FitEnd.Cancellation && !HasBestModel(fit);
-        state.Strategy.CompleteFit(calibrates ? calibration.Run : null);
+        state.Strategy.CompleteFit(calibrates ? () => calibration.Run(fit.Steps) : null);
         // After a failed save, the supervisor tries again, and needs the last step's weights instead of the best ones.
         bool savesAgain = state.Control is { IsSupervised: true, IsSavingToStop: true } && state.Checkpoints.SavedStep is null;
         if (!savesAgain) fit.CommonModel?.Restore();

@@ -97,7 +97,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
 
     private FitEnd? Evaluate(FitState fit, int epoch)
     {
-        Calibration.Run();
+        Calibration.Run(fit.Steps);
         if (evaluator.Measure(settings.Data, fit.EvaluationToken, settings.Judge) is not { } report) return FitEnd.Cancellation;
         // All ranks decide by the first rank's value, whatever the function depends on.
         double value = state.Strategy.Gather([settings.Judge?.Conclude(state.Strategy) ?? settings.Value(report)])[0][0];
