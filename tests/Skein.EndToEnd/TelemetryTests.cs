@@ -95,6 +95,8 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
         await using var job = SkeinProcess.Start(
             [], "federated", "simulate", "--clients", "4", "--rounds", "100000", "--local-epochs", "1", "--noise-multiplier", "2",
             "--privacy", "updates", "--clip", "0.01", "--metrics-port", $"{port}", "--run-dir", directory);
+        // The metrics listener fails to start if a client connects at that very moment.
+        await job.WaitForLinesAsync(1, static line => line.StartsWith("round ", StringComparison.Ordinal));
         string text = await ScrapeAsync(port, static text => Sum(text, "skein_federated_round") >= 3);
         // Instruments are read one after another, while rounds go on.
         double rounds = Sum(text, "skein_federated_round");
