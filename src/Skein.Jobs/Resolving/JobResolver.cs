@@ -195,7 +195,7 @@ internal static class JobResolver
         {
             throw new UsageException(
                 $"the checkpoint was trained with --optimizer muon, which does not work with {obstacle}: resume with --strategy ddp, "
-                + "sharded or pipeline, or train anew in another --run-dir");
+                + "sharded or pipeline, or start a new run in another --run-dir");
         }
 
         OptimizerChoice.RefuseMuon(optimizer, obstacle);

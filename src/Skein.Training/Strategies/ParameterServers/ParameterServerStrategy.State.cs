@@ -12,7 +12,7 @@ public sealed partial class ParameterServerStrategy
     /// <inheritdoc/>
     public override IEnumerable<StateTensor> State(nn.Module model) =>
     [
-        // All workers go on with the buffers of the first.
+        // All workers continue with the buffers of worker 0.
         .. base.State(model).Select(static part => part with { Placement = new(TensorSlice.Whole(part.Placement.Slice.Shape)) }),
         .. Kept(),
     ];
