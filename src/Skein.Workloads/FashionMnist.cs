@@ -21,6 +21,13 @@ internal static class FashionMnist
     private static readonly Recipe CnnRecipe = new(
         new(Epochs: 1, BatchSize: 384, Optimizer: "muon", LearningRate: 0.018, WarmupSteps: 5), Recipe.TaperedTrapezoid, Patience: null);
 
+    // Orthogonalizing its wide layers takes as long as 3,000 images do, so Muon pays only with few, large steps.
+    private static readonly Recipe MlpRecipe = CnnRecipe with
+    {
+        Settings = CnnRecipe.Settings with { BatchSize = 1536, LearningRate = 0.016 },
+        SmallestBatch = 768,
+    };
+
     internal static Workload Workload { get; } = new()
     {
         Name = "fashion-mnist",
@@ -37,7 +44,12 @@ internal static class FashionMnist
         SampleShape = [1, 28, 28],
         External = FashionMnistFiles.Data,
         Defaults = new Hyperparameters(Epochs: 3, BatchSize: 96, Optimizer: "momentum", LearningRate: 0.04, WarmupSteps: 400),
-        PreferredRecipe = static model => model == "cnn" ? CnnRecipe : null,
+        PreferredRecipe = static model => model switch
+        {
+            "cnn" => CnnRecipe,
+            "mlp" => MlpRecipe,
+            _ => null,
+        },
         DescribeModel = static model => new()
         {
             Architecture = new("fashion-mnist", model),

@@ -64,6 +64,7 @@ internal static class RecipePreference
     private static string? FindObstacle(TrainOptions job, Recipe preferred)
     {
         if (job.Spec.Epochs > preferred.MostEpochs) return $"more than {preferred.MostEpochs} epochs on so little data";
+        if (job.Spec.BatchSize < preferred.SmallestBatch) return $"a --batch-size below {preferred.SmallestBatch}";
         JobSpec spec = DataParallelTraining.Compresses(job) ? job.Spec : job.Spec with { Compression = null };
         return job.StrategyKind.FindObstacleToMuon(spec) ?? NeedManySteps.Concat(ChangeSchedule).FirstOrDefault(spec.Has);
     }
