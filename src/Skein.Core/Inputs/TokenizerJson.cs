@@ -29,7 +29,7 @@ internal static class TokenizerJson
     }
 
     // A service's container often has a read-only file system.
-    private static TemporaryDirectory CreateDirectory()
+    public static TemporaryDirectory CreateDirectory()
     {
         try
         {

@@ -65,6 +65,9 @@ public sealed record LanguageData(string Path)
     /// <summary>Settings for reading tables.</summary>
     public TableOptions Table { get; init; } = new();
 
+    /// <summary>Whether a table's documents become one text in full windows, with an end token after each, as for pretraining.</summary>
+    internal bool JoinsDocuments { get; init; }
+
     /// <summary>The command-line options that the user has given.</summary>
     internal IReadOnlyList<string> Given { get; init; } = [];
 

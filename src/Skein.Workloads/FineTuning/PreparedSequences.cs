@@ -72,6 +72,7 @@ internal sealed record PreparedSequences(
         private const int FewestTokensToValidate = 200, FewestTokensToScore = 2;
 
         private readonly SequenceTokenizer tokenizer = new(model, data, context, options);
+        private readonly CorpusFinder finder = new(data, options);
         private readonly List<Notice> notices = [];
         private readonly SortedSet<int> endTokens = [];
         private bool isLarge;
@@ -93,7 +94,7 @@ internal sealed record PreparedSequences(
         public PreparedSequences Run()
         {
             if (model.Tokenizer.Difference is { } difference) notices.Add(NoticeCode.TokenizerDifference, difference);
-            CorpusSources sources = ChooseSources();
+            CorpusSources sources = finder.ChooseSources(Request);
             CorpusFiles files = sources.Training;
             notices.AddRange(files.NoteUnusedOptions(data.Given, sources.Test));
             // No earlier release read a large text, so no stored run has another order of one.
@@ -111,7 +112,7 @@ internal sealed record PreparedSequences(
             Opened? separate = sources.Test is null || TestsOnTraining ? null : Open(sources.Test);
             Sides sides = own.Text is null ? SplitRows(own.Rows!, sources, given?.Rows) : SplitText(own.Text, sources);
             Side training = sides.Training;
-            Side test = separate is null ? sides.Test ?? training : CreateWholeSide(separate);
+            Side test = separate is null ? sides.Test ?? training : CreateTestSide(sources.Test!, separate);
             if (training.Sequences == 0 || test.Sequences == 0)
             {
                 throw new InvalidDataException(
@@ -139,15 +140,6 @@ internal sealed record PreparedSequences(
 
         private static CorpusSplit? PlaceAll(Side? side) => side is { Sequences: > 0 and var all } ? side.Place(new(all, all)) : null;
 
-        private CorpusSources ChooseSources()
-        {
-            CorpusFiles files = Find(data.Path);
-            if (TestsOnTraining) return new(files, Validation: null, files);
-            CorpusFiles? testFiles = data.TestData is { } path ? Find(path) : null;
-            bool keepsTestFiles = testFiles is not null && !files.IsText && !options.Rules.StreamsCorpora;
-            return keepsTestFiles ? new(files, Validation: null, testFiles) : CorpusSources.Choose(files, testFiles, Request);
-        }
-
         private (SplitAudit Audit, Side? Unseen) RunAudit(Opened own, Sides sides, Opened? separate)
         {
             if (TestsOnTraining) return (SplitAudit.OfTrainingData, null);
@@ -170,41 +162,13 @@ internal sealed record PreparedSequences(
                 "--test-data is the training data, so nothing is held out: the last step is saved, and the test loss is too low")
             : new(NoticeCode.ScoreCaveat, $"{data.Path} is too small to validate on a part of it, so the last step is saved");
 
-        // Earlier releases read everything but one plain file as a table, also a folder of CSV files that end in .txt.
-        private CorpusFiles Find(string path)
-        {
-            CorpusFiles files = CorpusFiles.Find(path, IsNameOfText, Group);
-            if (!files.IsText || files.IsPlainFile) return files;
-            bool wasTable = Group.Run(() => Group.Rank == 0 && StartsWithExamples(path))[0];
-            if (!wasTable) return files;
-            if (!options.Rules.StreamsCorpora) return Group.Together(() => CorpusFiles.OfTable(path));
-            notices.Add(NoticeCode.UnusedContent,
-                $"{path} starts with a table of examples, but is learned as plain text; rename its files to .csv or .jsonl");
-            return files;
-
-            static bool IsNameOfText(string name) => CorpusFiles.HasTextExtension(name) || FileFormats.ExtensionOf(name) == "";
-        }
-
-        private bool StartsWithExamples(string path)
-        {
-            try
-            {
-                DataFile[] first = [.. CorpusFiles.OfTable(path).Files.Where(static file => file.Length > 0).Take(1)];
-                ExampleReader.Open(Table.FromFiles(path, first, data.Table), hasTemplate: false, prefersTemplate: false);
-                return true;
-            }
-            catch (Exception error) when (error is InvalidDataException or FileNotFoundException)
-            {
-                return false;
-            }
-        }
-
         private Opened Open(CorpusFiles files)
         {
-            (TokenCorpus corpus, TokenFindings findings) = tokenizer.Open(files);
+            bool isJoined = finder.JoinsRows(files);
+            (TokenCorpus corpus, TokenFindings findings) = isJoined ? tokenizer.OpenJoined(files) : tokenizer.Open(files);
             notices.AddRange([.. files.Notices, .. findings.Notices]);
             endTokens.UnionWith(findings.EndTokens);
-            return files.IsText
+            return files.IsText || isJoined
                 ? new(files.Name, findings, PlainText.Open(files.Name, corpus, tokenizer.Spelling, options.Corpus), Rows: null)
                 : new(files.Name, findings, Text: null, ExampleShare.Read(files.Name, corpus));
         }
@@ -251,6 +215,14 @@ internal sealed record PreparedSequences(
                 RowRole[] roles = Array.ConvertAll(seen, static isSeen => isSeen ? RowRole.LeftOut : RowRole.Test);
                 return (audit, CreateSide(others with { Roles = roles }, RowRole.Test));
             }
+        }
+
+        // Test documents are joined only for the audit. Each is scored alone, as skein evaluate does.
+        private Side CreateTestSide(CorpusFiles files, Opened opened)
+        {
+            if (files.IsText || opened.Text is null) return CreateWholeSide(opened);
+            TokenCorpus rows = tokenizer.Open(files).Corpus;
+            return CreateSide(ExampleShare.Read(files.Name, rows), RowRole.Training);
         }
 
         private Side CreateWholeSide(Opened files) =>

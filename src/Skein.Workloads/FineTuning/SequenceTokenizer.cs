@@ -20,6 +20,9 @@ internal sealed class SequenceTokenizer
 {
     public const string PlainText = "text";
 
+    // The tokenizer needs several hundred bytes for each token of a piece.
+    private const int PieceLength = 16 << 10;
+
     private readonly PretrainedModel model;
     private readonly TableOptions reading;
     private readonly string? groupColumn;
@@ -68,6 +71,19 @@ internal sealed class SequenceTokenizer
         model.Tokenizer.ToolTemplate,
     });
 
+    /// <summary>Returns the tokens of a table's documents as plain text, with the end-of-sequence token after each. Collective.</summary>
+    /// <exception cref="InvalidDataException">The data is bad.</exception>
+    public (TokenCorpus Corpus, TokenFindings Findings) OpenJoined(CorpusFiles files)
+    {
+        string digest = PlanDigest.Compute(reading with { Progress = null });
+        string settings = $"{Identify(model)} {string.Join(',', earlierEndTokens)} joined {digest}";
+        int width = CorpusWriter.ChooseWidth(model.Tokenizer.Vocabulary);
+        return CorpusCache.Open(new CorpusRecipe<TokenFindings>(settings, [files], width, Tokenize), options.Corpus);
+
+        TokenFindings Tokenize(CorpusWriter writer) =>
+            files.ReadTable(reading, DocumentTable.IsColumn, writer.Discard, options.Corpus, pass => ReadDocuments(pass, writer));
+    }
+
     /// <summary>Returns the tokens of some files. Collective.</summary>
     /// <param name="files">The files.</param>
     /// <exception cref="InvalidDataException">The data is bad, or the chat template is missing or unsupported.</exception>
@@ -111,8 +127,25 @@ internal sealed class SequenceTokenizer
         }
     }
 
+    private TokenFindings ReadDocuments(SinglePass pass, CorpusWriter writer)
+    {
+        var encoder = new ExampleEncoder(model, template);
+        int[] end = model.Tokenizer.EosToken is { } token ? [token.Id] : [];
+        Notice[] notices = DocumentTable.Tokenize(pass, writer, Spelling, options.Corpus, Encode);
+        return new(PlainText, notices, [.. earlierEndTokens.Union(end)], UsedTemplate: false);
+
+        int[] Encode(string document)
+        {
+            int[] tokens = [.. TextPieces.Cut(document, PieceLength).SelectMany(EncodePiece)];
+            return tokens.AsSpan().EndsWith(end) ? tokens : [.. tokens, .. end];
+        }
+
+        int[] EncodePiece(ReadOnlyMemory<char> piece, int index) =>
+            index == 0 ? encoder.EncodeLong(piece.ToString()) : encoder.EncodeContinuation(piece.ToString());
+    }
+
     private TokenFindings ReadTable(CorpusFiles files, CorpusWriter writer) =>
-        files.ReadTable(reading, IsNeeded, writer, options.Corpus, pass => ReadExamples(pass, writer));
+        files.ReadTable(reading, IsNeeded, writer.Discard, options.Corpus, pass => ReadExamples(pass, writer));
 
     private bool IsNeeded(string column) => ExampleReader.IsKnown(column)
         || (groupColumn?.Split(',').Append(groupColumn) ?? []).Any(name => NameLookup.Simplify(name) == NameLookup.Simplify(column));

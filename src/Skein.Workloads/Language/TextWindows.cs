@@ -33,8 +33,6 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     /// <summary>The options that choose the rows to read and to hold out.</summary>
     public static readonly string[] Options = ["--test-data", "--validation-split", "--skip-bad-rows"];
 
-    private const string TextColumn = "text";
-
     private readonly TextTokenizer tokenizer = TextTokenizer.Create(language.Tokenizer!);
 
     private TokenSpelling Spelling => field ??= new(tokenizer);
@@ -88,11 +86,6 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         return Prepare(WasReadAsText(files) ? files.AsText() : files);
     }
 
-    // Earlier releases took any such file for a text, whatever its extension.
-    private bool CouldBeText(CorpusFiles table) =>
-        table is { IsPlainFile: true, IsShortFile: true } && table.Bytes <= options.MostSmallBytes
-        && FileFormats.ExtensionOf(table.Name) is ".csv" or ".tsv" or ".json" or ".jsonl" or ".ndjson";
-
     private CorpusFiles FindFiles() => language.TextFile is { } path ? Find(path) : CorpusFiles.Bible;
 
     private CorpusFiles Find(string path) => CorpusFiles.Find(path, static name => !CorpusFiles.HasTableExtension(name), options.Group);
@@ -100,7 +93,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     // Earlier releases learned a table's file with its markup. A named workload records no data rules, so its checkpoint has to tell.
     private bool WasReadAsText(CorpusFiles files)
     {
-        if (files.IsText || !CouldBeText(files)) return false;
+        if (files.IsText || !files.CouldBeText(options)) return false;
         if (!job.Rules.StreamsCorpora) return true;
         if (job.Data.Length > 0) return false;
         uint?[] resumed = options.Group.AllGather(job.ReadResumedChecksum?.Invoke());
@@ -225,46 +218,21 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
 
     private Notice[] TokenizeTable(CorpusFiles files, CorpusWriter writer)
     {
-        return files.ReadTable(new() { SkipBadRows = job.SkipBadRows }, IsTextColumn, writer, options, Tokenize);
-
-        static bool IsTextColumn(string name) => NameLookup.Simplify(name) == NameLookup.Simplify(TextColumn);
+        return files.ReadTable(new() { SkipBadRows = job.SkipBadRows }, DocumentTable.IsColumn, writer.Discard, options, Tokenize);
 
         Notice[] Tokenize(SinglePass pass)
         {
-            if (pass.Table.FindColumn(TextColumn) is { } column) return TokenizeColumn(pass, column, writer);
-            string problem = $"a built-in language model learns from the column '{TextColumn}', but {files.Name} has "
+            if (pass.Table.FindColumn(DocumentTable.Column) is not null)
+            {
+                return DocumentTable.Tokenize(pass, writer, Spelling, options, document => Encode(document + "\n"));
+            }
+
+            string problem = $"a built-in language model learns from the column '{DocumentTable.Column}', but {files.Name} has "
                 + NameLookup.List(pass.Table.ColumnNames);
-            if (!CouldBeText(files)) throw new InvalidDataException($"{problem}: rename one");
+            if (!files.CouldBeText(options)) throw new InvalidDataException($"{problem}: rename one");
             TokenizeTexts(files, writer);
             return [new(NoticeCode.UnusedContent, $"{problem}, so the file is learned as plain text, with its markup")];
         }
-    }
-
-    private Notice[] TokenizeColumn(SinglePass pass, string column, CorpusWriter writer)
-    {
-        Table table = pass.Table;
-        long skipped = 0;
-        long empty = 0;
-        options.Group.Together(() =>
-        {
-            foreach (TableBatch batch in table.Read(new ColumnSpec(column, ColumnKind.Text)))
-            {
-                string[] documents = [.. batch[0].Texts.ToArray().OfType<string>()];
-                skipped += batch.SkippedRows;
-                empty += batch.RowCount - documents.Length;
-                int[][] encoded = options.Map(documents, document => Encode(document + "\n"));
-                foreach (int[] tokens in encoded) writer.AddText(tokens, startsDocument: true, Spelling);
-            }
-        });
-
-        List<Notice> notices = [.. table.GatherFindings()];
-        skipped = options.Group.Total(skipped);
-        empty = options.Group.Total(empty);
-        int columns = table.ColumnNames.Count + pass.GatherLateKeys().Length;
-        if (skipped > 0) notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(skipped, "bad row")} of {table.Name}");
-        if (empty > 0) notices.Add(NoticeCode.UnusedRows, $"left out {Plural.Count(empty, "row")} of {table.Name} without a '{column}'");
-        if (columns > 1) notices.Add(NoticeCode.UnusedColumn, $"the model reads only the column '{column}' of {table.Name}");
-        return [.. notices];
     }
 
     private int[] Encode(string text)

@@ -12,6 +12,9 @@ internal sealed record BaseComparison(
 {
     /// <summary>The most prompts, the most tokens of an answer, and the most characters of any of these texts.</summary>
     public const int MostPrompts = 3, MostTokens = 32, MostCharacters = 400;
+
+    /// <summary>Whether the starting weights are random.</summary>
+    public bool IsUntrained { get; init; }
 }
 
 /// <summary>The end of a held-out prompt, and the start of the answer that the data has for it.</summary>

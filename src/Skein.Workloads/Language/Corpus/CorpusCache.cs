@@ -44,6 +44,14 @@ internal static class CorpusCache
         return (new(store, manifest.Segments, manifest.Ranks, recipe.Width, group), manifest.Findings);
     }
 
+    /// <summary>Returns a small result that depends only on some files and settings, from any rank's cache. Collective.</summary>
+    /// <param name="settings">Names the result.</param>
+    /// <param name="files">The files.</param>
+    /// <param name="options">Has the ranks and the cache.</param>
+    /// <param name="compute">Returns the same serializable result on all ranks, if no cache has it. Collective.</param>
+    public static T Remember<T>(string settings, CorpusFiles files, CorpusOptions options, Func<T> compute) =>
+        Open(new CorpusRecipe<T>(settings, [files], Width: 1, _ => compute()), options).Findings;
+
     // Each host has its own versions of the files, and the tokens depend on all of them.
     private static string AgreeOnKey(string settings, CorpusFiles[] sources, ReadingGroup group)
     {

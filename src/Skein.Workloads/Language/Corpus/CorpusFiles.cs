@@ -61,6 +61,10 @@ internal sealed class CorpusFiles
     public static bool HasTableExtension(string name) =>
         FileFormats.Likelihood(name) == 2 || FileFormats.ExtensionOf(name) == ".json";
 
+    /// <summary>Returns whether earlier releases took this table's file for a text, as they did whatever its extension.</summary>
+    public bool CouldBeText(CorpusOptions options) => IsPlainFile && IsShortFile && Bytes <= options.MostSmallBytes
+        && FileFormats.ExtensionOf(Name) is ".csv" or ".tsv" or ".json" or ".jsonl" or ".ndjson";
+
     /// <summary>Returns the same files, to be read as plain text.</summary>
     public CorpusFiles AsText() => new(Name, isText: true, list);
 
@@ -81,19 +85,19 @@ internal sealed class CorpusFiles
         return [new(NoticeCode.OptionEffect, $"{Name} is plain text, so {string.Join(", ", unused)} {effect}")];
     }
 
-    /// <summary>Tokenizes this rank's share of these files as a table. Collective.</summary>
+    /// <summary>Reads this rank's share of these files as a table. Collective.</summary>
     /// <param name="reading">The settings for reading it.</param>
     /// <param name="isNeeded">Says whether a column of some name would be used.</param>
-    /// <param name="writer">Receives the tokens.</param>
+    /// <param name="undo">Discards the results of a pass that will be repeated.</param>
     /// <param name="options">Has the ranks.</param>
-    /// <param name="tokenize">Reads the rows. Collective.</param>
+    /// <param name="read">Reads the rows. Collective.</param>
     public T ReadTable<T>(
-        TableOptions reading, Func<string, bool> isNeeded, CorpusWriter writer, CorpusOptions options, Func<SinglePass, T> tokenize)
+        TableOptions reading, Func<string, bool> isNeeded, Action undo, CorpusOptions options, Func<SinglePass, T> read)
     {
         var whole = Table.FromFiles(Name, Files, reading with { DefersOpening = true, Progress = reading.Progress ?? options.Progress });
         return Bytes > options.MostSmallBytes
-            ? SinglePass.ReadUnsurveyed(whole, options.Group, isNeeded, tokenize, writer.Discard)
-            : SinglePass.Read(whole, options.Group, tokenize);
+            ? SinglePass.ReadUnsurveyed(whole, options.Group, isNeeded, read, undo)
+            : SinglePass.Read(whole, options.Group, read);
     }
 
     /// <summary>Lists the files again, and returns whether they are still the same.</summary>

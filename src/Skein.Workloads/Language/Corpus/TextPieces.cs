@@ -47,6 +47,26 @@ internal sealed class TextPieces(DataFile file, int index, TextCuts cuts)
 
     private Encoding? wide;
 
+    /// <summary>Cuts a text in memory into pieces of at most a length: before a space, if the piece has one.</summary>
+    public static IEnumerable<ReadOnlyMemory<char>> Cut(string text, int longest)
+    {
+        for (ReadOnlyMemory<char> rest = text.AsMemory(); !rest.IsEmpty;)
+        {
+            int length = MeasureStart(rest.Span, longest);
+            int space = rest.Span[..length].LastIndexOf(' ');
+            if (length < rest.Length && space > 0) length = space;
+            yield return rest[..length];
+            rest = rest[length..];
+        }
+    }
+
+    /// <summary>Returns the length of a text's start, which is at most <paramref name="longest"/> and cuts no surrogate pair.</summary>
+    public static int MeasureStart(ReadOnlySpan<char> text, int longest)
+    {
+        if (text.Length <= longest) return text.Length;
+        return char.IsLowSurrogate(text[longest]) ? longest - 1 : longest;
+    }
+
     /// <summary>
     /// Returns the pieces of the cells that start in a range of the file's bytes. A compressed or wide file cannot be entered in the
     /// middle, so all of its pieces belong to its first byte.

@@ -17,7 +17,15 @@ internal sealed class TextShares(CorpusFiles texts, TextCuts cuts, CorpusOptions
     /// <param name="spelling">Hashes them.</param>
     /// <param name="encode">Tokenizes a piece, on any thread.</param>
     /// <exception cref="InvalidDataException">A file is not a text, or the hosts' files differ.</exception>
-    public void Tokenize(CorpusWriter writer, TokenSpelling spelling, Func<TextPiece, int[]> encode)
+    public void Tokenize(CorpusWriter writer, TokenSpelling spelling, Func<TextPiece, int[]> encode) => Read(pieces =>
+    {
+        int[][] encoded = options.Map(pieces, encode);
+        foreach ((TextPiece piece, int[] tokens) in pieces.Zip(encoded)) writer.AddText(tokens, piece.StartsFile, spelling);
+    });
+
+    /// <summary>Passes on this rank's share, a few pieces at a time. Collective.</summary>
+    /// <inheritdoc cref="Tokenize" path="/exception"/>
+    public void Read(Action<TextPiece[]> take)
     {
         ReadingGroup group = options.Group;
         DataCopies.Check(group, texts.Name, texts.Files);
@@ -27,12 +35,10 @@ internal sealed class TextShares(CorpusFiles texts, TextCuts cuts, CorpusOptions
         {
             foreach (TextPiece[] pieces in Read(from, to).Chunk(PiecesPerThread * options.Threads))
             {
-                int[][] encoded = options.Map(pieces, encode);
-                foreach ((TextPiece piece, int[] tokens) in pieces.Zip(encoded)) writer.AddText(tokens, piece.StartsFile, spelling);
+                take(pieces);
                 lines += pieces.Sum(static piece => piece.Text.AsSpan().Count('\n'));
                 options.Progress?.Invoke(lines);
             }
-
         });
     }
 

@@ -1,0 +1,64 @@
+using Skein.Data;
+using Skein.Data.Preprocessing;
+using Skein.Workloads.Language;
+
+namespace Skein.Workloads.FineTuning;
+
+/// <summary>
+/// Trains a tokenizer on a sample of a job's training files. The result depends only on their text, so a job gets the same one on any
+/// ranks, and when it resumes. The files are read at most once, and not at all if a cache has the results.
+/// </summary>
+internal sealed class TokenizerTraining
+{
+    /// <summary>The special tokens, with the ids 0, 1 and 2.</summary>
+    public const string EndOfText = "<|endoftext|>", StartOfTurn = "<|im_start|>", EndOfTurn = "<|im_end|>";
+
+    /// <summary>The special tokens and the 256 bytes.</summary>
+    public const int SmallestVocabulary = 259;
+
+    // Rarer tokens need more text to be told from chance, and the trainer's memory grows with the sample.
+    private const int SampleBytesPerToken = 512, FewestSampleBytes = 4 << 20, MostSampleBytes = 32 << 20;
+
+    private readonly CorpusFiles files;
+    private readonly TableOptions reading;
+    private readonly CorpusOptions options;
+    private CorpusSample? sample;
+
+    private TokenizerTraining(CorpusFiles files, TableOptions reading, CorpusOptions options)
+    {
+        this.files = files;
+        this.reading = reading;
+        this.options = options;
+    }
+
+    /// <summary>Lists the training files, without those for validation and testing. Collective.</summary>
+    /// <exception cref="FileNotFoundException">A path matches no text or table.</exception>
+    public static TokenizerTraining Open(LanguageData data, FineTuningOptions options)
+    {
+        var finder = new CorpusFinder(data with { JoinsDocuments = true }, options);
+        // Preparing the data repeats the notices.
+        var request = new SplitRequest("example", []) { Share = data.ValidationSplit, Rules = options.Rules };
+        return new(finder.ChooseSources(request).Training, data.Table, options.Corpus);
+    }
+
+    /// <summary>Returns the size of the text in UTF-8, whatever the format and the compression of its files. Collective.</summary>
+    /// <exception cref="InvalidDataException">The data is bad.</exception>
+    public long CountBytes() => Remember("size", () => ReadSample().CountCorpusBytes());
+
+    /// <summary>Returns a <c>tokenizer.json</c>. A small corpus may give fewer tokens than the vocabulary allows. Collective.</summary>
+    /// <exception cref="InvalidDataException">The data is bad.</exception>
+    public byte[] Train(int vocabulary) => Remember($"tokenizer {vocabulary}", () =>
+    {
+        int bytes = (int)Math.Clamp((long)vocabulary * SampleBytesPerToken, FewestSampleBytes, MostSampleBytes);
+        string[] texts = ReadSample().Gather(bytes);
+        ReadingGroup group = options.Group;
+        string[] special = [EndOfText, StartOfTurn, EndOfTurn];
+        byte[] trained = group.Together(() => group.Rank == 0 ? BytePairTrainer.Train(texts, vocabulary, special) : []);
+        return group.Concat(trained);
+    });
+
+    private CorpusSample ReadSample() => sample ??= CorpusSample.Read(files, reading, MostSampleBytes, options);
+
+    private T Remember<T>(string name, Func<T> compute) =>
+        CorpusCache.Remember($"{name} {PlanDigest.Compute(reading with { Progress = null })}", files, options, compute);
+}

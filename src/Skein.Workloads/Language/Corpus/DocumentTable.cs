@@ -1,0 +1,50 @@
+using Skein.Data;
+using Skein.Data.Csv;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>Reads the rows of a table as the documents of one plain text.</summary>
+internal static class DocumentTable
+{
+    public const string Column = "text";
+
+    public static bool IsColumn(string name) => NameLookup.Simplify(name) == NameLookup.Simplify(Column);
+
+    /// <summary>Returns whether a table has a column of documents. Collective.</summary>
+    public static bool HasColumn(CorpusFiles files, TableOptions reading, ReadingGroup group) => group.Run(
+        () => group.Rank == 0 && Table.FromFiles(files.Name, files.Files, reading with { DefersOpening = true }).HasColumn(Column))[0];
+
+    /// <summary>Writes the tokens of this rank's documents, and returns the notices of all ranks. Collective.</summary>
+    /// <param name="pass">This rank's rows.</param>
+    /// <param name="writer">Receives the tokens.</param>
+    /// <param name="spelling">Hashes them.</param>
+    /// <param name="options">Has the ranks and the threads.</param>
+    /// <param name="encode">Tokenizes a document with its end, on any thread.</param>
+    public static Notice[] Tokenize(
+        SinglePass pass, CorpusWriter writer, TokenSpelling spelling, CorpusOptions options, Func<string, int[]> encode)
+    {
+        Table table = pass.Table;
+        string column = table.GetColumn(Column);
+        long skipped = 0;
+        long empty = 0;
+        options.Group.Together(() =>
+        {
+            foreach (TableBatch batch in table.Read(new ColumnSpec(column, ColumnKind.Text)))
+            {
+                string[] documents = [.. batch[0].Texts.ToArray().OfType<string>()];
+                skipped += batch.SkippedRows;
+                empty += batch.RowCount - documents.Length;
+                foreach (int[] tokens in options.Map(documents, encode)) writer.AddText(tokens, startsDocument: true, spelling);
+            }
+        });
+
+        List<Notice> notices = [.. table.GatherFindings()];
+        skipped = options.Group.Total(skipped);
+        empty = options.Group.Total(empty);
+        int columns = table.ColumnNames.Count + pass.GatherLateKeys().Length;
+        if (skipped > 0) notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(skipped, "bad row")} of {table.Name}");
+        if (empty > 0) notices.Add(NoticeCode.UnusedRows, $"left out {Plural.Count(empty, "row")} of {table.Name} without a '{column}'");
+        if (columns > 1) notices.Add(NoticeCode.UnusedColumn, $"the model reads only the column '{column}' of {table.Name}");
+        return [.. notices];
+    }
+}
