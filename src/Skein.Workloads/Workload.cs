@@ -117,6 +117,9 @@ public sealed record Workload
     /// <summary>Implements <see cref="TaskData.EstimateMemory"/>, or adds the data to <see cref="EstimateMemory"/>.</summary>
     internal Func<MemoryUse, MemoryNeed?>? EstimateHostMemory { get; init; }
 
+    /// <summary>The sizes of a language model's splits, and its budget; null for other workloads, and before the data is read.</summary>
+    internal TrainingLength? Length { get; init; }
+
     /// <summary>Builds a large model with only its first blocks, to be timed, and returns the number of blocks left out; or null.</summary>
     internal Func<(nn.Module<Tensor, Tensor> Model, int OmittedBlocks)>? CreateExcerpt { get; init; }
 

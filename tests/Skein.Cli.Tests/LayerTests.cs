@@ -26,7 +26,7 @@ public sealed class LayerTests
         "Recovery",
         "Pretrained Recommending Tables",
         "Anomalies Images FineTuning+Texts Trees",
-        "Blending Detection Forecasting",
+        "Blending Detection Forecasting Pretraining",
         "Trained");
 
     [Fact]

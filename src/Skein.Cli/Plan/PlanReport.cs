@@ -7,7 +7,7 @@ namespace Skein.Cli.Plan;
 /// <summary>A plan as it is printed.</summary>
 internal sealed record PlanRow(
     string Mesh, int? Zero, string? Schedule, int? MicroBatches, long MemoryBytes, bool Fits, double BubbleFraction, long BytesPerStep,
-    double StepSeconds, double SamplesPerSecond, string Command);
+    double StepSeconds, double SamplesPerSecond, string Command, double? Seconds = null);
 
 /// <summary>A plan that is not possible, and the reason.</summary>
 internal sealed record ImpossibleRow(string Mesh, int? Zero, string Reason);
@@ -22,6 +22,9 @@ internal sealed record PlanReport(
 
     public AutoForecast? Auto { get; init; }
 
+    /// <inheritdoc cref="JobPlanner.Steps"/>
+    public long? Steps { get; init; }
+
     /// <summary>The command of the best plan; null if none fits.</summary>
     public string? Command { get; init; }
 
@@ -30,7 +33,7 @@ internal sealed record PlanReport(
         prediction.Plan.Schedule is null ? null : prediction.Plan.MicroBatches,
         (long)prediction.MemoryBytes, prediction.MemoryBytes <= options.MemoryBytes,
         prediction.BubbleFraction, (long)prediction.BytesPerStep,
-        prediction.StepSeconds, prediction.SamplesPerSecond, CommandOf(prediction, options));
+        prediction.StepSeconds, prediction.SamplesPerSecond, CommandOf(prediction, options), options.Planner.PredictSeconds(prediction));
 
     public void WriteForPeople(TextWriter writer, bool all)
     {
@@ -65,6 +68,7 @@ internal sealed record PlanReport(
         }
 
         if (Plans[0].Fits) writer.WriteLine($"best: {Plans[0].Command}");
+        if (Plans[0] is { Fits: true, Seconds: { } seconds }) writer.WriteLine($"time: about {FormatTime(seconds)} for {Steps:N0} steps");
         if (Auto is not null) writer.WriteLine($"ddp is bound by this network: {Auto}");
         if (Check is not { } check) return;
         double steps = check.PredictedStepSeconds / check.StepSeconds, bytes = (double)check.PredictedMemoryBytes / check.MemoryBytes;
@@ -73,6 +77,14 @@ internal sealed record PlanReport(
             $"step: predicted {check.PredictedStepSeconds:0.0000} s, measured {check.StepSeconds:0.0000} s ({steps:0.00} times)");
         writer.WriteLine($"memory: predicted {predicted}, measured {measured} ({bytes:0.00} times)");
     }
+
+    private static string FormatTime(double seconds) => TimeSpan.FromSeconds(Math.Min(seconds, 1e11)) switch
+    {
+        { TotalDays: >= 2 and var days } => $"{days:N1} days",
+        { TotalHours: >= 2 and var hours } => $"{hours:N1} hours",
+        { TotalMinutes: >= 2 and var minutes } => $"{minutes:N0} minutes",
+        _ => $"{seconds:N0} s",
+    };
 
     /// <summary>Returns the shell command that trains with a plan.</summary>
     private static string CommandOf(PlanPrediction prediction, PlanOptions options)

@@ -40,6 +40,12 @@ public static class Quantity
     internal static double? ParseTimeLimit(string text) =>
         Parse(text, [.. Durations, ("m", 60), ("h", 3600), ("", 1)], StringComparison.OrdinalIgnoreCase);
 
+    /// <summary>Parses a count in powers of 1000, such as <c>500K</c>, <c>20M</c>, <c>1.5B</c> or <c>4e8</c>.</summary>
+    internal static double? ParseCount(string text) =>
+        double.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out double bare)
+            ? bare
+            : Parse(text, [("K", 1e3), ("M", 1e6), ("B", 1e9), ("G", 1e9), ("T", 1e12)], StringComparison.OrdinalIgnoreCase);
+
     private static double? Parse(string text, (string Suffix, double Factor)[] units, StringComparison comparison)
     {
         ArgumentNullException.ThrowIfNull(text);

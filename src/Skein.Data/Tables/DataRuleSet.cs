@@ -128,6 +128,7 @@ internal sealed record DataRuleSet(int Version)
     public bool StreamsLargeImageSets => Since(5);
 
     // Language models
+    public bool PretrainsLlama => Since(6);
     public bool TrainsUnusedTokens => Since(2);
     public bool StreamsCorpora => Since(5);
     public bool ValidatesFineTunes => Since(5);

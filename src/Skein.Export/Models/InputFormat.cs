@@ -73,7 +73,7 @@ internal abstract class InputFormat
                     $"the model's {ModelFolder.DescriptionFile} does not state its input: use {nameof(OnnxExporter)} with an example"),
                 ExportedInput.Image => new ImageFormat(description),
                 ExportedInput.Text => new TextFormat(description, folder),
-                ExportedInput.Tokens => new TokenFormat(description),
+                ExportedInput.Tokens => new TokenFormat(description, folder),
                 ExportedInput.Tensor => new TensorFormat(description),
                 _ => throw new InvalidDataException(
                     "a fine-tuned language model is not exported to ONNX: pass --format huggingface or --format peft"),

@@ -1,12 +1,13 @@
 using Skein.Export.Graphs;
 using Skein.Workloads;
 using Skein.Workloads.Language;
+using Skein.Workloads.Pretraining;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
 
 /// <summary>A language model's token ids: int64 [batch, length], with any length up to the context.</summary>
-internal sealed class TokenFormat(ModelDescription description) : TensorFormat(description)
+internal sealed class TokenFormat(ModelDescription description, string? folder) : TensorFormat(description)
 {
     private const string LengthAxis = "length";
     private const int TracedLength = 16, ByteTokens = 256;
@@ -23,6 +24,8 @@ internal sealed class TokenFormat(ModelDescription description) : TensorFormat(d
 
     private long Context => Shape[0];
 
+    private int Vocabulary => Description.Preprocessing!.ContainsKey("vocabulary") ? Field<int>("vocabulary") : ByteTokens;
+
     public override Value Preprocess(GraphBuilder graph) =>
         graph.Input(Names[0], DataType.Int64, ModelGraph.BatchAxis, DynamicAxes.Count > 1 ? LengthAxis : Context);
 
@@ -36,7 +39,12 @@ internal sealed class TokenFormat(ModelDescription description) : TensorFormat(d
 
     public override Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {
-        if (split.Workload is { Language: not null } workload)
+        if (Description.PreprocessingKind != LanguageModel.PreprocessingKind)
+        {
+            bool hasData = split.Run.Data.Length > 0 && folder is not null;
+            split = split with { Workload = hasData ? PretrainingTask.OpenSplits(folder!, (int)Context, split.Run) : null };
+        }
+        else if (split.Workload is { Language: not null } workload)
         {
             string? text = split.Run.Data is [_, ..] data ? data : split.Run.Text;
             LanguageOptions options = LanguageModel.OptionsOf(Description) with { TextFile = text };
@@ -53,5 +61,5 @@ internal sealed class TokenFormat(ModelDescription description) : TensorFormat(d
             new Sidecar(Path.GetFileName(file), File.ReadAllBytes(file), "standard ONNX operators cannot tokenize text"));
 
     protected override Tensor RandomFeatures(int rows, Generator random) =>
-        (rand([rows, Context], generator: random) * ByteTokens).to(int64);
+        (rand([rows, Context], generator: random) * Vocabulary).to(int64);
 }

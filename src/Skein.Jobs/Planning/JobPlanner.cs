@@ -75,6 +75,20 @@ public sealed class JobPlanner
     /// <summary>Whether the memory follows from a pretrained model's configuration, for any precision, adapters and device.</summary>
     internal bool EstimatesMemory => options.Network?.EstimateMemory is not null;
 
+    /// <summary>The number of steps of a language model's fit on the user's data; null for other jobs.</summary>
+    public long? Steps => options.Network?.Length is { } length
+        ? Math.Min(options.CountPlannedSteps(length.EpochSamples), options.MaxSteps ?? long.MaxValue)
+        : null;
+
+    /// <summary>Returns the seconds that a plan takes for the <see cref="Steps"/> and the test loss; null if they are unknown.</summary>
+    public double? PredictSeconds(PlanPrediction prediction)
+    {
+        ArgumentNullException.ThrowIfNull(prediction);
+        // The test split is scored before and after training, and a forward pass costs a third of a step.
+        double? scoringSteps = 2.0 / 3 * options.Network?.Length?.TestSamples / options.BatchSize;
+        return (Steps + scoringSteps) * prediction.StepSeconds;
+    }
+
     /// <summary>
     /// Predicts the duration of the whole job on 1, 2, 4 and 8 machines like this one, on further powers of two below its number of
     /// workers, and on that number. It prepares the data twice, and trains for about ten seconds.
@@ -165,7 +179,7 @@ public sealed class JobPlanner
         ArgumentNullException.ThrowIfNull(prediction);
         using var directory = new TemporaryDirectory("skein-plan-");
         // Enough epochs for the steps, however few samples there are.
-        JobSpec trial = Apply(prediction.Plan) with { Epochs = steps, MaxSteps = steps, RunDirectory = directory.FullPath };
+        JobSpec trial = Apply(prediction.Plan) with { Epochs = steps, Tokens = null, MaxSteps = steps, RunDirectory = directory.FullPath };
         // So many epochs must not select another recipe than the planned one.
         bool usesMuon = options.Optimizer == OptimizerChoice.MuonName && prediction.Plan.Tensor == 1;
         if (usesMuon) trial = trial with { Optimizer = options.Optimizer };

@@ -37,7 +37,9 @@ internal static class JobResolver
         int worldSize = workers ?? Usage.Of(() => WorldSizeOf(spec));
         TrainOptions asked = Parse(spec, worldSize);
         if (DataRules.OfResumed(asked) is { } rules) asked = Parse(spec with { DataRules = rules }, worldSize);
-        return Complete(asked with { Resumed = ResumedRun.Find(asked) });
+        ResumedRun? resumed = ResumedRun.Find(asked);
+        if (ResolvedJob.FindBuiltInLanguageModel(asked, resumed) is { } model) asked = Parse(asked.Spec with { Model = model }, worldSize);
+        return Complete(asked with { Resumed = resumed });
     }
 
     /// <summary>
@@ -58,7 +60,7 @@ internal static class JobResolver
         StrategyKind strategy = StrategyTable.Find(spec.Strategy ?? (isAlone ? SingleTraining.Kind : DataParallelTraining.Kind).Name);
         StrategyTable.Check(spec, strategy);
         ResolvedJob.Check(spec);
-        spec = InheritedOptions.Apply(spec);
+        spec = InheritedOptions.Apply(PretrainedChoice.LocateTokenizer(spec));
         (LearningTask task, Workload? network, string model) = WorkloadChoice.Of(spec);
         ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);
         int processes = Math.Max(worldSize, elastic?.Most ?? 1);

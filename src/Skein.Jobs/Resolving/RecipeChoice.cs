@@ -13,7 +13,10 @@ internal static class RecipeChoice
 
     // With other values of these, a stored recipe is that of another problem.
     private static readonly string[] Problem =
-        ["--target", "--task", "--ignore", "--column", "--window", "--tokenizer", "--context", "--packing"];
+    [
+        "--target", "--task", "--ignore", "--column", "--window", "--tokenizer", "--context", "--packing", "--model-size", "--tokens",
+        "--vocabulary",
+    ];
 
     // Of these, it only matters whether they are set.
     private static readonly string[] Starts = ["--lora", "--init-from"];
@@ -33,7 +36,8 @@ internal static class RecipeChoice
         if (job.Workload.PreferredRecipe is not null) recipe.Record(Optimizer, optimizer);
         settings = settings with
         {
-            Epochs = recipe.Choose("epochs", settings.Epochs),
+            // Stored epochs would cut a budget short on a smaller corpus.
+            Epochs = job.Spec.Tokens is null ? recipe.Choose("epochs", settings.Epochs) : settings.Epochs,
             BatchSize = recipe.Choose("batch-size", settings.BatchSize),
             Optimizer = optimizer,
             LearningRate = rate.Choose("learning-rate", OptimizerChoice.LearningRateOf(optimizer, settings)),

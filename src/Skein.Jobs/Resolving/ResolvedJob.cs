@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Workloads.Language;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -55,6 +56,14 @@ internal static class ResolvedJob
         if (job.Workload.Models.Any(known => known.Name == stored)) model = stored!;
         job.Resolved.Record(ModelName, model);
         return model;
+    }
+
+    /// <summary>Returns the built-in GPT that a stored run took by default, if its command now means a new model; or null.</summary>
+    public static string? FindBuiltInLanguageModel(TrainOptions job, ResumedRun? resumed)
+    {
+        if (job is not { Spec.Model: null, HasOwnData: true, Network.Language: not null }) return null;
+        string? stored = ResolvedValues.Parse(resumed?.Values ?? job.Spec.Resolved).GetValueOrDefault(ModelName);
+        return LanguageModel.HasModel(stored) ? stored : null;
     }
 
     /// <summary>Opens the values that a task chooses for the job's model.</summary>

@@ -12,7 +12,7 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
     private const string Seed = "--seed", Resume = "--resume", TreeOption = "--tree-option", InitFrom = "--init-from";
 
     // Raising one of these extends a run.
-    private static readonly string[] Limits = ["--max-steps", "--epochs", "--trees", "--iterations"];
+    private static readonly string[] Limits = ["--max-steps", "--epochs", "--tokens", "--trees", "--iterations"];
 
     // Strategies and devices are left out, because a run may move to others.
     private static readonly string[] Settings =
@@ -20,6 +20,7 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
         "--optimizer", "--learning-rate", "--batch-size", "--weight-decay", "--max-gradient-norm", "--precision", "--evaluate-every", Seed,
         TreeOption, "--factors", "--confidence", "--regularization", "--augment", "--weight-column", "--metric", "--folds", "--refit",
         "--horizon", "--known-columns", "--window", "--image-size", "--tokenizer", "--context", "--packing",
+        "--model-size", "--vocabulary",
         .. JobOption.Of(HelpGroup.Schedule, HelpGroup.Lora, HelpGroup.Shrinking).Select(static option => option.Name),
     ];
 
@@ -27,6 +28,7 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
     private static readonly string[] Reading =
     [
         Seed, "--user-column", "--item-column", "--validation-metrics", "--set", "--tokenizer", "--context", "--packing",
+        "--model-size", "--vocabulary",
         .. from option in JobOption.Of(HelpGroup.Data, HelpGroup.TableFormat)
            where !option.IsPath && option.Name is not ("--data-rules" or "--threshold" or "--false-alarm-rate")
            select option.Name,
@@ -101,6 +103,7 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
     {
         "--max-steps" => index.Step > job.Spec.MaxSteps,
         "--epochs" => index.Position.Epoch + (index.Position.Step > 0 ? 1 : 0) > job.Spec.Epochs,
+        "--tokens" => index.Step > job.MaxSteps,
         "--trees" => index.Step > job.Spec.Trees,
         _ => index.Step > job.Spec.Iterations,
     };

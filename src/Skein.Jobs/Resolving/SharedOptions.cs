@@ -10,7 +10,7 @@ internal static class SharedOptions
     [
         "--optimizer", "--learning-rate", "--lr-schedule", "--warmup-steps", "--decay-steps", "--weight-decay", "--max-gradient-norm",
         "--lora-alpha", "--sparsity", "--trees", "--tree-option", "--factors", "--iterations", "--confidence", "--regularization",
-        "--fit-workers", "--balance",
+        "--fit-workers", "--balance", "--model-size", "--tokens", "--vocabulary",
     ];
 
     // A trainer compares these itself, but its error would end the workers that hold the state too.

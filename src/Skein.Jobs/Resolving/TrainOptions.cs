@@ -157,7 +157,7 @@ internal sealed record TrainOptions
     // A larger batch keeps the recipe's number of steps.
     private long? BudgetSteps => Spec is { Epochs: null, DecaySteps: null } && Recipe?.SampleBudget is { } samples
         ? Math.Max(1, samples / Math.Min(BatchSize, Recipe.Settings.BatchSize))
-        : null;
+        : Network?.Length?.CountBudgetSteps(BatchSize);
 
     /// <summary>Returns a network's steps on a training split of <paramref name="samples"/>, regardless of <c>--max-steps</c>.</summary>
     public long CountPlannedSteps(long samples) => Math.Min(Epochs * CountBatches(samples), BudgetSteps ?? long.MaxValue);

@@ -22,7 +22,7 @@ internal static class LanguageUsage
         : strategy.Gather([PeakFlops.Measure(device)]).Sum(static rank => rank[0]);
 
     /// <summary>Returns the mean number of tokens in a language model's training sample; null for another kind of model.</summary>
-    public static double? CountTokensPerSample(Workload? workload) => workload?.Language?.Context ?? workload?.TokensPerSample;
+    public static double? CountTokensPerSample(Workload? workload) => workload?.TokensPerSample ?? workload?.Language?.Context;
 
     /// <summary>Adds the fields of a language model, if the workload is one.</summary>
     public static TrainSummary Add(TrainSummary summary, Workload workload, double peak)

@@ -1,6 +1,7 @@
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Workloads;
+using Skein.Workloads.Language;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -17,10 +18,16 @@ internal static class PretrainedChoice
     public static string? PathOf(string? model, string? task = null)
     {
         if (model is null) return null;
-        if (!model.AsSpan().ContainsAny("./\\") && (!HoldsModel(model) || TaskRegistry.HasModel(model, task))) return null;
+        if (!model.AsSpan().ContainsAny("./\\") && (!DescribesModel(model) || TaskRegistry.HasModel(model, task))) return null;
         string path = Usage.Of(() => Absolute(LocalPath.Checked(model, "--model"))), ofRun = Path.Combine(path, ModelFolder.Name);
         return File.Exists(Path.Combine(ofRun, ModelFolder.DescriptionFile)) ? ofRun : path;
     }
+
+    /// <summary>Returns the job with an absolute path, if its <c>--tokenizer</c> is one.</summary>
+    public static JobSpec LocateTokenizer(JobSpec spec) =>
+        Path.Exists(spec.Tokenizer) && !TextTokenizer.Names.Contains(spec.Tokenizer)
+            ? spec with { Tokenizer = Absolute(spec.Tokenizer) }
+            : spec;
 
     /// <summary>Notes a folder of pretrained weights that has the name of the job's built-in model.</summary>
     public static void NoteUnusedFolder(JobSpec spec)
@@ -41,6 +48,9 @@ internal static class PretrainedChoice
     public static T Opening<T>(Func<T> open) => Usage.Refusing(
         static error => error is InvalidDataException or IOException or UnauthorizedAccessException or NotSupportedException,
         () => Usage.Of(open));
+
+    // A run of any kind has a config.json, as has a model without weights. Opening either one says why it cannot be fine-tuned.
+    private static bool DescribesModel(string folder) => HoldsModel(folder) || File.Exists(Path.Combine(folder, "config.json"));
 
     private static bool HoldsModel(string folder) => File.Exists(Path.Combine(folder, RunFiles.Job))
         ? File.Exists(Path.Combine(folder, ModelFolder.Name, "config.json"))

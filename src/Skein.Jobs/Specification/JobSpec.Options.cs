@@ -55,8 +55,8 @@ public sealed partial record JobSpec
     /// <summary>Model to use, from those the workload offers, or the path of pretrained weights to fine-tune.</summary>
     [JobOption(
         HelpGroup.Common, "--model", "NAME|PATH",
-        "Model: mlp, linear, trees or auto (a blend of them) for a table, one that the workload offers, a Hugging Face folder, or "
-        + "torchvision's ResNet weights [default: the first]", For = Strategies.All)]
+        "Model: mlp, linear, trees or auto (a blend of them) for a table, one that the workload offers, a Hugging Face folder, its "
+        + "config.json for random weights, or torchvision's ResNet weights [default: the first]", For = Strategies.All)]
     public string? Model { get; init; }
 
     /// <summary>Directory or bucket URL for results and logs.</summary>
@@ -157,8 +157,22 @@ public sealed partial record JobSpec
         IsPath = true)]
     public string? Text { get; init; }
 
-    /// <summary>Tokenizer: bytes or gpt2.</summary>
-    [JobOption(HelpGroup.Language, "--tokenizer", "T", "Tokenizer: bytes or gpt2 [default: set by the model]")]
+    /// <summary>The number of a new language model's parameters, such as <c>20M</c>. It is met within 25%.</summary>
+    [JobOption(HelpGroup.Language, "--model-size", "N", "Parameters of a new language model, such as 20M [default: suits the corpus]")]
+    public string? ModelSize { get; init; }
+
+    /// <summary>The number of tokens to pretrain on, such as <c>400M</c>. It replaces <see cref="Epochs"/>.</summary>
+    [JobOption(HelpGroup.Language, "--tokens", "N", "Tokens to pretrain on, such as 400M [default: one to four epochs]")]
+    public string? Tokens { get; init; }
+
+    /// <summary>The size of the tokenizer that is trained for a new language model, from 259 to 1,048,576.</summary>
+    [JobOption(
+        HelpGroup.Language, "--vocabulary", "N", "Size of the tokenizer that is trained on the corpus [default: suits the model]",
+        AtLeast = 259, AtMost = 1 << 20)]
+    public int? Vocabulary { get; init; }
+
+    /// <summary>Tokenizer: the path of a <c>tokenizer.json</c>, bytes or gpt2.</summary>
+    [JobOption(HelpGroup.Language, "--tokenizer", "T", "Tokenizer: a tokenizer.json, bytes or gpt2 [default: trained, or the model's]")]
     public string? Tokenizer { get; init; }
 
     /// <summary>Context length in tokens.</summary>

@@ -100,6 +100,7 @@ public sealed partial record JobSpec
     {
         bool readsS3 = DataChoice.UsesEndpoint(this) || BucketService.UsesEndpoint(ResumeFrom);
         JobSpec copy = this with { S3Endpoint = readsS3 ? S3Endpoint : null, Model = PretrainedChoice.PathOf(this) ?? Model };
+        copy = PretrainedChoice.LocateTokenizer(copy);
         foreach (JobOption option in JobOption.All)
         {
             if (!option.IsRecorded) option.SetValue(copy, null);

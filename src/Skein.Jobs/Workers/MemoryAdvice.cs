@@ -104,7 +104,7 @@ internal sealed class MemoryAdvice(TrainOptions job, Func<MemoryUse, double> est
         if (mayShard && job.StrategyKind == DataParallelTraining.Kind) yield return new("--strategy sharded", Shard);
         if (mayShard && job.StrategyKind.Accepts("--zero")) yield return new("--zero 3", Shard);
         foreach (Saving saving in ListAccumulations()) yield return saving;
-        if (asked.Lora is null && asked.Mesh[MeshShape.Tensor] == 1)
+        if (asked.Lora is null && job.Workload.Language is null && asked.Mesh[MeshShape.Tensor] == 1)
         {
             LoraOptions lora = job.Workload.ConfigureLora!(new() { Rank = 16 });
             yield return new($"--lora {lora.Rank}", use => use with { Lora = lora });

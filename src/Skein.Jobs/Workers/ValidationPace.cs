@@ -8,13 +8,17 @@ internal static class ValidationPace
     // Validating then takes a few percent of the time, since a forward pass costs a third of a step.
     private const int TrainedPerValidated = 10;
 
-    private const int MostPerEpoch = 10;
+    private const int MostPerEpoch = 10, FewestPerBudget = 4;
 
     /// <summary>Returns the settings with an interval, and with a patience that lasts the same epochs whatever that interval.</summary>
     public static Validation<TBatch> Apply<TBatch>(Validation<TBatch> validation, TrainOptions job, int trainingSamples)
     {
+        // A budget may end the run within its first epoch, and still needs a curve.
+        long? budget = job.Workload.Length?.Budget;
+        int fewest = budget < 2L * trainingSamples ? FewestPerBudget : 1;
+        trainingSamples = (int)Math.Min(trainingSamples, budget ?? long.MaxValue);
         int epochSteps = ((trainingSamples - 1) / job.BatchSize) + 1;
-        int perEpoch = Math.Clamp(trainingSamples / TrainedPerValidated / validation.Data.Count, 1, MostPerEpoch);
+        int perEpoch = Math.Clamp(trainingSamples / TrainedPerValidated / validation.Data.Count, fewest, MostPerEpoch);
         int? interval = job.Spec.EvaluateEvery ?? (perEpoch > 1 ? ((epochSteps - 1) / perEpoch) + 1 : null);
         long patientEpochs = (job.Defaults! with { Epochs = job.Epochs }).Patience();
         long patience = patientEpochs * Math.Max(1, epochSteps / (interval ?? epochSteps));

@@ -14,9 +14,11 @@ internal static class FineTunedModel
 {
     private const string BaseModel = "base_model", DataFormat = "data", Unchanged = "unchanged";
 
-    /// <summary>Returns the folder of the model that was fine-tuned; null for a model of another kind.</summary>
+    /// <summary>Returns the <see cref="PretrainedModel.Folder"/> that training started from; null for a model of another kind.</summary>
     public static string? BaseOf(ModelDescription description) =>
-        description.Architecture.Workload == FineTuningWorkload.Name ? description.Architecture.Options?[BaseModel]?.ToString() : null;
+        description.Architecture.Workload is FineTuningWorkload.Name or ModelTasks.LanguageModel
+            ? description.Architecture.Options?[BaseModel]?.ToString()
+            : null;
 
     /// <summary>Returns the format of the data that a language model was last trained on; null for a folder from elsewhere.</summary>
     public static string? ReadDataFormat(string folder) => ReadSetting(folder, DataFormat)?.ToString();
@@ -59,7 +61,7 @@ internal static class FineTunedModel
     private static JsonNode? ReadSetting(string folder, string name) =>
         File.Exists(Path.Combine(folder, ModelFolder.DescriptionFile)) ? ModelDescription.Read(folder).Preprocessing?[name] : null;
 
-    private static string TokenizerChecksum(PretrainedModel model) => model.SmallFiles.TryGetValue(TokenizerFile.Name, out byte[]? content)
+    public static string TokenizerChecksum(PretrainedModel model) => model.SmallFiles.TryGetValue(TokenizerFile.Name, out byte[]? content)
         ? Convert.ToHexStringLower(SHA256.HashData(content))
         : throw new FileNotFoundException($"{model.Folder} has no {TokenizerFile.Name}, which a classifier needs");
 

@@ -83,6 +83,19 @@ internal abstract class FineTuningTask : LearningTask
     protected static PretrainedModel Open(TaskOptions options) =>
         PretrainedModel.Open(Path.Exists(options.Pretrained) ? options.Pretrained : options.Model!);
 
+    protected static LanguageData DescribeData(TaskOptions options) => new(options.Data)
+    {
+        TestData = options.TestData,
+        ValidationSplit = options.ValidationSplit,
+        Seed = options.Seed,
+        GroupColumn = options.GroupColumn,
+        Table = options.Reading,
+        ChatTemplateFile = options.ChatTemplate,
+        IsPacked = options.Packing,
+        Initial = options.Initial,
+        Given = options.Given,
+    };
+
     protected static FineTuningOptions SettingsOf(TaskOptions options) => new()
     {
         Context = options.Context,

@@ -35,7 +35,14 @@ public static class FineTuningWorkload
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(data);
         if (model.Family == ModelFamily.Bert) throw new ArgumentException($"{model.Folder} holds BERT, not a causal language model");
-        options ??= new();
+        return ForSequences(model, data, options ?? new(), Fit);
+    }
+
+    /// <summary>Like <see cref="ForLanguageModel"/>, with the caller's function to fit the defaults to the data and attach it.</summary>
+    internal static Workload ForSequences(
+        PretrainedModel model, LanguageData data, FineTuningOptions options, Func<Workload, DataReport, TrainingData, Workload> fit)
+    {
+        model = model.ExtendContext(options.Context ?? options.UsualContext);
         int context = ContextOf(model, options), width = model.Config.Shape.Width;
         InitialAdapter? adapter = InitialAdapter.Of(data.Initial), continued = adapter?.Base == model.Folder ? adapter : null;
         // Wider models need smaller steps: 1e-5 for 7B parameters, or 2e-4 with adapters.
@@ -67,10 +74,15 @@ public static class FineTuningWorkload
             CorpusSplit[] indexed = prepared.Format == SequenceTokenizer.PlainText ? [] : splits;
             Workload fitted = outline with
             {
-                EstimateMemory = use => footprint.Estimate(use with { KeepsBest = validation is not null }),
+                EstimateMemory = use => footprint.Estimate(use with
+                {
+                    KeepsBest = validation is not null,
+                    Samples = Math.Min(use.Samples, training.Count),
+                }),
                 EstimateHostMemory = use => CorpusSplit.EstimateIndex(indexed, SequenceBytes, use),
                 CreateExcerpt = () => model.CreateExcerpt(model.Config.Shape),
                 TokensPerSample = training.MeanLength,
+                Length = new(training.Count, test.Count),
                 DescribeModel = _ => ChatSettings.AddTo(FineTunedModel.Describe(model, context, prepared.Format), prepared),
                 ConfigureLora = lora => outline.ConfigureLora!(lora with { TrainableTokens = [.. lora.TrainableTokens.Union(untrained)] }),
             };
@@ -91,7 +103,7 @@ public static class FineTuningWorkload
                 HeldOut = prepared.HeldOut,
                 UnseenTest = unseen,
             };
-            return Fit(fitted, new(lines, notices), loaded);
+            return fit(fitted, new(lines, notices), loaded);
         });
     }
 
@@ -176,7 +188,7 @@ public static class FineTuningWorkload
         string? startFormat = FineTunedModel.ReadDataFormat(start);
         // The user's template stays, since the data cannot be scored without it. Alpaca's goes with the weights that learned it.
         string? startTemplate = data.ChatTemplateFile is null ? ChatSettings.Read(start).Template : prepared.TemplateSource;
-        return new(answers.ListPrompts, answers.Answer, DescribeUnchanged);
+        return new(answers.ListPrompts, answers.Answer, DescribeUnchanged) { IsUntrained = model.IsUntrained };
 
         ModelDescription DescribeUnchanged(ModelDescription trained) =>
             ChatSettings.AddTo(FineTunedModel.MarkUnchanged(trained, startFormat), prepared with { TemplateSource = startTemplate });

@@ -41,20 +41,8 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
 
     public override Workload Check(TaskOptions options)
     {
-        var data = new LanguageData(options.Data)
-        {
-            TestData = options.TestData,
-            ValidationSplit = options.ValidationSplit,
-            Seed = options.Seed,
-            GroupColumn = options.GroupColumn,
-            Table = options.Reading,
-            ChatTemplateFile = options.ChatTemplate,
-            IsPacked = options.Packing,
-            Initial = options.Initial,
-            Given = options.Given,
-        };
         FineTuningOptions settings = SettingsOf(options);
         settings = settings with { Context = settings.Context ?? (int?)options.Initial?.Description.Input?.Shape[0] };
-        return FineTuningWorkload.ForLanguageModel(Open(options), data, settings);
+        return FineTuningWorkload.ForLanguageModel(Open(options), DescribeData(options), settings);
     }
 }

@@ -78,6 +78,8 @@ internal static class LanguageModel
         Input = new("int64", [options.Context!.Value]),
     };
 
+    internal static bool HasModel(string? name) => Array.Exists(Sizes, size => size.Name == name);
+
     internal static Gpt Build(GptConfiguration shape) =>
         CausalAttention.HasLargeProducts(shape.Context) ? OneDnnMatmul.Prefer(new Gpt(shape)) : new Gpt(shape);
 

@@ -9,7 +9,7 @@ internal sealed class LanguageModelTask : LearningTask
     private const string TokenizerFile = "tokenizer.tiktoken";
 
     public override TaskTraits Traits { get; } =
-        new(ModelTasks.LanguageModel, "a built-in language model learns to continue a text")
+        new(ModelTasks.LanguageModel, "a built-in language model has a fixed size, and learns to continue a text")
         {
             Goals = [ModelTasks.LanguageModel],
             Options = ["--tokenizer", "--context", .. TextWindows.Options],

@@ -65,6 +65,11 @@ internal sealed record ModelConfig(PretrainedFamily Family, GptConfiguration Sha
         return config with { Shape = config.Shape with { IsPretrained = true } };
     }
 
+    /// <summary>Returns the number of a language model's parameters, in which tied embeddings count once.</summary>
+    public long CountParameters() => Family.MapModules(Shape)
+        .Where(module => module.Stored != MappedModule.LanguageHead || !Shape.TiesEmbeddings)
+        .Sum(static module => module.Elements);
+
     /// <summary>Returns the names in <c>id2label</c> by class; empty if there are none.</summary>
     public static string[] LabelsOf(SettingsFile file) => file.Section("id2label") is not { } names ? [] :
     [

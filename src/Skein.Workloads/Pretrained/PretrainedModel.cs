@@ -1,4 +1,6 @@
 using System.Runtime.CompilerServices;
+using System.Text.Json;
+using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Training;
@@ -15,9 +17,13 @@ public sealed class PretrainedModel
 {
     internal const string ConfigFile = "config.json";
 
+    // A field of config.json, so that it also marks exports and fine-tunes.
+    private const string OriginField = "pretrained_by", OwnOrigin = "skein";
+
     private static readonly ConditionalWeakTable<nn.Module, PretrainedModel> Sources = [];
 
     private readonly SettingsFile file;
+    private readonly StoredWeights? weights;
     private readonly Lazy<Dictionary<string, byte[]>> smallFiles;
     private readonly Lazy<PretrainedTokenizer> tokenizer;
 
@@ -26,13 +32,28 @@ public sealed class PretrainedModel
         Folder = folder;
         file = SettingsFile.Read(Path.Combine(folder, ConfigFile));
         Config = ModelConfig.Of(file);
-        Weights = new StoredWeights(folder, Config);
+        weights = new StoredWeights(folder, Config);
         string[] names = Weights.Labels == 0 ? [] : ModelConfig.LabelsOf(file);
         Labels = names.Length == Weights.Labels ? names : [.. Enumerable.Range(0, Weights.Labels).Select(static id => $"LABEL_{id}")];
         tokenizer = new(() => new PretrainedTokenizer(folder, file, Vocabulary));
         smallFiles = new(() => PretrainedTokenizer.Files.Append(GenerationConfig.Name)
             .Where(name => File.Exists(Path.Combine(folder, name)))
             .ToDictionary(static name => name, name => BoundedFile.ReadAllBytes(Path.Combine(folder, name), TokenizerFile.SizeLimit)));
+    }
+
+    private PretrainedModel(string folder, JsonObject config, StoredWeights? weights, Dictionary<string, byte[]> files)
+    {
+        Folder = folder;
+        file = SettingsFile.Parse(folder, JsonSerializer.SerializeToUtf8Bytes(config));
+        Config = ModelConfig.Of(file);
+        Labels = [];
+        this.weights = weights;
+        smallFiles = new(files);
+        tokenizer = new(() => IsUntrained
+            ? new(Parse(TokenizerFile.Name), Parse(PretrainedTokenizer.ConfigFile), file, Vocabulary)
+            : new(folder, file, Vocabulary));
+
+        SettingsFile Parse(string name) => SettingsFile.Parse(name, files[name]);
     }
 
     /// <summary>The folder's absolute path.</summary>
@@ -67,7 +88,13 @@ public sealed class PretrainedModel
 
     internal SettingsFile ConfigJson => file;
 
-    internal StoredWeights Weights { get; }
+    internal StoredWeights Weights => weights ?? throw new InvalidOperationException($"{Folder} has no weights yet");
+
+    /// <summary>Whether its modules get random weights. It then exists only in memory, and <see cref="Folder"/> merely names it.</summary>
+    internal bool IsUntrained => weights is null;
+
+    /// <summary>Whether Skein has trained it, or the model that it was fine-tuned from, from random weights.</summary>
+    internal bool IsPretrainedBySkein => file[OriginField]?.ToString() == OwnOrigin;
 
     /// <summary>The files that a saved model copies, by name. They are read with the weights, since the folder may move later.</summary>
     internal IReadOnlyDictionary<string, byte[]> SmallFiles => smallFiles.Value;
@@ -186,6 +213,29 @@ public sealed class PretrainedModel
     public void SaveAdapter(string folder, nn.Module model, PretrainedSaveOptions? options = null) =>
         new AdapterWriter(this, new ModelWriter(this, model, options ?? new())).Write(folder);
 
+    /// <summary>Describes a language model that <see cref="IsUntrained"/>.</summary>
+    /// <param name="name">Names it in messages.</param>
+    /// <param name="config">The content of <c>config.json</c>, which it takes over.</param>
+    /// <param name="files">Its <see cref="SmallFiles"/>.</param>
+    internal static PretrainedModel CreateUntrained(string name, JsonObject config, Dictionary<string, byte[]> files)
+    {
+        config[OriginField] = OwnOrigin;
+        return new(name, config, weights: null, files);
+    }
+
+    /// <summary>
+    /// Returns the model with a context of at least so many tokens, if Skein has pretrained it with plain rotary positions; otherwise this
+    /// one. Pretraining uses short windows, and further training adapts the model to longer ones.
+    /// </summary>
+    internal PretrainedModel ExtendContext(int tokens)
+    {
+        bool hasPlainPositions = Config.Shape.Rotary is { } rotary && rotary == new RotaryScheme(rotary.Base);
+        if (tokens <= Context || !hasPlainPositions || !IsPretrainedBySkein || IsUntrained) return this;
+        JsonObject config = file.Fields.DeepClone().AsObject();
+        config["max_position_embeddings"] = tokens;
+        return new(Folder, config, weights, smallFiles.Value);
+    }
+
     /// <summary>Returns whether a path is a Hugging Face folder that no run of Skein has written.</summary>
     internal static bool IsFromElsewhere(string path) => IsFolder(path) && !File.Exists(Path.Combine(path, ModelFolder.DescriptionFile));
 
@@ -218,12 +268,14 @@ public sealed class PretrainedModel
 
     internal Gpt Create(GptConfiguration shape, bool deferWeights, WeightDtype dtype = WeightDtype.Float32)
     {
-        var model = new Gpt(shape with { WidensWeights = dtype == WeightDtype.AsStored });
+        Gpt model = IsUntrained
+            ? LanguageModel.Build(shape with { IsPretrained = false, ScalesInitialWeights = true, DefersWeights = deferWeights })
+            : new(shape with { WidensWeights = dtype == WeightDtype.AsStored });
         try
         {
             _ = SmallFiles;
             Sources.Add(model, this);
-            Weights.DeferInto(model, Modules(shape), keepDtype: dtype == WeightDtype.AsStored);
+            weights?.DeferInto(model, Modules(shape), keepDtype: dtype == WeightDtype.AsStored);
             if (dtype == WeightDtype.BFloat16) DeferredWeights.Cast(model, bfloat16);
             if (!deferWeights) DeferredWeights.Load(model);
             model.eval();

@@ -35,13 +35,19 @@ public sealed class PretrainedTokenizer : TextTokenizer
 
     /// <exception cref="InvalidDataException">The folder has no tokenizer, or a damaged one.</exception>
     internal PretrainedTokenizer(string folder, SettingsFile model, int modelVocabulary)
+        : this(TokenizerFile.Read(folder), SettingsFile.Read(Path.Combine(folder, ConfigFile)), model, modelVocabulary, folder)
     {
-        SettingsFile content = TokenizerFile.Read(folder), config = SettingsFile.Read(Path.Combine(folder, ConfigFile));
+    }
+
+    /// <summary>Takes the parsed files. Without a folder, there are no further special tokens and no chat template.</summary>
+    internal PretrainedTokenizer(SettingsFile content, SettingsFile config, SettingsFile model, int modelVocabulary, string? folder = null)
+    {
         Difference = TokenizerClass.Apply(content, config, model);
         (file, native) = TokenizerFile.Load(content);
         (this.modelVocabulary, opening) = (modelVocabulary, new(FindOpening));
-        SettingsFile special = SettingsFile.Read(Path.Combine(folder, SpecialTokensFile));
+        SettingsFile special = folder is null ? config : SettingsFile.Read(Path.Combine(folder, SpecialTokensFile));
         (BosToken, EosToken, PadToken) = (Find("bos_token"), Find("eos_token"), Find("pad_token"));
+        if (folder is null) return;
         ChatTemplate = ReadTemplate(Path.Combine(folder, TemplateFile)) ?? NamedTemplate(config, "default");
         ToolTemplate = config["chat_template"] is JsonArray && !File.Exists(Path.Combine(folder, TemplateFile))
             ? NamedTemplate(config, "tool_use")

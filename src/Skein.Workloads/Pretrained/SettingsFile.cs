@@ -17,10 +17,13 @@ internal sealed record SettingsFile(string Path, JsonObject Fields, string Prefi
 
     /// <summary>Reads a file of at most <paramref name="limit"/> bytes; a missing one has no fields.</summary>
     /// <exception cref="InvalidDataException">The file is too large, or not a JSON object.</exception>
-    public static SettingsFile Read(string path, int limit = BoundedFile.DefaultLimit)
+    public static SettingsFile Read(string path, int limit = BoundedFile.DefaultLimit) =>
+        File.Exists(path) ? Parse(path, BoundedFile.ReadAllBytes(path, limit)) : new(path, []);
+
+    /// <summary>Parses the content of a file, whose path only appears in messages.</summary>
+    /// <exception cref="InvalidDataException">It is not a JSON object.</exception>
+    public static SettingsFile Parse(string path, ReadOnlySpan<byte> json)
     {
-        if (!File.Exists(path)) return new(path, []);
-        ReadOnlySpan<byte> json = BoundedFile.ReadAllBytes(path, limit);
         if (json.StartsWith("version https://git-lfs"u8))
         {
             throw new InvalidDataException($"{path} is a Git LFS pointer; run 'git lfs pull' in its folder");

@@ -136,7 +136,7 @@ internal sealed class StoredWeights
             string? pickled = Directory.EnumerateFiles(folder, "pytorch_model*.bin").Select(Path.GetFileName).Min();
             throw new InvalidDataException(
                 pickled is null
-                    ? error.Message
+                    ? $"{error.Message}; to train from random weights, pass --model {Path.Combine(folder, PretrainedModel.ConfigFile)}"
                     : $"{folder} has its weights only as {pickled}, but Skein needs model.safetensors: download that file, or load the "
                         + "model with transformers and call save_pretrained",
                 error);

@@ -50,6 +50,14 @@ internal static class TokenizerClass
         static bool Flag(JsonObject step, string name) => step[name]?.ToString() == "true";
     }
 
+    /// <summary>Returns an entry of <c>added_tokens</c>.</summary>
+    public static JsonObject DescribeSpecialToken(string text, int id)
+    {
+        var token = new JsonObject { ["id"] = JsonNode.Parse($"{id}"), ["content"] = text };
+        foreach (string flag in TokenFlags) token[flag] = flag == "special";
+        return token;
+    }
+
     // AutoTokenizer distrusts the named class for some model types.
     private static string? ClassOf(string? type, string? named) => type switch
     {
@@ -113,11 +121,6 @@ internal static class TokenizerClass
             }
         }
 
-        void Add(string text, int id)
-        {
-            var token = new JsonObject { ["id"] = JsonNode.Parse($"{id}"), ["content"] = text };
-            foreach (string flag in TokenFlags) token[flag] = flag == "special";
-            added.Add(known[text] = token);
-        }
+        void Add(string text, int id) => added.Add(known[text] = DescribeSpecialToken(text, id));
     }
 }

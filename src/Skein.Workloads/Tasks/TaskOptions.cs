@@ -83,6 +83,9 @@ internal sealed record TaskOptions
     public string? Augment { get; init; }
     public string? Text { get; init; }
     public string? Tokenizer { get; init; }
+    public string? ModelSize { get; init; }
+    public string? Tokens { get; init; }
+    public int? Vocabulary { get; init; }
     public int? Context { get; init; }
     public string? ChatTemplate { get; init; }
     public bool Packing { get; init; }

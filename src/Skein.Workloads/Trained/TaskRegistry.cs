@@ -6,6 +6,7 @@ using Skein.Workloads.FineTuning;
 using Skein.Workloads.Forecasting;
 using Skein.Workloads.Images;
 using Skein.Workloads.Language;
+using Skein.Workloads.Pretraining;
 using Skein.Workloads.Recommending;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Trees;
@@ -27,6 +28,7 @@ internal static class TaskRegistry
         new ForecastTask(),
         new TreeTask(),
         new AutoTask(),
+        new PretrainingTask(),
         new LanguageModelTask(),
         new ImageClassificationTask(),
         new TextClassificationTask(),
@@ -48,7 +50,7 @@ internal static class TaskRegistry
     /// <summary>Returns whether a name is that of a built-in model. Without its <c>--task</c>, gpt2 can only mean a folder.</summary>
     public static bool HasModel(string model, string? goal) => model is ImageModels.Cnn or ImageModels.ResNet or AnomalyTask.Model
         || TableModels.Names.Contains(model) || All.Any(task => task.Traits.Learner?.Model == model)
-        || (goal == ModelTasks.LanguageModel && LanguageModel.Workload.Models.Any(known => known.Name == model));
+        || (goal == ModelTasks.LanguageModel && (model == PretrainingTask.Model || LanguageModel.HasModel(model)));
 
     /// <summary>The options that some task accepts.</summary>
     public static IEnumerable<string> Options => All.Reverse().SelectMany(static task => task.Traits.Options).Distinct();

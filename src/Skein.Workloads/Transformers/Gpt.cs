@@ -113,10 +113,17 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         }
         else
         {
-            nn.init.normal_(table.parameters().Single(), 0, shape.ScalesInitialWeights ? ScaledEmbeddingDeviation : InitialDeviation);
+            nn.init.normal_(table.parameters().Single(), 0, ChooseEmbeddingDeviation(shape));
         }
 
         return table;
+    }
+
+    private static double ChooseEmbeddingDeviation(GptConfiguration shape)
+    {
+        if (!shape.ScalesInitialWeights) return InitialDeviation;
+        // A tied table is also the head, whose logits must start small.
+        return shape.TiesEmbeddings ? ScaledEmbeddingDeviation / Math.Sqrt(shape.Width) : ScaledEmbeddingDeviation / shape.EmbeddingScale;
     }
 
     // One for each block. Blocks with the same scheme share their table.

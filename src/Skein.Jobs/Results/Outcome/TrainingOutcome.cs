@@ -40,10 +40,11 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
 
     private static Guessing? ScoreGuessing(TrainOptions job, TrainSummary run, TaskScore? score)
     {
+        if (job.Network?.Language is not null) return Guessing.Estimate(job.Data!.Splits!.Test);
         if (score is not null) return score.Evaluation is { } evaluation ? Guessing.Score(evaluation) : null;
         TrainingData splits = job.Data!.Splits!;
         bool hasClasses = run is { TestAccuracy: not null, Perplexity: null } && splits.Test is InMemoryDataset;
-        return hasClasses || job.Workload.Language is not null ? Guessing.Estimate(splits.Test) : null;
+        return hasClasses ? Guessing.Estimate(splits.Test) : null;
     }
 
     // Trees and blends stop when they cease to improve, so few steps excuse only a run that an option has ended.
@@ -79,7 +80,7 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
     private bool IsCutShort()
     {
         if (run.Steps < FewestSteps) return true;
-        bool hasGivenLength = job.Spec is not { MaxSteps: null, Epochs: null, PauseAt: null };
+        bool hasGivenLength = job.Spec is not { MaxSteps: null, Epochs: null, Tokens: null, PauseAt: null };
         return hasGivenLength && (run.Steps <= job.Defaults!.WarmupSteps || evidence.Curve.IsStillFalling);
     }
 

@@ -9,6 +9,7 @@ internal static class Comparability
 {
     private const string Rows = "decides which rows are held out", Tokens = "decides which tokens the loss is averaged over";
     private const string Tokenizer = $"has a tokenizer that {Tokens}";
+    private const string OfDefaults = "decides the defaults of --vocabulary and --context";
 
     private static readonly (string Effect, string[] Options)[] Questions =
     [
@@ -60,6 +61,12 @@ internal static class Comparability
             yield return ("--tokenizer", Tokens, language.Tokenizer);
             yield return ("--context", Tokens, language.Context);
             yield return ("--model", Tokenizer, language.Tokenizer);
+            yield return ("--vocabulary", Tokens, spec.Vocabulary);
+            bool followsSize = job.HasOwnData && spec is { Context: null } or { Tokenizer: null, Vocabulary: null };
+            if (!followsSize) yield break;
+            yield return ("--model", OfDefaults, job.Model);
+            yield return ("--model-size", OfDefaults, spec.ModelSize);
+            if (spec is { ModelSize: null, InitFrom: null }) yield return ("--tokens", OfDefaults, spec.Tokens);
             yield break;
         }
 

@@ -1,0 +1,104 @@
+using System.Numerics;
+using System.Text.Json.Nodes;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Pretrained;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Workloads.Pretraining;
+
+/// <summary>Chooses the tokenizer, the dimensions and the context length of a model that starts from random weights.</summary>
+/// <param name="job">The job.</param>
+/// <param name="request">Its parsed options.</param>
+/// <param name="notices">Receives the notes for the user.</param>
+internal sealed class NewModel(TaskOptions job, PretrainingRequest request, List<Notice> notices)
+{
+    private const double BytesPerToken = 4;
+
+    // The smallest default still has enough layers for a pipeline, and the largest fits into a laptop's memory.
+    private const long SmallestDefault = 500_000, LargestDefault = 20_000_000;
+
+    // A large given vocabulary must leave room for embeddings of a useful width.
+    private const int LeastParametersPerEntry = 100;
+
+    // A rarer token would hardly be learned.
+    private const int LeastBytesPerEntry = 200;
+
+    private const int SmallestVocabulary = 512, LargestVocabulary = 32_768, ShortCorpus = 1 << 20;
+
+    // Not the budget: a run that is resumed with more tokens keeps its model.
+    private readonly ResolvedGroup stored =
+        job.Resolved.Open("size", [$"{request.Parameters}", $"{job.Vocabulary}", $"{Path.GetFileName(job.Tokenizer)}"]);
+
+    /// <summary>Returns the model and the context length to train with. It creates no weights. Collective.</summary>
+    public (PretrainedModel Model, int Context) Create(LanguageData data, FineTuningOptions options)
+    {
+        var corpus = TokenizerTraining.Open(data, options);
+        long bytes = corpus.CountBytes();
+        ModelConfig? given = request.Config is null ? null : ModelConfig.Of(request.Config);
+        long parameters = given?.CountParameters() ?? request.Parameters ?? ChooseParameters(bytes);
+        int usualContext = stored.Choose("context", Math.Min(ChooseContext(parameters, bytes), given?.Shape.Context ?? int.MaxValue));
+        int context = job.Context ?? usualContext;
+
+        NewTokenizer tokenizer = job.Tokenizer is null or NewTokenizer.Bytes
+            ? NewTokenizer.Train(corpus, ChooseVocabulary(parameters, bytes))
+            : job.Group.Together(() => NewTokenizer.Read(job.Tokenizer, notices));
+        JsonObject config = request.Config?.Fields.DeepClone().AsObject() ?? ChooseSize(parameters, tokenizer).ToConfig(context);
+        config["vocab_size"] = CountEmbeddings(tokenizer);
+        config["bos_token_id"] = tokenizer.Start?.Id;
+        config["eos_token_id"] = tokenizer.End.Id;
+        config["pad_token_id"] = null;
+        var model = PretrainedModel.CreateUntrained(job.Pretrained ?? "the new model", config, tokenizer.ListFiles());
+        job.Group.CheckSame("the tokenizer", $"the checksum {FineTunedModel.TokenizerChecksum(model)}");
+        return (model, context);
+    }
+
+    // Attention then takes a small part of the time, and a short text still gives many steps.
+    private static int ChooseContext(long parameters, long bytes) => parameters switch
+    {
+        _ when bytes < ShortCorpus => 64,
+        < 5_000_000 => 128,
+        < 50_000_000 => 256,
+        _ => 1024,
+    };
+
+    private long ChooseParameters(long bytes)
+    {
+        double tokens = Math.Min(bytes / BytesPerToken, request.Tokens ?? long.MaxValue);
+        return Math.Clamp((long)(tokens / PretrainingRecipe.TokensPerParameter), SmallestDefault, LargestDefault);
+    }
+
+    private int ChooseVocabulary(long parameters, long bytes)
+    {
+        const int Fewest = TokenizerTraining.SmallestVocabulary;
+        if (job.Tokenizer == NewTokenizer.Bytes) return Fewest;
+        if (job.Vocabulary is { } given) return given;
+        if (request.Config?.Count("vocab_size") is { } declared) return Math.Max(declared, Fewest);
+
+        // Embeddings and head then hold about a third of the parameters.
+        double wanted = Math.Min(2 * Math.Sqrt(parameters), (double)bytes / LeastBytesPerEntry);
+        int powerOfTwo = 1 << BitOperations.Log2((uint)Math.Clamp(wanted, SmallestVocabulary, LargestVocabulary));
+        return stored.Choose("vocabulary", powerOfTwo);
+    }
+
+    private LlamaSize ChooseSize(long parameters, NewTokenizer tokenizer)
+    {
+        if (request.Parameters is null) parameters = Math.Max(parameters, (long)LeastParametersPerEntry * tokenizer.Vocabulary);
+        return LlamaSize.Fit(parameters, tokenizer.Vocabulary).Resolve(stored);
+    }
+
+    private int CountEmbeddings(NewTokenizer tokenizer)
+    {
+        int tokens = tokenizer.Vocabulary;
+        if (tokens < job.Vocabulary)
+        {
+            notices.Add(NoticeCode.ChangedVocabulary, $"--vocabulary is {job.Vocabulary:N0}, but the text yields only {tokens:N0} tokens");
+        }
+
+        if (request.Config?.Count("vocab_size") is not { } declared) return tokens;
+        // Published configurations pad their embeddings.
+        if (declared == tokens || (declared > tokens && job.Vocabulary is null)) return declared;
+        notices.Add(NoticeCode.ChangedVocabulary,
+            $"{job.Model} has a 'vocab_size' of {declared:N0}, which is changed to the tokenizer's {tokens:N0}");
+        return tokens;
+    }
+}
