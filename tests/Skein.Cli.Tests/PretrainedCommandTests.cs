@@ -56,7 +56,11 @@ public sealed class PretrainedCommandTests : IDisposable
 
     [Theory]
     [InlineData("…has no LoRA adapters…", "--format", "peft")]
-    [InlineData("unknown format 'gguf'…", "--format", "gguf")]
+    [InlineData("unknown format 'mlx'…", "--format", "mlx")]
+    [InlineData("…ends in .gguf…", "--format", "gguf")]
+    [InlineData("…exclude each other…", "--format", "gguf", "--dtype", "fp16", "--quantize", "int8")]
+    [InlineData("…no --quantize int8-dynamic…", "--format", "gguf", "--quantize", "int8-dynamic")]
+    [InlineData("--prune applies to ONNX…", "--format", "gguf", "--prune", "0.5")]
     [InlineData("--quantize applies to ONNX…", "--format", "huggingface", "--quantize", "int8")]
     [InlineData("--dtype needs --format huggingface…", "--dtype", "bf16")]
     public async Task Refused_export_writes_nothing(string message, params string[] options)
@@ -64,6 +68,21 @@ public sealed class PretrainedCommandTests : IDisposable
         await InProcess.RefusesAsync(message, ["export", Model("llama2"), "--output", $"{scratch}/output", .. options]);
 
         Assert.Empty(Directory.GetFileSystemEntries(scratch));
+    }
+
+    [Theory]
+    [InlineData(GgufDtype.Float32)]
+    [InlineData(GgufDtype.BFloat16, "--dtype", "bf16")]
+    [InlineData(GgufDtype.Int8, "--quantize", "int8")]
+    public async Task Gguf_export_equals_that_of_the_library(GgufDtype dtype, params string[] options)
+    {
+        string expected = $"{scratch}/library.gguf", output = $"{scratch}/command.gguf";
+        GgufExporter.Export(PretrainedModel.Open(Model("qwen3")), expected, dtype, TestContext.Current.CancellationToken);
+
+        JsonElement result = await JsonAsync(["export", Model("qwen3"), "--format", "gguf", "--output", output, .. options]);
+
+        Assert.Equal(File.ReadAllBytes(expected), File.ReadAllBytes(output));
+        Assert.Equal(new FileInfo(output).Length, result.GetProperty("bytes").GetInt64());
     }
 
     [Fact]

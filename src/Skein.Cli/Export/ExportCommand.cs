@@ -8,27 +8,28 @@ using Skein.Edge;
 using Skein.Export;
 using Skein.Jobs.RemoteRuns;
 using Skein.Workloads;
+using Skein.Workloads.Pretrained;
 
 namespace Skein.Cli.Export;
 
-/// <summary><c>skein export</c>: writes a trained model as one verified ONNX file, or through <see cref="FolderExport"/>.</summary>
+/// <summary><c>skein export</c>: writes a trained model as one verified ONNX file, or in another format.</summary>
 internal static class ExportCommand
 {
     private const int MostListedInputs = 12;
     private const string Onnx = "onnx";
 
-    private static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(10);
+    public static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(10);
 
     private static readonly Argument<string> Model =
         new("MODEL") { Description = "Run directory or model folder; may be on s3:// or az://" };
     private static readonly Option<string> Output =
-        new("--output") { HelpName = "FILE", Description = "The .onnx file to write, or the folder of another --format", Required = true };
+        new("--output") { HelpName = "FILE", Description = "The .onnx or .gguf file, or the folder of another --format", Required = true };
     private static readonly Option<string?> Format = NewOption.Text(
-        "--format", "NAME", "onnx; or, for a fine-tuned model, huggingface (merged) or peft (the LoRA adapter) [default: onnx]");
+        "--format", "NAME", "onnx, huggingface (merged weights), peft (the LoRA adapter) or gguf (for llama.cpp) [default: onnx]");
     private static readonly Option<string?> CalibrationData = NewOption.Text(
         "--calibration-data", "DATA", "Data on which to calibrate, verify and measure the export [default: the run's own data]");
     private static readonly Option<string?> Quantize = NewOption.Text(
-        "--quantize", "FORMAT", "Make the file smaller: int8, int8-dynamic (needs no calibration) or fp16");
+        "--quantize", "FORMAT", "Make the file smaller: int8, int8-dynamic (needs no calibration) or fp16; for gguf, int8 (Q8_0)");
     private static readonly Option<double> Prune = NewOption.Number<double>(
         "--prune", "FRACTION", "Remove this share of the channels and neurons, then fine-tune");
     private static readonly Option<int?> FineTuneSteps = NewOption.Number<int?>(
@@ -42,7 +43,7 @@ internal static class ExportCommand
     };
 
     public static Command Create() => NewCommand.Of(
-        "export", "Write a trained model as one ONNX file, a Hugging Face folder or a peft adapter",
+        "export", "Write a trained model as an ONNX or GGUF file, a Hugging Face folder or a peft adapter",
         [
             Model, Output, Format, FolderExport.Dtype, Quantize, Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold,
             PredictCommands.MaxBoxes, CheckpointPlace.Endpoint,
@@ -52,19 +53,11 @@ internal static class ExportCommand
     private static async Task<int> RunAsync(ParseResult parsed)
     {
         (string model, string output) = (RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)), parsed.GetRequiredValue(Output));
-        string kind = Usage.OneOf("format", parsed.GetValue(Format) ?? Onnx, [Onnx, FolderExport.HuggingFace, FolderExport.Peft]);
-        if (kind != FolderExport.HuggingFace && parsed.IsWritten(FolderExport.Dtype))
-        {
-            throw new UsageException($"--dtype needs --format {FolderExport.HuggingFace}");
-        }
-
-        if (kind != Onnx)
-        {
-            Option[] ofOnnx = [Quantize, Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold, PredictCommands.MaxBoxes];
-            return Array.Find(ofOnnx, parsed.IsWritten) is { } other
-                ? throw new UsageException($"{other.Name} applies to ONNX files only, not to --format {kind}")
-                : await FolderExport.RunAsync(parsed, model, output, kind);
-        }
+        string[] kinds = [Onnx, FolderExport.HuggingFace, FolderExport.Peft, GgufExport.Format];
+        string kind = Usage.OneOf("format", parsed.GetValue(Format) ?? Onnx, kinds);
+        CheckOptions(parsed, kind);
+        if (kind == GgufExport.Format) return await GgufExport.RunAsync(parsed, model, output, parsed.GetValue(Quantize));
+        if (kind != Onnx) return await FolderExport.RunAsync(parsed, model, output, kind);
 
         Quantization format = parsed.GetValue(Quantize) is { } name ? Formats[Usage.OneOf("quantization", name, Formats.Keys)] : default;
         (double prune, int? steps) = (parsed.GetValue(Prune), parsed.GetValue(FineTuneSteps));
@@ -90,6 +83,30 @@ internal static class ExportCommand
 
         foreach (string notice in result.Notices) NoticeLog.Raise(NoticeCode.Export, RunUrl.Show(notice));
         return parsed.Print(ToJson(result), ToText(result));
+    }
+
+    private static void CheckOptions(ParseResult parsed, string kind)
+    {
+        if (kind == Onnx && GgufExporter.IsGguf(parsed.GetRequiredValue(Output)))
+        {
+            throw new UsageException($"an output that ends in .gguf needs --format {GgufExport.Format}");
+        }
+
+        if (kind is not (FolderExport.HuggingFace or GgufExport.Format) && parsed.IsWritten(FolderExport.Dtype))
+        {
+            throw new UsageException($"--dtype needs --format {FolderExport.HuggingFace} or {GgufExport.Format}");
+        }
+
+        if (kind is not (Onnx or GgufExport.Format) && parsed.IsWritten(Quantize))
+        {
+            throw new UsageException($"--quantize applies to ONNX and GGUF files only, not to --format {kind}");
+        }
+
+        Option[] ofOnnx = [Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold, PredictCommands.MaxBoxes];
+        if (kind != Onnx && Array.Find(ofOnnx, parsed.IsWritten) is { } other)
+        {
+            throw new UsageException($"{other.Name} applies to ONNX files only, not to --format {kind}");
+        }
     }
 
     private static object ToJson(ModelExportResult result) => new

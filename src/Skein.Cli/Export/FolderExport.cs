@@ -13,7 +13,7 @@ internal static class FolderExport
     public const string HuggingFace = "huggingface", Peft = "peft";
 
     public static readonly Option<string?> Dtype = NewOption.Text(
-        "--dtype", "TYPE", "Weights of --format huggingface: fp32, or the smaller bf16 or fp16, which change the logits [default: fp32]");
+        "--dtype", "TYPE", "Weights of huggingface or gguf: fp32, or the smaller bf16 or fp16, which change the logits [default: fp32]");
 
     private static readonly Dictionary<string, ScalarType> Dtypes = new()
     {
@@ -22,12 +22,14 @@ internal static class FolderExport
         ["fp16"] = ScalarType.Float16,
     };
 
+    public static PretrainedModel FindModel(string path, string format) => PretrainedModel.Find(path) ?? throw new UsageException(
+        $"{path} holds a model of '{ModelFolder.Describe(path).Architecture.Workload}', but --format {format} needs one that was "
+        + "fine-tuned from a Hugging Face folder or pretrained with --model-size: export it as ONNX instead");
+
     public static async Task<int> RunAsync(ParseResult parsed, string path, string output, string format)
     {
         string dtype = Usage.OneOf("dtype", parsed.GetValue(Dtype) ?? "fp32", Dtypes.Keys);
-        PretrainedModel model = PretrainedModel.Find(path) ?? throw new UsageException(
-            $"{path} holds a model of '{ModelFolder.Describe(path).Architecture.Workload}', but --format {format} needs one that was "
-            + "fine-tuned from a Hugging Face folder: export it as ONNX instead");
+        PretrainedModel model = FindModel(path, format);
         try
         {
             model.CheckOutput(output);

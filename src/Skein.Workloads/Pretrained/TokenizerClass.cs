@@ -10,7 +10,7 @@ internal static class TokenizerClass
 {
     private const string Space = "\u2581";
 
-    private const string QwenWords =
+    public const string QwenWords =
         @"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
 
     private static readonly string[] TokenFlags = ["single_word", "lstrip", "rstrip", "normalized", "special"];
@@ -72,7 +72,8 @@ internal static class TokenizerClass
         _ => null,
     };
 
-    private static IEnumerable<JsonObject> Steps(JsonNode? node) => node is not JsonObject step ? []
+    /// <summary>Lists the steps of a normalizer or pre-tokenizer, without the sequences around them.</summary>
+    public static IEnumerable<JsonObject> Steps(JsonNode? node) => node is not JsonObject step ? []
         : (step["normalizers"] ?? step["pretokenizers"]) is JsonArray inner ? inner.SelectMany(Steps)
         : [step];
 
