@@ -21,10 +21,10 @@ internal static class TextInput
             head = Peek(ref stream);
         }
 
-        if (HasOtherCompression(head))
+        if (NameOtherCompression(head) is { } format)
         {
             stream.Dispose();
-            throw new InvalidDataException($"{name} is compressed with Zstandard, xz or bzip2; decompress it, or use gzip");
+            throw new InvalidDataException($"{name} is compressed with {format}; decompress it, or use gzip");
         }
 
         Encoding? encoding = encodingName is not null ? Named(encodingName) : head switch
@@ -38,10 +38,27 @@ internal static class TextInput
     }
 
     /// <summary>Returns whether the first four bytes are those of a compressed file, which <see cref="Open"/> expands or refuses.</summary>
-    public static bool IsCompressed(ReadOnlySpan<byte> head) => head is [0x1F, 0x8B, ..] || HasOtherCompression(head);
+    public static bool IsCompressed(ReadOnlySpan<byte> head) => head is [0x1F, 0x8B, ..] || NameOtherCompression(head) is not null;
 
-    private static bool HasOtherCompression(ReadOnlySpan<byte> head) =>
-        head is [0x28, 0xB5, 0x2F, 0xFD] or [0xFD, 0x37, 0x7A, 0x58] or [0x42, 0x5A, 0x68, >= 0x31 and <= 0x39];
+    public static bool IsBzip2(ReadOnlySpan<byte> head) => head is [0x42, 0x5A, 0x68, >= 0x31 and <= 0x39, ..];
+
+    // pzstd starts with a skippable frame.
+    public static bool IsZstandard(ReadOnlySpan<byte> head) =>
+        head is [0x28, 0xB5, 0x2F, 0xFD, ..] or [>= 0x50 and <= 0x5F, 0x2A, 0x4D, 0x18, ..];
+
+    /// <exception cref="InvalidDataException">So few compressed bytes have given more content than real data does.</exception>
+    public static void CheckExpansion(string name, long compressed, long expanded)
+    {
+        if (expanded <= FreeBytes || expanded <= MaxRatio * compressed) return;
+        throw new InvalidDataException($"{name} expands over {MaxRatio} times, which is the limit; decompress it if it is a table");
+    }
+
+    private static string? NameOtherCompression(ReadOnlySpan<byte> head)
+    {
+        if (IsBzip2(head)) return "bzip2";
+        if (IsZstandard(head)) return "Zstandard";
+        return head is [0xFD, 0x37, 0x7A, 0x58, ..] ? "xz" : null;
+    }
 
     private static Encoding Named(string name) =>
         TextBlocks.FindEncoding(name) ?? throw new ArgumentException($"'{name}' is not the name of an encoding");
@@ -85,11 +102,8 @@ internal static class TextInput
                 throw new InvalidDataException($"{name} is a truncated or damaged gzip file; copy or compress it again");
             }
 
-            if ((total += held) > FreeBytes && total > MaxRatio * input.Position)
-            {
-                throw new InvalidDataException($"{name} expands over {MaxRatio} times, which is the limit; decompress it if it is a table");
-            }
-
+            total += held;
+            CheckExpansion(name, input.Position, total);
             yield return buffer.AsMemory(0, held - EndMark.Length);
             if (held < buffer.Length) yield break;
             buffer.AsSpan(held - EndMark.Length).CopyTo(buffer);

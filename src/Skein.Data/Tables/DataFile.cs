@@ -31,7 +31,11 @@ internal static partial class LocalFiles
     // The system keeps these at the root of a volume, and only an administrator may open them.
     private static readonly string[] SystemFolders = ["lost+found", "System Volume Information", "$RECYCLE.BIN"];
 
-    public static IReadOnlyList<DataFile> Find(string path, List<Notice> notices)
+    /// <summary>Lists a table's files, and adds a note about any others.</summary>
+    /// <param name="path">A file, folder, pattern or URL.</param>
+    /// <param name="notices">Receives the notes.</param>
+    /// <param name="mixesCodecs">Whether Zstandard and bzip2 files count beside other tables too. Stored runs ignored them there.</param>
+    public static IReadOnlyList<DataFile> Find(string path, List<Notice> notices, bool mixesCodecs = false)
     {
         var listing = new FileListing(path) { IsPinned = true };
         if (LakeTables.Find(listing, notices) is { } live) return live;
@@ -42,6 +46,9 @@ internal static partial class LocalFiles
         HashSet<string> parquet = [.. names.Where(static name => FileFormats.ExtensionOf(name) is "" or ['.', 'c', '0', _, _])
             .GroupBy(static name => PartName().IsMatch(Path.GetFileName(name)) ? "" : name)
             .Where(parts => parts.Select(listing.IsParquet).OfType<bool>().FirstOrDefault()).SelectMany(static parts => parts)];
+
+        bool hasPlainTables = parquet.Count > 0 || names.Any(static name => FileFormats.Likelihood(name) == 2);
+        ContentNames? contents = mixesCodecs || !hasPlainTables ? new(listing) : null;
 
         // Beside real tables, .txt and .json files are notes and metadata.
         int best = names.Select(Likelihood).Append(listing.Root == listing.Path ? 1 : 0).Max();
@@ -60,7 +67,7 @@ internal static partial class LocalFiles
 
         return [.. isTable[true].Select(listing.Describe)];
 
-        int Likelihood(string name) => parquet.Contains(name) ? 2 : FileFormats.Likelihood(name);
+        int Likelihood(string name) => parquet.Contains(name) ? 2 : FileFormats.Likelihood(contents?.Translate(name) ?? name);
     }
 
     /// <summary>

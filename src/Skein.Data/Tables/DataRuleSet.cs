@@ -53,6 +53,9 @@ internal sealed record DataRuleSet(int Version)
     // The split of images and texts. The earlier draws are in the Compatibility folders.
     public bool SharesHoldOut => Since(6);
 
+    // A corpus includes its Zstandard, bzip2 and WikiExtractor files, whose markup is not learned.
+    public bool UnpacksCorpora => Since(6);
+
     // The split of a table
     public bool KeepsDuplicatesTogether => Since(2);
     public bool DividesLargeTables => Since(3);

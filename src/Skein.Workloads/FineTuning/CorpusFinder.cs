@@ -29,7 +29,7 @@ internal sealed class CorpusFinder(LanguageData data, FineTuningOptions options)
     // It accepts every file that a built-in model does.
     private CorpusFiles FindForPretraining(string path, List<Notice> notices)
     {
-        CorpusFiles files = CorpusFiles.Find(path, static name => !CorpusFiles.HasTableExtension(name), Group);
+        CorpusFiles files = CorpusFiles.Find(path, static name => !CorpusFiles.HasTableExtension(name), Group, options.Rules);
         if (files.IsText || !files.CouldBeText(options.Corpus)) return files;
         if (HasDocuments(files) || StartsWithExamples(path)) return files;
         notices.Add(NoticeCode.UnusedContent,
@@ -40,7 +40,7 @@ internal sealed class CorpusFinder(LanguageData data, FineTuningOptions options)
     // Earlier releases read everything but one plain file as a table, also a folder of CSV files that end in .txt.
     private CorpusFiles FindForFineTuning(string path, List<Notice> notices)
     {
-        CorpusFiles files = CorpusFiles.Find(path, IsNameOfText, Group);
+        CorpusFiles files = CorpusFiles.Find(path, IsNameOfText, Group, options.Rules);
         if (!files.IsText || files.IsPlainFile) return files;
         if (!StartsWithExamples(path)) return files;
         if (!options.Rules.StreamsCorpora) return Group.Together(() => CorpusFiles.OfTable(path));

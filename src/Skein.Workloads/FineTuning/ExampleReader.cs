@@ -107,6 +107,10 @@ internal sealed partial class ExampleReader
                     {
                         findings.Add(NoticeCode.UnusedRows, $"'{mark}' marks the row as unwanted, so it is left out");
                     }
+                    else if (Format == Documents && Use(Text) is null)
+                    {
+                        findings.Add(NoticeCode.UnusedRows, $"'{Text}' is empty, so the row is left out");
+                    }
                     else take(Parse(Use));
                 }
                 catch (FormatException error)

@@ -37,6 +37,8 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
 
     private TokenSpelling Spelling => field ??= new(tokenizer);
 
+    private DataRuleSet Rules => job.Data.Length > 0 ? job.Rules : DataRuleSet.OfNamedWorkloads;
+
     private int Context => language.Context!.Value;
 
     /// <summary>Returns a language workload that trains on the cached tokens of its text. Collective.</summary>
@@ -88,7 +90,8 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
 
     private CorpusFiles FindFiles() => language.TextFile is { } path ? Find(path) : CorpusFiles.Bible;
 
-    private CorpusFiles Find(string path) => CorpusFiles.Find(path, static name => !CorpusFiles.HasTableExtension(name), options.Group);
+    private CorpusFiles Find(string path) =>
+        CorpusFiles.Find(path, static name => !CorpusFiles.HasTableExtension(name), options.Group, Rules);
 
     // Earlier releases learned a table's file with its markup. A named workload records no data rules, so its checkpoint has to tell.
     private bool WasReadAsText(CorpusFiles files)
@@ -166,7 +169,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         Share = job.ValidationSplit,
         Seed = job.Seed,
         IsCorpus = true,
-        Rules = job.Data.Length > 0 ? job.Rules : DataRuleSet.OfNamedWorkloads,
+        Rules = Rules,
     };
 
     private TextSides Split(PlainText text, CorpusSources sources, SplitRequest request)

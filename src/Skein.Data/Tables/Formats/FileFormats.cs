@@ -7,6 +7,10 @@ internal static class FileFormats
     public static string ExtensionOf(string path) =>
         Path.GetExtension(path.EndsWith(".gz", StringComparison.OrdinalIgnoreCase) ? path[..^3] : path).ToLowerInvariant();
 
+    /// <summary>Returns a name without the extension of Zstandard or bzip2.</summary>
+    public static string RemoveCodec(string path) =>
+        Path.GetExtension(path).ToLowerInvariant() is ".zst" or ".zstd" or ".bz2" ? path[..path.LastIndexOf('.')] : path;
+
     /// <summary>2 for the name of a table, 1 for what may be one, and 0 for other files.</summary>
     public static int Likelihood(string path) => ExtensionOf(path) switch
     {
@@ -20,6 +24,7 @@ internal static class FileFormats
     /// <summary>Whether a file has no content, even once decompressed. Spark writes such files for partitions without rows.</summary>
     public static bool IsEmpty(DataFile file)
     {
+        if (file.Length <= 300 && RemoveCodec(file.Name) != file.Name) return ReadStart(file) == "";
         if (file.Length is < 20 or > 300 || !file.Name.EndsWith(".gz", StringComparison.OrdinalIgnoreCase)) return file.Length == 0;
         using var blocks = new Csv.TextBlocks(file.Open(), file.Name, null);
         return !blocks.MoveNext();
@@ -28,6 +33,7 @@ internal static class FileFormats
     public static FileReader Open(DataFile file, TableOptions options)
     {
         byte[] head = HeadOf(file);
+        file = DecompressedStream.Wrap(file, head);
         bool typesPartitions = options.Trained?.TypedPartitions ?? options.TypesPartitionValues;
         LakeFile? lake = file.Lake is null ? null : file.Lake with { TypesPartitionValues = typesPartitions };
         FileReader reader = (head, ExtensionOf(file.Name)) switch
@@ -38,21 +44,41 @@ internal static class FileFormats
             ([0xFF, 0xFF, 0xFF, 0xFF, ..], _) or (_, ".arrow" or ".arrows" or ".feather" or ".ipc") =>
                 new ArrowFile(file, options, isStream: true),
             ([0x50, 0x4B, 3, 4, ..] or [0xD0, 0xCF, 0x11, 0xE0, ..], _) or (_, ".xlsx") => new ExcelFile(file, options),
-            ([0x7B, 0x22, ..], _) or (_, ".jsonl" or ".ndjson" or ".json") => new JsonLinesFile(file, WithTrainedEncoding(file, options)),
-            _ => new CsvFile(file, WithTrainedEncoding(file, options)),
+            _ => OpenText(file, head, WithTrainedEncoding(file, options)),
         };
         if (reader is CsvFile || options is { Quote: null, Escape: null }) return reader;
         throw new InvalidDataException($"{file.Name} is not a CSV or TSV file: remove {(options.Quote is null ? "--escape" : "--quote")}");
     }
 
-    private static bool IsParquet(byte[] head) => head is [0x50, 0x41, 0x52, 0x31, < 0x20, ..];
+    /// <summary>Returns the first characters of a text file, after any decompression.</summary>
+    /// <exception cref="InvalidDataException">The file's compression is damaged or unsupported.</exception>
+    public static string ReadStart(DataFile file)
+    {
+        using Stream stored = DecompressedStream.Wrap(file).Open();
+        using var reader = new StreamReader(Csv.TextInput.Open(stored, file.Name, null));
+        var start = new char[256];
+        return new(start, 0, reader.ReadBlock(start));
+    }
 
-    private static byte[] HeadOf(DataFile file)
+    public static byte[] HeadOf(DataFile file)
     {
         var head = new byte[8];
         using Stream stream = file.Open();
         stream.ReadAtLeast(head, head.Length, throwOnEndOfStream: false);
         return head;
+    }
+
+    private static bool IsParquet(byte[] head) => head is [0x50, 0x41, 0x52, 0x31, < 0x20, ..];
+
+    private static FileReader OpenText(DataFile file, byte[] head, TableOptions options)
+    {
+        string name = RemoveCodec(file.Name);
+        if (head is [0x7B, 0x22, ..] || ExtensionOf(name) is ".jsonl" or ".ndjson" or ".json") return new JsonLinesFile(file, options);
+        if (ExtensionOf(name) is ".csv" or ".tsv") return new CsvFile(file, options);
+        if (Likelihood(name) == 2) throw new InvalidDataException($"{file.Name} cannot be read while it is compressed; decompress it");
+        string start = ReadStart(file);
+        if (WikiExtractorFile.IsStart(start)) return new WikiExtractorFile(file, options);
+        return start is ['{', '"', ..] ? new JsonLinesFile(file, options) : new CsvFile(file, options);
     }
 
     // The encoding of a model's training data applies to a file that is not Unicode.

@@ -49,7 +49,7 @@ internal sealed class JsonLinesFile : FileReader
     /// <summary>Returns the keys of a file's first batch.</summary>
     public static string[] SampleKeys(DataFile file, TableOptions options)
     {
-        var reader = new JsonLinesFile(file, options with { IsDivided = true });
+        var reader = new JsonLinesFile(DecompressedStream.Wrap(file), options with { IsDivided = true });
         reader.FindKeys(reader.Read([], RowRange.All).Take(1));
         return reader.keys.Freeze();
     }
@@ -63,6 +63,7 @@ internal sealed class JsonLinesFile : FileReader
     public static JsonLinesFile? OpenUnsurveyed(
         DataFile file, ByteRange bytes, TableOptions options, string[] names, Action<string> addLateKey)
     {
+        file = DecompressedStream.Wrap(file);
         bool isArray = JsonArrayRows.Holds(file, options.Encoding);
         if (bytes.IsWhole) return new(file, options, isArray, names, addLateKey);
         using var blocks = new TextBlocks(file.Open(), file.Name, options.Encoding);

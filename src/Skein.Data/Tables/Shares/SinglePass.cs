@@ -66,7 +66,7 @@ internal sealed class SinglePass
 
     private static bool HoldsJson(Table whole) =>
         whole.Options is { Quote: null, Escape: null, Encoding: null, Trained: null }
-        && whole.Files.All(static name => FileFormats.ExtensionOf(name) is ".jsonl" or ".ndjson" or ".json");
+        && whole.Files.All(static name => FileFormats.ExtensionOf(FileFormats.RemoveCodec(name)) is ".jsonl" or ".ndjson" or ".json");
 
     private static SinglePass Open(Table whole, ReadingGroup group, Func<string, bool> isNeeded)
     {

@@ -42,11 +42,14 @@ internal sealed class CorpusFiles
     /// <param name="path">A file, folder, pattern or URL.</param>
     /// <param name="isText">Says by its name whether a single file is a text.</param>
     /// <param name="group">The ranks.</param>
+    /// <param name="rules">The rules of the run; null for the latest.</param>
     /// <exception cref="FileNotFoundException">The path matches no such file.</exception>
-    public static CorpusFiles Find(string path, Func<string, bool> isText, ReadingGroup group)
+    public static CorpusFiles Find(string path, Func<string, bool> isText, ReadingGroup group, DataRuleSet? rules = null)
     {
-        CorpusFiles files = group.Together(
-            () => HoldsTexts(path, isText) ? new(path, isText: true, notices => ListTexts(path, notices)) : OfTable(path));
+        bool unpacks = (rules ?? DataRuleSet.Latest).UnpacksCorpora;
+        CorpusFiles files = group.Together<CorpusFiles>(() => new CorpusListing(path, unpacks).HoldsTexts(isText)
+            ? new(path, isText: true, notices => new CorpusListing(path, unpacks).ListTexts(notices))
+            : new(path, isText: false, notices => LocalFiles.Find(path, notices, mixesCodecs: unpacks)));
         group.CheckSame(path, files.IsText ? "texts" : "a table");
         return files;
     }
@@ -102,38 +105,6 @@ internal sealed class CorpusFiles
 
     /// <summary>Lists the files again, and returns whether they are still the same.</summary>
     public bool IsUnchanged() => Describe(list([])) == Version;
-
-    private static bool HoldsTexts(string path, Func<string, bool> isText)
-    {
-        var listing = new FileListing(path) { IsPinned = true };
-        if (listing.IsSingle) return isText(listing.Path) && listing.IsParquet("") != true;
-        if (LakeTables.Find(listing, []) is not null) return false;
-        string[] names = listing.Names;
-        if (names.Any(static name => FileFormats.Likelihood(name) == 2)) return false;
-
-        string[] otherData = Array.FindAll(names, MayHoldOtherData);
-        if (otherData is []) return names.Any(HasTextExtension);
-
-        // Beside JSON files, Spark's parts or archives, a README or a LICENSE.txt is no corpus.
-        long textBytes = names.Where(static name => FileFormats.ExtensionOf(name) == ".txt").Sum(name => listing.Describe(name).Length);
-        return textBytes > 0 && textBytes > otherData.Sum(name => listing.Describe(name).Length);
-    }
-
-    private static bool MayHoldOtherData(string name) =>
-        !HasTextExtension(name) && (FileFormats.Likelihood(name) > 0 || FileFormats.ExtensionOf(name) is ".zst" or ".xz" or ".bz2");
-
-    private static IEnumerable<DataFile> ListTexts(string path, List<Notice> notices)
-    {
-        var listing = new FileListing(path) { IsPinned = true };
-        ILookup<bool, string> isText = listing.Names.ToLookup(name => listing.IsSingle || HasTextExtension(name));
-        if (isText[false].Any())
-        {
-            string others = Plural.Count(isText[false].Count(), "other file");
-            notices.Add(NoticeCode.UnusedFile, $"ignored {others} in {path}, such as {isText[false].First()}");
-        }
-
-        return isText[true].Select(listing.Describe);
-    }
 
     private static DataFile DescribeBible()
     {

@@ -23,7 +23,7 @@ internal readonly record struct TextPiece(string Text, int File, bool StartsFile
 /// <summary>
 /// Reads a text file in pieces whose ends depend on its content alone, so that ranks can divide it anywhere. The file is a row of equal
 /// cells, and a piece ends at the first suitable place in each. It is UTF-8, or UTF-16 or UTF-32 with a byte order mark, and may be
-/// compressed with gzip.
+/// compressed with gzip, Zstandard or bzip2.
 /// </summary>
 /// <param name="file">The file.</param>
 /// <param name="index">Its index in the corpus.</param>
@@ -137,6 +137,12 @@ internal sealed class TextPieces(DataFile file, int index, TextCuts cuts)
         {
             stream.Dispose();
             throw new InvalidDataException($"the text {file.Name} is compressed as a zip archive: extract it, or use gzip");
+        }
+
+        if (DecompressedStream.Recognizes(head))
+        {
+            stream.Dispose();
+            return TextInput.Open(DecompressedStream.Wrap(file, head).Open(), file.Name, null);
         }
 
         bool isCompressed = TextInput.IsCompressed(head);
