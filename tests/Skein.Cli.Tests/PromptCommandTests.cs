@@ -42,7 +42,8 @@ public sealed class PromptCommandTests : IDisposable
 
         JsonElement metrics = (await JsonAsync("evaluate", Model("llama2"), data, "--generate", "--tokens", "24")).GetProperty("metrics");
 
-        Assert.Equal(["loss", "perplexity", "exact_match", "chrf"], metrics.EnumerateObject().Select(static metric => metric.Name));
+        Assert.Equal(
+            ["loss", "perplexity", "bits_per_byte", "exact_match", "chrf"], metrics.EnumerateObject().Select(static metric => metric.Name));
         Assert.Equal(plain.GetProperty("loss").GetDouble(), metrics.GetProperty("loss").GetDouble(), 1e-5);
         Assert.Equal(0.5, metrics.GetProperty("exact_match").GetDouble());
         // From sacreBLEU 2.6.0.

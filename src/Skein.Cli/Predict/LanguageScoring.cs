@@ -58,14 +58,22 @@ internal sealed class LanguageScoring(PretrainedModel? pretrained, LanguageModel
         }
 
         (LanguageData data, FineTuningOptions settings) = ExampleInspection.Read(parsed, source);
-        (int rows, long tokens, double loss) = LanguageEvaluation.OfPretrained(pretrained, data, settings, options, device);
+        LanguageEvaluation result = LanguageEvaluation.OfPretrained(pretrained, data, settings, options, device);
+        (int rows, long tokens, double loss) = result;
         var metrics = new Dictionary<string, double> { ["loss"] = loss, ["perplexity"] = Math.Exp(loss) };
         string text = $"{rows:N0} sequences, {tokens:N0} tokens: loss {loss:F4}, perplexity {Math.Exp(loss):G4}";
-        if (folder is null) return (new { Rows = rows, Tokens = tokens, Metrics = metrics }, text);
+        if (result.BitsPerByte is { } bits)
+        {
+            metrics[ScoredText.Metric] = bits;
+            text += $", {LanguageUsage.DescribeBitsPerByte(bits, result.BitsPerByteBySource)}";
+        }
+
+        if (folder is null) return (new { rows, tokens, metrics, result.BitsPerByte, result.BitsPerByteBySource }, text);
 
         TaskScore score = ScoreAnswers(source, options);
         foreach ((string name, double value) in score.Metrics) metrics[name] = value;
-        return (new { Rows = rows, Tokens = tokens, Answers = score.Rows, Metrics = metrics }, $"{text}\n{Format(score)}");
+        var json = new { rows, tokens, Answers = score.Rows, metrics, result.BitsPerByte, result.BitsPerByteBySource };
+        return (json, $"{text}\n{Format(score)}");
     }
 
     private static PretrainedModel OpenForLoss(string path)

@@ -1,5 +1,6 @@
 using Skein.Training;
 using Skein.Workloads;
+using Skein.Workloads.Language;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -12,6 +13,8 @@ namespace Skein.Jobs;
 /// </remarks>
 internal static class LanguageUsage
 {
+    private const int MostShownSources = 12;
+
     /// <summary>
     /// Returns the floating-point operations in a second that all workers together could do; 0 where nobody asks. All ranks call it, at the
     /// same time.
@@ -23,6 +26,24 @@ internal static class LanguageUsage
 
     /// <summary>Returns the mean number of tokens in a language model's training sample; null for another kind of model.</summary>
     public static double? CountTokensPerSample(Workload? workload) => workload?.TokensPerSample ?? workload?.Language?.Context;
+
+    /// <summary>Returns the metrics that follow from a mean loss on some text.</summary>
+    public static OrderedDictionary<string, double> ListMetrics(double loss, TextSize? size)
+    {
+        OrderedDictionary<string, double> metrics = new() { ["loss"] = loss, ["perplexity"] = Math.Exp(loss) };
+        if (size?.ToBitsPerByte(loss) is { } bits) metrics[ScoredText.Metric] = bits;
+        return metrics;
+    }
+
+    /// <summary>Returns a line with the bits per byte, and those of the first source folders; null without any.</summary>
+    public static string? DescribeBitsPerByte(double? whole, IReadOnlyDictionary<string, double>? bySource)
+    {
+        if (whole is null) return null;
+        if (bySource is null) return $"{whole:0.000} bits per byte";
+        IEnumerable<string> shown = bySource.Take(MostShownSources).Select(static one => $"{Notice.Printable(one.Key)} {one.Value:0.000}");
+        string rest = bySource.Count > MostShownSources ? $", and {bySource.Count - MostShownSources} more in --json" : "";
+        return $"{whole:0.000} bits per byte: {string.Join(", ", shown)}{rest}";
+    }
 
     /// <summary>Adds the fields of a language model, if the workload is one.</summary>
     public static TrainSummary Add(TrainSummary summary, Workload workload, double peak)

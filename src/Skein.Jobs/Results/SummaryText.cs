@@ -74,6 +74,7 @@ internal static class SummaryText
         run.Perplexity is null ? null
             : $"perplexity {run.Perplexity:0.00} ({run.TestLoss / Math.Log(2):0.000} bits per token); {run.TokensPerSecond:0} tokens/s"
                 + (run.ModelFlopsUtilization is { } used ? $", {used:P0} model FLOPs utilization" : ""),
+        LanguageUsage.DescribeBitsPerByte(run.BitsPerByte, run.BitsPerByteBySource),
         .. run.Rounds is null or 0 ? [] : Federation(run),
         run.Invocations is null ? null
             : $"{run.Invocations} invocations ({run.Retries} retries): {run.FunctionSeconds:0.0} function-seconds{Cost(run.FunctionCost)}; "

@@ -98,6 +98,12 @@ public sealed record TrainSummary
     /// <summary>A language model's perplexity on the test data.</summary>
     public double? Perplexity { get; init; }
 
+    /// <summary>A language model's total test loss in bits, divided by the UTF-8 bytes that the scored tokens spell.</summary>
+    public double? BitsPerByte { get; init; }
+
+    /// <summary>The same for each top-level folder of the data; null unless it has from 2 to 400, and for a built-in GPT.</summary>
+    public IReadOnlyDictionary<string, double>? BitsPerByteBySource { get; init; }
+
     /// <summary>A language model's throughput.</summary>
     public double? TokensPerSecond { get; init; }
 

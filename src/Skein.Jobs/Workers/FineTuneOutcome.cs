@@ -1,6 +1,7 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
 using Skein.Training;
+using Skein.Workloads.Language;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -10,7 +11,7 @@ namespace Skein.Jobs;
 /// <param name="Unseen">The loss on <see cref="Workloads.TrainingData.UnseenTest"/>, or null.</param>
 internal sealed record TestLosses(double All, double? Unseen);
 
-/// <summary>Says whether fine-tuning has improved a language model, and what to do if it has not.</summary>
+/// <summary>Says whether training has improved a language model, and what to do if it has not.</summary>
 /// <param name="Samples">The size of the test split.</param>
 /// <param name="Before">The losses of the model that training started from.</param>
 /// <param name="After">Those of the saved model.</param>
@@ -22,6 +23,9 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
 
     /// <summary>Whether the user's test data repeats training examples, so that its loss cannot show an improvement.</summary>
     public bool TestsOnTrainingRows { get; init; }
+
+    /// <summary>The sizes of the held-out splits.</summary>
+    public ScoredText? Text { get; init; }
 
     /// <summary>The validations during the fit.</summary>
     public IReadOnlyList<EvaluationInfo> Validations { get; init; } = [];
@@ -46,25 +50,30 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     /// <summary>Returns the warning of a run that saves its starting weights.</summary>
     public static Notice WarnOfUnchanged(TrainOptions job) => new(
         ChooseCode(job),
-        $"fine-tuning did not improve on {NameBaseline(job)}: no validation had a lower loss, so its weights are saved unchanged; "
-        + $"{Advise(job)}. To learn the examples by heart instead, pass the training data as --test-data too");
+        $"{(StartsUntrained(job) ? "training" : "fine-tuning")} did not improve on {NameBaseline(job)}: no validation had a lower loss, so "
+        + $"its weights are saved unchanged; {Advise(job)}. To learn the examples by heart instead, pass the training data as "
+        + "--test-data too");
 
-    public TaskScore ToScore(TrainOptions job) => new(Samples, MetricsOf(After.All))
+    public TaskScore ToScore(TrainOptions job) => new(Samples, LanguageUsage.ListMetrics(After.All, Text?.Test))
     {
         Unit = job.Data!.Options.Packing ? "packed rows" : "sequences",
-        UnseenMetrics = After.Unseen is { } unseen ? MetricsOf(unseen) : null,
+        UnseenMetrics = After.Unseen is { } unseen ? LanguageUsage.ListMetrics(unseen, Text?.UnseenTest) : null,
         Baseline = NameBaseline(job),
-        BaselineMetrics = MetricsOf(Before.All),
+        BaselineMetrics = LanguageUsage.ListMetrics(Before.All, Text?.Test),
         Doubts = BestStep == 0 ? [WarnOfUnchanged(job)] : IsImproved == false ? [WarnOfLoss(job)] : [],
-        Charts = new() { ["fine_tuning"] = ToChart(job.Strategy.DividesModel) },
+        Charts = new() { ["fine_tuning"] = ToChart(job) },
     };
 
-    private static OrderedDictionary<string, double> MetricsOf(double loss) => new() { ["loss"] = loss, ["perplexity"] = Math.Exp(loss) };
+    private static bool StartsUntrained(TrainOptions job) => job.Data!.Splits?.BaseComparison is { IsUntrained: true };
 
     private static NoticeCode ChooseCode(TrainOptions job) =>
         job.Data!.Options.Initial is null ? NoticeCode.WorseThanBaseline : NoticeCode.WorseThanInitial;
 
-    private static string NameBaseline(TrainOptions job) => job.Data!.Options.Initial is null ? "the base model" : "the initial model";
+    private static string NameBaseline(TrainOptions job)
+    {
+        if (job.Data!.Options.Initial is not null) return "the initial model";
+        return StartsUntrained(job) ? "the untrained model" : "the base model";
+    }
 
     private static string Advise(TrainOptions job) => $"add data, or use a --learning-rate below {job.LearningRate:G2}";
 
@@ -73,12 +82,13 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
         (double before, double after) = Judged;
         string examples = JudgesUnseen ? "the test examples that were not trained on" : "the test data";
         string remedy = BestStep is null ? $"{Advise(job)} or fewer --epochs" : Advise(job);
+        string model = StartsUntrained(job) ? "the trained model" : "the fine-tuned model";
         return new(ChooseCode(job),
-            $"the fine-tuned model is {(after > before ? "worse than" : "not better than")} {NameBaseline(job)} on {examples} "
-            + $"(loss {after:0.0000}, before {before:0.0000}): keep that model, or {remedy}");
+            $"{model} is {(after > before ? "worse than" : "not better than")} {NameBaseline(job)} on {examples} "
+            + $"(loss {after:0.0000}, before {before:0.0000}): {(StartsUntrained(job) ? "" : "keep that model, or ")}{remedy}");
     }
 
-    private JsonObject ToChart(bool isDivided)
+    private JsonObject ToChart(TrainOptions job)
     {
         IEnumerable<JsonNode> points = Validations.Where(static one => double.IsFinite(one.Value))
             .Select(static one => new JsonArray(one.Step, (float)one.Value));
@@ -94,7 +104,9 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
             ["validation"] = new JsonArray([.. points]),
             ["answers"] = new JsonArray([.. answers]),
             ["answer_tokens"] = BaseComparison.MostTokens,
-            ["is_divided"] = isDivided,
+            ["is_divided"] = job.Strategy.DividesModel,
+            ["is_from_scratch"] = StartsUntrained(job),
+            ["bits_per_byte_per_loss"] = Text?.Validation.ToBitsPerByte(loss: 1),
         };
     }
 }

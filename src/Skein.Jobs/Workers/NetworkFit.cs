@@ -7,6 +7,7 @@ using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Workloads;
+using Skein.Workloads.Language;
 using Skein.Workloads.Tasks;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -203,6 +204,7 @@ internal sealed class NetworkFit : WorkerFit
         }
 
         if (Splits.UnseenTest is { } unseen) unseenTest = await EvaluateAsync(unseen, cancellationToken);
+        IReadOnlyDictionary<string, double>? bySource = await EvaluateSourcesAsync(cancellationToken);
         // Before the next collective, so that the other ranks are still there.
         IReadOnlyDictionary<string, double>? own = Evaluate(Splits), ownHeldOut = heldOut is null ? null : Evaluate(heldOut);
         double peak = LanguageUsage.MeasurePeak(Job.Strategy, Options.Workload, Worker.Device);
@@ -217,8 +219,10 @@ internal sealed class NetworkFit : WorkerFit
                 CheckpointsWritten = Trainer.CheckpointsWritten,
                 CheckpointPauseSeconds = Trainer.CheckpointPause.TotalSeconds,
                 SkippedSteps = summary.SkippedSteps ?? (Trainer.MixedPrecision == MixedPrecision.Float16 ? Trainer.OverflowSteps : null),
-                ValidationMetrics = validation is null ? null : MetricsOf(validation, ownHeldOut),
-                UnseenTestMetrics = unseenTest is null ? null : MetricsOf(unseenTest, own: null),
+                ValidationMetrics = validation is null ? null : MetricsOf(validation, ownHeldOut, Splits.ScoredText?.Validation),
+                UnseenTestMetrics = unseenTest is null ? null : MetricsOf(unseenTest, own: null, Splits.ScoredText?.UnseenTest),
+                BitsPerByte = test is null ? null : Splits.ScoredText?.Test.ToBitsPerByte(test.Loss),
+                BitsPerByteBySource = bySource,
             },
             Options.Workload, peak);
     }
@@ -238,7 +242,7 @@ internal sealed class NetworkFit : WorkerFit
         if (peers is null || before is null) return saved;
         if (Splits.BaseComparison is { } comparison) saved = saved.With(Compare(comparison, before), Options);
         if (Data.Options.Initial is null) return saved;
-        var score = new TaskScore(test!.Samples, MetricsOf(new(before.All, null, 0), null));
+        var score = new TaskScore(test!.Samples, MetricsOf(new(before.All, null, 0), null, Splits.ScoredText?.Test));
         return saved with { Initial = score, Overlap = Data.CheckOverlap(peers) };
     }
 
@@ -260,6 +264,19 @@ internal sealed class NetworkFit : WorkerFit
 
     private Task<EvaluationReport> EvaluateAsync(Dataset<(Tensor Features, Tensor Labels)> split, CancellationToken cancellationToken) =>
         Trainer.EvaluateAsync(heldOutLinks.Connect(split), cancellationToken);
+
+    /// <summary>Returns a language model's bits per byte on each source folder; null without any. Collective.</summary>
+    private async Task<IReadOnlyDictionary<string, double>?> EvaluateSourcesAsync(CancellationToken cancellationToken)
+    {
+        OrderedDictionary<string, double> bySource = [];
+        foreach (ScoredSource source in Splits.ScoredText?.Sources ?? [])
+        {
+            EvaluationReport report = await EvaluateAsync(source.Samples, cancellationToken);
+            bySource[source.Name] = source.Size.ToBitsPerByte(report.Loss)!.Value;
+        }
+
+        return bySource.Count == 0 ? null : bySource;
+    }
 
     private EvaluationReport? MeasureStart(Dataset<(Tensor Features, Tensor Labels)> split, CancellationToken cancellationToken) =>
         Trainer.Evaluator.Measure(heldOutLinks.Connect(split), cancellationToken);
@@ -287,6 +304,7 @@ internal sealed class NetworkFit : WorkerFit
     {
         var outcome = new FineTuneOutcome(test!.Samples, starting, new(test.Loss, unseenTest?.Loss), BestStep)
         {
+            Text = Splits.ScoredText,
             TestsOnTrainingRows = Data.HeldOut.IsGiven && Splits.Audit?.Seen is not null,
             // Without a validation split, --evaluate-every measures the test split.
             Validations = Splits.Validation is null ? [] : Report!.Evaluations,
@@ -304,12 +322,13 @@ internal sealed class NetworkFit : WorkerFit
         return Options.Workload.Evaluate?.Invoke(Worker.Model, splits.InMemory());
     }
 
-    private OrderedDictionary<string, double> MetricsOf(EvaluationReport report, IReadOnlyDictionary<string, double>? own)
+    private OrderedDictionary<string, double> MetricsOf(EvaluationReport report, IReadOnlyDictionary<string, double>? own, TextSize? text)
     {
         var metrics = new OrderedDictionary<string, double> { ["loss"] = report.Loss };
         if (report.Accuracy is { } accuracy) metrics["accuracy"] = accuracy;
         TaskMetric[] ofTask = TaskMetric.Of(Data.Describe(Options.Model).Task);
         if (ofTask.Contains(new("perplexity", false))) metrics["perplexity"] = Math.Exp(report.Loss);
+        if (text?.ToBitsPerByte(report.Loss) is { } bits) metrics[ScoredText.Metric] = bits;
         foreach ((string name, double value) in report.Metrics.Concat(own?.ToArray() ?? []))
         {
             metrics[name.StartsWith(TestPrefix, StringComparison.Ordinal) ? name[TestPrefix.Length..] : name] = value;

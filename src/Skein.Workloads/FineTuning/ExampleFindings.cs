@@ -11,6 +11,9 @@ internal sealed class ExampleFindings
     private readonly OrderedDictionary<(NoticeCode Code, string Text), (Place First, Place Last, long Count)> found = [];
     private Place place;
 
+    /// <summary>The file of the current example.</summary>
+    public string File => place.File;
+
     /// <summary>Sets the file and the line of the findings that follow.</summary>
     public void StartExample(RowPlaces places, int row) => place = new(places.File, places.Unit, places.NumberOf(row));
 

@@ -95,6 +95,7 @@ public static class FineTuningWorkload
             }
 
             SequenceDataset? unseen = prepared.UnseenTest is { } others ? new(others, length, data.IsPacked) : null;
+            ScoredText scored = MeasureHeldOut(model, prepared, test, options.Corpus, notices);
             var loaded = new TrainingData(training, test)
             {
                 Validation = validation is null ? null : new(validation) { KeepBest = true, IncludesEnds = true },
@@ -102,6 +103,7 @@ public static class FineTuningWorkload
                 Audit = prepared.Audit,
                 HeldOut = prepared.HeldOut,
                 UnseenTest = unseen,
+                ScoredText = scored,
             };
             return fit(fitted, new(lines, notices), loaded);
         });
@@ -192,6 +194,15 @@ public static class FineTuningWorkload
 
         ModelDescription DescribeUnchanged(ModelDescription trained) =>
             ChatSettings.AddTo(FineTunedModel.MarkUnchanged(trained, startFormat), prepared with { TemplateSource = startTemplate });
+    }
+
+    private static ScoredText MeasureHeldOut(
+        PretrainedModel model, PreparedSequences prepared, SequenceDataset test, CorpusOptions options, List<Notice> notices)
+    {
+        var meter = new TextMeter(model.Tokenizer);
+        var sizes = ScoredText.Measure(prepared.Test, prepared.Validation, prepared.UnseenTest, meter, options.Group);
+        ScoredSource[] sources = SourceSequences.Gather(test, meter, options.Group, notices);
+        return sizes with { Sources = sources };
     }
 
     // A multiple of 8 suits sequence parallelism.

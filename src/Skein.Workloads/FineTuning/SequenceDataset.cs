@@ -15,7 +15,7 @@ namespace Skein.Workloads.FineTuning;
 /// <param name="isPacked">Whether the samples are packed rows.</param>
 internal sealed class SequenceDataset(CorpusSplit split, int? fixedLength, bool isPacked = false) : TokenDataset(split)
 {
-    private const long Ignored = -100;
+    public const long Ignored = -100;
 
     /// <summary>The mean number of tokens that the model reads of a sample, without padding.</summary>
     public double MeanLength => (double)(Split.Tokens - Split.Sequences) / Count;

@@ -181,6 +181,7 @@ internal sealed class SequenceTokenizer
         {
             if (encoder.Encode(example, findings) is not { } sequence) return;
             rows++;
+            writer.SetFile(findings.File);
             if (sequence.IsLearned is not null && sequence.Tokens.Length > context + 1)
             {
                 truncated++;

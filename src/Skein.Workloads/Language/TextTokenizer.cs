@@ -52,6 +52,9 @@ public abstract class TextTokenizer
     /// <summary>Decodes the tokens that follow a prompt of <paramref name="promptLength"/> tokens.</summary>
     internal virtual string Continuation(List<int> tokens, int promptLength) => Decode(tokens[promptLength..]);
 
+    /// <summary>Returns the number of UTF-8 bytes that a token spells within a text; 0 for a special token.</summary>
+    internal abstract int CountBytes(int token);
+
     private protected abstract string Join(IReadOnlyList<int> tokens);
 
     private sealed class ByteTokenizer : TextTokenizer
@@ -68,6 +71,8 @@ public abstract class TextTokenizer
             return tokens;
         }
 
+        internal override int CountBytes(int token) => 1;
+
         private protected override string Join(IReadOnlyList<int> tokens) =>
             Encoding.UTF8.GetString([.. tokens.Select(static token => (byte)token)]);
     }
@@ -77,6 +82,8 @@ public abstract class TextTokenizer
         // This cuts texts into words and joins tokens; its own encoder is not used, being quadratic in the length of a word.
         private static readonly Lazy<TiktokenTokenizer> Bpe = new(static () => TiktokenTokenizer.CreateForModel("gpt2"));
         private static readonly Lazy<IReadOnlyDictionary<ReadOnlyMemory<byte>, int>> Ranks = new(BytePairEncoder.ReadGpt2);
+        private static readonly Lazy<Dictionary<int, int>> Lengths =
+            new(static () => Ranks.Value.ToDictionary(static token => token.Value, static token => token.Key.Length));
 
         // An encoder remembers the words that it has seen, and a corpus comes in many short pieces.
         [ThreadStatic]
@@ -97,6 +104,8 @@ public abstract class TextTokenizer
 
             return tokens;
         }
+
+        internal override int CountBytes(int token) => Lengths.Value.GetValueOrDefault(token);
 
         private protected override string Join(IReadOnlyList<int> tokens) => Bpe.Value.Decode(tokens);
 

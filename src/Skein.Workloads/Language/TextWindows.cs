@@ -54,12 +54,14 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         Func<MemoryUse, MemoryNeed?>? ofModel = workload.EstimateHostMemory;
         workload = workload with { EstimateHostMemory = use => LanguageFootprint.Estimate(ofModel, training.Count, loadedTokens, use) };
         workload = MuonRecipe.Fit(workload, training.Count);
+        var scored = ScoredText.Measure(test, prepared.Validation, prepared.UnseenTest, new(windows.tokenizer), job.Group);
         return workload.WithData(report, _ => new(Open(training), Open(test))
         {
             Validation = prepared.Validation is { } heldOut ? new(new WindowDataset(heldOut)) : null,
             UnseenTest = prepared.UnseenTest is { } unseen ? new WindowDataset(unseen) : null,
             Audit = prepared.Audit,
             HeldOut = prepared.HeldOut,
+            ScoredText = scored,
         });
 
         Dataset<(Tensor Features, Tensor Labels)> Open(CorpusSplit side) => isInMemory ? WindowDataset.Load(side) : new WindowDataset(side);

@@ -139,6 +139,15 @@ public sealed class PretrainedTokenizer : TextTokenizer
             : Decode(tokens[promptLength..], skipSpecialTokens: true);
     }
 
+    internal override int CountBytes(int token)
+    {
+        // A part of a character is either SentencePiece's <0xE3>, or has one letter for each of its bytes.
+        string spelling = TextOf(token);
+        bool isPartial = Decode([token], skipSpecialTokens: true).Contains('\uFFFD') && !spelling.Contains('\uFFFD');
+        if (isPartial) return spelling is ['<', '0', 'x', _, _, '>'] ? 1 : spelling.Length;
+        return System.Text.Encoding.UTF8.GetByteCount(Continuation([token, token], promptLength: 1));
+    }
+
     private protected override string Join(IReadOnlyList<int> tokens) => Decode(tokens, skipSpecialTokens: false);
 
     private string Decode(IEnumerable<int> tokens, bool skipSpecialTokens) =>

@@ -75,7 +75,7 @@ internal sealed record TaskMetric(string Name, bool Maximizes)
     {
         ModelTasks.Classification => [new("accuracy", true), new("auc", true), new("average_precision", true), new("f1", true)],
         ModelTasks.Regression => [new("rmse", false), new("mae", false), new("r2", true)],
-        ModelTasks.LanguageModel => [Loss, new("perplexity", false)],
+        ModelTasks.LanguageModel => [Loss, new("perplexity", false), new(Language.ScoredText.Metric, false)],
         _ => [],
     };
 }

@@ -12,6 +12,15 @@ namespace Skein.Workloads.FineTuning;
 /// <param name="Loss">Their mean cross-entropy in nats.</param>
 public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
 {
+    /// <summary>
+    /// The total loss in bits, divided by the UTF-8 bytes that the tokens spell, which compares models with different tokenizers. Null if
+    /// all tokens are special ones.
+    /// </summary>
+    public double? BitsPerByte { get; init; }
+
+    /// <summary>The same for each top-level folder of the data; null unless it has from 2 to 400.</summary>
+    public IReadOnlyDictionary<string, double>? BitsPerByteBySource { get; init; }
+
     /// <summary>Evaluates a model, with the context length of its training.</summary>
     /// <param name="model">The result of <see cref="FineTuningWorkload.ForLanguageModel"/>.</param>
     /// <param name="data">As for <see cref="LanguageData.Path"/>.</param>
@@ -28,7 +37,7 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
 
         var pretrained = PretrainedModel.Open(model.Folder);
         FineTuningOptions settings = new() { Context = (int)Math.Min(context, pretrained.Context) };
-        return Of(model.Module, Prepare(pretrained, new(data) { Table = options.Table }, settings, options), options);
+        return Of(pretrained, model.Module, Prepare(pretrained, new(data) { Table = options.Table }, settings, options), options);
     }
 
     /// <summary>Evaluates any Hugging Face folder, such as the base model of a run.</summary>
@@ -53,7 +62,7 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
 
         PreparedSequences prepared = Prepare(model, data, settings, options);
         using nn.Module<Tensor, Tensor> module = model.LoadLanguageModel(WeightDtype.AsStored);
-        return Of(module.MoveTo(device ?? CPU), prepared, options);
+        return Of(model, module.MoveTo(device ?? CPU), prepared, options);
     }
 
     private static PreparedSequences Prepare(
@@ -64,7 +73,8 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
         return prepared;
     }
 
-    private static LanguageEvaluation Of(nn.Module<Tensor, Tensor> module, PreparedSequences prepared, PredictionOptions options)
+    private static LanguageEvaluation Of(
+        PretrainedModel model, nn.Module<Tensor, Tensor> module, PreparedSequences prepared, PredictionOptions options)
     {
         var dataset = new SequenceDataset(prepared.Test, fixedLength: null);
         ReadingGroup group = options.Group;
@@ -73,22 +83,28 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
         // Ranks with the same sequences divide them, so copies count once.
         string[] all = group.AllGather(content);
         (int first, int stride) = (all.AsSpan(0, group.Rank).Count(content), all.AsSpan().Count(content));
-        (int sequences, double sum, double tokens) = (0, 0, 0);
-        Device device = ModelScoring.DeviceOf(module);
-        using var noGradient = no_grad();
+        int sequences = 0;
+        var scorer = new SourceScorer(module, dataset, model.Tokenizer);
         group.Together(() =>
         {
             for (long sequence = first; sequence < dataset.Count; sequence += stride)
             {
                 options.CancellationToken.ThrowIfCancellationRequested();
-                using var scope = NewDisposeScope();
-                (Tensor features, Tensor labels) = dataset.Gather([sequence], device);
-                LossSum loss = LossSum.CrossEntropy(module.call(features), labels, classDimension: -1);
-                (sequences, sum, tokens) = (sequences + 1, sum + loss.Sum.item<float>(), tokens + loss.Weight);
+                scorer.Add(sequence);
+                sequences++;
                 options.Progress?.Invoke(sequences);
             }
         });
-        tokens = group.Concat(tokens).Sum();
-        return new(group.Concat(sequences).Sum(), (long)tokens, group.Concat(sum).Sum() / tokens);
+
+        sequences = group.Concat(sequences).Sum();
+        SourceLoss[] sources = scorer.Gather(group);
+        var whole = SourceLoss.Sum(name: null, sources);
+        Dictionary<string, double> bySource = sources.Where(static source => source is { Name: not null, Size.Bytes: > 0 })
+            .ToDictionary(static source => source.Name!, static source => source.ToBitsPerByte()!.Value);
+        return new(sequences, whole.Size.Tokens, whole.Nats / whole.Size.Tokens)
+        {
+            BitsPerByte = whole.ToBitsPerByte(),
+            BitsPerByteBySource = bySource.Count == 0 ? null : bySource,
+        };
     }
 }

@@ -35,13 +35,14 @@ internal static class CorpusCache
         using IDisposable? turn = key is not null && group.Size == 1 ? cache.Reserve(key) : null;
         if (key is not null && Find<TFindings>(cache, key, group) is { } known)
         {
-            var found = new TokenCorpus(store, known.Segments, known.Ranks, recipe.Width, group);
+            var found = new TokenCorpus(store, known.Segments, known.Ranks, recipe.Width, group) { SourceNames = known.Sources };
             if (found.TryHoldShare()) return (found, known.Findings);
         }
 
         Manifest<TFindings> manifest = Tokenize(recipe, store, options);
         if (key is not null) Store(cache, key, manifest, isReserved: turn is not null);
-        return (new(store, manifest.Segments, manifest.Ranks, recipe.Width, group), manifest.Findings);
+        var written = new TokenCorpus(store, manifest.Segments, manifest.Ranks, recipe.Width, group) { SourceNames = manifest.Sources };
+        return (written, manifest.Findings);
     }
 
     /// <summary>Returns a small result that depends only on some files and settings, from any rank's cache. Collective.</summary>
@@ -84,7 +85,8 @@ internal static class CorpusCache
     private static Manifest<T> Tokenize<T>(CorpusRecipe<T> recipe, SegmentStore store, CorpusOptions options)
     {
         ReadingGroup group = options.Group;
-        var writer = new CorpusWriter(store, recipe.Width, options);
+        var folders = new SourceFolders([.. recipe.Sources.SelectMany(static files => files.Files)]);
+        var writer = new CorpusWriter(store, recipe.Width, folders, options);
         T findings = recipe.Tokenize(writer);
         group.Together(() =>
         {
@@ -94,7 +96,7 @@ internal static class CorpusCache
         });
 
         Segment[] all = group.Concat(writer.Segments.ToArray());
-        return new(group.Size, all, findings);
+        return new(group.Size, all, folders.Names, findings);
     }
 
     private static void Store<T>(DataCache cache, string key, Manifest<T> manifest, bool isReserved)
@@ -111,5 +113,5 @@ internal static class CorpusCache
         }
     }
 
-    private sealed record Manifest<T>(int Ranks, Segment[] Segments, T Findings);
+    private sealed record Manifest<T>(int Ranks, Segment[] Segments, string[] Sources, T Findings);
 }

@@ -8,12 +8,14 @@ namespace Skein.Workloads.Language;
 /// <summary>Collects this rank's tokens, and stores them a segment at a time. It calls no other rank.</summary>
 /// <param name="store">Receives the segments.</param>
 /// <param name="width">The size of a value: 1 or 2 bytes without a sign, or 4.</param>
+/// <param name="sources">The folders of the files. A segment has the tokens of only one.</param>
 /// <param name="options">Has the rank and the size of a segment.</param>
-internal sealed class CorpusWriter(SegmentStore store, int width, CorpusOptions options)
+internal sealed class CorpusWriter(SegmentStore store, int width, SourceFolders sources, CorpusOptions options)
 {
     // With room for what exceeds a segment, so that the buffer need not double.
     private readonly ArrayBufferWriter<byte> content = new(options.SegmentBytes + (options.SegmentBytes / 8));
     private readonly List<TokenRecord> records = [];
+    private int source;
 
     public List<Segment> Segments { get; } = [];
 
@@ -24,6 +26,14 @@ internal sealed class CorpusWriter(SegmentStore store, int width, CorpusOptions 
         <= 1 << 16 => sizeof(ushort),
         _ => sizeof(int),
     };
+
+    /// <summary>Names the file of the rows or the pieces that follow.</summary>
+    public void SetFile(string name)
+    {
+        int next = sources.Find(name);
+        if (next != source) Flush();
+        source = next;
+    }
 
     /// <summary>Appends a document of plain text, or the next piece of one, as passages.</summary>
     public void AddText(ReadOnlySpan<int> tokens, bool startsDocument, TokenSpelling spelling)
@@ -76,7 +86,7 @@ internal sealed class CorpusWriter(SegmentStore store, int width, CorpusOptions 
     {
         if (content.WrittenCount == 0) return;
         uint checksum = Crc32C.Of(content.WrittenSpan);
-        var segment = new Segment(options.Group.Rank, Segments.Count, content.WrittenCount, records.Count, checksum);
+        var segment = new Segment(options.Group.Rank, Segments.Count, content.WrittenCount, records.Count, checksum, source);
         content.Write(MemoryMarshal.AsBytes(CollectionsMarshal.AsSpan(records)));
         store.Add(segment, content.WrittenMemory);
         Segments.Add(segment);

@@ -34,6 +34,7 @@ internal static class DocumentTable
                 string[] documents = [.. batch[0].Texts.ToArray().OfType<string>()];
                 skipped += batch.SkippedRows;
                 empty += batch.RowCount - documents.Length;
+                writer.SetFile(batch.File);
                 foreach (int[] tokens in options.Map(documents, encode)) writer.AddText(tokens, startsDocument: true, spelling);
             }
         });

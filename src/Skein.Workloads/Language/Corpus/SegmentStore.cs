@@ -11,7 +11,8 @@ namespace Skein.Workloads.Language;
 /// <param name="ValueBytes">The size of its values.</param>
 /// <param name="Records">The number of its sequences or passages.</param>
 /// <param name="Checksum">The CRC-32C of its values.</param>
-internal readonly record struct Segment(int Rank, int Number, int ValueBytes, int Records, uint Checksum)
+/// <param name="Source">The index of its tokens' folder in the <see cref="SourceFolders"/>.</param>
+internal readonly record struct Segment(int Rank, int Number, int ValueBytes, int Records, uint Checksum, int Source)
 {
     public int CountBytes() => ValueBytes + (Records * Unsafe.SizeOf<TokenRecord>());
 }

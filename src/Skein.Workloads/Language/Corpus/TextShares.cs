@@ -20,7 +20,11 @@ internal sealed class TextShares(CorpusFiles texts, TextCuts cuts, CorpusOptions
     public void Tokenize(CorpusWriter writer, TokenSpelling spelling, Func<TextPiece, int[]> encode) => Read(pieces =>
     {
         int[][] encoded = options.Map(pieces, encode);
-        foreach ((TextPiece piece, int[] tokens) in pieces.Zip(encoded)) writer.AddText(tokens, piece.StartsFile, spelling);
+        foreach ((TextPiece piece, int[] tokens) in pieces.Zip(encoded))
+        {
+            writer.SetFile(texts.Files[piece.File].Name);
+            writer.AddText(tokens, piece.StartsFile, spelling);
+        }
     });
 
     /// <summary>Passes on this rank's share, a few pieces at a time. Collective.</summary>

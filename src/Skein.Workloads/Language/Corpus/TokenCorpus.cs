@@ -87,6 +87,8 @@ internal sealed class TokenCorpus : TokenSource
         Transfer(FindMissing(needed), keepers);
     }
 
+    public override int FindSource(long position) => segments[FindSegment(position)].Source;
+
     public override void Read(long start, Span<int> values)
     {
         Span<byte> buffer = stackalloc byte[4 << 10];

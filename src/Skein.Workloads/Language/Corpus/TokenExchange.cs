@@ -28,7 +28,7 @@ internal sealed class TokenExchange(TokenDataset data, ReadingGroup peers) : ISa
     {
         int[] values = [.. replies.SelectMany(static reply => reply)];
         Dictionary<long, TokenRange[]> index = Index(data, wanted.SelectMany(static ofRank => ofRank), values);
-        return data.With(data.Split with { Corpus = new FetchedTokens(values), Division = null, RangesOf = sample => index[sample] });
+        return data.With(data.Split with { Corpus = new TokenArray(values), Division = null, RangesOf = sample => index[sample] });
     }
 
     /// <summary>Encodes each owned sample as its number of sequences, and then the length and the values of each.</summary>
@@ -69,12 +69,5 @@ internal sealed class TokenExchange(TokenDataset data, ReadingGroup peers) : ISa
         }
 
         return index;
-    }
-
-    private sealed class FetchedTokens(int[] tokens) : TokenSource
-    {
-        public override long Length => tokens.Length;
-
-        public override void Read(long start, Span<int> values) => tokens.AsSpan((int)start, values.Length).CopyTo(values);
     }
 }

@@ -12,6 +12,12 @@ internal abstract class TokenSource
     /// <summary>The number of values.</summary>
     public abstract long Length { get; }
 
+    /// <inheritdoc cref="SourceFolders.Names"/>
+    public string[] SourceNames { get; init; } = [];
+
+    /// <summary>Returns the index of the folder that a value comes from; 0 without <see cref="SourceNames"/>.</summary>
+    public virtual int FindSource(long position) => 0;
+
     /// <summary>Reads values that this rank holds.</summary>
     public abstract void Read(long start, Span<int> values);
 
@@ -22,4 +28,12 @@ internal abstract class TokenSource
         Read(range.Start, values);
         return values;
     }
+}
+
+/// <summary>Tokens in memory.</summary>
+internal sealed class TokenArray(int[] tokens) : TokenSource
+{
+    public override long Length => tokens.Length;
+
+    public override void Read(long start, Span<int> values) => tokens.AsSpan((int)start, values.Length).CopyTo(values);
 }

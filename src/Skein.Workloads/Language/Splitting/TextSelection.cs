@@ -17,6 +17,7 @@ internal sealed class TextSelection : TokenSource
     public TextSelection(TokenCorpus corpus, IEnumerable<(long Start, long End)> stretches)
     {
         this.corpus = corpus;
+        SourceNames = corpus.SourceNames;
         foreach ((long start, long end) in stretches.Where(static stretch => stretch.End > stretch.Start))
         {
             starts.Add(start);
@@ -53,6 +54,12 @@ internal sealed class TextSelection : TokenSource
     {
         long[] values = [.. Locate(0, Length).SelectMany(static stretch => (long[])[stretch.Start, stretch.End]), context];
         return Crc32C.Of(MemoryMarshal.AsBytes(values.AsSpan()), corpus.ComputeChecksum());
+    }
+
+    public override int FindSource(long position)
+    {
+        int at = FindLast(offsets, position);
+        return corpus.FindSource(starts[at] + position - offsets[at]);
     }
 
     public override void Read(long start, Span<int> values)

@@ -121,3 +121,18 @@ function plotTicks({ low, high }) {
   return Array.from({ length: Math.floor(high / step + 1e-9) - first + 1 }, (_, at) => (first + at) * step + 0)
     .map(tick => [tick, labels.format(tick)]);
 }
+
+/**
+ * Returns a bar for each named number, in proportion to the largest.
+ * @param {[string, number][]} entries
+ * @param {number} digits
+ */
+export function barsNode(entries, digits) {
+  const largest = Math.max(...entries.map(([, value]) => value));
+  return htmlNode('div', 'importance', ...entries.flatMap(([name, value]) => {
+    const label = htmlNode('span', '', name), bar = htmlNode('i', '');
+    label.title = name;
+    bar.style.setProperty('--part', String(value > 0 ? value / largest : 0));
+    return [label, htmlNode('div', 'bar', bar), htmlNode('span', 'number', numberText(value, digits))];
+  }));
+}

@@ -1,7 +1,7 @@
 import { detectionCards } from './detection.js';
-import { fineTuningCards, fineTuningVerdict, languageGoal } from './language.js';
+import { fineTuningCards, fineTuningVerdict, isFromScratch, languageGoal } from './language.js';
 import { mistakesCard } from './mistakes.js';
-import { cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
+import { barsNode, cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
 import { classifierCards, forecastCard, residualCards } from './quality.js';
 import { sentCards, unitOfEpsilon } from './sent.js';
 
@@ -27,7 +27,7 @@ import { sentCards, unitOfEpsilon } from './sent.js';
 /** @type {Record<string, string>} */
 const metricTitles = {
   accuracy: 'Accuracy', auc: 'AUC', average_precision: 'Average precision', f1: 'F1', rmse: 'RMSE', mae: 'MAE', r2: 'R²', loss: 'Loss',
-  perplexity: 'Perplexity', recall_at_10: 'Recall at 10', ndcg_at_10: 'NDCG at 10', mase: 'MASE',
+  perplexity: 'Perplexity', bits_per_byte: 'Bits per byte', recall_at_10: 'Recall at 10', ndcg_at_10: 'NDCG at 10', mase: 'MASE',
   epsilon_row: 'Privacy spent (ε per row)', epsilon_group: 'Privacy spent (ε per group)', epsilon_site: 'Privacy spent (ε per site)',
   coverage: 'Coverage', map_50: 'mAP at IoU 0.5', map_50_95: 'mAP at IoU 0.5 to 0.95', false_alarm_rate: 'False-alarm rate',
 };
@@ -41,6 +41,7 @@ const metricMeanings = {
   rmse: 'The RMSE is the typical error, in the units of the target. Lower is better.',
   mae: 'The MAE is the mean absolute error, in the units of the target. Lower is better.',
   ndcg_at_10: 'The NDCG is 1 if the held-out items of a user lead the ten recommendations, and 0 if none is among them.',
+  bits_per_byte: 'Bits per byte is the size to which the model could compress the test text, from 8. Lower is better, with any tokenizer.',
   false_alarm_rate: 'The false-alarm rate is the share of normal rows that are flagged. It should be near the requested one; skein evaluate --target measures how many anomalies are found.',
   map_50: 'The mAP is the average precision, averaged over the classes. A box is right if its intersection over union (IoU) with an object is 0.5 or more.',
 };
@@ -103,9 +104,9 @@ function resultCards({ detail }) {
  * @returns {Metrics}
  */
 function metricsOf(result) {
-  const { test_accuracy: accuracy, perplexity, test_rmse: rmse, recall_at_10, test_loss: loss, epsilon } = result;
+  const { test_accuracy: accuracy, perplexity, bits_per_byte, test_rmse: rmse, recall_at_10, test_loss: loss, epsilon } = result;
   const privacy = { [`epsilon_${unitOfEpsilon(result)}`]: epsilon };
-  const all = result.test_metrics ?? { accuracy, perplexity, rmse, recall_at_10, ...result.workload_metrics, loss, ...privacy };
+  const all = result.test_metrics ?? { accuracy, perplexity, bits_per_byte, rmse, recall_at_10, ...result.workload_metrics, loss, ...privacy };
   return Object.fromEntries(Object.entries(all).flatMap(([name, value]) => (value == null ? [] : [[name, value]])));
 }
 
@@ -118,6 +119,7 @@ const metricTitle = name => (Object.hasOwn(metricTitles, name) ? metricTitles[na
  */
 function mainMetric(result) {
   const metrics = metricsOf(result), charts = result.test_charts;
+  if (isFromScratch(result) && 'bits_per_byte' in metrics) return 'bits_per_byte';
   const counts = charts?.confusion.map(row => row.reduce((sum, count) => sum + count, 0)) ?? [];
   const hasDominantClass = Math.max(...counts) > dominantShare * (result.test_rows ?? Infinity);
   const isPositiveRare = hasDominantClass && charts?.labels[counts.indexOf(Math.max(...counts))] !== charts?.curves[0]?.label;
@@ -213,16 +215,10 @@ function metricsCard(result) {
 
 /** @param {Importance} importance */
 function importanceCard({ measure, rows, columns }) {
-  const bars = columns.slice(0, mostImportances).flatMap(({ name, importance }) => {
-    const label = htmlNode('span', '', name), bar = htmlNode('i', '');
-    label.title = name;
-    bar.style.setProperty('--part', String(importance > 0 ? importance / columns[0].importance : 0));
-    return [label, htmlNode('div', 'bar', bar), htmlNode('span', 'number', numberText(importance, 2))];
-  });
   const more = columns.length - mostImportances;
   return cardNode(
     'Column importance', `How much the ${measure === 'rmse' ? 'RMSE' : 'log loss'} rises when a column is shuffled among ${numberText(rows)} held-out rows.`,
-    htmlNode('div', 'importance', ...bars),
+    barsNode(columns.slice(0, mostImportances).map(({ name, importance }) => [name, importance]), 2),
     more > 0 ? htmlNode('p', 'hint', `And ${numberText(more)} more: `, htmlNode('code', '', 'skein explain'), ' lists them.') : '');
 }
 

@@ -3,7 +3,7 @@ import { card, make, table } from './dom.js';
 import { marksOf } from './events.js';
 import { format, titleOf, unitOf } from './format.js';
 
-const results = ['test_loss', 'test_accuracy', 'train_loss', 'perplexity', 'steps', 'samples_per_second', 'wall_seconds', 'peak_rss_bytes',
+const results = ['test_loss', 'test_accuracy', 'train_loss', 'perplexity', 'bits_per_byte', 'steps', 'samples_per_second', 'wall_seconds', 'peak_rss_bytes',
   'bytes_sent_per_worker', 'mean_staleness', 'max_staleness', 'consensus_distance', 'bytes_up', 'bytes_down', 'epsilon', 'privacy_unit',
   'delta', 'restarts', 'goodput', 'parameter_checksum'];
 
