@@ -47,8 +47,9 @@ internal static partial class LocalFiles
             .GroupBy(static name => PartName().IsMatch(Path.GetFileName(name)) ? "" : name)
             .Where(parts => parts.Select(listing.IsParquet).OfType<bool>().FirstOrDefault()).SelectMany(static parts => parts)];
 
-        bool hasPlainTables = parquet.Count > 0 || names.Any(static name => FileFormats.Likelihood(name) == 2);
-        ContentNames? contents = mixesCodecs || !hasPlainTables ? new(listing) : null;
+        var contents = new ContentNames(listing);
+        int bestPlain = parquet.Count > 0 ? 2 : names.Select(FileFormats.Likelihood).DefaultIfEmpty().Max();
+        bool unpacks = mixesCodecs || (bestPlain < 2 && names.Any(name => FileFormats.Likelihood(contents.Translate(name)) > bestPlain));
 
         // Beside real tables, .txt and .json files are notes and metadata.
         int best = names.Select(Likelihood).Append(listing.Root == listing.Path ? 1 : 0).Max();
@@ -67,7 +68,7 @@ internal static partial class LocalFiles
 
         return [.. isTable[true].Select(listing.Describe)];
 
-        int Likelihood(string name) => parquet.Contains(name) ? 2 : FileFormats.Likelihood(contents?.Translate(name) ?? name);
+        int Likelihood(string name) => parquet.Contains(name) ? 2 : FileFormats.Likelihood(unpacks ? contents.Translate(name) : name);
     }
 
     /// <summary>

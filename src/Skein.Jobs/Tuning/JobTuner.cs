@@ -16,8 +16,9 @@ public sealed record JobTuner
 
     /// <summary>
     /// The metric: <c>loss</c> (the default), <c>accuracy</c>, <c>auc</c>, <c>average_precision</c>, <c>f1</c>, <c>rmse</c>, <c>mae</c>,
-    /// <c>r2</c>, <c>perplexity</c> or <c>recall_at_10</c>. A workload's own metric needs its direction: <c>NAME:min</c> or
-    /// <c>NAME:max</c>. A task with metrics of its own, such as <c>ndcg_at_10</c>, takes those, and by default its main one.
+    /// <c>r2</c>, <c>perplexity</c>, <c>bits_per_byte</c> or <c>recall_at_10</c>. A workload's own metric needs its direction:
+    /// <c>NAME:min</c> or <c>NAME:max</c>. A task with metrics of its own, such as <c>ndcg_at_10</c>, takes those, and by default its main
+    /// one.
     /// A job's <see cref="JobSpec.Metric"/> replaces the default. A regression over several models defaults to <c>rmse</c>, because
     /// their losses have different units.
     /// </summary>

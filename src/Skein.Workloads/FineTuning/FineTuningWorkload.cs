@@ -99,7 +99,7 @@ public static class FineTuningWorkload
             var loaded = new TrainingData(training, test)
             {
                 Validation = validation is null ? null : new(validation) { KeepBest = true, IncludesEnds = true },
-                BaseComparison = PlanComparison(model, data, prepared, test),
+                BaseComparison = PlanComparison(model, data, prepared, test, scored),
                 Audit = prepared.Audit,
                 HeldOut = prepared.HeldOut,
                 UnseenTest = unseen,
@@ -183,9 +183,10 @@ public static class FineTuningWorkload
         TextDataset Open(CorpusSplit split, int? fixedLength) => new(split, target, fixedLength);
     }
 
-    private static BaseComparison PlanComparison(PretrainedModel model, LanguageData data, PreparedSequences prepared, SequenceDataset test)
+    private static BaseComparison PlanComparison(
+        PretrainedModel model, LanguageData data, PreparedSequences prepared, SequenceDataset test, ScoredText scored)
     {
-        var answers = new SampleAnswers(model, prepared, test.Owned);
+        var answers = new SampleAnswers(model, prepared, test.Owned) { Sources = scored.Sources };
         string start = data.Initial?.Folder ?? model.Folder;
         string? startFormat = FineTunedModel.ReadDataFormat(start);
         // The user's template stays, since the data cannot be scored without it. Alpaca's goes with the weights that learned it.

@@ -17,6 +17,9 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
 {
     private const int TextPromptTokens = 24;
 
+    /// <summary>The source folders, of which the first few give one prompt each instead.</summary>
+    public ScoredSource[] Sources { get; init; } = [];
+
     public SamplePrompt[] ListPrompts() => [.. ReadExamples().Select(Decode)];
 
     public string[] Answer(nn.Module<Tensor, Tensor> module)
@@ -57,7 +60,17 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
         return new(KeepEnd(prompt), KeepStart(expected));
     }
 
-    private IEnumerable<(int[] Prompt, int[] Answer)> ReadExamples() => Enumerable.Range(owned.First, owned.Count)
-        .SelectMany(sample => data.Test.RangesOf(sample)).Take(BaseComparison.MostPrompts)
-        .Select(sequence => Divide(data.Test.Corpus.Read(sequence)));
+    private IEnumerable<(int[] Prompt, int[] Answer)> ReadExamples()
+    {
+        IEnumerable<TokenRange> first = Enumerable.Range(owned.First, owned.Count).SelectMany(sample => data.Test.RangesOf(sample));
+        IEnumerable<int[]> sequences = Sources is [] ? first.Select(data.Test.Corpus.Read) : Sources.Select(ReadMiddle);
+        return sequences.Take(BaseComparison.MostPrompts).Select(Divide);
+
+        // The first and the last window of a source may be mostly of another.
+        static int[] ReadMiddle(ScoredSource source)
+        {
+            CorpusSplit split = source.Samples.Split;
+            return split.Corpus.Read(split.RangesOf(split.Count / 2)[0]);
+        }
+    }
 }

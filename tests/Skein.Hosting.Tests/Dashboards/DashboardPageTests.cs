@@ -178,6 +178,7 @@ public sealed class DashboardPageTests : IDisposable
             """
             {"workload":"pretrained","task":"language-model","model":"/models/<b>llama","steps":30,"test_loss":1.25,"test_rows":5,
             "test_metrics":{"loss":1.25},"baseline":"the base model","baseline_metrics":{"loss":2.5},"baseline_loss":2.5,"improved":true,
+            "bits_per_byte_by_source":{"<b>de":2.5,"hi":1.25},
             "best_step":10,"task_charts":{"fine_tuning":{"validation":[[0,2.4],[10,1.2],[30,1.6]],"answer_tokens":32,"is_divided":false,
             "answers":[{"prompt":"<b>q","expected":"<b>a","before":"","after":"<b>b"}]}}}
             """);
@@ -189,6 +190,7 @@ public sealed class DashboardPageTests : IDisposable
             "^Fine-tuned from <b>llama.*Loss1.25.*Baseline2.5.*better than the base model",
             await page.Locator(".overview").TextContentAsync());
         Assert.Equal("Step 10: 1.2", await page.Locator(".fine-tuning circle[r='5']").TextContentAsync());
+        Assert.Equal(["<b>de", "2.5", "hi", "1.25"], await page.Locator(".fine-tuning .importance span").AllTextContentsAsync());
         Assert.Equal(["<b>q", "<b>a", "no text", "<b>b"], await page.Locator(".sample-answer dd").AllTextContentsAsync());
         await page.EvaluateAsync(new BundledAxeScriptProvider().GetScript());
         await CheckViewAsync(page, "fine-tune", "{}");

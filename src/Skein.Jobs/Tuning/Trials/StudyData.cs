@@ -91,11 +91,12 @@ internal sealed class StudyData
         return Convert.ToHexStringLower(hash.GetHashAndReset());
     }
 
+    // The fingerprints of stored studies must not change with the rules for listing files.
     private static DataFile[] FilesOf(Input input) =>
     [
         .. input.Key == Model ? List(input.Path, static name => Path.GetFileName(name) == name)
             : ImageSet.Holds(input.Path) ? ImageSet.Expand(input.Path).SelectMany(static part => List(part, ImageSet.IsListed))
-            : CorpusFiles.Find(input.Path, static _ => false, ReadingGroup.Alone).Files,
+            : CorpusFiles.Find(input.Path, static _ => false, ReadingGroup.Alone, DataRuleSet.OfUnmarkedStudy).Files,
     ];
 
     private static IEnumerable<DataFile> List(string path, Func<string, bool> isRead)

@@ -66,7 +66,7 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
         IEnumerable<TaskMetric> own = job.Task.Traits.Metrics.Concat(TaskMetric.Of(job.Data?.Describe(job.Model).Task));
         // Without a target, a run has only the trainer's metrics.
         string[] available = job.Network?.Evaluate is not null ? ["rmse", "recall_at_10"]
-            : job.Network?.Language is not null ? ["perplexity"]
+            : job.Network?.Language is not null ? ["perplexity", "bits_per_byte"]
             : [.. own.Select(static one => one.Name).Where(name => job.HasOwnData || name == "accuracy")];
         if (available.Length > 0 && !available.Contains(Name)) throw Missing(available.Prepend("loss").Distinct());
     }
