@@ -60,7 +60,7 @@ internal static class GenerateCommand
 
         Device device = await DeviceOption.LoadAsync(asked.Parsed);
         using nn.Module<Tensor, Tensor> model = folder.Load(device);
-        Print(asked, model, folder, prompt, options);
+        Print(asked, model, folder, prompt, options, asked.IsChat ? format.Reasoning : null);
         return ExitCodes.Done;
     }
 
@@ -98,25 +98,49 @@ internal static class GenerateCommand
     }
 
     private static void Print(
-        Asked asked, nn.Module<Tensor, Tensor> model, LanguageModelFolder folder, IReadOnlyList<int> prompt, GenerationOptions options)
+        Asked asked, nn.Module<Tensor, Tensor> model, LanguageModelFolder folder, IReadOnlyList<int> prompt, GenerationOptions options,
+        ReasoningTags? tags)
     {
         bool isJson = asked.Parsed.GetValue(CommonOptions.Json);
         string opening = asked.IsChat ? "" : asked.Prompt;
-        var generator = new TextGenerator(model, folder.Tokenizer, folder.Context) { TextGenerated = isJson ? null : Console.Write };
+        var streamed = new ReasoningReader(tags, folder.Tokenizer, prompt);
+        bool isReasoning = false;
+        var generator = new TextGenerator(model, MarkupDecoder.Create(folder.Tokenizer, tags?.Markup), folder.Context)
+        {
+            TextGenerated = isJson ? null : piece => Show(piece, isLast: false),
+        };
         if (!isJson) Console.Write(opening);
         long start = Stopwatch.GetTimestamp();
-        IReadOnlyList<string> texts = generator.Generate(prompt, options, asked.Texts);
+        IReadOnlyList<string> generated = generator.Generate(prompt, options, asked.Texts);
         double seconds = Stopwatch.GetElapsedTime(start).TotalSeconds;
+        if (!isJson) Show("", isLast: true);
+        List<string> texts = [.. generated.Select(text => Separate(text).Answer)];
         var result = new
         {
             asked.Prompt,
             Text = texts[0],
             Texts = texts,
+            Separate(generated[0]).Reasoning,
             Tokens = generator.GeneratedTokens / texts.Count,
             Seconds = seconds,
             TokensPerSecond = generator.GeneratedTokens / seconds,
         };
         asked.Parsed.Print(result, string.Concat(texts.Skip(1).Select(text => $"\n\n{opening}{text}")));
+
+        (string Reasoning, string Answer) Separate(string text) =>
+            new ReasoningReader(tags, folder.Tokenizer, prompt).Read(text, isLast: true);
+
+        // Standard output holds the answer alone.
+        void Show(string piece, bool isLast)
+        {
+            (string reasoning, string answer) = streamed.Read(piece, isLast);
+            Console.Error.Write(reasoning);
+            isReasoning |= reasoning.Length > 0;
+            if (answer.Length == 0) return;
+            if (isReasoning) Console.Error.WriteLine();
+            isReasoning = false;
+            Console.Write(answer);
+        }
     }
 
     private sealed record Asked(string Directory, string Prompt, bool IsChat, int Texts, ParseResult Parsed);

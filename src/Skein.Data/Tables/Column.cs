@@ -54,6 +54,9 @@ public sealed record ColumnSpec(string Name, ColumnKind Kind)
     /// <summary>Whether words such as NA are text in this column, because a missing value would make its row bad.</summary>
     internal bool KeepsMissingWords { get; init; }
 
+    /// <summary>Whether an empty text is written as a value, instead of as a missing one.</summary>
+    internal bool KeepsEmptyTexts { get; init; }
+
     /// <summary>The type as which a format with typed values writes the cells of a text column, or seconds; otherwise null.</summary>
     internal StoredType? Stored { get; init; }
 
@@ -63,6 +66,7 @@ public sealed record ColumnSpec(string Name, ColumnKind Kind)
     /// <summary>Returns a cell as text for a file, or null if it is missing.</summary>
     internal string? Format(Column column, int row)
     {
+        if (KeepsEmptyTexts) return column.Texts[row];
         if (column.Format(row) is not { } text) return null;
         if (HoldsSeconds) return Csv.TimeText.Format(column.Numbers[row]);
         return IsUtc || ShowsMidnight ? text + (text.Contains('T') ? "" : "T00:00:00") + (IsUtc ? "Z" : "") : text;

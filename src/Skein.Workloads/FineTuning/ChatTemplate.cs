@@ -20,6 +20,7 @@ public sealed class ChatTemplate
     private readonly JinjaTemplate template;
     private readonly string folder;
     private readonly Dictionary<string, object?> specialTokens;
+    private readonly DateOnly? date;
 
     internal ChatTemplate(string text, string folder, params (string Name, string? Text)[] specialTokens)
     {
@@ -30,20 +31,30 @@ public sealed class ChatTemplate
         template = Refusing(() => new JinjaTemplate(text));
     }
 
+    private ChatTemplate(ChatTemplate other, DateOnly date)
+    {
+        template = other.template;
+        folder = other.folder;
+        specialTokens = other.specialTokens;
+        this.date = date;
+    }
+
+    internal static DateOnly Today => DateOnly.FromDateTime(TimeProvider.System.GetLocalNow().DateTime);
+
     /// <summary>Returns the default template of a model.</summary>
     /// <exception cref="InvalidDataException">The model has none, or it is not supported; the message names the construct.</exception>
     public static ChatTemplate Of(PretrainedModel model)
     {
         ArgumentNullException.ThrowIfNull(model);
-        return Of(model, hasTools: false);
+        return Of(model, model.Tokenizer.ChatTemplate ?? throw Missing(model), model.Folder);
     }
 
-    internal static ChatTemplate Of(PretrainedModel model, bool hasTools) => Of(
-        model,
-        (hasTools ? model.Tokenizer.ToolTemplate : null) ?? model.Tokenizer.ChatTemplate ?? throw new InvalidDataException(
-            $"{model.Folder} has no chat template, so the format of a conversation is unknown: use an instruction-tuned model, train "
-            + "with --chat-template FILE, or train on 'prompt' and 'completion'"),
-        model.Folder);
+    /// <summary>Returns the template in which a model learns conversations.</summary>
+    internal static ChatTemplate Of(PretrainedModel model, bool hasTools)
+    {
+        string? source = (hasTools ? model.Tokenizer.ToolTemplate : null) ?? PromptFormat.FindChatTemplate(model);
+        return Of(model, source ?? throw Missing(model), model.Folder);
+    }
 
     /// <summary>Parses a template from <paramref name="origin"/> for a model's special tokens.</summary>
     internal static ChatTemplate Of(PretrainedModel model, string source, string origin)
@@ -78,12 +89,20 @@ public sealed class ChatTemplate
         var variables = new Dictionary<string, object?>(specialTokens) { ["tools"] = null, ["documents"] = null };
         foreach ((string name, object? value) in chat.Variables) variables[name] = value;
         variables["messages"] = chat.Turns.Select(static object? (turn) => turn.ToJinja()).ToList();
-        (variables["add_generation_prompt"], variables[JinjaFunctions.Today]) = (addGenerationPrompt, true);
+        variables["add_generation_prompt"] = addGenerationPrompt;
+        variables[JinjaFunctions.Today] = new JinjaMacro(call => JinjaFunctions.FormatDate(date ?? Today, call));
         return Refusing(() => template.Render(variables));
     }
 
     /// <summary>Returns whether the template may read a field or a variable.</summary>
     internal bool Mentions(string name) => template.Names.Contains(name);
+
+    /// <summary>Returns this template with a fixed date in the place of today's; null changes nothing.</summary>
+    internal ChatTemplate WithDate(DateOnly? fixedDate) => fixedDate is { } day ? new(this, day) : this;
+
+    private static InvalidDataException Missing(PretrainedModel model) => new(
+        $"{model.Folder} has no chat template, so the format of a conversation is unknown: use an instruction-tuned model, train "
+        + "with --chat-template FILE, or train on 'prompt' and 'completion'");
 
     private T Refusing<T>(Func<T> run)
     {

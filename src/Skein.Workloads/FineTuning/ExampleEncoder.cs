@@ -23,6 +23,13 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
     private readonly Dictionary<ChatTemplate, AnswerFinder> finders = [];
     private readonly Dictionary<string, int[]> encodedAhead = new(ReferenceEqualityComparer.Instance);
     private readonly Lazy<int[]> anyWord = new(() => [.. model.Tokenizer.Encode(AnyWord, addSpecialTokens: false)]);
+    private readonly Lazy<string[]> marks = new(() => PromptFormat.ListMarks(model, PromptFormat.FindChatTemplate(model)));
+
+    /// <summary>The date that a template writes; null for today's.</summary>
+    public DateOnly? Date { get; init; }
+
+    /// <summary>Describes the examples that have been encoded so far.</summary>
+    public PromptSurvey Survey { get; private set; } = new();
 
     /// <summary>The tokens that have ended an answer or a document so far.</summary>
     public SortedSet<int> EndTokens { get; } = [];
@@ -45,17 +52,17 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
             findings.Add(NoticeCode.Tokenization, $"the tokenizer lacks some characters, which become {unknown.Text}");
         }
 
+        if (example is CompletionExample completed) Survey = Survey.Merge(PromptSurvey.Of(completed, marks.Value));
+        if (example is Conversation turns && sequence is not null) Survey = Survey.Merge(PromptSurvey.Of(turns, TemplateFor(turns)));
         return sequence;
     }
 
-    /// <summary>Returns the tokens that precede the answer in training: of a pair's prompt, or of a conversation that awaits one.</summary>
+    /// <summary>Returns the text that precedes the answer to a conversation in training.</summary>
+    /// <remarks>A finder refuses the templates in which answers cannot be located, but only tool calls need one here.</remarks>
     /// <exception cref="FormatException">The template rejects the conversation.</exception>
-    public int[] EncodePrompt(Example example) => example switch
-    {
-        CompletionExample pair => tokenizer.EncodePrompt(pair.Prompt),
-        Conversation chat => Plain(RenderPrompt(chat)),
-        _ => EncodeLong(((DocumentExample)example).Text),
-    };
+    public string RenderPrompt(Conversation chat) => chat.Turns.Any(static turn => turn.Calls.Count > 0)
+        ? FinderFor(chat).RenderPrompt(chat)
+        : TemplateFor(chat).Render(chat, addGenerationPrompt: true);
 
     /// <summary>Tokenizes the next documents on several threads, for <see cref="Encode(Example, ExampleFindings)"/> to find.</summary>
     public void EncodeAhead(string[] documents, CorpusOptions options)
@@ -202,13 +209,8 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
     {
         bool hasTools = chat.Variables.ContainsKey("tools");
         return templates.TryGetValue(hasTools, out ChatTemplate? template) ? template
-            : templates[hasTools] = ownTemplate ?? ChatTemplate.Of(model, hasTools);
+            : templates[hasTools] = (ownTemplate ?? ChatTemplate.Of(model, hasTools)).WithDate(Date);
     }
-
-    // A finder refuses the templates in which answers cannot be located, but only tool calls need one here.
-    private string RenderPrompt(Conversation chat) => chat.Turns.Any(static turn => turn.Calls.Count > 0)
-        ? FinderFor(chat).RenderPrompt(chat)
-        : TemplateFor(chat).Render(chat, addGenerationPrompt: true);
 
     // The model must learn to stop.
     private int[] Ended(int[] tokens, ExampleFindings findings)

@@ -10,7 +10,9 @@ internal sealed partial class ExampleReader
 {
     public const string Chat = "chat", Completions = "completions", Instructions = "instructions", Documents = "documents";
 
-    private const string Text = "text", History = "history", TemplateArguments = "chat_template_kwargs";
+    public const string TemplateArguments = "chat_template_kwargs";
+
+    private const string Text = "text", History = "history";
 
     private static readonly string[] Systems = ["system", "system_prompt"], Contexts = ["input", "context"];
     private static readonly string[] Tools = ["tools", "functions"];

@@ -12,6 +12,9 @@ namespace Skein.Workloads.FineTuning;
 /// </summary>
 internal static class FineTunedModel
 {
+    /// <summary>The file in which an export keeps the <see cref="ModelDescription.Preprocessing"/> of its run.</summary>
+    public const string ExportedSettings = "prompt_format.json";
+
     private const string BaseModel = "base_model", DataFormat = "data", Unchanged = "unchanged";
 
     /// <summary>Returns the <see cref="PretrainedModel.Folder"/> that training started from; null for a model of another kind.</summary>
@@ -21,10 +24,10 @@ internal static class FineTunedModel
             : null;
 
     /// <summary>Returns the format of the data that a language model was last trained on; null for a folder from elsewhere.</summary>
-    public static string? ReadDataFormat(string folder) => ReadSetting(folder, DataFormat)?.ToString();
+    public static string? ReadDataFormat(string folder) => ReadSettings(folder)[DataFormat]?.ToString();
 
     /// <summary>Returns whether a language model has the weights that its fine-tune started from.</summary>
-    public static bool IsUnchanged(string folder) => ReadSetting(folder, Unchanged) is not null;
+    public static bool IsUnchanged(string folder) => ReadSettings(folder)[Unchanged] is not null;
 
     /// <summary>Amends the description of a language model whose starting weights are saved. They have learned no new format.</summary>
     /// <param name="description">The description of the trained model.</param>
@@ -58,8 +61,14 @@ internal static class FineTunedModel
             Input = new("int64", [3, context]),
         }.WithTarget(target);
 
-    private static JsonNode? ReadSetting(string folder, string name) =>
-        File.Exists(Path.Combine(folder, ModelFolder.DescriptionFile)) ? ModelDescription.Read(folder).Preprocessing?[name] : null;
+    /// <summary>Returns the settings that a run has recorded in a model folder or an export; none for a folder from elsewhere.</summary>
+    public static SettingsFile ReadSettings(string folder)
+    {
+        string description = Path.Combine(folder, ModelFolder.DescriptionFile);
+        return File.Exists(description)
+            ? new(description, ModelDescription.Read(folder).Preprocessing ?? [])
+            : SettingsFile.Read(Path.Combine(folder, ExportedSettings));
+    }
 
     public static string TokenizerChecksum(PretrainedModel model) => model.SmallFiles.TryGetValue(TokenizerFile.Name, out byte[]? content)
         ? Convert.ToHexStringLower(SHA256.HashData(content))

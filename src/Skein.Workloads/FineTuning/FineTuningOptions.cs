@@ -30,6 +30,9 @@ public sealed record FineTuningOptions
     /// <summary>The rules that the run began with, which decide the rows that its checkpoints have.</summary>
     internal DataRuleSet Rules { get; init; } = DataRuleSet.OfPrograms;
 
+    /// <summary>The values that the run stores; null outside a job.</summary>
+    internal Tasks.ResolvedGroup? Resolved { get; init; }
+
     /// <summary>The default of <see cref="Context"/> that the run began with.</summary>
     internal int UsualContext { get; init; } = DefaultContext;
 

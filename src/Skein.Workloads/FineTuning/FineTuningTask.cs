@@ -104,6 +104,7 @@ internal abstract class FineTuningTask : LearningTask
         HasFixedLength = options.NeedsFixedShapes,
         DefersWeights = options.DefersWeights,
         Rules = options.Rules,
+        Resolved = options.Resolved,
         Corpus = CorpusOptions.Of(options),
         WeightDtype = options.Precision == "bf16" ? WeightDtype.BFloat16
             : options.Lora is null ? WeightDtype.Float32

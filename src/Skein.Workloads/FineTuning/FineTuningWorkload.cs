@@ -89,6 +89,7 @@ public static class FineTuningWorkload
             List<string> lines = [.. prepared.Report.Lines];
             if (data.IsPacked) lines.Add($"  {"packing",-11} {training.Count:N0} rows, {training.MeanLength / context:P0} full");
             List<Notice> notices = [.. prepared.Report.Notices, .. UntrainedTokens.Notes(untrained, model)];
+            notices.InsertRange(0, prepared.Saved.NoteReplacement(model, data.Path));
             if (adapter != continued)
             {
                 notices.Add(NoticeCode.ModelChoice, $"the base model {adapter!.Base} is gone, so new adapters start on the merged one");
@@ -190,11 +191,13 @@ public static class FineTuningWorkload
         string start = data.Initial?.Folder ?? model.Folder;
         string? startFormat = FineTunedModel.ReadDataFormat(start);
         // The user's template stays, since the data cannot be scored without it. Alpaca's goes with the weights that learned it.
-        string? startTemplate = data.ChatTemplateFile is null ? ChatSettings.Read(start).Template : prepared.TemplateSource;
+        PreparedSequences unlearned = data.ChatTemplateFile is null
+            ? prepared with { TemplateSource = ChatSettings.Read(start).Template, Saved = SavedFormat.Read(start) }
+            : prepared;
         return new(answers.ListPrompts, answers.Answer, DescribeUnchanged) { IsUntrained = model.IsUntrained };
 
         ModelDescription DescribeUnchanged(ModelDescription trained) =>
-            ChatSettings.AddTo(FineTunedModel.MarkUnchanged(trained, startFormat), prepared with { TemplateSource = startTemplate });
+            ChatSettings.AddTo(FineTunedModel.MarkUnchanged(trained, startFormat), unlearned);
     }
 
     private static ScoredText MeasureHeldOut(

@@ -20,6 +20,9 @@ internal sealed record PreparedSequences(
     /// <summary>The samples that choose the step to keep; null if there are none.</summary>
     public CorpusSplit? Validation { get; private init; }
 
+    /// <summary>The format of prompts that a model learns from the training samples.</summary>
+    public required SavedFormat Saved { get; init; }
+
     public required SplitAudit Audit { get; init; }
 
     /// <summary>How the test samples were chosen.</summary>
@@ -103,6 +106,7 @@ internal sealed record PreparedSequences(
 
             // Before the held-out files, which must not decide the model's format.
             string? template = tokenizer.TemplateSource;
+            var saved = SavedFormat.Choose(model, template, own.Findings);
             if (data.ChatTemplateFile is not null && !own.Findings.UsedTemplate)
             {
                 notices.Add(NoticeCode.OptionEffect, $"{data.Path} has no conversations for --chat-template to format");
@@ -133,6 +137,7 @@ internal sealed record PreparedSequences(
             {
                 Validation = validated,
                 Audit = audit,
+                Saved = saved,
                 HeldOut = sources.DescribeHeldOut(files.IsText, Request),
                 UnseenTest = unseenTest,
             };

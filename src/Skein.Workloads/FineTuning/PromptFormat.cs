@@ -4,12 +4,27 @@ using Skein.Workloads.Pretrained;
 namespace Skein.Workloads.FineTuning;
 
 /// <summary>
-/// The format in which a model has learned instructions: its chat template, or Alpaca's format (Taori et al. 2023) for a base model without
-/// one. Training applies that format as a chat template and saves it as one, so every reader of the folder gets the same tokens.
+/// The format in which a model has learned its prompts: its chat template, Alpaca's format (Taori et al. 2023) for a base model without
+/// one, or plain text. Each is saved as the chat template, so every reader of the folder gets the tokens of training.
 /// </summary>
 internal static class PromptFormat
 {
     private const string Heading = "{#- Alpaca's format, written by Skein. A request's text after its first blank line is the input. -#}";
+
+    private const string PlainHeading = "{#- Plain prompts, written by Skein. The model continues a message as it is. -#}";
+
+    // Each earlier exchange looks like one example of training.
+    private const string PlainMessages = """
+        {%- for message in messages -%}
+            {%- if message.role == 'assistant' -%}
+                {{- (message.content or '') + end -}}
+            {%- elif loop.first or messages[loop.index0 - 1].role == 'assistant' -%}
+                {{- start + message.content -}}
+            {%- else -%}
+                {{- '\n\n' + message.content -}}
+            {%- endif -%}
+        {%- endfor -%}
+        """;
 
     private const string Messages = """
         {%- for message in messages -%}
@@ -38,17 +53,42 @@ internal static class PromptFormat
     /// <summary>Returns the format of the data that a model was last trained on; null if it is unknown.</summary>
     public static string? FindDataFormat(PretrainedModel model)
     {
-        // An exported folder has no description.
-        bool hasAlpaca = model.Tokenizer.ChatTemplate?.StartsWith(Heading, StringComparison.Ordinal) == true;
-        return FineTunedModel.ReadDataFormat(model.Folder) ?? (hasAlpaca ? ExampleReader.Instructions : null);
+        if (FineTunedModel.ReadDataFormat(model.Folder) is { } recorded) return recorded;
+        // A folder that another program has saved keeps only the template.
+        string? source = model.Tokenizer.ChatTemplate;
+        if (IsPlain(source)) return ExampleReader.Completions;
+        return source?.StartsWith(Heading, StringComparison.Ordinal) == true ? ExampleReader.Instructions : null;
     }
 
-    /// <summary>Returns whether a prompt has the text with which a template starts an answer, so that it is formatted already.</summary>
-    public static bool IsApplied(ChatTemplate template, string prompt)
+    /// <summary>Returns the template of the trained format, also if an earlier release has not saved it; null if there is none.</summary>
+    public static string? FindTemplate(PretrainedModel model)
     {
-        ChatMessage[] request = [new(Turn.User, "\uE000")];
-        string afterRequest = template.Render(request, addGenerationPrompt: true).Split(request[0].Content)[^1].Trim();
-        return afterRequest.Length > 0 && prompt.Contains(afterRequest, StringComparison.Ordinal);
+        if (IsUnsaved(model)) return WriteAlpaca(model);
+        return IsUnsavedPlain(model) ? WritePlain(model) : model.Tokenizer.ChatTemplate;
+    }
+
+    /// <summary>Returns the template in which a model learns conversations: its own, or the one that plain prompts have replaced.</summary>
+    public static string? FindChatTemplate(PretrainedModel model) =>
+        IsPlain(model.Tokenizer.ChatTemplate) ? SavedFormat.Read(model.Folder).Replaced : model.Tokenizer.ChatTemplate;
+
+    public static bool IsPlain(string? source) => source?.StartsWith(PlainHeading, StringComparison.Ordinal) == true;
+
+    /// <summary>Returns the texts of which any one shows that a prompt is in a template already.</summary>
+    public static string[] ListMarks(PretrainedModel model, string? source)
+    {
+        if (source is null) return [];
+        try
+        {
+            ChatMessage[] request = [new(Turn.User, "\uE000")];
+            string prompt = ChatTemplate.Of(model, source, model.Folder).Render(request, addGenerationPrompt: true);
+            string afterRequest = prompt.Split(request[0].Content)[^1].Trim();
+            return afterRequest.Length > 0 ? [afterRequest] : [];
+        }
+        catch (Exception error) when (error is InvalidDataException or FormatException)
+        {
+            // Users format their prompts themselves if the template is not supported.
+            return [.. model.Tokenizer.AddedTexts.Where(source.Contains)];
+        }
     }
 
     /// <summary>Returns whether a model has learned instructions in Alpaca's format, but its folder lacks the template.</summary>
@@ -61,11 +101,26 @@ internal static class PromptFormat
     public static string WriteAlpaca(PretrainedModel model)
     {
         PretrainedTokenizer tokenizer = model.Tokenizer;
-        string end = tokenizer.EosToken is { } token && tokenizer.AddedTexts.Contains(token.Text) ? token.Text : "";
-        string setEnd = "{%- set end = " + JinjaJson.Default.Write(end) + " -%}";
+        string setEnd = Assign("end", SpellEnd(tokenizer));
         string opening = "{{- " + JinjaJson.Default.Write(SpellOpening(tokenizer)) + " -}}";
         return string.Join('\n', Heading, setEnd, opening, Messages.ReplaceLineEndings("\n"));
     }
+
+    /// <summary>Returns the Jinja source that passes messages on as plain prompts and completions.</summary>
+    public static string WritePlain(PretrainedModel model)
+    {
+        string setStart = Assign("start", SpellOpening(model.Tokenizer));
+        string setEnd = Assign("end", SpellEnd(model.Tokenizer));
+        return string.Join('\n', PlainHeading, setStart, setEnd, PlainMessages.ReplaceLineEndings("\n"));
+    }
+
+    private static bool IsUnsavedPlain(PretrainedModel model) => FineTunedModel.ReadDataFormat(model.Folder) == ExampleReader.Completions
+        && SavedFormat.Read(model.Folder).Template is null && ChatSettings.Read(model.Folder).Template is null;
+
+    private static string Assign(string name, string text) => $"{{%- set {name} = {JinjaJson.Default.Write(text)} -%}}";
+
+    private static string SpellEnd(PretrainedTokenizer tokenizer) =>
+        tokenizer.EosToken is { } token && tokenizer.AddedTexts.Contains(token.Text) ? token.Text : "";
 
     // SentencePiece puts a space before a text, but not always after the beginning-of-sequence token that is spelled out in one.
     private static string SpellOpening(PretrainedTokenizer tokenizer)

@@ -17,6 +17,8 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
 {
     private const int TextPromptTokens = 24;
 
+    private readonly Lazy<ReasoningTags?> tags = new(() => ReasoningTags.Find(model, data.Saved.Template, data.Saved.HasReasoning));
+
     /// <summary>The source folders, of which the first few give one prompt each instead.</summary>
     public ScoredSource[] Sources { get; init; } = [];
 
@@ -28,7 +30,7 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
         Generation[] texts = [.. ReadExamples().Select(example => new Generation(example.Prompt, greedy, model.Tokenizer, stream: 0))];
         using var modes = TrainingModes.Evaluate(module);
         GenerationBatch.Complete(module, model.Context, texts, afterStep: null, CancellationToken.None);
-        return Array.ConvertAll(texts, static text => KeepStart(text.Decode()));
+        return Array.ConvertAll(texts, text => DecodeAnswer([.. text.Tokens], text.PromptTokens));
     }
 
     private static string KeepStart(string text) => text.Length <= BaseComparison.MostCharacters
@@ -46,7 +48,9 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
         int end = Array.FindLastIndex(values, static value => value >= 0) + 1;
         int start = Array.FindLastIndex(values, end - 1, static value => value < 0) + 1;
         if (start == 0) start = FindWordStart(tokens, Math.Min(TextPromptTokens, end / 2));
-        return (tokens[..start], tokens[start..Math.Min(end, start + BaseComparison.MostTokens)]);
+        // Reasoning may be of any length, and the answer comes after it.
+        if (!data.Saved.HasReasoning) end = Math.Min(end, start + BaseComparison.MostTokens);
+        return (tokens[..start], tokens[start..end]);
     }
 
     // Some scripts have no spaces, and their prompts end at the latest position.
@@ -56,8 +60,15 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
     private SamplePrompt Decode((int[] Prompt, int[] Answer) example)
     {
         string prompt = model.Tokenizer.Continuation([.. example.Prompt], promptLength: 0);
-        string expected = model.Tokenizer.Continuation([.. example.Prompt, .. example.Answer], example.Prompt.Length);
-        return new(KeepEnd(prompt), KeepStart(expected));
+        return new(KeepEnd(prompt), DecodeAnswer([.. example.Prompt, .. example.Answer], example.Prompt.Length));
+    }
+
+    private string DecodeAnswer(List<int> tokens, int promptLength)
+    {
+        var reader = new ReasoningReader(tags.Value, model.Tokenizer, tokens[..promptLength]);
+        string text = MarkupDecoder.Create(model.Tokenizer, tags.Value?.Markup).Continuation(tokens, promptLength);
+        (string reasoning, string answer) = reader.Read(text, isLast: true);
+        return KeepStart(answer.Length == 0 && reasoning.Length > 0 ? $"(still reasoning) {reasoning}" : answer);
     }
 
     private IEnumerable<(int[] Prompt, int[] Answer)> ReadExamples()

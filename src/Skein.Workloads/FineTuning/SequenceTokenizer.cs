@@ -13,7 +13,10 @@ namespace Skein.Workloads.FineTuning;
 /// <param name="Notices">The notes and warnings.</param>
 /// <param name="EndTokens">The tokens that end the answers and the documents.</param>
 /// <param name="UsedTemplate">Whether any row was a conversation.</param>
-internal sealed record TokenFindings(string Format, Notice[] Notices, int[] EndTokens, bool UsedTemplate);
+internal sealed record TokenFindings(string Format, Notice[] Notices, int[] EndTokens, bool UsedTemplate)
+{
+    public PromptSurvey Survey { get; init; } = new();
+}
 
 /// <summary>Tokenizes texts or examples for a pretrained language model, unless their tokens are in the cache.</summary>
 internal sealed class SequenceTokenizer
@@ -30,6 +33,7 @@ internal sealed class SequenceTokenizer
     private readonly FineTuningOptions options;
     private readonly int[] earlierEndTokens;
     private ChatTemplate? template;
+    private DateOnly? date;
 
     /// <exception cref="InvalidDataException">The chat template is missing or unsupported.</exception>
     public SequenceTokenizer(PretrainedModel model, LanguageData data, int context, FineTuningOptions options)
@@ -59,7 +63,7 @@ internal sealed class SequenceTokenizer
 
     private ReadingGroup Group => options.Corpus.Group;
 
-    private bool HasTemplate => (TemplateSource ?? model.Tokenizer.ChatTemplate) is not null;
+    private bool HasTemplate => (TemplateSource ?? PromptFormat.FindChatTemplate(model)) is not null;
 
     private bool MayUseAlpaca => !HasTemplate && options.Rules.SavesPromptFormat;
 
@@ -69,6 +73,7 @@ internal sealed class SequenceTokenizer
         Files = model.SmallFiles.Select(static file => $"{file.Key} {Convert.ToHexString(SHA256.HashData(file.Value))}"),
         Config = model.ConfigJson.Fields.ToJsonString(),
         model.Tokenizer.ToolTemplate,
+        Template = PromptFormat.FindChatTemplate(model),
     });
 
     /// <summary>Returns the tokens of a table's documents as plain text, with the end-of-sequence token after each. Collective.</summary>
@@ -91,6 +96,7 @@ internal sealed class SequenceTokenizer
     {
         bool isWhole = files.IsShortFile && !options.Rules.StreamsCorpora;
         string? source = MayUseAlpaca ? PromptFormat.WriteAlpaca(model) : TemplateSource;
+        if (!files.IsText) date ??= TemplateDate.Choose(model, TemplateSource, options);
         string shape = files.IsText
             ? $"{isWhole}"
             : $"{context} {PlanDigest.Compute(reading with { Progress = null })}{(MayUseAlpaca ? " for instructions" : "")}\n{source}";
@@ -98,7 +104,7 @@ internal sealed class SequenceTokenizer
         int width = CorpusWriter.ChooseWidth(model.Tokenizer.Vocabulary);
         CorpusRecipe<TokenFindings> recipe = files.IsText
             ? new(settings, [files], width, writer => ReadTexts(files, isWhole, writer))
-            : new($"{settings}\n{groupColumn}", [files], sizeof(int), writer => ReadTable(files, writer));
+            : new($"{settings}\n{groupColumn} {date:O}", [files], sizeof(int), writer => ReadTable(files, writer));
         (TokenCorpus corpus, TokenFindings findings) = CorpusCache.Open(recipe, options.Corpus);
         template = ChooseTemplate(findings.Format);
         if (template is not null) TemplateSource = source;
@@ -155,7 +161,7 @@ internal sealed class SequenceTokenizer
         Table table = pass.Table;
         string path = table.Name;
         var reader = ExampleReader.Open(table, HasTemplate || MayUseAlpaca, TemplateSource is not null);
-        var encoder = new ExampleEncoder(model, ChooseTemplate(reader.Format));
+        var encoder = new ExampleEncoder(model, ChooseTemplate(reader.Format)) { Date = date };
         encoder.EndTokens.UnionWith(earlierEndTokens);
         var findings = new ExampleFindings();
         long rows = 0, truncated = 0, dropped = 0;
@@ -170,10 +176,11 @@ internal sealed class SequenceTokenizer
         Tally[] tallies = Group.AllGather(
             new Tally(rows, truncated, dropped, longest, reader.Skipped, unused, [.. encoder.EndTokens], encoder.UsedTemplate));
         Tally all = tallies.Aggregate(static (sum, next) => sum.Add(next));
+        PromptSurvey survey = Group.AllGather(encoder.Survey).Aggregate(static (merged, next) => merged.Merge(next));
         Notice[] notices = [.. table.GatherFindings(), .. ofRows, .. Describe(all, path)];
         // The model records its format, by which later prompts are wrapped. Completions that hold messages were wrapped too.
         string format = reader.Format == ExampleReader.Completions && all.UsedTemplate ? ExampleReader.Instructions : reader.Format;
-        if (all.Rows > all.Dropped) return new(format, notices, all.EndTokens, all.UsedTemplate);
+        if (all.Rows > all.Dropped) return new(format, notices, all.EndTokens, all.UsedTemplate) { Survey = survey };
         throw new InvalidDataException(
             all.Truncated > 0 ? notices[^1].Text : string.Join("; ", new DataReport([$"{path} has no usable rows"], ofRows)));
 

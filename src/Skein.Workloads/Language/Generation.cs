@@ -38,19 +38,33 @@ internal sealed class Generation
     /// <summary>The number of generated tokens, including an end-of-sequence token.</summary>
     public int NewTokens { get; private set; }
 
-    /// <summary>Whether the model has chosen an end-of-sequence token.</summary>
+    /// <summary>Whether the model has chosen an end-of-sequence token, or its constraint allows no more text.</summary>
     public bool HasStopped { get; private set; }
 
     public bool IsFinished => HasStopped || NewTokens == options.Tokens;
+
+    /// <summary>Restricts the new tokens; null allows all.</summary>
+    public TokenConstraint? Constraint { get; init; }
 
     /// <summary>Chooses the next token. It may change the logits.</summary>
     public void Append(Span<float> logits)
     {
         if (options.RepetitionPenalty != 1) TokenSampler.Penalize(logits, tokens, (float)options.RepetitionPenalty);
         int token = TokenSampler.Choose(logits, options, random.NextDouble());
+        // Drawing again from the allowed tokens alone saves checking the whole vocabulary at most steps.
+        if (Constraint?.Allows(token) == false)
+        {
+            HasStopped = !Constraint.Mask(logits);
+            if (HasStopped) return;
+            token = TokenSampler.Choose(logits, options, random.NextDouble());
+        }
+
         NewTokens++;
         HasStopped = options.StopTokens.Contains(token);
-        if (!HasStopped) tokens.Add(token);
+        if (HasStopped) return;
+        tokens.Add(token);
+        Constraint?.Advance(token);
+        HasStopped = Constraint?.IsExhausted == true;
     }
 
     /// <summary>Returns the new text.</summary>

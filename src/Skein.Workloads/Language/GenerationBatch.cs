@@ -10,6 +10,7 @@ namespace Skein.Workloads.Language;
 /// <remarks>
 /// A text's logits do not depend on the other texts: its prompt is read alone, it attends to its own cache, and on the CPU
 /// <c>RowProducts</c> gives each row the same bits in any batch. Padding the prompts to one length would also waste arithmetic.
+/// A prompt is read in chunks of a fixed size (Agrawal et al. 2023, "Sarathi"), which bounds the time and the memory of a pass.
 /// </remarks>
 /// <param name="model">Token ids [n, t] to logits [n, t, vocabulary], in evaluation mode. Only a <see cref="Gpt"/> gets caches.</param>
 /// <param name="context">The model's context length. Of a longer text, it sees the last tokens, filling at least half the context.</param>
@@ -18,8 +19,12 @@ internal sealed class GenerationBatch(nn.Module<Tensor, Tensor> model, int conte
     /// <summary>The most texts in a batch. On a CPU, arithmetic limits a step by then, so more would only take more memory.</summary>
     public const int Capacity = 16;
 
+    /// <summary>The most tokens of a prompt in one pass. Fewer would make the matrix products inefficient.</summary>
+    public const int ChunkTokens = 256;
+
     private readonly List<Member> members = [];
     private readonly Device device = model.parameters().First().device;
+    private bool prefersShortPrompts;
 
     public bool IsEmpty => members.Count == 0;
 
@@ -39,7 +44,7 @@ internal sealed class GenerationBatch(nn.Module<Tensor, Tensor> model, int conte
         while (waiting.Count > 0 || !batch.IsEmpty)
         {
             while (!batch.IsFull && waiting.TryDequeue(out Generation? next)) batch.Add(next);
-            batch.Step(cancellationToken);
+            batch.Step(promptTokens: int.MaxValue, cancellationToken);
             afterStep?.Invoke();
         }
     }
@@ -55,14 +60,17 @@ internal sealed class GenerationBatch(nn.Module<Tensor, Tensor> model, int conte
         found.Cache.Dispose();
     }
 
-    /// <summary>Adds one token to every text, and removes those that are then finished.</summary>
-    public void Step(CancellationToken cancellationToken)
+    /// <summary>Reads a chunk of some prompts, adds a token to every text whose prompt is read, and removes the finished texts.</summary>
+    /// <param name="promptTokens">No further chunk starts after so many tokens of prompts, since the running texts wait for them.</param>
+    /// <param name="cancellationToken">Stops it before the next pass of the model.</param>
+    public void Step(int promptTokens, CancellationToken cancellationToken)
     {
-        foreach (Member[] pass in PlanPasses())
+        foreach (Member[] pass in PlanPasses(promptTokens))
         {
             cancellationToken.ThrowIfCancellationRequested();
             using var scope = NewDisposeScope();
             Tensor output = Read(pass).to(float32).cpu().contiguous();
+            if (pass[0].Cache.Unread > 0) continue;
             Span<float> logits = MemoryMarshal.Cast<byte, float>(output.bytes);
             int vocabulary = logits.Length / pass.Length;
             foreach ((int row, Member member) in pass.Index()) member.Text.Append(logits.Slice(row * vocabulary, vocabulary));
@@ -77,17 +85,40 @@ internal sealed class GenerationBatch(nn.Module<Tensor, Tensor> model, int conte
         members.Clear();
     }
 
-    private List<Member[]> PlanPasses()
+    private List<Member[]> PlanPasses(int promptTokens)
     {
         if (model is not Gpt gpt) return [.. members.GroupBy(CountVisible).Select(static group => group.ToArray())];
-        IEnumerable<Member[]> alone = members.Where(member => !Continues(gpt, member.Cache)).Chunk(1);
-        IEnumerable<Member[]> together = members.Where(member => Continues(gpt, member.Cache))
+        foreach (Member member in members.Where(static member => member.Cache.Unread == 0)) RestartIfNeeded(gpt, member);
+        IEnumerable<Member[]> together = members.Where(static member => member.Cache.Unread == 0)
             .GroupBy(member => member.Cache.Length > gpt.ShortContext).Select(static group => group.ToArray());
-        return [.. together, .. alone];
+        return [.. together, .. ChoosePrompts(promptTokens).Chunk(1)];
     }
 
-    // Whether the cache can take one more token. Otherwise the text is read again.
-    private bool Continues(Gpt gpt, KeyValueCache cache) => cache.Length > 0 && cache.Length < context && cache.Length != gpt.ShortContext;
+    // A text is read as a prompt whenever its cache cannot take one more token.
+    private void RestartIfNeeded(Gpt gpt, Member member)
+    {
+        KeyValueCache cache = member.Cache;
+        if (cache.Length == 0) cache.StartPrompt(CountVisible(member));
+        // When the context is full, half of it makes room for as many tokens.
+        else if (cache.Length == context) cache.StartPrompt((context + 1) / 2);
+        else if (cache.Length == gpt.ShortContext) cache.StartPrompt(cache.Length + 1);
+    }
+
+    // The shortest and the oldest prompts take turns, so a short one overtakes long ones, but cannot starve them.
+    private List<Member> ChoosePrompts(int tokens)
+    {
+        prefersShortPrompts = !prefersShortPrompts;
+        IEnumerable<Member> unread = members.Where(static member => member.Cache.Unread > 0);
+        List<Member> chosen = [];
+        foreach (Member member in prefersShortPrompts ? unread.OrderBy(static member => member.Cache.Unread) : unread)
+        {
+            chosen.Add(member);
+            tokens -= Math.Min(member.Cache.Unread, ChunkTokens);
+            if (tokens <= 0) break;
+        }
+
+        return chosen;
+    }
 
     private int CountVisible(Member member) => Math.Min(member.Text.Tokens.Count, context);
 
@@ -95,20 +126,17 @@ internal sealed class GenerationBatch(nn.Module<Tensor, Tensor> model, int conte
     private Tensor Read(Member[] pass)
     {
         using var noGradient = no_grad();
-        if (model is not Gpt gpt) return model.call(GatherLast(pass, CountVisible(pass[0]))).select(1, -1);
-        KeyValueCache[] caches = Array.ConvertAll(pass, static member => member.Cache);
-        if (Continues(gpt, caches[0])) return gpt.Read(GatherLast(pass, 1), caches);
-
-        int cached = caches[0].Length;
-        // When the context is full, half of it makes room for as many tokens.
-        int count = cached == 0 ? CountVisible(pass[0]) : cached == context ? (context + 1) / 2 : cached + 1;
-        caches[0].Clear();
-        return gpt.Read(GatherLast(pass, count), caches);
+        int visible = CountVisible(pass[0]);
+        if (model is not Gpt gpt) return model.call(Gather(pass, fromEnd: visible, visible)).select(1, -1);
+        int unread = Math.Max(1, pass[0].Cache.Unread);
+        Tensor input = Gather(pass, fromEnd: unread, Math.Min(unread, ChunkTokens));
+        return gpt.Read(input, Array.ConvertAll(pass, static member => member.Cache));
     }
 
-    private Tensor GatherLast(Member[] pass, int count)
+    private Tensor Gather(Member[] pass, int fromEnd, int count)
     {
-        long[] tokens = [.. pass.SelectMany(member => member.Text.Tokens.TakeLast(count)).Select(static token => (long)token)];
+        IEnumerable<int> ids = pass.SelectMany(member => member.Text.Tokens.TakeLast(fromEnd).Take(count));
+        long[] tokens = [.. ids.Select(static token => (long)token)];
         return tensor(tokens, [pass.Length, count], device: device);
     }
 

@@ -13,14 +13,19 @@ internal sealed class StopSequences(IReadOnlyList<string> sequences)
     public string Filter(string piece, bool isLast)
     {
         string text = held + piece;
-        int[] starts = [.. sequences.Select(sequence => text.IndexOf(sequence, StringComparison.Ordinal)).Where(static at => at >= 0)];
-        IsFound = starts.Length > 0;
-        int end = IsFound ? starts.Min() : isLast ? text.Length : FindPossibleStart(text);
+        int? start = FindFirst(text, sequences);
+        IsFound = start is not null;
+        int end = start ?? (isLast ? text.Length : FindPossibleStart(text, sequences));
         held = text[end..];
         return text[..end];
     }
 
-    private int FindPossibleStart(string text)
+    /// <summary>Returns the index of the first sequence in a text; null if it has none.</summary>
+    public static int? FindFirst(string text, IReadOnlyList<string> sequences) =>
+        sequences.Select(sequence => (int?)text.IndexOf(sequence, StringComparison.Ordinal)).Where(static at => at >= 0).Min();
+
+    /// <summary>Returns the index from which the end of a text may be the start of a sequence; else the text's length.</summary>
+    public static int FindPossibleStart(string text, IReadOnlyList<string> sequences)
     {
         int start = 0;
         while (start < text.Length && !sequences.Any(sequence => sequence.AsSpan().StartsWith(text.AsSpan(start)))) start++;

@@ -49,14 +49,15 @@ internal sealed class ModelWriter
     private MappedModule[] Untied =>
         [.. Modules.Where(module => module.Stored != MappedModule.LanguageHead || !source.Config.Shape.TiesEmbeddings)];
 
-    /// <summary>Writes the merged model.</summary>
-    public void Write(string folder) => ExportFolder.Write(folder, source.Folder, staged =>
+    /// <summary>Writes the merged model, and lets <paramref name="amend"/> change the folder before it appears.</summary>
+    public void Write(string folder, Action<string>? amend = null) => ExportFolder.Write(folder, source.Folder, staged =>
     {
         IEnumerable<(string, Tensor)> tensors = Tensors();
         long bytes = Untied.Sum(static module => module.Elements) * options.Dtype.ElementSize();
         if (bytes > LargestShard) SafeTensors.WriteSharded(staged, tensors, LargestShard);
         else SafeTensors.Write(Path.Combine(staged, ModelFolder.WeightsFile), tensors);
         WriteSettings(staged);
+        amend?.Invoke(staged);
     });
 
     /// <summary>Enumerates the merged weights as the file has them. Each is valid until the next.</summary>

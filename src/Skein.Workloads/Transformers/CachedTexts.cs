@@ -6,13 +6,16 @@ namespace Skein.Workloads.Language;
 internal sealed class CachedTexts
 {
     /// <param name="caches">The cache of each text, before the pass.</param>
-    /// <param name="device">The model's device.</param>
-    public CachedTexts(IReadOnlyList<KeyValueCache> caches, Device device)
+    /// <param name="input">The tokens of the pass, [n, t].</param>
+    public CachedTexts(IReadOnlyList<KeyValueCache> caches, Tensor input)
     {
         Caches = caches;
         Longest = caches.Max(static cache => cache.Length);
-        long[] lengths = [.. caches.Select(static cache => (long)cache.Length)];
-        Positions = Longest == 0 ? null : tensor(lengths, [caches.Count, 1], device: device);
+        LongestPrompt = caches.Max(static cache => cache.PromptLength);
+        if (Longest == 0) return;
+        int count = (int)input.size(1);
+        long[] positions = [.. caches.SelectMany(cache => Enumerable.Range(cache.Length, count)).Select(static at => (long)at)];
+        Positions = tensor(positions, [caches.Count, count], device: input.device);
     }
 
     public IReadOnlyList<KeyValueCache> Caches { get; }
@@ -20,6 +23,9 @@ internal sealed class CachedTexts
     /// <summary>The number of tokens in the fullest cache.</summary>
     public int Longest { get; }
 
-    /// <summary>The position of each text's new token, [n, 1]; null if the pass reads the texts from their start.</summary>
+    /// <summary>The length of the longest prompt, with the chunks that later passes read.</summary>
+    public int LongestPrompt { get; }
+
+    /// <summary>The positions of each text's new tokens, [n, t]; null if the pass reads the texts from their start.</summary>
     public Tensor? Positions { get; }
 }

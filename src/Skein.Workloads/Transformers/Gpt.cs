@@ -63,7 +63,7 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     }
 
     /// <summary>Reads the next tokens of some texts, and returns the logits [n, vocabulary] of what follows each.</summary>
-    /// <param name="input">[n, t]: one token for each text, unless all caches are empty.</param>
+    /// <param name="input">[n, t]: the next tokens of each text.</param>
     /// <param name="caches">One for each text, with room for its tokens. All stay on one side of <see cref="ShortContext"/>.</param>
     /// <remarks>Several threads may call it at once, each with its own caches.</remarks>
     internal Tensor Read(Tensor input, IReadOnlyList<KeyValueCache> caches)
@@ -71,7 +71,7 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
         using IDisposable products = RowProducts.Prefer();
-        var texts = new CachedTexts(caches, input.device);
+        var texts = new CachedTexts(caches, input);
         // In a model that is being trained, activation checkpointing may have wrapped the layers.
         Tensor hidden = ((InputLayer)ModuleTree.Unwrap(layers[0])).Read(input, texts);
         for (int layer = 1; layer < layers.Count - 1; layer++)

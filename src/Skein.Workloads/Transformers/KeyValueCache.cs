@@ -3,23 +3,33 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Language;
 
 /// <summary>
-/// The keys and values of the tokens that a <see cref="Gpt"/> has read of one text, so that it computes only the next token. It allocates
-/// its whole capacity with the first token. Not thread-safe.
+/// The keys and values of the tokens that a <see cref="Gpt"/> has read of one text, so that it computes only the next token. It grows with
+/// the text, since few answers reach their limit. Not thread-safe.
 /// </summary>
 /// <param name="capacity">The most tokens that it holds.</param>
 internal sealed class KeyValueCache(int capacity) : IDisposable
 {
+    private const int SpareTokens = 256;
+
     private readonly List<(Tensor Keys, Tensor Values)> layers = [];
 
     /// <summary>The number of tokens that all layers have read.</summary>
     public int Length { get; private set; }
 
+    /// <summary>The length that the cache has once all chunks of its prompt are read.</summary>
+    public int PromptLength { get; private set; }
+
+    /// <summary>The number of the prompt's tokens that are still to be read.</summary>
+    public int Unread => Math.Max(0, PromptLength - Length);
+
     /// <summary>Adds what a layer has made of the tokens that follow, and returns all that it has, both [1, t, heads, width].</summary>
     public (Tensor Keys, Tensor Values) Add(int layer, Tensor keys, Tensor values)
     {
-        if (layer == layers.Count) layers.Add((Room(keys), Room(values)));
-        (Tensor allKeys, Tensor allValues) = layers[layer];
         long count = keys.shape[1];
+        long needed = Math.Max(PromptLength, Length + count);
+        if (layer == layers.Count) layers.Add((Allocate(keys, needed), Allocate(values, needed)));
+        if (layers[layer].Keys.size(1) < needed) layers[layer] = (Grow(layers[layer].Keys, needed), Grow(layers[layer].Values, needed));
+        (Tensor allKeys, Tensor allValues) = layers[layer];
         allKeys.narrow(1, Length, count).copy_(keys);
         allValues.narrow(1, Length, count).copy_(values);
         return (allKeys.narrow(1, 0, Length + count), allValues.narrow(1, 0, Length + count));
@@ -28,8 +38,12 @@ internal sealed class KeyValueCache(int capacity) : IDisposable
     /// <summary>Records that all layers have read more tokens.</summary>
     public void Advance(int tokens) => Length += tokens;
 
-    /// <summary>Forgets the tokens, and keeps the memory.</summary>
-    public void Clear() => Length = 0;
+    /// <summary>Forgets the tokens, keeps the memory, and expects a prompt of so many tokens.</summary>
+    public void StartPrompt(int tokens)
+    {
+        Length = 0;
+        PromptLength = tokens;
+    }
 
     public void Dispose()
     {
@@ -40,6 +54,17 @@ internal sealed class KeyValueCache(int capacity) : IDisposable
         }
     }
 
-    private Tensor Room(Tensor part) =>
-        part.new_empty([part.shape[0], capacity, part.shape[2], part.shape[3]]).DetachFromDisposeScope();
+    private Tensor Allocate(Tensor like, long needed)
+    {
+        long tokens = Math.Min(capacity, needed + Math.Max(SpareTokens, needed / 4));
+        return like.new_empty([1, tokens, like.size(2), like.size(3)]).DetachFromDisposeScope();
+    }
+
+    private Tensor Grow(Tensor full, long needed)
+    {
+        Tensor larger = Allocate(full, needed);
+        larger.narrow(1, 0, Length).copy_(full.narrow(1, 0, Length));
+        full.Dispose();
+        return larger;
+    }
 }

@@ -29,7 +29,8 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
     /// <param name="heads">The queries or keys.</param>
     /// <param name="start">The position of the first token; the largest one if the rows differ.</param>
     /// <param name="packed">The position of each token, [n, t], if the rows are packed or start at different positions; else null.</param>
-    internal Tensor Apply(Tensor heads, int start, Tensor? packed = null)
+    /// <param name="promptLength">The length of a prompt that comes in chunks. LongRoPE chooses its frequencies by the whole.</param>
+    internal Tensor Apply(Tensor heads, int start, Tensor? packed = null, int promptLength = 0)
     {
         using var scope = NewDisposeScope();
         long[] shape = heads.shape;
@@ -41,7 +42,7 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
         // Another thread may replace the table, whose memory then lives as long as this view.
         lock (growing)
         {
-            table = For(end, heads);
+            table = For(Math.Max(end, promptLength), heads);
             table = packed is null ? table.narrow(0, start, shape[1]) : table.index_select(0, packed.flatten()).unflatten(0, packed.shape);
         }
 

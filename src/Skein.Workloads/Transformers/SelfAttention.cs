@@ -60,7 +60,9 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
         if (shape.NormalizesQueries) (queries, keys) = (queryNorm!.call(queries), keyNorm!.call(keys));
         Tensor? positions = packed?.Positions ?? texts?.Positions;
         int start = texts?.Longest ?? 0;
-        if (rotary is not null) (queries, keys) = (rotary.Apply(queries, start, positions), rotary.Apply(keys, start, positions));
+        int promptLength = texts?.LongestPrompt ?? 0;
+        queries = rotary?.Apply(queries, start, positions, promptLength) ?? queries;
+        keys = rotary?.Apply(keys, start, positions, promptLength) ?? keys;
         if (shape.QueryScalar is { } scalar && scalar != shape.HeadWidth) queries *= Math.Sqrt(shape.HeadWidth / scalar);
         bool widens = HalfLinear.IsSlowFor(queries);
         if (widens) (queries, keys, values) = (queries.to(float32), keys.to(float32), values.to(float32));
@@ -80,7 +82,8 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
         {
             (Tensor allKeys, Tensor allValues) = cache.Add(layer, keys.narrow(0, text, 1), values.narrow(0, text, 1));
             Tensor own = queries.narrow(0, text, 1);
-            mixed[text] = cache.Length == 0 ? Mix(own, allKeys, allValues, null) : MixLast(own, allKeys, allValues);
+            if (cache.Length == 0) mixed[text] = Mix(own, allKeys, allValues, null);
+            else mixed[text] = own.size(1) == 1 ? MixLast(own, allKeys, allValues) : MixChunk(own, allKeys, allValues);
         }
 
         return cat(mixed, 0);
@@ -95,11 +98,25 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
         return nn.functional.scaled_dot_product_attention(grouped, keys.transpose(1, 2), values.transpose(1, 2)).reshape(1, 1, -1);
     }
 
+    // The last tokens' queries [1, t, h, d], and the keys and values of all tokens, to [1, t, h * d].
+    private Tensor MixChunk(Tensor queries, Tensor keys, Tensor values)
+    {
+        long count = queries.size(1);
+        long reach = window is { } last ? Math.Min(keys.size(1), count + last - 1) : keys.size(1);
+        // The key heads pass as the batch, so that their query heads share the cache without a copy.
+        Tensor grouped = queries.reshape(count, keys.size(2), -1, shape.HeadWidth).permute(1, 2, 0, 3);      // [kv, h / kv, t, d]
+        Tensor visible = CreateMask(count, reach, queries.device);
+        Tensor mixed = nn.functional.scaled_dot_product_attention(grouped, Share(keys), Share(values), visible);
+        return mixed.permute(2, 0, 1, 3).reshape(1, count, -1);
+
+        Tensor Share(Tensor cached) => cached.narrow(1, -reach, reach).permute(2, 0, 1, 3).expand(-1, grouped.size(1), -1, -1);
+    }
+
     // Queries [n, t, h, d], and the keys and values of the same tokens, to [n, t, h * d].
     private Tensor Mix(Tensor queries, Tensor keys, Tensor values, Tensor? visible)
     {
         long length = queries.shape[1];
-        if (window < length) visible = WindowMask(length, queries.device);
+        if (window < length) visible = CreateMask(length, length, queries.device);
         (queries, keys, values) = (queries.transpose(1, 2), ForEachQueryHead(keys), ForEachQueryHead(values));
         bool isCausal = visible is null;
         // Without dropout LibTorch never holds the [t, t] weights (Dao et al. 2022, "FlashAttention"). is_casual means causal.
@@ -110,11 +127,11 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
         return mixed.transpose(1, 2).flatten(2);
     }
 
-    // [length, length]: true where the key is the query's token or before it, in its window.
-    private Tensor WindowMask(long length, Device device)
+    // [queries, keys], which end at the same token: true where the key is the query's token or before it, in its window.
+    private Tensor CreateMask(long queries, long keys, Device device)
     {
-        Tensor distance = arange(0, length, int64, device).unsqueeze(1) - arange(0, length, int64, device);
-        return distance.ge(0).logical_and(distance.lt(window!.Value));
+        Tensor causal = ones(queries, keys, ScalarType.Bool, device).tril(keys - queries);
+        return window is { } last ? causal.triu(keys - queries - last + 1) : causal;
     }
 
     private Tensor Heads(nn.Module<Tensor, Tensor> projection, Tensor input)

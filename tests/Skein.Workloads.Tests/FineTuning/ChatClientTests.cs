@@ -110,17 +110,19 @@ public sealed class ChatClientTests : IDisposable
     public async Task Every_option_is_used_or_refused_by_name()
     {
         using var client = SkeinChatClient.Load(folder.Create().Folder);
-        string[] used = ["Instructions", "MaxOutputTokens", "Temperature", "TopK", "TopP", "Seed", "StopSequences"];
+        string[] used =
+        [
+            "Instructions", "MaxOutputTokens", "Temperature", "TopK", "TopP", "Seed", "StopSequences", "ResponseFormat",
+            "AllowMultipleToolCalls",
+        ];
 #pragma warning disable MEAI001 // The experimental options count too.
         Dictionary<string, ChatOptions> refused = new()
         {
             ["ConversationId"] = new() { ConversationId = "c" },
             ["FrequencyPenalty"] = new() { FrequencyPenalty = 1 },
             ["PresencePenalty"] = new() { PresencePenalty = 1 },
-            ["Reasoning"] = new() { Reasoning = new() },
-            ["ResponseFormat"] = new() { ResponseFormat = ChatResponseFormat.Json },
+            ["Reasoning"] = new() { Reasoning = new() { Effort = ReasoningEffort.High } },
             ["ModelId"] = new() { ModelId = "other" },
-            ["AllowMultipleToolCalls"] = new() { AllowMultipleToolCalls = true },
             ["ToolMode"] = new() { ToolMode = ChatToolMode.RequireAny },
             ["Tools"] = new() { Tools = [new HostedWebSearchTool()] },
             ["AllowBackgroundResponses"] = new() { AllowBackgroundResponses = true },
@@ -175,6 +177,26 @@ public sealed class ChatClientTests : IDisposable
         using var client = SkeinChatClient.Load(folder.Create().Folder);
         ChatResponse response = await client.GetResponseAsync("a😀"[..2], new() { MaxOutputTokens = 1 }, Token);
         Assert.Equal(1, response.Usage!.OutputTokenCount);
+    }
+
+    [Fact]
+    public async Task Extreme_and_neutral_options_are_accepted()
+    {
+        using var client = SkeinChatClient.Load(folder.Create().Folder);
+        string prompt = new('q', 480);
+        var options = new ChatOptions
+        {
+            MaxOutputTokens = int.MaxValue,
+            Temperature = 9,
+            TopP = 0,
+            Seed = -1,
+            Reasoning = new(),
+            Tools = [new HostedWebSearchTool()],
+            ToolMode = ChatToolMode.None,
+        };
+
+        ChatResponse greedy = await client.GetResponseAsync(prompt, null, Token);
+        Assert.Equal(greedy.Text, (await client.GetResponseAsync(prompt, options, Token)).Text);
     }
 
     private SkeinChatClient LoadEndless()

@@ -66,6 +66,50 @@ public sealed class GenerationBatchTests
     }
 
     [Theory]
+    [MemberData(nameof(Models))]
+    public void A_prompt_in_chunks_has_the_logits_of_one_pass(string name)
+    {
+        using var scope = NewDisposeScope();
+        using var model = (Gpt)Fixtures.Open(name).CreateLanguageModel();
+        int[] prompt = CreatePrompt(40);
+        using var cache = new KeyValueCache(prompt.Length);
+        cache.StartPrompt(prompt.Length);
+        Tensor whole = model.call(ToRow(prompt));
+
+        foreach (int[] chunk in prompt.Chunk(13))
+        {
+            Tensor logits = model.Read(ToRow(chunk), [cache]);
+            Fixtures.AssertClose(whole.select(1, cache.Length - 1), logits);
+        }
+    }
+
+    [Fact]
+    public void A_short_prompt_is_answered_while_long_ones_are_read()
+    {
+        const int Context = 4 * GenerationBatch.ChunkTokens;
+        using var scope = NewDisposeScope();
+        using var model = (Gpt)Fixtures.Open("mistral").CreateLanguageModel();
+        using var batch = new GenerationBatch(model, Context);
+        // The short text outgrows the first allocation of its cache.
+        Generation[] texts = [Start(Context - 9, tokens: 4), Start(Context - 70, tokens: 4), Start(3, tokens: 270)];
+        Array.ForEach(texts, batch.Add);
+
+        for (int step = 0; step < 5; step++) batch.Step(GenerationBatch.ChunkTokens, TestContext.Current.CancellationToken);
+        Assert.Equal([0, 0, 5], texts.Select(static text => text.NewTokens));
+
+        while (!batch.IsEmpty) batch.Step(GenerationBatch.ChunkTokens, TestContext.Current.CancellationToken);
+        foreach (Generation text in texts)
+        {
+            Tensor logits = model.call(ToRow(text.Tokens))[0].narrow(0, text.PromptTokens - 1, text.NewTokens);
+            Tensor chosen = logits.gather(1, ToRow(text.Tokens.Skip(text.PromptTokens)).t());
+            Fixtures.AssertClose(logits.amax([1], keepdim: true), chosen);
+        }
+
+        static Generation Start(int length, int tokens) =>
+            new(CreatePrompt(length), new() { Temperature = 0, Tokens = tokens }, TextTokenizer.Create("bytes"), stream: 0);
+    }
+
+    [Theory]
     [InlineData(false)]
     [InlineData(true)]
     public void Row_products_equal_a_product_in_double_precision(bool isBFloat16)

@@ -33,7 +33,7 @@ internal static class JsonLinesOutput
 
     private static void WriteCell(Utf8JsonWriter json, ColumnSpec spec, Column column, int row)
     {
-        if (column.IsMissing(row)) json.WriteNullValue();
+        if (column.IsMissing(row) && !spec.KeepsEmptyTexts) json.WriteNullValue();
         else if (spec.HoldsSeconds) json.WriteStringValue(spec.Format(column, row));
         else if (spec.Stored is { } stored) StoredCells.WriteJson(json, stored, column.Texts[row]!);
         else if (column.Kind == ColumnKind.Number && double.IsFinite(column.Numbers[row])) json.WriteNumberValue(column.Numbers[row]);

@@ -85,7 +85,7 @@ internal static class ParquetOutput
             case ColumnKind.Number:
                 return Append(new DoubleArray.Builder(), column.Numbers).Build();
             case ColumnKind.Text:
-                return rows.Aggregate(new StringArray.Builder(), (all, row) => all.Append(column.Format(row))).Build();
+                return rows.Aggregate(new StringArray.Builder(), (all, row) => all.Append(spec.Format(column, row))).Build();
             case ColumnKind.Boolean:
                 return rows.Aggregate(new BooleanArray.Builder(), (all, row) =>
                     all.NullableAppend(column.IsMissing(row) ? null : column.Numbers[row] != 0))

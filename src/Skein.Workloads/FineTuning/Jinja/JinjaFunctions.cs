@@ -101,19 +101,25 @@ internal static partial class JinjaFunctions
         ("range", [long stop]) => Range(0, stop, 1),
         ("range", [long start, long stop]) => Range(start, stop, 1),
         ("range", [long start, long stop, long step and not 0]) => Range(start, stop, step),
-        (Today, [string format]) => DateField().Replace(format, static field => TimeProvider.System.GetLocalNow().ToString(
-            field.Value[1] switch
-            {
-                'd' => "dd",
-                'm' => "MM",
-                'b' => "MMM",
-                'B' => "MMMM",
-                'Y' => "yyyy",
-                _ => throw new NotSupportedException($"it uses the date format {field.Value}"),
-            },
-            CultureInfo.InvariantCulture)),
         _ => throw new NotSupportedException($"it calls the function '{name}'"),
     };
+
+    /// <summary>Implements <see cref="Today"/> for a given date.</summary>
+    public static string FormatDate(DateOnly date, JinjaArguments call)
+    {
+        if (Positional(Today, call) is not [string format]) throw new NotSupportedException($"it calls '{Today}' without a format");
+        return DateField().Replace(format, field => date.ToString(Translate(field.Value), CultureInfo.InvariantCulture));
+
+        static string Translate(string field) => field switch
+        {
+            "%d" => "dd",
+            "%m" => "MM",
+            "%b" => "MMM",
+            "%B" => "MMMM",
+            "%Y" => "yyyy",
+            _ => throw new NotSupportedException($"it uses the date format {field}"),
+        };
+    }
 
     private static object? PositionalFilter(string name, object? value, JinjaArguments call) => (name, Positional(name, call)) switch
     {

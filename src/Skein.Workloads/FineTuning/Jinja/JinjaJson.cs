@@ -56,7 +56,7 @@ internal sealed record JinjaJson
         }
     }
 
-    private static object? ValueOf(JsonElement json) => json.ValueKind switch
+    public static object? ValueOf(JsonElement json) => json.ValueKind switch
     {
         JsonValueKind.Object => json.EnumerateObject().ToDictionary(static field => field.Name, static field => ValueOf(field.Value)),
         JsonValueKind.Array => json.EnumerateArray().Select(ValueOf).ToList(),

@@ -1,24 +1,12 @@
 using Microsoft.Extensions.AI;
-using Turn = Skein.Workloads.FineTuning.Turn;
+using Skein.Workloads.FineTuning;
 
 namespace Skein.Workloads.Language;
 
-/// <summary>Converts the messages and options of Microsoft.Extensions.AI, and refuses by name whatever would have no effect.</summary>
+/// <summary>Converts the options of Microsoft.Extensions.AI, and refuses by name whatever would have no effect.</summary>
 internal static class ChatInput
 {
-    /// <summary>Returns the conversation, which starts with the options' instructions.</summary>
-    /// <exception cref="ArgumentException">There is no message.</exception>
-    /// <exception cref="NotSupportedException">A message has an unknown role, or holds more than text.</exception>
-    public static List<Turn> ReadTurns(IEnumerable<ChatMessage> messages, ChatOptions options)
-    {
-        List<Turn> turns = [.. messages.Select(ReadTurn)];
-        if (turns.Count == 0) throw new ArgumentException("there is no message to answer", nameof(messages));
-        if (options.Instructions is not [_, ..] instructions) return turns;
-        // Many templates take only one system message, so they are joined like a table's 'system' column and its messages.
-        if (turns[0] is { Role: Turn.System } system) turns[0] = system with { Content = $"{instructions}\n\n{system.Content}" };
-        else turns.Insert(0, new(Turn.System, instructions));
-        return turns;
-    }
+    private const string Effort = "reasoning_effort";
 
     /// <summary>Returns the model's settings with those of a request.</summary>
     /// <exception cref="ArgumentException">An option is out of range.</exception>
@@ -35,8 +23,16 @@ internal static class ChatInput
             throw new NotSupportedException($"ChatOptions.ModelId is '{asked}', but this client has only '{modelId}': leave it unset");
         }
 
-        long seed = options.Seed ?? Random.Shared.NextInt64();
-        GenerationOptions settings = defaults.Override(options.MaxOutputTokens, options.Temperature, options.TopK, options.TopP, seed);
+        if (options.ToolMode is RequiredChatToolMode && !ChatTools.AreOffered(options))
+        {
+            throw new NotSupportedException("ChatOptions.ToolMode requires a call, but there are no Tools: add one, or leave it unset");
+        }
+
+        long seed = (options.Seed ?? Random.Shared.NextInt64()) & long.MaxValue;
+        int? tokens = options.MaxOutputTokens > GenerationOptions.MostTokens ? GenerationOptions.MostTokens : options.MaxOutputTokens;
+        // The smallest nucleus is the most likely token.
+        double? topP = options.TopP == 0 ? double.Epsilon : options.TopP;
+        GenerationOptions settings = defaults.Override(tokens, options.Temperature, options.TopK, topP, seed);
         settings.Validate();
         return settings;
     }
@@ -46,22 +42,41 @@ internal static class ChatInput
         ? throw new ArgumentException("ChatOptions.StopSequences has an empty text, which would end every answer at once", nameof(options))
         : new([.. options.StopSequences ?? []]);
 
-    private static Turn ReadTurn(ChatMessage message, int index)
+    /// <summary>Returns the chat template's arguments: the additional properties, and the switch for reasoning.</summary>
+    /// <param name="options">The request's options.</param>
+    /// <param name="isRead">Returns whether the template reads an argument.</param>
+    /// <param name="reasons">Whether the model can reason.</param>
+    /// <exception cref="NotSupportedException">The template has no use for an option.</exception>
+    public static Dictionary<string, object?> ReadArguments(ChatOptions options, Func<string, bool> isRead, bool reasons)
     {
-        if (message.Contents.FirstOrDefault(static content => content is not TextContent) is { } other)
+        Dictionary<string, object?> arguments = options.Reasoning?.Effort is { } effort ? ReadEffort(effort, isRead, reasons) : [];
+        foreach ((string name, object? value) in (options.AdditionalProperties ?? []).SelectMany(Unpack))
         {
-            throw new NotSupportedException($"message {index + 1} has a {other.GetType().Name}, but Skein's models read only TextContent");
+            arguments[name] = isRead(name) ? ChatHistory.ToJinja(value) : throw new NotSupportedException(
+                $"ChatOptions.AdditionalProperties has '{name}', which is not an argument of the model's chat template: remove it");
         }
 
-        string role = message.Role.Value.ToLowerInvariant();
-        if (role is not (Turn.System or Turn.User or Turn.Assistant or Turn.Tool))
+        return arguments;
+
+        static IEnumerable<KeyValuePair<string, object?>> Unpack(KeyValuePair<string, object?> property) =>
+            property.Key == ExampleReader.TemplateArguments && ChatHistory.ToJinja(property.Value) is Dictionary<string, object?> named
+                ? named
+                : new[] { property };
+    }
+
+    private static Dictionary<string, object?> ReadEffort(ReasoningEffort effort, Func<string, bool> isRead, bool reasons)
+    {
+        bool isWanted = effort != ReasoningEffort.None;
+        Dictionary<string, object?> arguments = [];
+        if (isRead(ReasoningTags.Switch)) arguments[ReasoningTags.Switch] = isWanted;
+        if (isWanted && isRead(Effort))
         {
-            throw new NotSupportedException($"message {index + 1} has the role '{message.Role}', not system, user, assistant or tool");
+            arguments[Effort] = effort == ReasoningEffort.ExtraHigh ? "high" : effort.ToString().ToLowerInvariant();
         }
 
-        Dictionary<string, object?> fields = [];
-        if (message.AuthorName is { } author) fields["name"] = author;
-        return new(role, message.Text) { Fields = fields };
+        return arguments.Count > 0 || isWanted == reasons ? arguments : throw new NotSupportedException(
+            $"ChatOptions.Reasoning has the effort {effort}, but the model's chat template has no '{ReasoningTags.Switch}' to turn "
+            + $"reasoning {(isWanted ? "on" : "off")}: leave it unset");
     }
 
 #pragma warning disable MEAI001 // Experimental options must be refused like the others.
@@ -70,15 +85,9 @@ internal static class ChatInput
         { ConversationId: not null } => nameof(options.ConversationId),
         { FrequencyPenalty: not (null or 0) } => nameof(options.FrequencyPenalty),
         { PresencePenalty: not (null or 0) } => nameof(options.PresencePenalty),
-        { Reasoning: not null } => nameof(options.Reasoning),
-        { ResponseFormat: not (null or ChatResponseFormatText) } => nameof(options.ResponseFormat),
-        { Tools.Count: > 0 } => nameof(options.Tools),
-        { ToolMode: RequiredChatToolMode } => nameof(options.ToolMode),
-        { AllowMultipleToolCalls: true } => nameof(options.AllowMultipleToolCalls),
         { AllowBackgroundResponses: true } => nameof(options.AllowBackgroundResponses),
         { ContinuationToken: not null } => nameof(options.ContinuationToken),
         { RawRepresentationFactory: not null } => nameof(options.RawRepresentationFactory),
-        { AdditionalProperties: { Count: > 0 } others } => $"{nameof(options.AdditionalProperties)} ({string.Join(", ", others.Keys)})",
         _ => null,
     };
 #pragma warning restore MEAI001

@@ -75,7 +75,7 @@ internal sealed class ChatScheduler : IDisposable
 
     private void Step()
     {
-        batch.Step(CancellationToken.None);
+        batch.Step(GenerationBatch.ChunkTokens, CancellationToken.None);
         foreach (ChatRequest request in running) request.Publish();
         Release(static request => request.IsOver);
     }

@@ -12,19 +12,21 @@ namespace Skein.Workloads;
 /// <remarks>
 /// Of the <see cref="ChatOptions"/>, it uses <c>Instructions</c>, <c>MaxOutputTokens</c>, <c>Temperature</c>, <c>TopK</c>, <c>TopP</c>,
 /// <c>Seed</c> and <c>StopSequences</c>. Their defaults are those of <c>skein generate</c>, but each request without a seed draws its
-/// own. Any other option that asks for something causes a <see cref="NotSupportedException"/> that names it.
+/// own. It returns calls of the <c>Tools</c>, keeps the answer within a JSON <c>ResponseFormat</c>, and passes <c>Reasoning</c> and
+/// <c>AdditionalProperties</c> to the chat template.
+/// Any other option that asks for something causes a <see cref="NotSupportedException"/> that names it.
 /// </remarks>
 public sealed class SkeinChatClient : IChatClient
 {
     private readonly LanguageModelFolder folder;
-    private readonly PromptEncoder format;
+    private readonly ChatProtocol protocol;
     private readonly ChatScheduler scheduler;
     private readonly string modelId;
 
     internal SkeinChatClient(LanguageModelFolder folder, Device? device)
     {
         this.folder = folder;
-        format = new(folder, templateFile: null);
+        protocol = new(folder);
         modelId = Path.GetFileName(Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder.Path)));
         scheduler = new(folder.Load(device ?? CPU), folder.Context);
     }
@@ -52,7 +54,8 @@ public sealed class SkeinChatClient : IChatClient
 
     /// <summary>
     /// Streams the answer. No update ends inside a character, or holds a part of a stop sequence. The last update has the finish reason
-    /// and a <see cref="UsageContent"/>. Generation stops when the enumeration does.
+    /// and a <see cref="UsageContent"/>. Generation stops when the enumeration does. Reasoning comes first, as
+    /// <see cref="TextReasoningContent"/>, and each tool call comes whole, after the text.
     /// </summary>
     /// <param name="messages">
     /// The conversation, which is wrapped in the model's chat template. A model that has none, or was fine-tuned on plain prompts and
@@ -70,15 +73,17 @@ public sealed class SkeinChatClient : IChatClient
         [EnumeratorCancellation] CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(messages);
-        ChatRequest request = CreateRequest(messages, options ?? new(), cancellationToken);
+        options ??= new();
+        GenerationOptions settings = ChatInput.ReadSettings(options, folder.Defaults, modelId);
+        ChatRequest request = protocol.CreateRequest(messages, options, settings, cancellationToken);
         string id = Guid.NewGuid().ToString("N");
         DateTimeOffset created = TimeProvider.System.GetUtcNow();
         scheduler.Enqueue(request);
-        await foreach (string piece in request.ReadAsync().ConfigureAwait(false)) yield return CreateUpdate(new TextContent(piece), null);
+        await foreach (AIContent piece in request.ReadAsync().ConfigureAwait(false)) yield return CreateUpdate(piece, null);
 
         var usage = new UsageDetails { InputTokenCount = request.Text.PromptTokens, OutputTokenCount = request.Text.NewTokens };
         usage.TotalTokenCount = usage.InputTokenCount + usage.OutputTokenCount;
-        yield return CreateUpdate(new UsageContent(usage), request.HasStopped ? ChatFinishReason.Stop : ChatFinishReason.Length);
+        yield return CreateUpdate(new UsageContent(usage), request.FinishReason);
 
         ChatResponseUpdate CreateUpdate(AIContent content, ChatFinishReason? reason) => new(ChatRole.Assistant, [content])
         {
@@ -101,30 +106,4 @@ public sealed class SkeinChatClient : IChatClient
 
     /// <summary>Ends the unfinished requests with an <see cref="ObjectDisposedException"/>, and frees the model.</summary>
     public void Dispose() => scheduler.Dispose();
-
-    private ChatRequest CreateRequest(IEnumerable<ChatMessage> messages, ChatOptions options, CancellationToken cancellationToken)
-    {
-        GenerationOptions settings = ChatInput.ReadSettings(options, folder.Defaults, modelId);
-        StopSequences stops = ChatInput.ReadStops(options);
-        IReadOnlyList<int> prompt = Tokenize(messages, options);
-        if (prompt.Count == 0 || folder.Exceeds(prompt))
-        {
-            throw new ArgumentException(
-                $"the messages have {prompt.Count:N0} tokens, but the model takes from 1 to {folder.Context:N0}", nameof(messages));
-        }
-
-        return new(folder.StartAnswer(prompt, settings, stream: 0), stops, cancellationToken);
-    }
-
-    private IReadOnlyList<int> Tokenize(IEnumerable<ChatMessage> messages, ChatOptions options)
-    {
-        try
-        {
-            return format.Encode(format.FromMessages(ChatInput.ReadTurns(messages, options)));
-        }
-        catch (FormatException error)
-        {
-            throw new ArgumentException(error.Message, nameof(messages), error);
-        }
-    }
 }

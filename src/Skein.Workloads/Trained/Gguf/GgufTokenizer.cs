@@ -74,7 +74,7 @@ internal static class GgufTokenizer
     private static bool OccursInUtf8(int value) => value is not (0xC0 or 0xC1 or > 0xF4);
 
     // GPT-2's alphabet: a visible Latin-1 character stands for itself, and the other bytes are numbered from U+0100.
-    private static string SpellByte(int value)
+    public static string SpellByte(int value)
     {
         int letter = IsInvisible(value) ? 0x100 + Bytes.Take(value).Count(IsInvisible) : value;
         return char.ConvertFromUtf32(letter);

@@ -41,15 +41,18 @@ internal sealed class LanguageModelFolder
     public IReadOnlyList<Notice> Notices { get; private init; } = [];
 
     /// <summary>Returns whether a path holds a model that <see cref="Open"/> takes. It reads no weights.</summary>
+    /// <exception cref="InvalidDataException">It is a Hugging Face folder that is damaged or not supported.</exception>
     public static bool IsAt(string path)
     {
+        bool isFromElsewhere = false;
         try
         {
-            return PretrainedModel.IsFromElsewhere(path)
+            isFromElsewhere = PretrainedModel.IsFromElsewhere(path);
+            return isFromElsewhere
                 ? PretrainedModel.Open(path).Family != ModelFamily.Bert
                 : ModelFolder.Describe(path).PreprocessingKind is FineTuningWorkload.Name or LanguageModel.PreprocessingKind;
         }
-        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or ArgumentException)
+        catch (Exception error) when (!isFromElsewhere && error is InvalidDataException or FileNotFoundException or ArgumentException)
         {
             // It is an exported file, or opening it reports the problem.
             return false;
@@ -96,10 +99,11 @@ internal sealed class LanguageModelFolder
     public bool Exceeds(IReadOnlyList<int> prompt) => Pretrained is not null && prompt.Count > Context;
 
     /// <summary>Starts the answer to a prompt that fits. It ends with the context, rather than forget the start of the prompt.</summary>
-    public Generation StartAnswer(IReadOnlyList<int> prompt, GenerationOptions options, long stream)
+    public Generation StartAnswer(
+        IReadOnlyList<int> prompt, GenerationOptions options, TextTokenizer decoder, long stream, TokenConstraint? constraint = null)
     {
         int room = Pretrained is null ? options.Tokens : Context - prompt.Count + 1;
-        return new(prompt, options with { Tokens = Math.Min(options.Tokens, room) }, Tokenizer, stream);
+        return new(prompt, options with { Tokens = Math.Min(options.Tokens, room) }, decoder, stream) { Constraint = constraint };
     }
 
     private static LanguageModelFolder OpenPretrained(string path, PretrainedModel model)

@@ -1,6 +1,7 @@
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Training;
+using Skein.Workloads.FineTuning;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
@@ -26,16 +27,22 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
         GenerationOptions settings = ChooseSettings(options);
         var prompts = PromptTable.Open(folder, data, options, isScored: false);
         if (settings.Temperature > 0) prompts.CountEarlierRows();
-        ColumnSpec[] specs = [.. prompts.CopiedSpecs, new("prediction", ColumnKind.Text)];
+        var prediction = new ColumnSpec("prediction", ColumnKind.Text) { KeepsEmptyTexts = true };
+        ColumnSpec reasoning = prediction with { Name = prompts.Copied.Contains("reasoning") ? "predicted_reasoning" : "reasoning" };
+        List<ColumnSpec> specs = [.. prompts.CopiedSpecs, prediction];
+        if (prompts.Reasoning is not null) specs.Add(reasoning);
         return new(prompts.Files, specs, Batches()) { Conclude = options.Group.Size > 1 ? prompts.Conclude : null };
 
         IEnumerable<IReadOnlyList<Column>> Batches()
         {
             foreach (Answer[] answers in AnswerAll(prompts, settings, options))
             {
-                IEnumerable<Column> copied = prompts.Copied.Select(
-                    (name, at) => Column.FromTexts(name, Array.ConvertAll(answers, answer => answer.Row.Copied[at])));
-                yield return [.. copied, Column.FromTexts(specs[^1].Name, Array.ConvertAll(answers, static answer => answer.Text))];
+                List<Column> columns = [.. prompts.Copied.Select((name, at) => Collect(name, answer => answer.Row.Copied[at]))];
+                columns.Add(Collect(prediction.Name, static answer => answer.Text));
+                if (prompts.Reasoning is not null) columns.Add(Collect(reasoning.Name, static answer => answer.Reasoning));
+                yield return columns;
+
+                Column Collect(string name, Converter<Answer, string?> cell) => Column.FromTexts(name, Array.ConvertAll(answers, cell));
             }
 
             if (options.Group.Size == 1) prompts.Conclude();
@@ -90,9 +97,10 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
 
     private IEnumerable<Answer[]> AnswerAll(PromptTable prompts, GenerationOptions settings, PredictionOptions options)
     {
+        ReasoningTags? tags = prompts.Reasoning;
         // InOrder refuses a number of workers that is out of range.
         IEnumerable<Func<(int, Answer[])>> chunks = Divide(prompts.Read(), Math.Clamp(options.Workers, 1, short.MaxValue))
-            .Select(rows => (Func<(int, Answer[])>)(() => (rows.Length, AnswerChunk(rows, settings, options.CancellationToken))));
+            .Select(rows => (Func<(int, Answer[])>)(() => (rows.Length, AnswerChunk(rows, settings, tags, options.CancellationToken))));
         bool expectsEnd = !prompts.HoldsDocuments && settings.StopTokens.Count > 0;
         foreach (Answer[] answers in InOrder(chunks, options))
         {
@@ -108,15 +116,23 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
         }
     }
 
-    private Answer[] AnswerChunk(PromptRow[] rows, GenerationOptions settings, CancellationToken cancellationToken)
+    private Answer[] AnswerChunk(PromptRow[] rows, GenerationOptions settings, ReasoningTags? tags, CancellationToken cancellationToken)
     {
-        Generation?[] texts =
-            Array.ConvertAll(rows, row => row.Tokens is { } prompt ? folder.StartAnswer(prompt, settings, ChooseStream(row)) : null);
+        TextTokenizer decoder = MarkupDecoder.Create(folder.Tokenizer, tags?.Markup);
+        Generation?[] texts = Array.ConvertAll(
+            rows, row => row.Tokens is { } prompt ? folder.StartAnswer(prompt, settings, decoder, ChooseStream(row)) : null);
         GenerationBatch.Complete(module, folder.Context, texts.OfType<Generation>(), afterStep: null, cancellationToken);
         Interlocked.Add(ref generatedTokens, texts.Sum(static text => (long)(text?.NewTokens ?? 0)));
-        return [.. rows.Zip(texts, static (row, text) => new Answer(row, text, text?.Decode()))];
+        return [.. rows.Zip(texts, Decode)];
+
+        Answer Decode(PromptRow row, Generation? text)
+        {
+            if (text is null) return new(row, Generation: null, Reasoning: null, Text: null);
+            (string reasoning, string answer) = new ReasoningReader(tags, folder.Tokenizer, row.Tokens!).Read(text.Decode(), isLast: true);
+            return new(row, text, reasoning, answer);
+        }
     }
 
     /// <summary>A row and its answer, whose parts are null if the prompt cannot be answered.</summary>
-    private sealed record Answer(PromptRow Row, Generation? Generation, string? Text);
+    private sealed record Answer(PromptRow Row, Generation? Generation, string? Reasoning, string? Text);
 }

@@ -8,11 +8,13 @@ namespace Skein.Workloads.Language;
 internal sealed class PromptEncoder
 {
     private readonly LanguageModelFolder folder;
-    private readonly Lock encoding = new();
+    private readonly Lock rendering = new();
 
     // Null for a built-in model.
     private readonly ExampleEncoder? encoder;
     private readonly ChatTemplate? replacement;
+    private readonly string? source;
+    private readonly string[] marks = [];
     private readonly bool hasOwnTemplate;
 
     // Earlier releases wrapped instructions in Alpaca's format without a template. Tables still get that text, and chats its template.
@@ -32,41 +34,51 @@ internal sealed class PromptEncoder
             return;
         }
 
-        string? source = templateFile is null ? ChatSettings.Read(model.Folder).Template : ReadTemplate(templateFile);
-        hasOwnTemplate = source is not null;
-        hasUnsavedTemplate = source is null && PromptFormat.IsUnsaved(model);
-        if (hasUnsavedTemplate) source = PromptFormat.WriteAlpaca(model);
-        replacement = source is null ? null : ChatTemplate.Of(model, source, templateFile ?? model.Folder);
+        source = templateFile is null ? PromptFormat.FindTemplate(model) : ReadTemplate(templateFile);
+        hasOwnTemplate = templateFile is not null || ChatSettings.Read(model.Folder).Template is not null;
+        hasUnsavedTemplate = !hasOwnTemplate && PromptFormat.IsUnsaved(model);
+        // The model's own template is parsed only when it is needed, since plain prompts work even if it is not supported.
+        bool isReplaced = hasOwnTemplate || hasUnsavedTemplate || PromptFormat.IsPlain(source);
+        replacement = isReplaced && source is not null ? ChatTemplate.Of(model, source, templateFile ?? model.Folder) : null;
         encoder = new(model, replacement);
+        marks = PromptFormat.ListMarks(model, source);
         DataFormat = PromptFormat.FindDataFormat(model);
+        Reasoning = ReasoningTags.Find(model, source, SavedFormat.Read(model.Folder).HasReasoning);
     }
+
+    /// <summary>The tags around the model's reasoning; null if it does not reason.</summary>
+    public ReasoningTags? Reasoning { get; }
 
     /// <summary>The format of the training data; null for a model from elsewhere.</summary>
     public string? DataFormat { get; }
 
     /// <summary>Whether there is a template to wrap messages in.</summary>
-    public bool TakesConversations => HasTemplate || hasUnsavedTemplate;
+    public bool TakesConversations => source is not null;
 
     /// <summary>Whether a chat template has been used so far.</summary>
     public bool UsedTemplate => encoder?.UsedTemplate == true;
 
-    private bool HasTemplate => hasOwnTemplate || folder.Pretrained?.Tokenizer.ChatTemplate is not null;
+    private bool HasTemplate => TakesConversations && !hasUnsavedTemplate;
 
     /// <summary>Returns whether a text is in the chat template already.</summary>
-    public bool IsWrapped(string text) =>
-        TakesConversations && PromptFormat.IsApplied(replacement ?? ChatTemplate.Of(folder.Pretrained!), text);
+    public bool IsWrapped(string text) => marks.Any(text.Contains);
+
+    /// <summary>Parses the template for conversations with or without tools; null if there is none.</summary>
+    /// <exception cref="InvalidDataException">The template is not supported.</exception>
+    public ChatTemplate? ParseTemplate(bool hasTools) =>
+        TakesConversations ? replacement ?? ChatTemplate.Of(folder.Pretrained!, hasTools) : null;
 
     /// <summary>Recognizes the columns of a table of prompts. Collective.</summary>
     public ExampleReader OpenReader(Table table) => ExampleReader.OpenPrompts(table, HasTemplate, hasOwnTemplate, DataFormat);
 
     /// <summary>Returns the prompt for a chat's messages.</summary>
     /// <exception cref="FormatException">The only message is empty, and no template wraps it.</exception>
-    public Example FromMessages(IReadOnlyList<Turn> turns)
+    public Example FromMessages(Conversation chat)
     {
-        bool learnedPlainPrompts = DataFormat == ExampleReader.Completions && !hasOwnTemplate;
-        bool takesPlainPrompt = learnedPlainPrompts || !TakesConversations;
-        if (!takesPlainPrompt || turns is not [{ Role: Turn.User } only]) return new Conversation(turns);
-        return only.Content is [_, ..] text ? new CompletionExample(text, "") : throw new FormatException("the message is empty");
+        if (chat.Turns is not [{ Role: Turn.User, Content: { } text }]) return chat;
+        bool isFormatted = DataFormat == ExampleReader.Completions && !hasOwnTemplate && IsWrapped(text);
+        if (TakesConversations && !PromptFormat.IsPlain(source) && !isFormatted) return chat;
+        return text.Length > 0 ? new CompletionExample(text, "") : throw new FormatException("the message is empty");
     }
 
     /// <summary>Returns the tokens after which the model's answer starts.</summary>
@@ -84,7 +96,18 @@ internal sealed class PromptEncoder
             return folder.Tokenizer.Encode(text);
         }
 
-        lock (encoding) return encoder.EncodePrompt(prompt);
+        PretrainedTokenizer tokenizer = folder.Pretrained!.Tokenizer;
+        return prompt switch
+        {
+            CompletionExample pair => tokenizer.EncodePrompt(pair.Prompt),
+            Conversation chat => tokenizer.Encode(Render(chat), addSpecialTokens: false),
+            _ => encoder.EncodeLong(((DocumentExample)prompt).Text),
+        };
+
+        string Render(Conversation chat)
+        {
+            lock (rendering) return encoder.RenderPrompt(chat);
+        }
     }
 
     private static string ReadTemplate(string file) =>

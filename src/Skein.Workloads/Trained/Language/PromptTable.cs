@@ -57,6 +57,9 @@ internal sealed class PromptTable
     /// <summary>Whether the rows are texts to continue, which have no natural end.</summary>
     public bool HoldsDocuments => reader.Format == ExampleReader.Documents;
 
+    /// <summary>The tags around the reasoning that precedes an answer; null if there is none to separate.</summary>
+    public ReasoningTags? Reasoning => HoldsDocuments ? null : format.Reasoning;
+
     /// <summary>Opens this rank's share, and recognizes its columns. Collective.</summary>
     /// <param name="folder">The model.</param>
     /// <param name="data">A file, a folder or a pattern.</param>
@@ -147,6 +150,7 @@ internal sealed class PromptTable
                 return null;
             }
 
+            if (reference is not null && Reasoning is not null) reference = Reasoning.RemoveFrom(reference);
             return new(Tokenize(prompt), reference, Array.ConvertAll(Copied, Cell), batch.Places, row);
         }
         catch (FormatException error)

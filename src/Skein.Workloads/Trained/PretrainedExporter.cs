@@ -1,5 +1,6 @@
 using Skein.Collectives.Files;
 using Skein.Training.Checkpointing;
+using Skein.Workloads.FineTuning;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Pretrained;
@@ -28,7 +29,8 @@ public static class PretrainedExporter
 
         IReadOnlyList<MappedModule> modules = model.Modules(isBert ? model.ShapeFor(model.Labels.Count) : model.Config.Shape);
         using nn.Module withoutAdapters = nn.Identity();
-        model.Save(folder, withoutAdapters, new() { Dtype = dtype, State = model.Weights.State(modules) });
+        var writer = new ModelWriter(model, withoutAdapters, new() { Dtype = dtype, State = model.Weights.State(modules) });
+        writer.Write(folder, staged => ChatSettings.Export(staged, model));
     }
 
     /// <summary>Writes a folder that <c>PeftModel.from_pretrained</c> loads onto the run's base model.</summary>
@@ -53,6 +55,8 @@ public static class PretrainedExporter
                 using FileStream file = File.OpenRead(path);
                 DurableFile.Write(Path.Combine(staged, Path.GetFileName(path)), file);
             }
+
+            ChatSettings.Export(staged, model);
         });
     }
 }

@@ -1,0 +1,86 @@
+using static Skein.Workloads.Language.Grammar;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>The grammars of JSON's whitespace, numbers and strings. The first two are bounded, so no model gets stuck in them.</summary>
+internal static class JsonScalars
+{
+    private const string Decimal = "0123456789", Hexadecimal = "0123456789abcdefABCDEF";
+    private const int MostDigits = 18, MostIndentation = 24;
+
+    public static Grammar Space(Grammar next) =>
+        Either(next, Literal(" ", next), Defer(() => Repeat("\r\n", 1, 2, Repeat(" \t", 0, MostIndentation, next))));
+
+    public static Grammar Integer(Grammar next) =>
+        Repeat("-", 0, 1, Either(Literal("0", next), Between('1', '9', Repeat(Decimal, 0, MostDigits - 1, next))));
+
+    public static Grammar Number(Grammar next)
+    {
+        Grammar exponent = Either(next, OneOf("eE", Repeat("+-", 0, 1, Repeat(Decimal, 1, 2, next))));
+        return Integer(Either(exponent, Literal(".", Repeat(Decimal, 1, MostDigits, exponent))));
+    }
+
+    /// <summary>A string in a format of JSON Schema, or else with a number of characters.</summary>
+    public static Grammar Text(string? format, int least, int? most, Grammar next)
+    {
+        Grammar closing = Literal("\"", next);
+        return Literal("\"", format switch
+        {
+            "date" => Date(closing),
+            "time" => Time(closing),
+            "date-time" => Date(Either(closing, Literal("T", Time(Zone(closing))))),
+            "uuid" => Hex(8, Literal("-", Hex(4, Literal("-", Hex(4, Literal("-", Hex(4, Literal("-", Hex(12, closing))))))))),
+            _ => Characters(least, most, closing),
+        });
+    }
+
+    private static Grammar Characters(int least, int? most, Grammar closing)
+    {
+        if (most <= 0) return closing;
+        Grammar? current = null;
+        Grammar rest = Defer(() => least <= 0 && most is null ? current! : Characters(least - 1, most - 1, closing));
+        current = Either(least <= 0 ? closing : null, Character(rest));
+        return current;
+    }
+
+    private static Grammar Character(Grammar next)
+    {
+        Grammar escape = Either(OneOf("\"\\/bfnrt", next), Literal("u", CodePoint(next)));
+        Grammar oneMore = Between(0x80, 0xBF, next);
+        Grammar twoMore = Between(0x80, 0xBF, oneMore);
+        Grammar threeMore = Between(0x80, 0xBF, twoMore);
+        return new(value => value switch
+        {
+            < 0x20 or (byte)'"' => null,
+            (byte)'\\' => escape,
+            < 0x80 => next,
+            < 0xC2 or > 0xF4 => null,
+            < 0xE0 => oneMore,
+            < 0xF0 => twoMore,
+            _ => threeMore,
+        });
+    }
+
+    // Parsers refuse half of a surrogate pair.
+    private static Grammar CodePoint(Grammar next)
+    {
+        Grammar lowSurrogate = Literal("\\u", OneOf("dD", OneOf("cdefCDEF", Hex(2, next))));
+        Grammar afterD = Either(Between('0', '7', Hex(2, next)), OneOf("89abAB", Hex(2, lowSurrogate)));
+        return Either(OneOf("0123456789abcefABCEF", Hex(3, next)), OneOf("dD", afterD));
+    }
+
+    private static Grammar Date(Grammar next) => Repeat(Decimal, 4, 4, Field("-", 1, 12, Field("-", 1, 31, next)));
+
+    private static Grammar Time(Grammar next)
+    {
+        Grammar fraction = Either(next, Literal(".", Repeat(Decimal, 1, 7, next)));
+        return Field("", 0, 23, Field(":", 0, 59, Field(":", 0, 59, fraction)));
+    }
+
+    private static Grammar Zone(Grammar next) => Either(next, Literal("Z", next), OneOf("+-", Field("", 0, 14, Field(":", 0, 59, next))));
+
+    private static Grammar Field(string separator, int first, int last, Grammar next) =>
+        Literal(separator, Either(Enumerable.Range(first, last - first + 1).Select(value => Literal($"{value:00}", next))));
+
+    private static Grammar Hex(int digits, Grammar next) => Repeat(Hexadecimal, digits, digits, next);
+}
