@@ -32,6 +32,9 @@ public sealed class EdgeDetector : IDisposable
     /// <summary>The limit of <c>skein export --max-boxes</c>. An image in which so many objects are found may have more.</summary>
     public int MaxBoxes { get; }
 
+    /// <inheritdoc cref="EdgePredictor.PixelRange"/>
+    public PixelRange? PixelRange => input.ScanRange;
+
     /// <inheritdoc cref="OnnxModel.Open"/>
     public static EdgeDetector Open(string path, int threads = 0) =>
         OnnxModel.Open(path, threads).HandTo(static model => new EdgeDetector(model));

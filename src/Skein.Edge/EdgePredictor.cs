@@ -2,6 +2,7 @@ using System.Diagnostics.CodeAnalysis;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data;
+using Skein.Data.Images;
 using Skein.Data.Records;
 using Skein.Edge.Inputs;
 using Skein.Edge.Runtime;
@@ -38,6 +39,12 @@ public sealed class EdgePredictor : IDisposable
 
     /// <summary>The file's inputs: a table's columns, the one input <c>image</c>, or a BERT model's token ids and masks.</summary>
     public IReadOnlyList<OnnxValueInfo> Inputs => model.Inputs;
+
+    /// <summary>
+    /// Maps the values of a scan or a 16-bit image to the pixels that this model takes. Null if it has learned only from 8-bit images,
+    /// which need no mapping by the caller.
+    /// </summary>
+    public PixelRange? PixelRange => Pixels?.ScanRange;
 
     internal OnnxModel Model => model;
 

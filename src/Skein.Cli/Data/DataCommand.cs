@@ -17,7 +17,10 @@ internal static class DataCommand
     private static readonly Option<string[]> Ignore = JobFlags.Get<string[]>("--ignore");
     private static readonly Option<string[]> Types = JobFlags.Get<string[]>("--column");
     private static readonly Option[] Drafting =
-        [JobFlags.Get("--target"), JobFlags.Federated("--task"), JobFlags.Get("--image-size"), JobFlags.Get("--group-column")];
+    [
+        JobFlags.Get("--target"), JobFlags.Federated("--task"), JobFlags.Get("--image-size"), JobFlags.Get("--pixel-range"),
+        JobFlags.Get("--group-column"),
+    ];
 
     private static readonly Option<string?> WriteSchema = NewOption.Text(
         "--write-schema", "FILE", "Write a first schema for skein federated server --schema; a table needs --target");

@@ -91,7 +91,8 @@ internal sealed record SchemaTerms(
         int? height = fields.Integer("height", 1, int.MaxValue);
         int? width = fields.Integer("width", 1, int.MaxValue);
         int channels = fields.Integer("channels", 1, 3) ?? 3;
-        fields.End();
+        // The range changes the contrast of the images, but not what a site discloses.
+        fields.End(Images.PixelRange.Field);
         return (height, width, channels);
     }
 

@@ -12,7 +12,7 @@ internal static class DetectionCharts
 
     private static readonly JsonSerializerOptions Json = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
 
-    public static JsonObject Of(AveragePrecision precision, AnnotatedImage[] images, Box[][] found, int whiteLevel)
+    public static JsonObject Of(AveragePrecision precision, AnnotatedImage[] images, Box[][] found, PixelRange? range)
     {
         // Evenly spaced, so that they show the failures as often as these occur.
         int[] withObjects = [.. Enumerable.Range(0, images.Length).Where(index => images[index].Boxes.Length > 0)];
@@ -22,17 +22,17 @@ internal static class DetectionCharts
             Classes = precision.ByClass.Select(static one => new { one.Label, Boxes = one.Objects, AveragePrecision = one.Precision }),
             Threshold = ShownScore,
             Samples = Enumerable.Range(0, count).Select(sample => withObjects[sample * withObjects.Length / count])
-                .Select(index => Sample(images[index], found[index], whiteLevel)),
+                .Select(index => Sample(images[index], found[index], range)),
         };
         return JsonSerializer.SerializeToNode(new { Detection = detection }, Json)!.AsObject();
     }
 
-    private static object Sample(AnnotatedImage image, Box[] found, int whiteLevel)
+    private static object Sample(AnnotatedImage image, Box[] found, PixelRange? range)
     {
         double scale = Math.Min(1, (double)LongerSide / Math.Max(image.Size.Height, image.Size.Width));
         var shape = new ImageShape(Math.Max(1, (int)(image.Size.Height * scale)), Math.Max(1, (int)(image.Size.Width * scale)), 3);
         var pixels = new byte[shape.Length];
-        image.Entry.Decode(shape with { WhiteLevel = whiteLevel }, pixels);
+        image.Entry.Decode(shape with { Range = range }, pixels);
         return new
         {
             Name = Path.GetFileName(image.Entry.Path),

@@ -89,7 +89,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
             BaselineMetrics = baseline.Metrics(),
             Intervals = own.Intervals(),
             Doubts = [.. warnings.OfType<Notice>()],
-            Charts = withCharts ? DetectionCharts.Of(own, images, found, Shape.WhiteLevel) : null,
+            Charts = withCharts ? DetectionCharts.Of(own, images, found, Shape.Mapping) : null,
         };
 
         static string Some(string[] labels) => string.Join(", ", labels.Take(MostNames).Select(static label => $"'{label}'"))

@@ -24,13 +24,15 @@ internal sealed class PreparedDetection
         AnnotatedImage[][] listed = List(task);
         task.Group.CheckSame(path, string.Join(" and ", listed.Where(static part => part.Length > 0).Select(Describe)));
         if (!HasObjects(listed[0])) throw new InvalidDataException($"{path} has no training image with a box: add annotations");
+        ImageEntry[] entries = [.. listed.SelectMany(static part => part).Select(static image => image.Entry)];
+        task = task with { GroupColumn = ImageGroups.AssignPatients(entries, task.GroupColumn, notices.Add, task.Group) };
         if (task.GroupColumn is not null && Array.TrueForAll(listed[0], static image => image.Entry.Group == CellKeys.Missing))
         {
             throw new InvalidDataException(
                 $"--group-column {ImageGroups.Subfolder} gives no image of {path} a group: give the images of each group their own folder");
         }
 
-        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task.CheckSize(), task.Group));
+        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task));
         long count = listed.Sum(static images => (long)images.Length);
         IsLarge = count >= task.Large?.Images && count * input.Shape.Length >= task.Large?.Bytes;
         Owners = IsLarge && !task.NeedsAllImages && task.Group.Size > 1 ? task.Group : null;
@@ -166,8 +168,9 @@ internal sealed class PreparedDetection
             + "if they are versions of the same photos, the score is too high, so remove them");
     }
 
-    private ImageShape ChooseShape(AnnotatedImage[] images, int? requested, ReadingGroup group)
+    private ImageShape ChooseShape(AnnotatedImage[] images, ImageTask task)
     {
+        int? requested = task.CheckSize();
         double aspect = Median(images.Select(static image => (double)image.Size.Width / image.Size.Height));
         double original = Median(images.Select(static image => (double)Math.Max(image.Size.Height, image.Size.Width)));
         (double width, double height) = (Math.Min(1, aspect), Math.Min(1, 1 / aspect));
@@ -185,7 +188,7 @@ internal sealed class PreparedDetection
                 $"a usual '{label}' has only {size * side:0.#} pixels at that size, so many will be missed: raise --image-size");
         }
 
-        return DeepRange.Fit(Array.ConvertAll(images, static image => image.Entry), shape, notices, group);
+        return DeepRange.Fit(Array.ConvertAll(images, static image => image.Entry), shape, task, notices);
 
         static int Round(double pixels) => DetectorSpec.SideStep * Math.Max(1, (int)Math.Round(pixels / DetectorSpec.SideStep));
     }

@@ -15,11 +15,28 @@ internal static unsafe class DeepPng
     public static bool Is(ReadOnlySpan<byte> encoded) =>
         encoded is [0x89, (byte)'P', (byte)'N', (byte)'G', ..] && encoded.Length > Checksum + sizeof(uint) && encoded[Depth] == 16;
 
+    public static int CountChannels(ReadOnlySpan<byte> png) => png[ColorType] is Gray or GrayAlpha ? 1 : 3;
+
+    /// <summary>Returns the gray or RGB values of each pixel, in stored order.</summary>
+    /// <inheritdoc cref="Read" path="/exception"/>
+    public static float[] ReadValues(ReadOnlySpan<byte> png)
+    {
+        ushort[] samples = Read(png);
+        int channels = CountChannels(png);
+        var values = new float[samples.Length / 4 * channels];
+        for (int from = 0, to = 0; to < values.Length; from += 4)
+        {
+            for (int channel = 0; channel < channels; channel++) values[to++] = samples[from + channel];
+        }
+
+        return values;
+    }
+
     /// <summary>Returns red, green, blue and one unused value for each pixel, in stored order. Color has 11 significant bits.</summary>
     /// <exception cref="InvalidDataException">The image is damaged or too large.</exception>
     public static ushort[] Read(ReadOnlySpan<byte> png)
     {
-        bool isGray = png[ColorType] is Gray or GrayAlpha;
+        bool isGray = CountChannels(png) == 1;
         fixed (byte* bytes = isGray ? AsBytes(png) : png)
         {
             using SKCodec codec = ImageDecoder.Open(bytes, png.Length);
@@ -41,19 +58,25 @@ internal static unsafe class DeepPng
         }
     }
 
-    // A 16-bit gray sample is stored and filtered exactly like two 8-bit channels, so Skia decodes it whole under another header.
-    private static byte[] AsBytes(ReadOnlySpan<byte> png)
+    /// <summary>Returns the CRC-32 of a chunk's type and data.</summary>
+    public static uint ComputeChecksum(ReadOnlySpan<byte> chunk)
     {
-        byte[] copy = png.ToArray();
-        (copy[Depth], copy[ColorType]) = (8, png[ColorType] == Gray ? GrayAlpha : ColorAlpha);
         uint crc = uint.MaxValue;
-        foreach (byte value in copy.AsSpan(Header..Checksum))
+        foreach (byte value in chunk)
         {
             crc ^= value;
             for (int bit = 0; bit < 8; bit++) crc = (crc >> 1) ^ ((crc & 1) * 0xEDB88320);
         }
 
-        BinaryPrimitives.WriteUInt32BigEndian(copy.AsSpan(Checksum), ~crc);
+        return ~crc;
+    }
+
+    // A 16-bit gray sample is stored and filtered exactly like two 8-bit channels, so Skia decodes it whole under another header.
+    private static byte[] AsBytes(ReadOnlySpan<byte> png)
+    {
+        byte[] copy = png.ToArray();
+        (copy[Depth], copy[ColorType]) = (8, png[ColorType] == Gray ? GrayAlpha : ColorAlpha);
+        BinaryPrimitives.WriteUInt32BigEndian(copy.AsSpan(Checksum), ComputeChecksum(copy.AsSpan(Header..Checksum)));
         return copy;
     }
 }

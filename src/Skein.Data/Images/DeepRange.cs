@@ -1,56 +1,112 @@
-using System.Numerics;
-
 namespace Skein.Data.Images;
 
-/// <summary>Measures how much of their range 16-bit images use, from an even sample of them. Collective.</summary>
+/// <summary>Chooses the <see cref="PixelRange"/> of scans and 16-bit images, and finds those that it does not suit. Collective.</summary>
 internal static class DeepRange
 {
-    // Scaled by a white that is this many times too bright, an image has at most 16 shades.
-    private const int TooDark = 16;
-    private const int FittedImages = 201, ComparedImages = 20, PixelsPerOutlier = 1000, FewestPixels = 16;
+    private const int FittedImages = 201, FittedVolumes = 24, ProbedImages = 20, NamedImages = 5;
+    private const int ImagesPerOutlier = 20, FewestWithOutlier = 5, RoundingSteps = 8, FarthestSpot = 4;
 
-    /// <summary>
-    /// Returns the brightest value, without the few hot pixels or overexposed images that would turn the rest black. Null if no sampled
-    /// image has 16 bits.
-    /// </summary>
-    public static int? FindBrightest(IReadOnlyList<ImageEntry> images, int sampled, ReadingGroup group)
+    // CT scanners fill the corners of a slice with values far below that of air.
+    private const double Air = -1024;
+
+    /// <summary>Returns the shape with the task's range, or else one that suits the images, and warns of those far outside it.</summary>
+    public static ImageShape Fit(IReadOnlyList<ImageEntry> images, ImageShape shape, ImageTask task, List<Notice> notices)
     {
-        List<(int Most, int Usual)> found = ImageShares.Sample(
-            images, sampled, group, static image => image.ReadDeep() is { } samples ? (samples.Max(), WithoutOutliers(samples)) : null);
-        if (found.Count == 0) return null;
-        int most = found.Max(static image => image.Most);
-        int usual = found.Select(static image => image.Usual).Order().ElementAt(found.Count * 95 / 100);
-        return usual > 0 && most > TooDark * usual ? usual : most;
+        long volumes = task.Group.Total(images.Count(static image => image.Parts is not null || ScanNames.IsNifti(image.Path)));
+        List<ValueSummary> found = ImageShares.Sample(images, volumes > 0 ? FittedVolumes : FittedImages, task.Group, ValueSummary.OfDeep);
+        if (task.PixelRange is { } given)
+        {
+            var range = PixelRange.Parse(given);
+            shape = shape with { Range = found is [] ? range with { IncludesBytes = true } : range };
+        }
+        else if (found is [])
+        {
+            return shape;
+        }
+        else if (!task.Rules.FitsBlackLevel && found.TrueForAll(static image => image.Scale == ValueScale.Shared))
+        {
+            return task.Rules.FitsRangeOfDeepImages ? ReleasedWhiteLevel.Fit(images, shape, notices, task.Group) : shape;
+        }
+        else
+        {
+            shape = shape with { Range = Choose(found) };
+            notices.Add(NoticeCode.AdjustedImages, Describe(shape.Range));
+        }
+
+        if (Compare(images, shape, "the training data", task.Group) is { } outside) notices.Add(outside);
+        return shape;
     }
 
-    /// <summary>Returns the shape with the white level that suits the images, and adds a notice if they need one.</summary>
-    public static ImageShape Fit(IReadOnlyList<ImageEntry> images, ImageShape shape, List<Notice> notices, ReadingGroup group)
+    /// <summary>Returns a warning that names the images whose contrast a model would lose; null if there are none.</summary>
+    public static Notice? Compare(IReadOnlyList<ImageEntry> images, ImageShape model, string name, ReadingGroup group) =>
+        CompareShare([.. images.Where(image => group.Size == 1 || image.Owner == group.Rank)], model, name, group);
+
+    /// <summary>The same, given only this rank's images.</summary>
+    public static Notice? CompareShare(ImageEntry[] local, ImageShape model, string name, ReadingGroup group)
     {
-        if (FindBrightest(images, FittedImages, group) is not (> 0 and <= short.MaxValue and var brightest)) return shape;
-        int white = (int)BitOperations.RoundUpToPowerOf2((uint)brightest + 1) - 1;
-        notices.Add(NoticeCode.AdjustedImages,
-            $"the 16-bit images have usual values up to {brightest}, so {white} counts as white (white_level in model.json)");
-        return shape with { WhiteLevel = white };
+        if (model.Range is { IsRelative: true }) return null;
+        Misfit[] misfits = group.Together(() => FindMisfits(local, model.Mapping));
+        long count = group.Total(misfits.Length);
+        if (count == 0) return null;
+        Misfit[] named = [.. group.AllGather(misfits.Take(NamedImages).ToArray()).SelectMany(static ofRank => ofRank).Take(NamedImages)];
+        string problems = string.Join(" or ", named.Select(static misfit => misfit.Problem).Distinct());
+        string range = model.Mapping is { } own ? $"the pixel range {own.Bounds}" : "a model without a pixel range";
+        string more = count > named.Length ? $" and {count - named.Length:N0} more" : "";
+        return new(NoticeCode.ImageRange,
+            $"the values of {Plural.Count(count, "image")} of {name} do not suit {range}, so they are {problems}: "
+            + $"{string.Join(", ", named.Select(static misfit => misfit.Image))}{more}. Convert them to the units of the training images, "
+            + $"or train with another --pixel-range, such as each scan's own percentiles, {PixelRange.OwnPercentiles}");
     }
 
-    /// <summary>Returns a warning if a model would see the 16-bit images clipped or nearly black; otherwise null.</summary>
-    public static Notice? Compare(IReadOnlyList<ImageEntry> images, ImageShape model, string name, ReadingGroup group)
+    private static string Describe(PixelRange range) => range.IsRelative
+        ? $"these scans have no common unit, so each one's percentiles {range} become black and white; --pixel-range LOW:HIGH fixes values"
+        : $"the values {range} of these scans or 16-bit images become black and white; a narrower --pixel-range gives more contrast";
+
+    private static PixelRange Choose(List<ValueSummary> found)
     {
-        int white = model.WhiteLevel > 0 ? model.WhiteLevel : ushort.MaxValue;
-        return FindBrightest(images, ComparedImages, group) is { } brightest && (brightest > white || brightest * TooDark <= white)
-            ? new(NoticeCode.ImageRange,
-                $"the 16-bit images of {name} have values up to {brightest}, but the model takes {white} for white, so they are "
-                + $"{(brightest > white ? "clipped" : "nearly black")}: scale them like the training images")
-            : null;
+        ValueSummary[] images = [.. found.Where(static image => image.Scale is ValueScale.Shared or ValueScale.Hounsfield)];
+        if (2 * images.Length <= found.Count) return PixelRange.OwnPercentiles;
+        int outliers = images.Length < FewestWithOutlier ? 0 : Math.Max(1, images.Length / ImagesPerOutlier);
+        double low = Math.Max(Air, images.Select(static image => image.Low).Order().ElementAt(outliers));
+        double high = images.Select(static image => image.High).OrderDescending().ElementAt(outliers);
+
+        // Tiny bright spots that many images have, such as calcifications or stars, are no outliers.
+        double spots = images.Select(static image => image.Maximum).Order().ElementAt((images.Length - 1) * 3 / 4);
+        if (high <= low || spots - low <= FarthestSpot * (high - low)) high = Math.Max(high, spots);
+
+        // Round bounds disclose no value of a single scan.
+        double step = Math.ScaleB(1, Math.ILogB(Math.Max(1, (high - low) / RoundingSteps)));
+        low = low >= 0 && low * RoundingSteps <= high ? 0 : Math.Floor(low / step) * step;
+        high = ((Math.Floor(high / step) + 1) * step) - 1;
+        return new(low, Math.Max(high, low + 1));
     }
 
-    private static int WithoutOutliers(ushort[] samples)
+    private static Misfit[] FindMisfits(ImageEntry[] images, PixelRange? range)
     {
-        var counts = new int[ushort.MaxValue + 1];
-        foreach (ushort sample in samples) counts[sample]++;
-        int pixels = samples.Length / 4, value = ushort.MaxValue;
-        int outliers = pixels < FewestPixels ? 0 : 3 * (1 + (pixels / PixelsPerOutlier));
-        while ((outliers -= counts[value]) >= 0) value--;
-        return value;
+        // Photos are only sampled, so that they are not all read twice.
+        int stride = Math.Max(1, images.Length / ProbedImages);
+        if (range is not { IncludesBytes: false } && !images.Where(IsProbed).Any(image => Check(image) is not null)) return [];
+        var misfits = new Misfit?[images.Length];
+        ImageShares.InParallel(images.Length, at => misfits[at] = Check(images[at]));
+        return [.. misfits.OfType<Misfit>()];
+
+        bool IsProbed(ImageEntry image, int at) => at % stride == 0 || image.IsDicom || ScanNames.IsNifti(image.Path);
+
+        Misfit? Check(ImageEntry image)
+        {
+            try
+            {
+                ValueSummary? found = range is { IncludesBytes: true } ? ValueSummary.Of(image.OpenVolume()) : ValueSummary.OfDeep(image);
+                if (found is not { } values || values.FindProblem(range) is not { } problem) return null;
+                return new($"{image.Path} ({values.Low:0.###} to {values.High:0.###})", problem);
+            }
+            catch (InvalidDataException)
+            {
+                // Decoding reports it.
+                return null;
+            }
+        }
     }
+
+    private sealed record Misfit(string Image, string Problem);
 }

@@ -5,7 +5,7 @@ namespace Skein.Data.Images;
 
 /// <summary>
 /// Decodes PNG, JPEG, WebP and BMP images to the shape that a model takes: upright by their EXIF orientation, on white where they are
-/// transparent, and stretched to the shape's size. Thread-safe.
+/// transparent, and stretched to the shape's size. It also decodes DICOM and NIfTI files of one slice. Thread-safe.
 /// </summary>
 public static unsafe class ImageDecoder
 {
@@ -23,6 +23,8 @@ public static unsafe class ImageDecoder
     {
         fixed (byte* bytes = encoded)
         {
+            using UnmanagedMemoryStream? scan = OpenScan(bytes, encoded.Length);
+            if (scan is not null) return MeasureSlice(scan);
             using SKCodec codec = Open(bytes, encoded.Length);
             return IsTransposed(OriginOf(codec, encoded)) ? (codec.Info.Width, codec.Info.Height) : (codec.Info.Height, codec.Info.Width);
         }
@@ -39,6 +41,14 @@ public static unsafe class ImageDecoder
         ArgumentOutOfRangeException.ThrowIfNotEqual(pixels.Length, shape.Length);
         fixed (byte* bytes = encoded)
         {
+            using UnmanagedMemoryStream? scan = OpenScan(bytes, encoded.Length);
+            if (scan is not null)
+            {
+                MeasureSlice(scan);
+                ScanFormats.Open(scan)!.Decode(0, shape, pixels);
+                return;
+            }
+
             using SKCodec codec = Open(bytes, encoded.Length);
             SKEncodedOrigin origin = OriginOf(codec, encoded);
             (int height, int width) = IsTransposed(origin) ? (shape.Width, shape.Height) : (shape.Height, shape.Width);
@@ -48,8 +58,16 @@ public static unsafe class ImageDecoder
             try
             {
                 Span<byte> stored = decoded.AsSpan(0, size.Height * size.Width * Rgba);
-                if (shape.WhiteLevel > 0 && DeepPng.Is(encoded)) Scale(DeepPng.Read(encoded), shape.WhiteLevel, stored);
-                else Read(codec, size, stored);
+                if (DeepPng.Is(encoded) && shape.Mapping is { } range)
+                {
+                    range.MapToRgba(DeepPng.ReadValues(encoded), stored);
+                }
+                else
+                {
+                    ReadOnWhite(codec, size, stored);
+                    if (shape.Range is { IncludesBytes: true }) shape.Range.MapColors(stored);
+                }
+
                 BilinearResize.Apply(stored, size.Height, size.Width, resized.AsSpan(0, height * width * Rgba), height, width);
                 Orient(resized, origin, shape, pixels);
             }
@@ -64,6 +82,7 @@ public static unsafe class ImageDecoder
     /// <summary>Returns an image's EXIF orientation, from 1 to 8.</summary>
     internal static int OrientationOf(ReadOnlySpan<byte> encoded)
     {
+        if (ScanFormats.IsScan(encoded)) return (int)SKEncodedOrigin.TopLeft;
         fixed (byte* bytes = encoded)
         {
             using SKCodec codec = Open(bytes, encoded.Length);
@@ -71,11 +90,35 @@ public static unsafe class ImageDecoder
         }
     }
 
+    /// <summary>Writes the upright values of a <see cref="PictureVolume"/>. Transparent pixels are 0, as a mask's background is.</summary>
+    internal static void ReadValues(ReadOnlySpan<byte> encoded, ImageShape own, Span<float> values)
+    {
+        fixed (byte* bytes = encoded)
+        {
+            using SKCodec codec = Open(bytes, encoded.Length);
+            ushort[]? deep = DeepPng.Is(encoded) ? DeepPng.Read(encoded) : null;
+            byte[] rgba = ArrayPool<byte>.Shared.Rent(deep is null ? own.Height * own.Width * Rgba : 0);
+            if (deep is null) ReadOnBlack(codec, codec.Info.Size, rgba);
+            (int corner, int down, int right) = FindStrides(OriginOf(codec, encoded), own.Height, own.Width);
+            for (int y = 0, written = 0; y < own.Height; y++)
+            {
+                for (int x = 0; x < own.Width; x++)
+                {
+                    int first = (corner + (y * down) + (x * right)) * Rgba;
+                    for (int at = first; at < first + own.Channels; at++) values[written++] = deep is null ? rgba[at] : deep[at];
+                }
+            }
+
+            ArrayPool<byte>.Shared.Return(rgba);
+        }
+    }
+
     internal static SKCodec Open(byte* bytes, int length)
     {
         if (length == 0) throw new InvalidDataException("the file is empty");
         using SKData data = SKData.Create((nint)bytes, length);
-        SKCodec codec = SKCodec.Create(data) ?? throw new InvalidDataException("it is not a valid PNG, JPEG, WebP or BMP image");
+        SKCodec codec = SKCodec.Create(data)
+            ?? throw new InvalidDataException("it is not a valid PNG, JPEG, WebP, BMP, DICOM or NIfTI image");
         SKImageInfo info = codec.Info;
         if ((long)info.Width * info.Height <= MaxPixels) return codec;
         codec.Dispose();
@@ -92,9 +135,18 @@ public static unsafe class ImageDecoder
         }
     }
 
-    private static void Scale(ushort[] samples, int white, Span<byte> rgba)
+    private static UnmanagedMemoryStream? OpenScan(byte* bytes, int length) =>
+        ScanFormats.IsScan(new(bytes, length)) ? new(bytes, length) : null;
+
+    // Any one slice, or a projection of all, could miss what a volume's label refers to.
+    private static (int Height, int Width) MeasureSlice(Stream scan)
     {
-        for (int i = 0; i < samples.Length; i++) rgba[i] = (byte)Math.Min(byte.MaxValue, ((samples[i] * 255) + (white / 2)) / white);
+        (int slices, int height, int width) = ScanFormats.Measure(scan)!.Value;
+        scan.Position = 0;
+        if (slices == 1) return (height, width);
+        throw new InvalidDataException(
+            $"it is a volume of {slices} slices or frames, which only --task segmentation reads: to classify or detect, save the slices "
+            + "that show the finding as separate files");
     }
 
     private static SKEncodedOrigin OriginOf(SKCodec codec, ReadOnlySpan<byte> encoded) =>
@@ -112,23 +164,28 @@ public static unsafe class ImageDecoder
         return codec.GetScaledDimensions(1f / divisor);
     }
 
-    private static void Read(SKCodec codec, SKSizeI size, Span<byte> rgba)
+    private static void ReadOnBlack(SKCodec codec, SKSizeI size, Span<byte> rgba)
     {
         bool isOpaque = codec.Info.AlphaType == SKAlphaType.Opaque;
         // No color space: the stored values are used, as in Pillow and OpenCV.
         var info = new SKImageInfo(size.Width, size.Height, SKColorType.Rgba8888, isOpaque ? SKAlphaType.Opaque : SKAlphaType.Premul);
         Fill(codec, info, rgba);
-        for (int i = 0; !isOpaque && i < rgba.Length; i += Rgba)
+    }
+
+    private static void ReadOnWhite(SKCodec codec, SKSizeI size, Span<byte> rgba)
+    {
+        ReadOnBlack(codec, size, rgba);
+        if (codec.Info.AlphaType == SKAlphaType.Opaque) return;
+        for (int i = 0; i < rgba.Length; i += Rgba)
         {
             byte white = (byte)(byte.MaxValue - rgba[i + 3]);
             for (int channel = 0; channel < 3; channel++) rgba[i + channel] += white;
         }
     }
 
-    private static void Orient(ReadOnlySpan<byte> rgba, SKEncodedOrigin origin, ImageShape shape, Span<byte> pixels)
+    // The stored place of the upright image's first pixel, and the distances to its neighbors.
+    private static (int Corner, int Down, int Right) FindStrides(SKEncodedOrigin origin, int height, int width)
     {
-        (int height, int width) = (shape.Height, shape.Width);
-        // The distances in the stored image between the neighbors of the upright one.
         (int down, int right) = origin switch
         {
             SKEncodedOrigin.TopRight => (width, -1),
@@ -141,6 +198,13 @@ public static unsafe class ImageDecoder
             _ => (width, 1),
         };
         int corner = (Math.Max(0, -down) * (height - 1)) + (Math.Max(0, -right) * (width - 1));
+        return (corner, down, right);
+    }
+
+    private static void Orient(ReadOnlySpan<byte> rgba, SKEncodedOrigin origin, ImageShape shape, Span<byte> pixels)
+    {
+        (int height, int width, _) = shape;
+        (int corner, int down, int right) = FindStrides(origin, height, width);
         for (int y = 0, written = 0; y < height; y++)
         {
             for (int x = 0, place = corner + (y * down); x < width; x++, place += right, written += shape.Channels)

@@ -40,6 +40,12 @@ public sealed class ImageEntry
     /// <summary>A hash that the views of one sample of a shard share, or <see cref="CellKeys.Missing"/>.</summary>
     internal ulong Origin { get; init; }
 
+    /// <summary>The files of a <see cref="DicomSeries"/>, in the order of their positions; null for any other image.</summary>
+    internal ImageEntry[]? Parts { get; init; }
+
+    /// <summary>Whether it is named like a DICOM file, or is a series.</summary>
+    internal bool IsDicom => Parts is not null || ScanNames.IsDicom(Path);
+
     /// <summary>The name of the image's class folder, or its label in a shard; null if it has none.</summary>
     public string? Label { get; }
 
@@ -54,6 +60,40 @@ public sealed class ImageEntry
         try
         {
             ImageDecoder.Decode(ReadBytes(), shape, pixels);
+        }
+        catch (Exception error) when (IsDamage(error))
+        {
+            throw Undecodable(error);
+        }
+    }
+
+    /// <summary>Returns the size of <see cref="OpenVolume"/> from the header.</summary>
+    /// <inheritdoc cref="Decode" path="/exception"/>
+    internal (int Slices, int Height, int Width) MeasureVolume() => Parts is null
+        ? Read(static file => ScanFormats.Measure(file) ?? PictureVolume.Measure(ReadPicture(file)))
+        : Parts[0].MeasureVolume() with { Slices = Parts.Length };
+
+    /// <summary>Reads any image or scan.</summary>
+    /// <inheritdoc cref="Decode" path="/exception"/>
+    internal ImageVolume OpenVolume() => Open(masked: null);
+
+    /// <summary>Reads the mask of an image, in the orientation of that image. Their sizes may differ.</summary>
+    /// <inheritdoc cref="Decode" path="/exception"/>
+    internal ImageVolume OpenMask(ImageVolume image)
+    {
+        ImageVolume mask = Open(image);
+        if (image is not NiftiVolume || mask is NiftiVolume) return mask;
+        throw Undecodable(new InvalidDataException("the mask of a NIfTI image must be NIfTI too, so that their orientations match"));
+    }
+
+    /// <summary>Parses the image from a seekable stream.</summary>
+    /// <inheritdoc cref="Decode" path="/exception"/>
+    internal T Read<T>(Func<Stream, T> parse)
+    {
+        try
+        {
+            using Stream file = OpenStream();
+            return file.CanSeek ? parse(file) : throw new InvalidDataException("it is not a regular file");
         }
         catch (Exception error) when (IsDamage(error))
         {
@@ -104,6 +144,23 @@ public sealed class ImageEntry
     /// <summary>Returns whether an error of reading or decoding is the fault of the image, and not of its storage.</summary>
     internal static bool IsDamage(Exception error) =>
         error is (InvalidDataException or IOException or UnauthorizedAccessException) and not DownloadException;
+
+    private static byte[] ReadPicture(Stream file) => Reader(() => file, 0, file.Length)();
+
+    private ImageVolume Open(ImageVolume? masked)
+    {
+        ImageVolume volume = Parts is null
+            ? Read(file => ScanFormats.Open(file, masked) ?? new PictureVolume(ReadPicture(file)))
+            : DicomSeries.Open(Parts);
+        volume.Source = this;
+        return volume;
+    }
+
+    private Stream OpenStream()
+    {
+        if (read is null) return BoundedFile.Open(Path);
+        return Stored is not null && File == Path ? Stored.Open() : new MemoryStream(read());
+    }
 
     private T Parse<T>(Func<byte[], T> parse)
     {

@@ -3,13 +3,16 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Images;
 
 /// <summary>
-/// Says what <c>--group-column</c> means for images: a column of their table, a field of a shard's <c>.json</c> members, or
-/// <see cref="Subfolder"/>. Without the option, subfolders are taken as groups only to warn of them.
+/// Says what <c>--group-column</c> means for images: a column of their table, a field of a shard's <c>.json</c> members,
+/// <see cref="Subfolder"/> or <see cref="Patient"/>. Without the option, subfolders are taken as groups only to warn of them.
 /// </summary>
 internal static class ImageGroups
 {
     /// <summary>The name of the folder that an image lies in below its class. Folders of one name form one group in all classes.</summary>
     public const string Subfolder = "subfolder";
+
+    /// <summary>The patient in the header of a DICOM file, which is the default for such files.</summary>
+    public const string Patient = "patient";
 
     // A few images that stray into a subfolder hardly change a score.
     private const double NotableShare = 0.05;
@@ -17,6 +20,48 @@ internal static class ImageGroups
     /// <summary>Returns the <see cref="ImageEntry.Group"/> of an image file.</summary>
     public static ulong HashSubfolder(string? subfolder, string? column) =>
         column is null or Subfolder ? CellKeys.Hash(subfolder) : CellKeys.Missing;
+
+    /// <summary>Groups DICOM files by patient, unless other groups are declared, and returns the group column to split by.</summary>
+    /// <param name="images">The images of all splits.</param>
+    /// <param name="column">The option's value.</param>
+    /// <param name="notify">Is told of the default.</param>
+    /// <param name="owners">The ranks that own the images, for a collective call; null to read all headers here.</param>
+    public static string? AssignPatients(
+        IReadOnlyList<ImageEntry> images, string? column, Action<Notice> notify, ReadingGroup? owners = null)
+    {
+        if (!NeedsPatients(images, column)) return column;
+        var patients = new ulong[images.Count];
+        if (owners is null) ImageShares.InParallel(images.Count, at => patients[at] = ReadPatient(images[at]));
+        else patients = ImageShares.Map(images, owners, at => ReadPatient(images[at]));
+        int count = patients.Except([CellKeys.Missing]).Count();
+        if (column is null && count < 2)
+        {
+            notify.Invoke(NoticeCode.GroupLeakage,
+                "the DICOM headers do not tell patients apart, so one patient's images may be on both sides of the split: give each "
+                + $"patient a folder, and pass --group-column {Subfolder}");
+            return null;
+        }
+
+        if (column is null)
+        {
+            notify.Invoke(NoticeCode.OptionEffect, $"the DICOM files are grouped by the {count:N0} patients that their headers name");
+        }
+
+        foreach ((ImageEntry image, ulong patient) in images.Zip(patients))
+        {
+            if (patient != CellKeys.Missing) image.Group = patient;
+            else if (image.Group == CellKeys.Missing) image.Group = CellKeys.Hash($"{image.Label}/{Path.GetFileName(image.Path)}");
+        }
+
+        return Patient;
+    }
+
+    /// <summary>Returns whether the groups are to come from DICOM headers. A column or field named like them takes precedence.</summary>
+    public static bool NeedsPatients(IReadOnlyList<ImageEntry> images, string? column)
+    {
+        bool areUndeclared = column is null || (column == Patient && images.All(static image => image.Group == CellKeys.Missing));
+        return areUndeclared && images.Any(static image => image.IsDicom);
+    }
 
     /// <summary>Returns the error for folders or shards in which no image has a group.</summary>
     /// <param name="column">The option's value.</param>
@@ -52,5 +97,18 @@ internal static class ImageGroups
         // A class's only subfolder, such as the one that unpacking an archive adds, is no group.
         bool IsDivided(int at) =>
             heldOut.Groups[at] != CellKeys.Missing && trainedInFolder[at] > 0 && trainedInFolder[at] < trainedInClass[at];
+    }
+
+    private static ulong ReadPatient(ImageEntry image)
+    {
+        try
+        {
+            return image.IsDicom ? (image.Parts?[0] ?? image).Read(DicomFile.ReadHeader).Patient : CellKeys.Missing;
+        }
+        catch (InvalidDataException)
+        {
+            // Decoding reports it.
+            return CellKeys.Missing;
+        }
     }
 }

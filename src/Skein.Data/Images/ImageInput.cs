@@ -11,7 +11,7 @@ internal static class ImageInput
         ImagePreprocessing? kept = task.Initial?.Preprocessing;
         ImageShape shape = kept is not null ? kept.Shape with { Channels = 3 } : MeasureShape(training, task, notices);
         if (kept is not null && DeepRange.Compare(training, shape, name, task.Group) is { } changed) notices.Add(changed);
-        if (task.TestData is { } other && DeepRange.Compare(test, shape, other, task.Group) is { } unlike) notices.Add(unlike);
+        if (DeepRange.Compare(test, shape, task.TestData ?? "the held-out data", task.Group) is { } unlike) notices.Add(unlike);
         return shape;
     }
 
@@ -33,7 +33,8 @@ internal static class ImageInput
 
     private static ImageShape MeasureShape(ImageEntry[] images, ImageTask task, List<Notice> notices)
     {
-        List<(int Height, int Width)> sizes = ImageShares.Sample(images, MeasuredImages, task.Group, static image => image.Measure());
+        List<(int Height, int Width)> sizes =
+            ImageShares.Sample<(int, int)>(images, MeasuredImages, task.Group, static image => image.Measure());
         (int height, int width) =
             sizes.Count == 0 ? (1, 1) : sizes.OrderBy(static size => (double)size.Width / size.Height).ToArray()[sizes.Count / 2];
         int median = sizes.Select(static size => Math.Max(size.Height, size.Width)).Order().ElementAtOrDefault(sizes.Count / 2);
@@ -46,6 +47,6 @@ internal static class ImageInput
                 $"images are resized to {shape.Width}×{shape.Height}{(task.Size is null ? "; --image-size changes that" : "")}");
         }
 
-        return task.Rules.FitsRangeOfDeepImages ? DeepRange.Fit(images, shape, notices, task.Group) : shape;
+        return DeepRange.Fit(images, shape, task, notices);
     }
 }

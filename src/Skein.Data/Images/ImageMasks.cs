@@ -42,7 +42,7 @@ internal static partial class ImageMasks
 
     private static IEnumerable<ImageEntry> FindSuffixed(ImageEntry[] images)
     {
-        HashSet<string> stems = [.. images.Select(static image => Path.ChangeExtension(image.Path, null))];
+        HashSet<string> stems = [.. images.Select(static image => ImageSet.RemoveExtension(image.Path))];
         return images.Where(image => MaskSuffix().Match(image.Path) is { Success: true } mask && stems.Contains(image.Path[..mask.Index]));
     }
 
@@ -66,7 +66,7 @@ internal static partial class ImageMasks
     private static ParsedName Parse(string path)
     {
         string[] folders = path.Split(Separators)[..^1];
-        string stem = Path.GetFileNameWithoutExtension(path);
+        string stem = ImageSet.RemoveExtension(Path.GetFileName(path));
         int maskFolder = Array.FindIndex(folders, MaskFolder().IsMatch);
         bool isOfMask = maskFolder >= 0 || MaskWord().IsMatch(stem);
         IEnumerable<string> place = folders.Where(static folder => !MaskFolder().IsMatch(folder) && !ImageSplits.IsGenericFolder(folder));
@@ -76,7 +76,7 @@ internal static partial class ImageMasks
         return new(isOfMask, string.Join('/', place.Concat(words)), kindFolder < 0 ? null : string.Join('/', folders[..kindFolder]));
     }
 
-    [GeneratedRegex(@"[ _.-](mask|seg|segmentation|gt)(_[0-9]+)?\.\w+$", RegexOptions.IgnoreCase)]
+    [GeneratedRegex(@"[ _.-](mask|seg|segmentation|gt)(_[0-9]+)?\.(nii\.gz|\w+)$", RegexOptions.IgnoreCase)]
     private static partial Regex MaskSuffix();
 
     [GeneratedRegex("(?<![a-z])(mask|seg|segmentation|gt)(?![a-z])", RegexOptions.IgnoreCase)]

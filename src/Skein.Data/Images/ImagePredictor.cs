@@ -30,7 +30,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
     internal TableReading? Reading { get; init; }
 
     /// <summary>Classifies one image.</summary>
-    /// <param name="encoded">The content of a PNG or JPEG file.</param>
+    /// <param name="encoded">The content of a PNG, JPEG or DICOM file.</param>
     /// <exception cref="InvalidDataException">The image cannot be decoded.</exception>
     public RowPrediction Predict(ReadOnlySpan<byte> encoded)
     {
@@ -53,7 +53,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         ImageEntry[] share = ImageShares.ShareOf(listed, chunkImages, data, group), images = options.Table.SkipBadRows
             ? ImageShares.SkipBad(share, withTarget, group, options.Notify)
             : group.Together(() => Array.Find(share, one => withTarget && one.Label is null) is { } bare ? throw bare.Unlabeled() : share);
-        if (group.Rank == 0 && DeepRange.Compare(listed, shape, data, ReadingGroup.Alone) is { } unlike) options.Notify(unlike);
+        if (DeepRange.CompareShare(images, shape, data, group) is { } unlike) options.Notify(unlike);
         TargetReader? labels = withTarget ? new(target) : null;
         return new(
             [.. listed.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],

@@ -16,7 +16,7 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
     /// <summary>The largest height or width of a model's input.</summary>
     public const int MaxSide = 4096;
 
-    private const string WhiteLevel = "white_level";
+    private const string WhiteLevel = PixelRange.WhiteLevelField;
 
     private static readonly double[] ImageNetMean = [0.485, 0.456, 0.406], ImageNetDeviation = [0.229, 0.224, 0.225];
 
@@ -30,10 +30,9 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
     /// <exception cref="InvalidDataException">A field is missing or out of range.</exception>
     public static ImagePreprocessing FromJson(JsonObject? json)
     {
-        var shape = new ImageShape(Read<int>("height"), Read<int>("width"), Read<int>("channels"))
-        {
-            WhiteLevel = json!.ContainsKey(WhiteLevel) ? Read<ushort>(WhiteLevel) : 0,
-        };
+        var shape = new ImageShape(Read<int>("height"), Read<int>("width"), Read<int>("channels"));
+        if (json!.ContainsKey(PixelRange.Field)) shape = shape with { Range = PixelRange.FromJson(json) };
+        else if (json.ContainsKey(WhiteLevel)) shape = shape with { WhiteLevel = Read<ushort>(WhiteLevel) };
         (double[] mean, double[] deviation) = (Read<double[]>("mean"), Read<double[]>("std"));
         return shape is { Height: > 0 and <= MaxSide, Width: > 0 and <= MaxSide, Channels: 1 or 3 }
             && mean.Length == shape.Channels && deviation.Length == shape.Channels && deviation.All(static value => value > 0)
@@ -66,7 +65,14 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
             ["mean"] = JsonSerializer.SerializeToNode(Mean),
             ["std"] = JsonSerializer.SerializeToNode(Deviation),
         };
-        if (Shape.WhiteLevel > 0) json[WhiteLevel] = Shape.WhiteLevel;
+        if (Shape.Range is { } range) json[PixelRange.Field] = range.ToString();
+
+        // Programs that scale pixels by the white level keep working wherever it describes the range.
+        if (Shape.Mapping is { IsRelative: false, Low: 0, High: <= ushort.MaxValue and var white } && double.IsInteger(white))
+        {
+            json[WhiteLevel] = (int)white;
+        }
+
         if (Reading is not null) json[TableReading.Field] = Reading.ToJson();
         return json;
     }

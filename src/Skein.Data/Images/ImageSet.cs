@@ -8,13 +8,13 @@ namespace Skein.Data.Images;
 /// <summary>Lists images with their labels: in a folder of class folders, or in WebDataset tar shards. Nothing is decoded.</summary>
 public static partial class ImageSet
 {
-    private const int MaxShards = 1_000_000, ClearLead = 500;
+    private const int MaxShards = 1_000_000, ClearLead = 500, ProbedNames = 32;
     private const string PinKind = "images";
 
     // Formats that cannot be decoded are listed too, so that they are refused instead of silently left out.
     private static readonly HashSet<string> Extensions = new(StringComparer.OrdinalIgnoreCase)
     {
-        ".png", ".jpg", ".jpeg", ".jfif", ".webp", ".bmp", ".gif", ".tif", ".tiff", ".heic", ".avif", ".dcm", ".ppm", ".pgm",
+        ".png", ".jpg", ".jpeg", ".jfif", ".webp", ".bmp", ".gif", ".tif", ".tiff", ".heic", ".avif", ".ppm", ".pgm",
     };
 
     /// <summary>Returns whether a path names images rather than a table: more of its files are images or shards than not.</summary>
@@ -22,17 +22,20 @@ public static partial class ImageSet
     public static bool Holds(string path)
     {
         ArgumentNullException.ThrowIfNull(path);
-        if (!Directory.Exists(path) && IsListed(path)) return true;
+        if (!Directory.Exists(path) && (IsListed(path) || ScanNames.IsBareDicomFile(path))) return true;
         if (LakeTables.IsRemoteTable(path)) return false;
         if (ObjectStore.Of(path) is { } store)
         {
-            return (!path.AsSpan().ContainsAny('*', '?')
-                    && store.List($"{path.TrimEnd('/')}/").Take(ClearLead).Count(static file => IsListed(file.Url)) == ClearLead)
-                || AreImages(RemoteFiles.Of(path)!.List(IsHidden).Names);
+            bool isClear = !path.AsSpan().ContainsAny('*', '?')
+                && store.List($"{path.TrimEnd('/')}/").Take(ClearLead).Count(static file => IsListed(file.Url)) == ClearLead;
+            if (isClear) return true;
+            RemoteFiles remote = RemoteFiles.Of(path)!;
+            (string root, string[] names) = remote.List(IsHidden);
+            return AreImages(remote, root, names);
         }
 
         return !File.Exists(path) && (Directory.Exists(path) || path.AsSpan().ContainsAny('*', '?'))
-            && AreImages(LocalFiles.Enumerate(path, IsHidden));
+            && AreImages(null, LocalFiles.SplitPattern(path).Root, LocalFiles.Enumerate(path, IsHidden));
     }
 
     /// <summary>
@@ -59,7 +62,7 @@ public static partial class ImageSet
 
         return images.Count > 0
             ? images
-            : throw new FileNotFoundException($"{path} has no PNG or JPEG images, and no shards of them", path);
+            : throw new FileNotFoundException($"{path} has no PNG, JPEG, DICOM or NIfTI images, and no shards of them", path);
     }
 
     /// <summary>Lists images, as <see cref="Open(string)"/> does, in a table with the columns <c>path</c> and <c>label</c>.</summary>
@@ -114,23 +117,36 @@ public static partial class ImageSet
         return file;
     }
 
-    internal static bool IsImage(string name) => Extensions.Contains(Path.GetExtension(name));
+    internal static bool IsImage(string name) =>
+        Extensions.Contains(Path.GetExtension(name)) || ScanNames.HasDicomExtension(name) || ScanNames.IsNifti(name);
+
+    /// <summary>Removes an image's extension, which may be <c>.nii.gz</c>. The last number of a DICOM file's name is none.</summary>
+    internal static string RemoveExtension(string path)
+    {
+        if (ScanNames.IsNifti(path)) return path[..path.LastIndexOf(".nii", StringComparison.OrdinalIgnoreCase)];
+        return IsImage(path) ? Path.ChangeExtension(path, null) : path;
+    }
 
     internal static bool IsListed(string name) => IsImage(name) || TarShard.IsShard(name);
 
     internal static bool IsHidden(string name) => name is ['.', ..] or "__MACOSX" or "@eaDir";
 
     // Stops early, because every process that validates a job asks.
-    private static bool AreImages(IEnumerable<string> names)
+    private static bool AreImages(RemoteFiles? remote, string root, IEnumerable<string> names)
     {
         (int images, int tables) = (0, 0);
+        List<string> bare = [];
         foreach (string name in names)
         {
             if (IsListed(name) && ++images >= tables + ClearLead) break;
             if (FileFormats.Likelihood(name) > 1) tables++;
+            if (ScanNames.MayBeBareDicom(name)) bare.Add(name);
         }
 
-        return images >= Math.Max(1, tables);
+        int needed = Math.Max(1, tables);
+        if (images >= needed) return true;
+        IEnumerable<string> probed = bare.Where((_, at) => at % Math.Max(1, bare.Count / ProbedNames) == 0);
+        return images + bare.Count >= needed && ScanNames.FindBareDicom(remote, root, probed).Any();
     }
 
     internal static (RemoteFiles? Remote, string Root, string[] Names) List(string path)
@@ -138,7 +154,8 @@ public static partial class ImageSet
         var remote = RemoteFiles.Of(path);
         (string root, string[] names) = remote?.List(IsHidden) ?? (File.Exists(path) ? (path, [""]) : LocalFiles.List(path, IsHidden));
         if (names is not [""]) names = PinnedFiles.List(PinKind, path, () => names);
-        return (remote, root, Array.FindAll(names, name => IsListed(name == "" ? root : name)));
+        HashSet<string> bare = [.. ScanNames.FindBareDicom(remote, root, names)];
+        return (remote, root, Array.FindAll(names, name => bare.Contains(name) || IsListed(name == "" ? root : name)));
     }
 
     /// <summary>Returns whether <see cref="List"/> would keep to the names that an earlier part of the job has found.</summary>

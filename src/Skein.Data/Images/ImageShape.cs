@@ -9,8 +9,14 @@ public readonly record struct ImageShape(int Height, int Width, int Channels)
     /// <summary>The number of bytes of one image.</summary>
     public int Length => checked(Height * Width * Channels);
 
-    /// <summary>The value of a 16-bit PNG that becomes white; 0 keeps the high byte.</summary>
+    /// <summary>The value that becomes white in a model of an earlier release; otherwise 0.</summary>
     internal int WhiteLevel { get; init; }
+
+    /// <summary>The values that become black and white, or null.</summary>
+    internal PixelRange? Range { get; init; }
+
+    /// <summary>The range of either kind. Without one, a 16-bit PNG keeps its high byte, and a scan takes its own percentiles.</summary>
+    internal PixelRange? Mapping => Range ?? (WhiteLevel > 0 ? new(0, WhiteLevel) : null);
 
     /// <summary>Returns the shape as people write it, such as <c>640×480 RGB</c>.</summary>
     public override string ToString() => $"{Width}×{Height} {(Channels == 1 ? "gray" : "RGB")}";

@@ -90,9 +90,9 @@ internal static class ImageShares
     }
 
     /// <summary>Reads about <paramref name="count"/> evenly spaced images, and leaves out the bad ones.</summary>
-    public static List<(int, int)> Sample(
-        IReadOnlyList<ImageEntry> images, int count, ReadingGroup group, Func<ImageEntry, (int, int)?> read) =>
-        [.. Read([.. images.Where((_, at) => at % Math.Max(1, images.Count / count) == 0)], group, read).OfType<(int, int)>()];
+    public static List<T> Sample<T>(IReadOnlyList<ImageEntry> images, int count, ReadingGroup group, Func<ImageEntry, T?> read)
+        where T : unmanaged =>
+        [.. Read([.. images.Where((_, at) => at % Math.Max(1, images.Count / count) == 0)], group, read).OfType<T>()];
 
     /// <summary>Runs work for each index on all cores, and throws a failure as it is.</summary>
     public static void InParallel(int count, Action<int> work)

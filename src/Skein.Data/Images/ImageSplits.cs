@@ -30,14 +30,19 @@ internal sealed partial class ImageSplits
 
         Name = Training[0].SplitFolder ?? path;
         if (task.Rules.ChecksImageSplits) RemoveMasks(task, notices.Add);
-        if (task is { GroupColumn: { } column, Table: null } && Array.TrueForAll(Training, static image => image.Group == CellKeys.Missing))
+        bool lacksGroups = Array.TrueForAll(Training, static image => image.Group == CellKeys.Missing);
+        if (task is { GroupColumn: { } column, Table: null } && lacksGroups && !ImageGroups.NeedsPatients(Training, column))
         {
             throw ImageGroups.RefuseAbsent(column, Name, mayBeInherited: task.Initial is not null);
         }
 
         IReadOnlyList<ImageEntry> Open(string data, bool isTest)
         {
-            if (task.Table is not { } table || !ImageTable.IsOne(data)) return ImageSet.Open(data, task.GroupColumn);
+            if (task.Table is not { } table || !ImageTable.IsOne(data))
+            {
+                return RemoveSources(ImageSet.Open(data, task.GroupColumn), notices.Add);
+            }
+
             ImageTable listing = table with { MayLackGroups = isTest };
             (List<ImageEntry> images, reading) = listing.Read(data, reading, notices.Add);
             return images;
@@ -79,7 +84,7 @@ internal sealed partial class ImageSplits
 
     /// <summary>Returns the images to score of a set that may have splits and masks.</summary>
     public static ImageEntry[] ChooseScored(IReadOnlyList<ImageEntry> listed, Action<Notice> notify) =>
-        ImageMasks.Remove(CreateSources(notify).ChooseScored(listed), notify);
+        ImageMasks.Remove(CreateSources(notify).ChooseScored(RemoveSources(listed, notify)), notify);
 
     /// <summary>Returns a text that is the same for the relative and the absolute path of a file.</summary>
     public static string FullPath(string path) => ObjectStore.Of(path) is null ? Path.GetFullPath(path) : path;
@@ -115,6 +120,18 @@ internal sealed partial class ImageSplits
         {
             FindDefect = static images => images.Any(static image => image.Label is not null) ? null : Unlabeled,
         };
+
+    // Slices are often exported into the folder of the NIfTI volumes that they were cut from.
+    private static IReadOnlyList<ImageEntry> RemoveSources(IReadOnlyList<ImageEntry> images, Action<Notice> notify)
+    {
+        ILookup<bool, ImageEntry> byNifti = images.ToLookup(static image => ScanNames.IsNifti(image.Path));
+        HashSet<string?> classes = [.. byNifti[false].Select(static image => image.Label)];
+        ImageEntry[] sources = [.. byNifti[true].Where(image => image.Label is null || classes.Contains(image.Label))];
+        if (sources is [] || classes.Count == 0) return images;
+        notify.Invoke(NoticeCode.UnusedRows,
+            $"left out {Plural.Count(sources.Length, "NIfTI file")} beside the other images, such as {sources[0].Path}");
+        return [.. images.Except(sources)];
+    }
 
     // Competitions ship their test images in a flat folder, or in a single one such as "unknown".
     private static bool IsForPrediction(ImageEntry[] heldOut, IReadOnlyList<ImageEntry> all)

@@ -12,7 +12,8 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
     private const int Probed = 20;
 
     // A table often names its images without their extension.
-    private static readonly string[] Endings = ["", ".png", ".jpg", ".jpeg", ".PNG", ".JPG", ".JPEG", ".webp", ".bmp", ".gif", ".tif"];
+    private static readonly string[] Endings =
+        ["", ".png", ".jpg", ".jpeg", ".PNG", ".JPG", ".JPEG", ".webp", ".bmp", ".gif", ".tif", ".dcm", ".dicom", ".nii", ".nii.gz"];
 
     /// <summary>The columns that the user knows to be unused.</summary>
     public IReadOnlyList<string> Ignored { get; init; } = [];
@@ -24,7 +25,7 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
     public bool MayLackGroups { get; init; }
 
     /// <summary>Returns whether a path is a file that is neither an image nor a shard.</summary>
-    public static bool IsOne(string path) => File.Exists(path) && !ImageSet.IsListed(path);
+    public static bool IsOne(string path) => File.Exists(path) && !ImageSet.IsListed(path) && !ScanNames.IsBareDicomFile(path);
 
     /// <summary>Returns whether a table has nothing to learn from but paths of images and identifiers.</summary>
     public bool HasOnlyPaths(string path)
@@ -146,7 +147,9 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
     private string? FindColumn(Table table, string path) => FindPaths(table, [.. Inputs(table)]) ?? First(
         table, [.. Inputs(table).Where(static name => TypeRules.KeyName().IsMatch(name))],
         ids => ids.Distinct().Count() == ids.Length && Beside(path).Prepend(HomeOf(path))
-            .Any(folder => ids.All(id => Locate(folder, id) is var file && ImageSet.IsImage(file) && File.Exists(file))));
+            .Any(folder => ids.All(id => IsImageFile(Locate(folder, id)))));
+
+    private static bool IsImageFile(string path) => (ImageSet.IsImage(path) && File.Exists(path)) || ScanNames.IsBareDicomFile(path);
 
     private string[] FindGroupColumns(Table table)
     {

@@ -17,7 +17,8 @@ public sealed record ImageTask
 
     /// <summary>
     /// Names the groups that stay on one side of the split, such as patients or clips: <c>subfolder</c> for the folders inside the class
-    /// folders, or a field of a shard's <c>.json</c> members. Default null: images are independent.
+    /// folders, or a field of a shard's <c>.json</c> members. Default null: DICOM files are grouped by <c>patient</c>, and other
+    /// images are independent.
     /// </summary>
     public string? GroupColumn { get; init; }
 
@@ -26,6 +27,12 @@ public sealed record ImageTask
     /// size, up to 96.
     /// </summary>
     public int? Size { get; init; }
+
+    /// <summary>
+    /// The values that become black and white, as <see cref="Images.PixelRange.Parse"/> reads them. Null chooses them for scans and 16-bit
+    /// images.
+    /// </summary>
+    public string? PixelRange { get; init; }
 
     /// <summary>
     /// Whether to prepare the images for a network that was pretrained on ImageNet: in RGB, with its channel statistics, and by default

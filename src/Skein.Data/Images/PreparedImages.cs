@@ -26,8 +26,9 @@ public sealed class PreparedImages
         ImageSplits splits = group.Together(() => new ImageSplits(path, task, notices));
         splits.Assign(task);
         (Name, ImageEntry[] listed) = (splits.Name, [.. splits.Training, .. splits.Validation, .. splits.Test]);
+        task = task with { GroupColumn = ImageGroups.AssignPatients(listed, task.GroupColumn, notices.Add, group) };
         if (ImageSplits.WarnOfClasses(splits.Training) is { } warning) notices.Add(NoticeCode.SuspectLabels, warning);
-        ImageShape shape = ImageInput.ChooseShape(splits.Training, splits.Test, Name, task, notices);
+        ImageShape shape = ImageInput.ChooseShape(splits.Training, [.. splits.Validation, .. splits.Test], Name, task, notices);
         IsLarge = listed.Length >= task.Large?.Images && (long)listed.Length * shape.Length >= task.Large?.Bytes;
         Owners = IsLarge && !task.NeedsAllImages && group.Size > 1 ? group : null;
         ImageScan scan = ScanOf(listed, shape, task);

@@ -85,6 +85,11 @@ internal static class TarShard
                     continue;
                 }
 
+                if (ScanNames.MayBeBareDicom(name) && entry.DataStream is { } bare && ScanFormats.HasPreamble(ScanFormats.ReadHead(bare)))
+                {
+                    throw new InvalidDataException("a DICOM member needs the extension .dcm: rename it, or unpack the shard");
+                }
+
                 (string? label, string? group) = ReadMetadata(name, entry, groupColumn);
                 if (label is not null) labels.AddLabel(name, label);
                 if (group is not null) groups!.AddLabel(name, group);

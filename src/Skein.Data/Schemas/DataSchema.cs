@@ -55,14 +55,15 @@ public sealed record DataSchema
     }
 
     /// <summary>
-    /// Drafts a schema from one partner's images. It discloses the classes, the input size, and whether the images are gray.
+    /// Drafts a schema from one partner's images. It discloses the classes, the input size, whether the images are gray, and a rounded
+    /// range of the values of scans and 16-bit images.
     /// </summary>
     /// <exception cref="InvalidDataException">An image is bad, or there are too few images or classes.</exception>
     public static DataSchema Infer(string images, ImageTask? task = null)
     {
         var prepared = new PreparedImages(images, (task ?? new()) with { CacheBytes = 0 });
-        // Each site finds the white level of its own 16-bit images.
-        return SchemaInference.WithLabels(prepared.Target) with { Image = prepared.Preprocessing.Shape with { WhiteLevel = 0 } };
+        ImageShape shape = prepared.Preprocessing.Shape;
+        return SchemaInference.WithLabels(prepared.Target) with { Image = shape with { WhiteLevel = 0, Range = shape.Mapping } };
     }
 
     /// <summary>Reads a schema file: JSON in UTF-8, UTF-16 or Windows-1252, which may have comments and trailing commas.</summary>

@@ -85,6 +85,12 @@ internal sealed class SchemaReader(string source)
     {
         int Side(string name) => image.Integer(name, 1, ImagePreprocessing.MaxSide) ?? throw Invalid($"'image' has no '{name}'");
         var shape = new ImageShape(Side("height"), Side("width"), image.Integer("channels", 1, 3) ?? 3);
+        if (image.Text(PixelRange.Field) is { } text)
+        {
+            PixelRange range = PixelRange.TryParse(text) ?? throw Invalid(PixelRange.DescribeInvalid($"'{PixelRange.Field}'", text));
+            shape = shape with { Range = range };
+        }
+
         image.End();
         return shape.Channels != 2 ? shape : throw Invalid("'channels' is 2: use 1 for gray or 3 for color");
     }

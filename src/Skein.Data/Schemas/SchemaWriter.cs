@@ -23,7 +23,8 @@ internal static class SchemaWriter
         if (schema.HasTarget) lines.Add($"\"target\": {Line(target)}");
         if (schema.Image is { } image)
         {
-            lines.Add($"\"image\": {Line([("height", image.Height), ("width", image.Width), ("channels", image.Channels)])}");
+            (string, JsonNode?) range = (Images.PixelRange.Field, image.Range?.ToString());
+            lines.Add($"\"image\": {Line([("height", image.Height), ("width", image.Width), ("channels", image.Channels), range])}");
         }
         else
         {

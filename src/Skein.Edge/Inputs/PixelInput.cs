@@ -15,11 +15,18 @@ internal sealed record PixelInput(int Height, int Width, int Channels)
     /// <summary>Whether a fourth channel is padding. Otherwise transparent pixels are put on white.</summary>
     public bool IgnoresAlpha { get; init; }
 
+    /// <summary>The range by which callers map the values of scans to pixels; null if the model has learned from 8-bit images.</summary>
+    public PixelRange? ScanRange => MapsBytes ? null : Range;
+
+    private PixelRange? Range { get; init; }
+
+    private bool MapsBytes => Range is { IncludesBytes: true };
+
     /// <summary>Returns the input of a model; null unless it takes gray or RGB pixels of one size.</summary>
     public static PixelInput? Of(OnnxModel model) =>
         RawInputs.TakesImages(model)
         && model.Inputs[0].Shape is [_, > 0 and <= LargestSide, > 0 and <= LargestSide, Gray or Rgb] shape
-            ? new((int)shape[1], (int)shape[2], (int)shape[3])
+            ? new((int)shape[1], (int)shape[2], (int)shape[3]) { Range = ReadRange(model) }
             : null;
 
     /// <summary>Converts one image of gray, RGB or RGBA pixels.</summary>
@@ -27,12 +34,15 @@ internal sealed record PixelInput(int Height, int Width, int Channels)
     public Dictionary<string, OnnxTensor> Convert(ReadOnlySpan<byte> pixels, int height, int width)
     {
         int channels = CountChannels(pixels.Length, height, width);
-        bool fits = (height, width, channels) == (Height, Width, Channels);
+        bool fits = !MapsBytes && (height, width, channels) == (Height, Width, Channels);
         byte[] converted = fits ? pixels.ToArray()
             : channels == Rgba && IgnoresAlpha ? Resize(pixels, height, width)
             : ExpandAndResize(pixels, height, width, channels);
         return new() { [RawInputs.Image] = new OnnxTensor(converted, 1, Height, Width, Channels) };
     }
+
+    private static PixelRange? ReadRange(OnnxModel model) =>
+        model.ReadMetadata(OnnxModel.DescriptionKey, static json => PixelRange.FromJson(json?["preprocessing"]?.AsObject()));
 
     private static int CountChannels(int bytes, int height, int width)
     {
@@ -58,6 +68,13 @@ internal sealed record PixelInput(int Height, int Width, int Channels)
 
     private byte[] Resize(ReadOnlySpan<byte> rgba, int height, int width)
     {
+        if (MapsBytes)
+        {
+            byte[] mapped = rgba.ToArray();
+            Range!.MapColors(mapped);
+            rgba = mapped;
+        }
+
         var resized = new byte[Height * Width * Rgba];
         BilinearResize.Apply(rgba, height, width, resized, Height, Width);
         var pixels = new byte[Height * Width * Channels];

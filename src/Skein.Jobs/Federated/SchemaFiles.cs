@@ -9,7 +9,8 @@ namespace Skein.Jobs;
 internal static class SchemaFiles
 {
     /// <summary>The options that only <see cref="Draft"/> uses.</summary>
-    public static IReadOnlyList<string> DraftOptions { get; } = ["--target", "--task", "--image-size", "--ignore", "--column"];
+    public static IReadOnlyList<string> DraftOptions { get; } =
+        ["--target", "--task", "--image-size", "--pixel-range", "--ignore", "--column"];
 
     /// <exception cref="UsageException">The file is missing or invalid.</exception>
     public static DataSchema Load(string path) => Usage.Refusing(IsOfInput, () => DataSchema.Load(path));
@@ -19,7 +20,7 @@ internal static class SchemaFiles
     public static DataSchema Draft(JobSpec spec, string data) => Usage.Refusing(IsOfInput, () =>
     {
         bool hasImages = ImageSet.Holds(data);
-        string[] unused = hasImages ? ["--target", "--ignore", "--column", "--group-column"] : ["--image-size"];
+        string[] unused = hasImages ? ["--target", "--ignore", "--column", "--group-column"] : ["--image-size", "--pixel-range"];
         foreach (string option in unused.Where(spec.Has))
         {
             NoticeLog.Raise(NoticeCode.UnusedOption, $"{option} has no effect, because {data} holds {(hasImages ? "images" : "a table")}");
@@ -42,7 +43,7 @@ internal static class SchemaFiles
         {
             bool isPretrained = PretrainedChoice.PathOf(spec.Model) is not null;
             var images = new ImageTask { Size = spec.ImageSize, SkipBadImages = spec.SkipBadRows, MatchesImageNet = isPretrained };
-            return DataSchema.Infer(data, images with { Rules = options.Rules });
+            return DataSchema.Infer(data, images with { Rules = options.Rules, PixelRange = options.PixelRange });
         }
 
         TablePlan plan = TaskRegistry.PlanTable(options);
@@ -63,7 +64,7 @@ internal static class SchemaFiles
         string disclosed = schema.Image is null
             ? "the columns' names and types, all labels, a rounded range of each number and date column, and every category and word that "
                 + $"occurs in {schema.MinimumCount} or more rows, or groups of --group-column"
-            : "the classes, the size of the images and whether they are gray";
+            : "the classes, the size of the images, whether they are gray, and a rounded range of the values of scans";
         Messages.Inform($"wrote {path}, which discloses {disclosed}. No privacy guarantee covers it: review it before you share it.");
     }
 

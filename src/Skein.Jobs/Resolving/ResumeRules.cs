@@ -19,7 +19,7 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
     [
         "--optimizer", "--learning-rate", "--batch-size", "--weight-decay", "--max-gradient-norm", "--precision", "--evaluate-every", Seed,
         TreeOption, "--factors", "--confidence", "--regularization", "--augment", "--weight-column", "--metric", "--folds", "--refit",
-        "--horizon", "--known-columns", "--window", "--image-size", "--tokenizer", "--context", "--packing",
+        "--horizon", "--known-columns", "--window", "--image-size", "--pixel-range", "--tokenizer", "--context", "--packing",
         "--model-size", "--vocabulary",
         .. JobOption.Of(HelpGroup.Schedule, HelpGroup.Lora, HelpGroup.Shrinking).Select(static option => option.Name),
     ];

@@ -61,6 +61,7 @@ internal static class TaskOptionsOfJob
         Confidence = spec.Confidence,
         Regularization = spec.Regularization,
         ImageSize = spec.ImageSize,
+        PixelRange = spec.PixelRange is { } range ? Usage.Of(() => Data.Images.PixelRange.Parse(range)).ToString() : null,
         ImageColumn = spec.ImageColumn,
         Augment = spec.Augment,
         Text = spec.Text,

@@ -128,6 +128,13 @@ public sealed partial record JobSpec
         For = Strategies.Train)]
     public int? ImageSize { get; init; }
 
+    /// <summary>Values that become black and white, such as <c>-160:240</c>, or each scan's percentiles, such as <c>1%:99%</c>.</summary>
+    [JobOption(
+        HelpGroup.Data, "--pixel-range", "LOW:HIGH",
+        "Values that become black and white, such as -160:240, or each scan's percentiles, such as 1%:99% [default: chosen for scans]",
+        For = Strategies.Train)]
+    public string? PixelRange { get; init; }
+
     /// <summary>Column of a table that has the paths of images, relative to the table. <see cref="Target"/> has their labels.</summary>
     [JobOption(
         HelpGroup.Data, "--image-column", "COLUMN", "Train on the images whose paths this column has [default: the only other column]",

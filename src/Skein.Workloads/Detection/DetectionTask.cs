@@ -24,7 +24,7 @@ internal sealed class DetectionTask : LearningTask
     public override TaskTraits Traits { get; } = new(ModelTasks.Detection, "a detector learns from the boxes in its annotation files")
     {
         Goals = [ModelTasks.Detection],
-        Options = ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment", "--group-column"],
+        Options = ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--pixel-range", "--augment", "--group-column"],
         Metrics = [new(AveragePrecision.Map50, Maximizes: true), new(AveragePrecision.Map50To95, Maximizes: true)],
         Partition = "images",
         DividesData = true,
@@ -43,6 +43,7 @@ internal sealed class DetectionTask : LearningTask
         Group = options.Group,
         Kept = (KeptImages?)options.Kept,
         Size = options.ImageSize,
+        PixelRange = options.PixelRange,
         SkipBadImages = options.SkipBadRows,
         OrientsBoxesBySize = !options.Rules.WeighsBoxOrientation,
         Seed = options.Seed,
@@ -149,6 +150,7 @@ internal sealed class DetectionTask : LearningTask
             ["--task"] = ModelTasks.Detection,
             ["--model"] = initial.Description.Architecture.Model,
             ["--image-size"] = Math.Max(shape.Height, shape.Width),
+            ["--pixel-range"] = shape.Range?.Bounds,
         };
     }
 

@@ -23,7 +23,10 @@ internal sealed class ImageClassificationTask : LearningTask
     {
         Goals = [ModelTasks.Classification],
         Options =
-            [.. TaskOptions.OfTables.Except(["--column"]), "--image-size", "--augment", "--image-column", "--local-data", "--group-column"],
+        [
+            .. TaskOptions.OfTables.Except(["--column"]),
+            "--image-size", "--pixel-range", "--augment", "--image-column", "--local-data", "--group-column",
+        ],
         Partition = "images",
         HasCostlySamples = true,
         PreprocessingKind = ImagePreprocessing.Kind,
@@ -39,6 +42,7 @@ internal sealed class ImageClassificationTask : LearningTask
         Group = options.Group,
         Kept = (KeptImages?)options.Kept,
         Size = options.ImageSize,
+        PixelRange = options.PixelRange,
         MatchesImageNet = options.Pretrained is not null,
         SkipBadImages = options.SkipBadRows,
         Seed = options.Seed,
@@ -96,6 +100,7 @@ internal sealed class ImageClassificationTask : LearningTask
         {
             ["--model"] = initial.Description.Architecture.Model,
             ["--image-size"] = Math.Max(shape.Height, shape.Width),
+            ["--pixel-range"] = shape.Range?.Bounds,
         };
     }
 

@@ -33,6 +33,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
                 : $"{stray.Path} has the class {schema.UnknownLabel(stray.Label)}");
         }
 
+        if (file.Roles?.Group is { } column) ImageGroups.AssignPatients(images, column, file.Notice);
         ImageShape shape = ChooseShape(images, file);
         (long Class, byte[]? Pixels, ImageEntry Entry)[] decoded =
             [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image), image))];
@@ -98,13 +99,13 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
             + "images with their full range, like those of the other sites");
     }
 
-    // Test images are scaled like the training images, because the party's model.json has one white level.
+    // In a federation that an earlier release began, each site has its own white level, which also scales its test images.
     private ImageShape ChooseShape(IReadOnlyList<ImageEntry> images, PartyFile file)
     {
         if (file.Training is { } training) return agreedShape with { WhiteLevel = training.WhiteLevel };
-        if (!file.FitsWhiteLevel) return agreedShape;
+        if (!file.FitsWhiteLevel || agreedShape.Range is not null) return agreedShape;
         List<Notice> notices = [];
-        ImageShape shape = DeepRange.Fit(images, agreedShape, notices, ReadingGroup.Alone);
+        ImageShape shape = ReleasedWhiteLevel.Fit(images, agreedShape, notices, ReadingGroup.Alone);
         notices.ForEach(file.Notice);
         return shape;
     }

@@ -79,6 +79,8 @@ internal sealed record TaskOptions
     public double? Confidence { get; init; }
     public double? Regularization { get; init; }
     public int? ImageSize { get; init; }
+
+    public string? PixelRange { get; init; }
     public string? ImageColumn { get; init; }
     public string? Augment { get; init; }
     public string? Text { get; init; }

@@ -48,7 +48,8 @@ internal sealed partial class AnnotatedFolder
         }
 
         names = PinnedFiles.List("annotations", file ?? path, () => names);
-        Images = Array.FindAll(names, ImageSet.IsImage);
+        HashSet<string> bare = [.. ScanNames.FindBareDicom(remote, root, names)];
+        Images = Array.FindAll(names, name => bare.Contains(name) || (ImageSet.IsImage(name) && !ScanNames.IsNifti(name)));
         byStem = Images.ToLookup(StemOf, StringComparer.OrdinalIgnoreCase);
         byPlace = Images.ToLookup(static image => $"{PlaceOf(image)}/{StemOf(image)}", StringComparer.OrdinalIgnoreCase);
         places = new(Images.Select(PlaceOf), StringComparer.OrdinalIgnoreCase);

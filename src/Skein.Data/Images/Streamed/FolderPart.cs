@@ -16,7 +16,7 @@ internal sealed class FolderPart(FolderListing folder, (string Name, string? Lab
         var images = new IndexedImage[files.Length];
         for (int number = 0; number < images.Length; number++)
         {
-            LookForMask(files[number].Name, files[number].Label);
+            InspectName(files[number].Name, files[number].Label);
             images[number] = IndexFile(number);
             images[number].Label = files[number].Label;
             images[number].Group = ImageGroups.HashSubfolder(folder.FindSubfolder(files[number].Name), groupColumn);

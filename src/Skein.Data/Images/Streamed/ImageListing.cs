@@ -24,7 +24,9 @@ internal abstract class ImageListing(string path)
         IEnumerable<string> local = mayBeLong ? LocalFiles.Enumerate(path, ImageSet.IsHidden) : [];
         if (local.Skip(size.MostPinnedFiles).Any() && !local.Take(size.MostPinnedFiles).Any(TarShard.IsShard))
         {
-            return FolderListing.Of(path, null, LocalFiles.SplitPattern(path).Root, local.Where(ImageSet.IsListed));
+            string top = LocalFiles.SplitPattern(path).Root;
+            HashSet<string> bare = [.. ScanNames.FindBareDicom(null, top, local)];
+            return FolderListing.Of(path, null, top, local.Where(name => ImageSet.IsListed(name) || bare.Contains(name)));
         }
 
         (RemoteFiles? remote, string root, string[] names) = ImageSet.List(path);

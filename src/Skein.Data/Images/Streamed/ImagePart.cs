@@ -17,6 +17,9 @@ internal abstract class ImagePart
     /// <summary>Whether such a name ends like <c>7_mask.png</c>.</summary>
     public bool HasMaskSuffixes { get; private set; }
 
+    /// <summary>Whether it has DICOM or NIfTI files. Known after <see cref="Index"/>.</summary>
+    public bool HasScans { get; private set; }
+
     /// <summary>The bytes of the images that it holds in memory. Known after <see cref="Index"/>.</summary>
     public virtual long HeldBytes => 0;
 
@@ -62,9 +65,10 @@ internal abstract class ImagePart
         return (int)(name.EndsWith(".bmp", StringComparison.OrdinalIgnoreCase) ? length : Math.Min(length, TailBytes));
     }
 
-    /// <summary>Records whether an image may be a mask, given its relative name and its class folder.</summary>
-    protected void LookForMask(string name, string? label)
+    /// <summary>Records whether an image may be a mask or a scan, given its relative name and its class folder.</summary>
+    protected void InspectName(string name, string? label)
     {
+        HasScans |= ScanNames.IsDicom(name) || ScanNames.IsNifti(name);
         if (!ImageMasks.MayBeMask(name, label)) return;
         HasMaskNames = true;
         HasMaskSuffixes |= ImageMasks.HasSuffix(name);

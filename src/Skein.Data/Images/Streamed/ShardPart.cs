@@ -81,7 +81,7 @@ internal sealed class ShardPart(DataFile file) : ImagePart
 
         IndexedImage Visit(string name, TarEntry entry)
         {
-            LookForMask(name, label: null);
+            InspectName(name, label: null);
             Encoding.UTF8.GetBytes(name, joinedNames);
             joinedNames.Write([(byte)0]);
             imageBytes += entry.Length;

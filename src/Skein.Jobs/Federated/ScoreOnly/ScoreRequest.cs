@@ -21,7 +21,7 @@ internal sealed record ScoreRequest(InitialModel Model, DataSchema Schema, IRead
         "--trees", "--tree-option", "--refit", "--local-epochs", "--batch-size", "--optimizer", "--learning-rate", "--weight-decay",
         "--max-gradient-norm", "--compression", "--model-compression", "--max-client-weight", "--fraction", "--over-selection", "--dropout",
         "--selection", "--speeds", "--availability", "--local-work", "--compare", "--time-column", "--validation-split",
-        "--false-alarm-rate", "--ignore", "--column", "--image-size", "--augment",
+        "--false-alarm-rate", "--ignore", "--column", "--image-size", "--pixel-range", "--augment",
     ];
 
     /// <summary>Checks a job without loading LibTorch.</summary>

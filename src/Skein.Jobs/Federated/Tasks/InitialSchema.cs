@@ -56,9 +56,9 @@ internal static class InitialSchema
         static string Name(ImageShape? images) => images is null ? "no images" : $"images of {images}";
     }
 
-    /// <summary>Returns the images that a model takes; null for none. The white level is left out, because each site has its own.</summary>
+    /// <summary>Returns the images that a model takes; null for none. Their range is left out, because sites take the model's.</summary>
     public static ImageShape? FindImageShape(ModelDescription model) => model.PreprocessingKind == ImagePreprocessing.Kind
-        ? ImagePreprocessing.FromJson(model.Preprocessing).Shape with { WhiteLevel = 0 }
+        ? ImagePreprocessing.FromJson(model.Preprocessing).Shape with { WhiteLevel = 0, Range = null }
         : null;
 
     /// <summary>Returns a table model's description without its calibration, which the sites renew.</summary>

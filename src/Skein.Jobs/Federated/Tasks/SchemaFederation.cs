@@ -29,8 +29,9 @@ internal sealed class SchemaFederation : FederatedTask
     {
         (this.sites, Options) = (sites, sites?.ApplyTo(options) ?? options);
         Schema = Usage.OfData(() => DataSchema.Parse(json, source));
+        DataSchema read = SharedPixelRange.Apply(Schema, sites);
         (task, recipe) = PretrainedChoice.Opening(() => TaskRegistry.All
-            .Select(one => (one, Recipe: one.Federate(Schema, Options)!)).First(static offer => offer.Recipe is not null));
+            .Select(one => (one, Recipe: one.Federate(read, Options)!)).First(static offer => offer.Recipe is not null));
         Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) : null;
         CountsGroups = Rules.CountsGroupsEverywhere;
         if (Plan is not null && !Rules.PoolsHistograms) Plan = Plan with { Histograms = [] };
@@ -106,6 +107,7 @@ internal sealed class SchemaFederation : FederatedTask
         };
         var sites = SiteSettings.Of(job);
         if (schema.Image is not null && options.Rules.TrainsFederatedImagesLikePooled) sites = sites.WithImageDefaults(options.Resolved);
+        sites = SharedPixelRange.Choose(sites, job, options.Resolved);
         var task = new SchemaFederation(schema.ToJson(), "the schema", options, sites);
         task.CheckWeights(job);
         if (task.Learner is null) return task;
@@ -209,6 +211,7 @@ internal sealed class SchemaFederation : FederatedTask
 
         InitialSchema.Check(initial, Schema);
         InitialSchema.CheckImages(initial, Images);
+        SharedPixelRange.NoteOverride(Schema, sites);
         if (Plan is not null) inherited = InitialSchema.Inherit(initial, Model);
         if (Schema.Image is not null && Rules.TrainsFederatedImagesLikePooled)
         {
@@ -220,7 +223,11 @@ internal sealed class SchemaFederation : FederatedTask
     }
 
     /// <summary>Publishes that the sites only score the packed model with this hash.</summary>
-    public void ScoreOnly(string hash) => sites = sites! with { Scored = hash };
+    public void ScoreOnly(string hash)
+    {
+        SharedPixelRange.NoteOverride(Schema, sites);
+        sites = sites! with { Scored = hash };
+    }
 
     public override PooledScoring CreateScoring(ModelDescription? agreed) => new(this, agreed!);
 

@@ -37,6 +37,10 @@ internal sealed record SiteSettings(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public PixelScaling? Pixels { get; init; }
 
+    /// <summary>The pixel range of all sites, if it is not the schema's; otherwise null.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? PixelRange { get; init; }
+
     public static SiteSettings Of(FederatedJob job) =>
         new(job.Privacy.Scope, job.GroupColumn, job.TimeColumn, job.Threshold, job.Trees, job.TreeOptions, job.GrowsTrees ? job.Seed : 0)
         {

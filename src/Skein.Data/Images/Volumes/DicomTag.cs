@@ -1,0 +1,38 @@
+namespace Skein.Data.Images;
+
+/// <summary>The only elements that are read of a DICOM file. All others, among them every name and date, are skipped.</summary>
+internal enum DicomTag : uint
+{
+    TransferSyntax = 0x0002_0010,
+    Modality = 0x0008_0060,
+    PatientId = 0x0010_0020,
+    StudyInstanceUid = 0x0020_000D,
+    SeriesInstanceUid = 0x0020_000E,
+    ImagePosition = 0x0020_0032,
+    ImageOrientation = 0x0020_0037,
+    PlanePositionSequence = 0x0020_9113,
+    PlaneOrientationSequence = 0x0020_9116,
+    SamplesPerPixel = 0x0028_0002,
+    PhotometricInterpretation = 0x0028_0004,
+    PlanarConfiguration = 0x0028_0006,
+    NumberOfFrames = 0x0028_0008,
+    Rows = 0x0028_0010,
+    Columns = 0x0028_0011,
+    PixelSpacing = 0x0028_0030,
+    BitsAllocated = 0x0028_0100,
+    BitsStored = 0x0028_0101,
+    HighBit = 0x0028_0102,
+    PixelRepresentation = 0x0028_0103,
+    RescaleIntercept = 0x0028_1052,
+    RescaleSlope = 0x0028_1053,
+    ModalityLutSequence = 0x0028_3000,
+    LutDescriptor = 0x0028_3002,
+    PixelMeasuresSequence = 0x0028_9110,
+    PixelValueTransformationSequence = 0x0028_9145,
+    SharedFunctionalGroups = 0x5200_9229,
+    PerFrameFunctionalGroups = 0x5200_9230,
+    PixelData = 0x7FE0_0010,
+    Item = 0xFFFE_E000,
+    ItemEnd = 0xFFFE_E00D,
+    SequenceEnd = 0xFFFE_E0DD,
+}

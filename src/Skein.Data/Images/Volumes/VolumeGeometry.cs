@@ -1,0 +1,52 @@
+using System.Numerics;
+
+namespace Skein.Data.Images;
+
+/// <summary>Places a volume in DICOM's patient coordinates, which grow to the left, to the back and to the head, in millimeters.</summary>
+/// <param name="Steps">The steps to the next column, the next row and the next slice.</param>
+/// <param name="Center">The middle of the volume.</param>
+internal sealed record VolumeGeometry(Vector3[] Steps, Vector3 Center)
+{
+    private const float ThickSlice = 1.5f;
+
+    // The columns, rows and slices of sagittal, coronal and axial DICOM series.
+    private static readonly Vector3[][] Views =
+    [
+        [Vector3.UnitY, -Vector3.UnitZ, -Vector3.UnitX],
+        [Vector3.UnitX, -Vector3.UnitZ, Vector3.UnitY],
+        [Vector3.UnitX, Vector3.UnitY, Vector3.UnitZ],
+    ];
+
+    private static readonly int[][] Permutations = [[0, 1, 2], [1, 0, 2], [0, 2, 1], [2, 0, 1], [1, 2, 0], [2, 1, 0]];
+
+    /// <summary>Returns the axes of the usual view: axial, unless the volume is flat or has thick slices in another plane.</summary>
+    public VolumeAxis[] ChooseView(int[] lengths)
+    {
+        VolumeAxis[] axial = Align(Views[^1]);
+        int flat = Array.FindLastIndex(axial, axis => lengths[axis.Stored] == 1);
+        float[] spacings = Array.ConvertAll(axial, axis => Steps[axis.Stored].Length());
+        float median = spacings.Order().ElementAt(1);
+        int across = flat >= 0 ? flat : Array.FindIndex(spacings, spacing => spacing > ThickSlice * median);
+        return across < 0 ? axial : Align(Views[across]);
+    }
+
+    /// <summary>Returns the stored axes that are closest to three directions.</summary>
+    public VolumeAxis[] Align(Vector3[] directions)
+    {
+        int[] best = Permutations.MaxBy(order => order.Select(ComputeCosine).Sum(MathF.Abs))!;
+        return [.. best.Select((stored, at) => new VolumeAxis(stored, IsReversed: ComputeCosine(stored, at) < 0))];
+
+        float ComputeCosine(int stored, int at) => Vector3.Dot(Vector3.Normalize(Steps[stored]), Vector3.Normalize(directions[at]));
+    }
+
+    public VolumeGeometry Turn(VolumeAxis[] axes) =>
+        this with { Steps = Array.ConvertAll(axes, axis => axis.IsReversed ? -Steps[axis.Stored] : Steps[axis.Stored]) };
+
+    /// <summary>Returns whether another volume has the same center, to within a voxel.</summary>
+    public bool Coincides(VolumeGeometry other) => Vector3.Distance(Center, other.Center) <= Steps.Max(static step => step.Length());
+}
+
+/// <summary>An axis of a file, as the columns, the rows or the slices of a view.</summary>
+/// <param name="Stored">From 0 for the axis that varies fastest in the file, to 2.</param>
+/// <param name="IsReversed">Whether the view runs against it.</param>
+internal readonly record struct VolumeAxis(int Stored, bool IsReversed = false);
