@@ -37,7 +37,7 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
     /// <summary>The classes, groups and times of a table's rows or of related images; null for other data.</summary>
     internal SplitKeys? Split => Audit?.Keys;
 
-    /// <summary>How a language model's test samples were chosen; null for other data, and for a named workload.</summary>
+    /// <summary>How the test samples were chosen; null if the job's options tell that.</summary>
     internal Tasks.HeldOutRows? HeldOut { get; init; }
 
     /// <summary>A language model's test samples without those that repeat the training data; null if all or none do.</summary>

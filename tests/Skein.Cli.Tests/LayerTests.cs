@@ -14,7 +14,7 @@ public sealed class LayerTests
         "Anomalies",
         "Prediction",
         "Images Texts",
-        "Detection",
+        "Detection Segmentation",
         "Schemas");
 
     [Fact]
@@ -26,7 +26,7 @@ public sealed class LayerTests
         "Recovery",
         "Pretrained Recommending Tables",
         "Anomalies Images FineTuning+Texts Trees",
-        "Blending Detection Forecasting Pretraining",
+        "Blending Detection Forecasting Segmentation Pretraining",
         "Trained");
 
     [Fact]

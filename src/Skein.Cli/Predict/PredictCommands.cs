@@ -31,7 +31,7 @@ internal static class PredictCommands
     private static readonly Argument<string> Data =
         new("DATA") { Description = "Data file, folder, glob, URL (s3://, az://) or workload name" };
     private static readonly Option<string> Output = NewOption.Required<string>(
-        "--output", "FILE", "File, s3:// or az:// URL that ends in .csv, .parquet or .jsonl; under a launcher, a folder of parts");
+        "--output", "FILE", "File, s3:// or az:// URL that ends in .csv, .parquet or .jsonl; a folder for masks, or under a launcher");
 
     private static readonly Option<int?> Workers = NewOption.Number<int?>(
         "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
@@ -70,7 +70,7 @@ internal static class PredictCommands
             options = options with { CopyColumns = copied, Explain = parsed.GetValue(Explain), Top = parsed.GetValue(Top) };
             (string? url, bool isRank) = (RunUrl.Of(output), PredictionRanks.IsRank);
             long start = Stopwatch.GetTimestamp();
-            long rows = url is not null
+            long rows = url is not null && !predictor.WritesFiles
                 ? RemotePredictions.Write(predictor, data, url, parsed.GetValue(CheckpointPlace.Endpoint), options, asParts: isRank)
                 : isRank ? predictor.PredictParts(data, output, options) : predictor.Predict(data, output, options);
             string written = url ?? Path.GetFullPath(output);

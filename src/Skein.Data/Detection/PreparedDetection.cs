@@ -2,6 +2,7 @@ using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 using static Skein.Data.Detection.AnnotatedImage;
+using static Skein.Data.Images.ImageInput;
 
 namespace Skein.Data.Detection;
 
@@ -114,12 +115,6 @@ internal sealed class PreparedDetection
 
     private static AnnotatedImage[] OrderByOwner(AnnotatedImage[] images) => [.. images.OrderBy(static image => image.Entry.Place)];
 
-    private static double Median(IEnumerable<double> values)
-    {
-        double[] sorted = [.. values.Order()];
-        return sorted[sorted.Length / 2];
-    }
-
     // Roboflow names the augmented versions of a photo PHOTO.rf.HASH.jpg.
     private static string? SourceOf(AnnotatedImage image) =>
         Path.GetFileName(image.Entry.Path).Split(".rf.") is [var photo, _] ? photo : null;
@@ -140,20 +135,12 @@ internal sealed class PreparedDetection
     /// <summary>Audits the split, and warns of near-copies that cross it. Collective.</summary>
     private SplitAudit RunAudit(ImageTask task)
     {
-        SplitRequest request = task.PlanSplit(notices);
-        SampleKeys training = CollectUnlabeled(Name, Training);
-        SampleKeys validation = CollectUnlabeled(ImageKeys.ValidationName, Validation);
-        SampleKeys? test = Test is [] ? null : CollectUnlabeled(task.TestData ?? ImageKeys.TestName, Test);
-        if (test is null && !HasValidationFiles) ImageGroups.WarnOfSubfolders(training, validation, request);
-        var audit = SplitAudit.Run(training, validation, test, request);
+        var sides = new SplitSides<AnnotatedImage>(Training, Validation, Test);
+        SplitAudit audit = ImageKeys.Audit(Name, sides, CollectKeys, isDrawn: !HasValidationFiles, task, notices);
         WarnOfVersions();
         ScannedImage[] scored = Array.ConvertAll(Test.Length > 0 ? Test : Validation, static image => image.Scanned!);
         NearCopies.Warn(Array.ConvertAll(Training, static image => image.Scanned!), scored, task.GroupColumn, task.Group, notices);
         return audit;
-
-        // A subfolder holds images of any class.
-        static SampleKeys CollectUnlabeled(string name, AnnotatedImage[] images) =>
-            CollectKeys(name, images) with { Labels = new short[images.Length] };
     }
 
     // Different photos may have had the same name, so these images do not count as seen.

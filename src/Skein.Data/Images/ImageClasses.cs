@@ -13,7 +13,7 @@ internal static class ImageClasses
         if (classes.Length >= (task.Initial is null ? 2 : 1)) return classes;
         throw new InvalidDataException(
             $"{name} has {Plural.Count(classes.Length, "class")}, and needs two or more: use one folder for each class, "
-            + "or for annotated boxes pass --task detection");
+            + "or pass --task detection for annotated boxes, or --task segmentation for masks");
     }
 
     /// <summary>Returns the error for a held-out image whose class the training images lack.</summary>

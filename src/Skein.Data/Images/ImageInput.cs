@@ -31,6 +31,13 @@ internal static class ImageInput
             images.Select(sums).Sum(sum => channel switch { 0 => sum.Red, 1 => sum.Green, _ => sum.Blue }) / pixels;
     }
 
+    /// <summary>Returns the upper median of some sizes.</summary>
+    public static double Median(IEnumerable<double> values)
+    {
+        double[] sorted = [.. values.Order()];
+        return sorted[sorted.Length / 2];
+    }
+
     private static ImageShape MeasureShape(ImageEntry[] images, ImageTask task, List<Notice> notices)
     {
         List<(int Height, int Width)> sizes =

@@ -2,7 +2,7 @@ using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
-/// <summary>Presents the images of a classifier or a detector to the splitter and the audit.</summary>
+/// <summary>Presents the images of any task to the splitter and the audit.</summary>
 internal static class ImageKeys
 {
     public const string ValidationName = "the validation split", TestName = "the test split";
@@ -40,5 +40,19 @@ internal static class ImageKeys
         RowRole[] roles = Assign(collect(images.Training), given, hasTest: images.Test is not [], request);
         (T[] training, T[] drawn) = HoldOut.Divide(images.Training, roles);
         return (training, given is null ? drawn : images.Validation);
+    }
+
+    /// <summary>Audits a split of images whose subfolders may hold any class, and of which every rank has the keys.</summary>
+    public static SplitAudit Audit<T>(
+        string name, SplitSides<T> sides, Func<string, T[], SampleKeys> collect, bool isDrawn, ImageTask task, List<Notice> notices)
+    {
+        SplitRequest request = task.PlanSplit(notices);
+        SampleKeys training = CollectUnlabeled(name, sides.Training);
+        SampleKeys validation = CollectUnlabeled(ValidationName, sides.Validation);
+        SampleKeys? test = sides.Test is [] ? null : CollectUnlabeled(task.TestData ?? TestName, sides.Test);
+        if (test is null && isDrawn) ImageGroups.WarnOfSubfolders(training, validation, request);
+        return SplitAudit.Run(training, validation, test, request);
+
+        SampleKeys CollectUnlabeled(string side, T[] images) => collect(side, images) with { Labels = new short[images.Length] };
     }
 }

@@ -110,8 +110,8 @@ internal sealed partial class ImageSplits
         if (Array.Find(labels, Masks().IsMatch) is { } masks && Array.Find(labels, Pictures().IsMatch) is { } pictures)
         {
             throw new InvalidDataException(
-                $"{name} has the folders '{pictures}' and '{masks}', as data for segmentation does, but Skein only classifies images: "
-                + "give each class one folder, or rename these two if they are classes");
+                $"{name} has the folders '{pictures}' and '{masks}', as data for segmentation does: "
+                + "pass --task segmentation, or rename these two if they are classes");
         }
     }
 

@@ -48,13 +48,19 @@ internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, ImageStati
     public ImageSketch Sketch => Statistics.Sketch;
 
     /// <exception cref="InvalidDataException">The image has no label, or cannot be decoded.</exception>
-    // A rank may finish its images before tiered compilation would reach these loops.
-    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public static ScannedImage Of(ImageEntry image, ImageShape color, bool keep)
     {
         if (image.Label is null) throw image.Unlabeled();
         var pixels = new byte[color.Length];
         image.Decode(color, pixels);
+        return Of(image, pixels, color, keep);
+    }
+
+    /// <summary>Measures pixels that have been decoded in color.</summary>
+    // A rank may finish its images before tiered compilation would reach these loops.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public static ScannedImage Of(ImageEntry image, byte[] pixels, ImageShape color, bool keep)
+    {
         (long Red, long Green, long Blue) sums = default, squares = default;
         bool isGray = true;
         for (int i = 0; i < pixels.Length; i += 3)

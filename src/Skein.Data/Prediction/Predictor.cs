@@ -36,19 +36,23 @@ public abstract class Predictor : IDisposable
     /// <summary>Whether its output names its subjects, such as users or images, so that leaving one out shifts nothing.</summary>
     internal virtual bool SkipsBadRows => false;
 
+    /// <summary>Whether its output is a folder with a file for each input, instead of a table.</summary>
+    internal virtual bool WritesFiles => false;
+
     /// <summary>
     /// Writes one row for each input row, in input order: <c>prediction</c> and, for classes, <c>probability_LABEL</c>. Other tasks,
     /// such as recommendations, write the rows that their guides describe. The file appears only when it is complete.
     /// </summary>
     /// <param name="data">A file, a folder or a pattern.</param>
-    /// <param name="output">A CSV, Parquet or JSON Lines file, by extension.</param>
+    /// <param name="output">A CSV, Parquet or JSON Lines file, by extension. For a segmenter, the folder of its masks.</param>
     /// <param name="options">Null for the defaults.</param>
-    /// <returns>The number of rows.</returns>
+    /// <returns>The number of rows or masks.</returns>
     /// <exception cref="InvalidDataException">The data lacks a column of the model, or has a bad row.</exception>
     /// <exception cref="ArgumentException">The output is an input file or has an unknown extension, or an option is invalid.</exception>
     public long Predict(string data, string output, PredictionOptions? options = null)
     {
         options ??= new();
+        if (WritesFiles) return CreateFiles(data, output, options);
         TableWriter.CheckPath(output);
         return PredictShare(data, output, options, write => write(output));
     }
@@ -104,6 +108,7 @@ public abstract class Predictor : IDisposable
     /// <summary>Like <see cref="Predict"/>, but each rank writes the predictions for its share into a folder. Collective.</summary>
     internal long PredictParts(string data, string folder, PredictionOptions options)
     {
+        if (WritesFiles) return CreateFiles(data, folder, options);
         PartFolder.Check(folder);
         return PredictShare(data, folder, options, write => PartFolder.Write(folder, options.Group, write, options.Notify));
     }
@@ -178,6 +183,9 @@ public abstract class Predictor : IDisposable
             Column.FromNumbers(own[2].Name, Array.ConvertAll(rows.Predictions, value => Widen(bounds(value).Upper))),
         ];
     }
+
+    /// <summary>Writes the output of a model that <see cref="WritesFiles"/>, and returns the number of files. Collective.</summary>
+    private protected virtual long CreateFiles(string data, string folder, PredictionOptions options) => throw new NotSupportedException();
 
     /// <summary>Returns the result of <see cref="Score"/>.</summary>
     private protected virtual TaskScore CreateScore(string data, PredictionOptions options) => new(Evaluate(data, options));

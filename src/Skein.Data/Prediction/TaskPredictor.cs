@@ -23,9 +23,10 @@ internal abstract class TaskPredictor(string goal, IDisposable? model, params st
 
     protected sealed override PredictionInput Open(string data, PredictionOptions options, bool withTarget) => throw Unsupported();
 
-    private PredictionOptions Checked(PredictionOptions options) => options.Given.Except(accepted).FirstOrDefault() is { } option
-        ? throw new ArgumentException($"{option} does not apply to a model of --task {goal}: remove the option")
-        : options;
+    private protected PredictionOptions Checked(PredictionOptions options) =>
+        options.Given.Except(accepted).FirstOrDefault() is { } option
+            ? throw new ArgumentException($"{option} does not apply to a model of --task {goal}: remove the option")
+            : options;
 
     private InvalidOperationException Unsupported() =>
         new($"a model of --task {goal} neither classifies nor regresses: call {nameof(Predict)} or {nameof(Score)}");

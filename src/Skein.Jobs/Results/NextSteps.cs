@@ -1,6 +1,7 @@
 using Skein.Collectives.Files;
 using Skein.Data;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -37,7 +38,7 @@ internal static class NextSteps
         if (run.Perplexity is not null) return ["generate", directory, "--prompt", "Hello"];
         // skein predict cannot skip rows, so it may refuse such data.
         if (job is null || job.SkipBadRows || !DataChoice.NamesData(job)) return ["report", directory];
-        string output = Path.Combine(IsLocal(directory) ? directory : "", "predictions.csv");
+        string output = Path.Combine(IsLocal(directory) ? directory : "", TaskRegistry.Named(run.Task ?? "").Traits.SuggestedOutput);
         IEnumerable<string> reading = ReadingOptions.SelectMany(name => JobOption.Get(name).ToArguments(job));
         return ["predict", directory, job.Workload!, .. reading, "--output", output];
     }

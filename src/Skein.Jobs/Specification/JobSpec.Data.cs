@@ -7,11 +7,11 @@ public sealed partial record JobSpec
     [JobOption(HelpGroup.Data, "--target", "COLUMN", "Column to predict; required for a table", For = Strategies.Train)]
     public string? Target { get; init; }
 
-    /// <summary>What to learn: classification, regression, anomaly, forecast, recommend, detection or language-model.</summary>
+    /// <summary>The task: classification, regression, anomaly, forecast, recommend, detection, segmentation or language-model.</summary>
     [JobOption(
         HelpGroup.Data, "--task", "TASK",
-        "What to learn: classification, regression, anomaly, forecast, recommend, detection for annotated images, or language-model for a "
-        + "text file [default: inferred from the target]",
+        "What to learn: classification, regression, anomaly, forecast, recommend, detection for annotated images, segmentation for "
+        + "images with masks, or language-model for a text file [default: inferred from the target]",
         For = Strategies.Train, FederatedHelp = "What to learn: classification, regression or anomaly [default: inferred from the target]")]
     public string? Task { get; init; }
 
@@ -124,7 +124,7 @@ public sealed partial record JobSpec
     /// <summary>Longer side, in pixels, that images are resized to.</summary>
     [JobOption(
         HelpGroup.Data, "--image-size", "PIXELS",
-        "Longer side that images are resized to [default: their median size, at most 96; for detection, by the size of the boxes]",
+        "Longer side that images are resized to [default: their median size, at most 96; with boxes or masks, by the size of the objects]",
         For = Strategies.Train)]
     public int? ImageSize { get; init; }
 

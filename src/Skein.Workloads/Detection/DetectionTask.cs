@@ -53,15 +53,8 @@ internal sealed class DetectionTask : LearningTask
     };
 
     /// <summary>Runs a detector on pixels [n, height, width, 3], and returns its candidates. Thread-safe.</summary>
-    public static float[] Run(nn.Module<Tensor, Tensor> module, DetectorSpec spec, byte[] pixels)
-    {
-        using var scope = NewDisposeScope();
-        using var noGradient = no_grad();
-        ImageShape shape = spec.Input.Shape;
-        Tensor images = tensor(pixels, [pixels.Length / shape.Length, shape.Height, shape.Width, shape.Channels]);
-        return module.call(ImageDataset.Standardize(images.to(ModelScoring.DeviceOf(module)), spec.Input)).cpu().contiguous()
-            .data<float>().ToArray();
-    }
+    public static float[] Run(nn.Module<Tensor, Tensor> module, DetectorSpec spec, byte[] pixels) =>
+        ImageDataset.Run(module, spec.Input, pixels);
 
     /// <summary>Returns a predictor for a detector, which owns <paramref name="owned"/>.</summary>
     public static DetectionPredictor PredictorOf(nn.Module<Tensor, Tensor> module, DetectorSpec spec, IDisposable? owned = null) => new(

@@ -217,6 +217,9 @@ public static class ModelTasks
     /// <summary>The network returns a box and one logit for each class at each cell of a grid: [n, cells, 4 + classes].</summary>
     public const string Detection = "detection";
 
+    /// <summary>The network returns one logit for each class at each pixel: [n, classes, height, width].</summary>
+    public const string Segmentation = "segmentation";
+
     /// <summary>The model forecasts series; its trees correct an exponential smoothing.</summary>
     public const string Forecast = "forecast";
 

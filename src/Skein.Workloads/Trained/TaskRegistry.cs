@@ -8,6 +8,7 @@ using Skein.Workloads.Images;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretraining;
 using Skein.Workloads.Recommending;
+using Skein.Workloads.Segmentation;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Trees;
 
@@ -24,6 +25,7 @@ internal static class TaskRegistry
         new RecommendTask(),
         new SpikeTask(),
         new AnomalyTask(),
+        new SegmentationTask(),
         new DetectionTask(),
         new ForecastTask(),
         new TreeTask(),
@@ -49,6 +51,7 @@ internal static class TaskRegistry
 
     /// <summary>Returns whether a name is that of a built-in model. Without its <c>--task</c>, gpt2 can only mean a folder.</summary>
     public static bool HasModel(string model, string? goal) => model is ImageModels.Cnn or ImageModels.ResNet or AnomalyTask.Model
+        || (goal == ModelTasks.Segmentation && model == UNet.Model)
         || TableModels.Names.Contains(model) || All.Any(task => task.Traits.Learner?.Model == model)
         || (goal == ModelTasks.LanguageModel && (model == PretrainingTask.Model || LanguageModel.HasModel(model)));
 

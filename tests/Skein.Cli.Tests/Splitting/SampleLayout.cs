@@ -23,6 +23,7 @@ internal sealed record SampleLayout(string Name, Func<string, int[], bool, strin
     {
         { Goals: [ModelTasks.LanguageModel] } => [new("jsonl", WriteJsonLines), new("txt", WriteDocuments)],
         { Goals: [ModelTasks.Detection] } => [new("boxes", WriteBoxes) { GroupColumn = "subfolder" }],
+        { Goals: [ModelTasks.Segmentation] } => [new("masks", WriteMasks) { GroupColumn = "subfolder" }],
         { ExportedInput: ExportedInput.Image } => [new("folders", WriteFolders) { GroupColumn = "subfolder" }, new("shards", WriteShard)],
         { ExportedInput: ExportedInput.Text } => [OfTable("text,label", static sample => $"{Spell(sample)},{ClassOf(sample)}")],
         _ => [OfTable("x,y,label", static sample => $"{Draw(sample).Next(99)}.{sample}1,{Draw(~sample).Next(99)}.5,{ClassOf(sample)}")],
@@ -99,6 +100,19 @@ internal sealed record SampleLayout(string Name, Func<string, int[], bool, strin
         }
 
         File.WriteAllText($"{path}/classes.txt", "thing");
+        return path;
+    }
+
+    private static string WriteMasks(string path, int[] samples, bool withGroups)
+    {
+        byte[] mask = TestImages.Encode(16, 16, static (y, _) => TestImages.Gray(y / 8));
+        foreach ((int at, int sample) in samples.Index())
+        {
+            string file = Path.Combine(path, withGroups ? GroupOf(sample) : "", $"{at}");
+            TestImages.Save($"{file}.png", Paint(sample));
+            TestImages.Save($"{file}_mask.png", mask);
+        }
+
         return path;
     }
 

@@ -132,7 +132,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     public async Task Three_ranks_predict_and_score_like_one_process(string task)
     {
         (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
-        (string data, string file, string parts) = (job.Workload!, runs.PathOf(task, "one.csv"), runs.PathOf(task, "parts.csv"));
+        (string data, string file, string parts) = (job.Workload!, NameOutput(task, "one"), NameOutput(task, "parts"));
         using Predictor alone = Workloads.TrainedModel.LoadPredictor(run.RunDirectory);
         (long rows, TaskScore score) = (alone.Predict(data, file), alone.Score(data));
 
@@ -144,6 +144,12 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
             Assert.Equal(score.Rows, merged.Rows);
             Assert.All(score.Metrics, metric => Assert.Equal(metric.Value, merged.Metrics[metric.Key], 1e-6));
         });
+
+        if (Directory.Exists(file))
+        {
+            Assert.Equal(ReadFiles(file), ReadFiles(parts));
+            return;
+        }
 
         string[][] lines = [.. Directory.GetFiles(parts).Order().Select(static part => File.ReadAllLines(part)[1..])];
         // A network's rounding depends on the size and the padding of a batch.
@@ -188,12 +194,18 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     private static double NumberIn(string cell) =>
         double.TryParse(cell, CultureInfo.InvariantCulture, out double number) ? number : double.NaN;
 
+    private static string[] ReadFiles(string folder) =>
+        [.. Directory.GetFiles(folder, "*", SearchOption.AllDirectories).Order().Select(File.ReadAllBytes).Select(Convert.ToHexString)];
+
+    private string NameOutput(string task, string stem) =>
+        runs.PathOf(task, stem + Path.GetExtension(TaskRegistry.All.First(one => one.GetType().Name == task).Traits.SuggestedOutput));
+
     private async Task<string[]> PredictAsync(string task, string model, string data)
     {
-        string output = runs.PathOf(task, "predictions.csv");
+        string output = NameOutput(task, "predictions");
         JsonElement result = await NewTaskTests.JsonAsync("predict", model, data, "--output", output);
         Assert.True(result.GetProperty("rows").GetInt32() > 0);
-        return [.. File.ReadLines(output).SelectMany(static line => line.Split(','))];
+        return Directory.Exists(output) ? ReadFiles(output) : [.. File.ReadLines(output).SelectMany(static line => line.Split(','))];
     }
 
     /// <summary>Each task's data and its uninterrupted run on one worker.</summary>

@@ -1,0 +1,64 @@
+using Skein.Data.Images;
+using static Skein.Data.Images.ImageInput;
+
+namespace Skein.Data.Segmentation;
+
+/// <summary>
+/// Chooses a segmenter's resolution by the thickness of its objects. Large objects are learned from whole, small images. Thin ones, such as
+/// cracks, need many pixels but little context, so they are learned from patches.
+/// </summary>
+/// <param name="images">Scanned training images.</param>
+/// <param name="thinnest">The usual thickness of an image's thinnest class, as a fraction of its longer side.</param>
+/// <param name="thickest">The same for its thickest class.</param>
+internal sealed class ObjectScale(MaskedImage[] images, double thinnest, double thickest)
+{
+    private const int MeasuredImages = 16, UsualSide = 128, LargestSide = 512, WantedThickness = 16, LeastThickness = 2;
+    private const int SmallestPatch = 96, PatchPerThickness = 8;
+
+    /// <summary>Whether most images have several slices.</summary>
+    public bool AreVolumes => Median(images.Select(static image => (double)image.Facts.Slices)) > 1;
+
+    /// <summary>Measures some of the images that have objects. Collective.</summary>
+    public static ObjectScale Measure(MaskedImage[] images, MaskClasses classes, ReadingGroup group)
+    {
+        MaskedImage[] marked = Array.FindAll(images, static image => image.Facts.MaskValues > 1);
+        MaskedImage[] sample = [.. marked.Chunk(1 + (marked.Length / MeasuredImages)).Select(static chunk => chunk[0])];
+        var found = ImageShares.Map(MaskedImages.ListEntries(sample), group, at => sample[at].MeasureThickness(classes));
+        found = [.. found.Where(static one => one.Least > 0).DefaultIfEmpty((1, 1))];
+        return new(images, Median(found.Select(static one => one.Least)), Median(found.Select(static one => one.Greatest)));
+    }
+
+    /// <summary>Returns a shape with the size of the network's input, whose longer side may be requested.</summary>
+    public ImageShape Resize(ImageShape shape, int? requested, List<Notice> notices)
+    {
+        (int Height, int Width)[] sizes = Array.ConvertAll(images, static image => image.Facts.Size);
+        double aspect = Median(sizes.Select(static size => (double)size.Width / size.Height));
+        double original = Median(sizes.Select(static size => (double)Math.Max(size.Height, size.Width)));
+        int side = SegmenterSpec.RoundSide(requested ?? Math.Min(original, Math.Clamp(WantedThickness / thinnest, UsualSide, LargestSide)));
+        int height = SegmenterSpec.RoundSide(side * Math.Min(1, 1 / aspect));
+        int width = SegmenterSpec.RoundSide(side * Math.Min(1, aspect));
+        if (side != requested && sizes.Any(size => size != (height, width)))
+        {
+            string reason = requested is null ? "; --image-size changes that" : $", as sides must be multiples of {SegmenterSpec.SideStep}";
+            notices.Add(NoticeCode.AdjustedImages, $"images are resized to {width}×{height}{reason}");
+        }
+
+        if (thinnest * side < LeastThickness && side + SegmenterSpec.SideStep <= original)
+        {
+            notices.Add(NoticeCode.SmallObjects,
+                $"usual objects are only {thinnest * side:0.#} pixels thick at that size, so many will be missed: raise --image-size");
+        }
+
+        return shape with { Height = height, Width = width };
+    }
+
+    /// <summary>Returns the side of the patches to train on, which may exceed the input's.</summary>
+    public int ChoosePatch(ImageShape input)
+    {
+        int side = Math.Max(input.Height, input.Width);
+        if (side <= UsualSide) return side;
+        // In a scan, a small structure is known by its place in the body.
+        int least = Math.Max(SmallestPatch, AreVolumes ? side / 2 : 0);
+        return SegmenterSpec.RoundSide(Math.Max(least, PatchPerThickness * thickest * side));
+    }
+}

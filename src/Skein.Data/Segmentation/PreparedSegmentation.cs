@@ -1,0 +1,117 @@
+using Skein.Data.Csv;
+using Skein.Data.Images;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Segmentation;
+
+/// <summary>Images with masks, checked and split for training a segmenter. A volume is one unit of the split.</summary>
+/// <param name="Spec">The model's input and classes.</param>
+/// <param name="Sides">The images. Without test images, the validation images also give the final metrics.</param>
+/// <param name="Audit">The audit of the split.</param>
+/// <param name="Scale">The size of the training images and of their objects.</param>
+internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<MaskedImage> Sides, SplitAudit Audit, ObjectScale Scale)
+{
+    /// <summary>Whether the data came with its own validation split.</summary>
+    public required bool HasValidationFiles { get; init; }
+
+    /// <summary>The name of the groups that stay together, or null.</summary>
+    public required string? GroupColumn { get; init; }
+
+    /// <summary>Each class's share of the pixels in the training files.</summary>
+    public required double[] Shares { get; init; }
+
+    public required IReadOnlyList<Notice> Notices { get; init; }
+
+    /// <summary>The images behind the final metrics.</summary>
+    public MaskedImage[] Scored => Sides.EnsureScored().Test;
+
+    /// <summary>Reads every image and mask once. Collective.</summary>
+    /// <param name="path">The folder of the images and the masks.</param>
+    /// <param name="task">How to split and resize the images.</param>
+    /// <param name="initial">The model whose input and classes are kept, or null.</param>
+    /// <exception cref="FileNotFoundException">The path does not exist.</exception>
+    /// <exception cref="InvalidDataException">An image or a mask is bad or missing, or there are too few.</exception>
+    public static PreparedSegmentation Open(string path, ImageTask task, SegmenterSpec? initial)
+    {
+        List<Notice> notices = [];
+        (SplitSides<MaskedImage> listed, string? groupColumn) = task.Group.Together(() => MaskedImages.List(path, task, notices));
+        task = task with { GroupColumn = groupColumn };
+        ImageEntry[] entries = MaskedImages.ListEntries([.. listed.Training, .. listed.Validation, .. listed.Test]);
+        ImageShares.Assign(entries, path, task.Group);
+        ImageShape shape = initial?.Input.Shape ?? DeepRange.Fit(entries[..listed.Training.Length], MaskScan.Preview, task, notices);
+        ImageEntry[] unfitted = initial is null ? entries[listed.Training.Length..] : entries;
+        if (DeepRange.Compare(unfitted, shape, task.TestData ?? path, task.Group) is { } unlike) notices.Add(unlike);
+
+        var training = MaskScan.Run(listed.Training, shape, task, notices);
+        var validation = MaskScan.Run(listed.Validation, shape, task, notices);
+        var test = MaskScan.Run(listed.Test, shape, task, notices);
+        if (task.TestData is not null && test.Images is []) throw new InvalidDataException($"{task.TestData} has only bad images or masks");
+        SplitSides<MaskedImage> sides = Split(path, new(training.Images, validation.Images, test.Images), task.PlanSplit(notices));
+
+        Dictionary<int, string> names = task.Group.Together(() => DatasetJson.ReadNames(path));
+        var fit = new MaskClassFit(MaskScan.Join(training, validation, test), names, notices);
+        MaskClasses classes = initial is null ? fit.Fit() : fit.Extend(initial.Classes);
+        var scale = ObjectScale.Measure(sides.Training, classes, task.Group);
+        ImagePreprocessing input = initial?.Input ?? FitInput(sides.Training, scale.Resize(shape, task.CheckSize(), notices), task);
+        int neighbors = initial?.Neighbors ?? (scale.AreVolumes && input.Shape.Channels == 1 ? SegmenterSpec.UsualNeighbors : 0);
+
+        bool hasValidationFiles = validation.Images is not [];
+        SplitAudit audit = ImageKeys.Audit(path, sides, CollectKeys, isDrawn: !hasValidationFiles, task, notices);
+        NearCopies.Warn(ListScanned(sides.Training), ListScanned(sides.EnsureScored().Test), groupColumn, task.Group, notices);
+        return new(new(input, classes, neighbors), sides, audit, scale)
+        {
+            HasValidationFiles = hasValidationFiles,
+            GroupColumn = groupColumn,
+            Shares = MeasureShares(training, classes, notices),
+            Notices = notices,
+        };
+    }
+
+    /// <summary>Returns the keys of scanned images, whose class says whether their mask marks anything.</summary>
+    public static SampleKeys CollectKeys(string name, MaskedImage[] images) =>
+        ImageKeys.Collect(name, ListScanned(images), at => images[at].Facts.MaskValues > 1 ? 1 : 0);
+
+    private static ScannedImage[] ListScanned(MaskedImage[] images) => Array.ConvertAll(images, static image => image.Scanned);
+
+    private static SplitSides<MaskedImage> Split(string name, SplitSides<MaskedImage> files, SplitRequest request)
+    {
+        if (files.Training.Length >= (files.Validation is [] ? 2 : 1))
+        {
+            (MaskedImage[] training, MaskedImage[] validation) = ImageKeys.Split(files, images => CollectKeys(name, images), request);
+            // In this order, any range of the training images is a fair sample of them.
+            if (validation is not []) return new([.. training.OrderBy(static image => image.Image.Place)], validation, files.Test);
+        }
+
+        throw new InvalidDataException($"{name} has too few images or volumes with masks to train on some and hold out others: add more");
+    }
+
+    private static ImagePreprocessing FitInput(MaskedImage[] images, ImageShape shape, ImageTask task)
+    {
+        ImageStatistics[] statistics = Array.ConvertAll(images, static image => image.Facts.Statistics);
+        ImagePreprocessing ofPreviews = ImageInput.Fit(statistics, MaskScan.Preview, task);
+        return ofPreviews with { Shape = shape with { Channels = ofPreviews.Shape.Channels } };
+    }
+
+    private static double[] MeasureShares(MaskScan training, MaskClasses classes, List<Notice> notices)
+    {
+        const double MostObjectShare = 0.8;
+        double total = training.Pixels.Values.Sum();
+        ILookup<int, long> pixels = training.Pixels.ToLookup(one => classes.FindIndex(one.Key), static one => one.Value);
+        double[] shares = [.. Enumerable.Range(0, classes.Count).Select(label => pixels[label].Sum() / total)];
+        string[] absent = [.. classes.Labels.Where((_, label) => shares[label] == 0)];
+        if (absent is not [] && classes.Threshold is null)
+        {
+            notices.Add(NoticeCode.RareClass, $"no training mask has {NameLookup.List(absent)}, so the model will not find it: add some");
+        }
+
+        int dominant = Array.FindIndex(shares, static share => share > MostObjectShare);
+        if (dominant > 0)
+        {
+            notices.Add(NoticeCode.SuspectLabels,
+                $"'{classes.Labels[dominant]}' covers {100 * shares[dominant]:0}% of the masks; if it is the background, name it "
+                + "'background' in the 'labels' of dataset.json");
+        }
+
+        return shares;
+    }
+}

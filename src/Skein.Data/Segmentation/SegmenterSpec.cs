@@ -1,0 +1,77 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data.Images;
+
+namespace Skein.Data.Segmentation;
+
+/// <summary>The input and the output of a segmenter.</summary>
+/// <param name="Input">How a slice is decoded and standardized.</param>
+/// <param name="Classes">Its classes.</param>
+/// <param name="Neighbors">The number of slices on each side that are further channels; 0 for photos and color.</param>
+internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Classes, int Neighbors)
+{
+    /// <summary>The <see cref="Neighbors"/> of a new model for gray volumes.</summary>
+    public const int UsualNeighbors = 2;
+
+    /// <summary>The input's sides are multiples of this.</summary>
+    public const int SideStep = 8;
+
+    private const string ValuesField = "mask_values", ThresholdField = "mask_threshold", IgnoredField = "ignored_value";
+
+    /// <summary>The shape of a slice with its neighbors, which the network takes.</summary>
+    public ImageShape Stack => Input.Shape with { Channels = Input.Shape.Channels * ((2 * Neighbors) + 1) };
+
+    /// <summary>Reads the <c>preprocessing</c> object of <c>model.json</c>.</summary>
+    /// <exception cref="InvalidDataException">A field is missing or out of range.</exception>
+    public static SegmenterSpec FromJson(JsonObject? json, IReadOnlyList<string> labels)
+    {
+        var input = ImagePreprocessing.FromJson(json);
+        try
+        {
+            var classes = new MaskClasses(labels, json![ValuesField].Deserialize<int[]>() ?? [])
+            {
+                Threshold = json[ThresholdField].Deserialize<int?>(),
+                IgnoredValue = json[IgnoredField].Deserialize<int?>(),
+            };
+            var spec = new SegmenterSpec(input, classes, json[SliceStack.Field].Deserialize<int>());
+            return spec.FindDefect() is { } defect ? throw new JsonException(defect) : spec;
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"model.json is damaged: {error.Message}", error);
+        }
+    }
+
+    /// <summary>Returns the valid side that is nearest to a number of pixels.</summary>
+    public static int RoundSide(double pixels) => SideStep * Math.Max(1, (int)Math.Round(pixels / SideStep));
+
+    /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>
+    public JsonObject ToJson()
+    {
+        JsonObject json = Input.ToJson();
+        json[SliceStack.Field] = Neighbors;
+        json[ValuesField] = JsonSerializer.SerializeToNode(Classes.Values);
+        if (Classes.Threshold is { } threshold) json[ThresholdField] = threshold;
+        if (Classes.IgnoredValue is { } ignored) json[IgnoredField] = ignored;
+        return json;
+    }
+
+    /// <summary>Returns all slices at the input's size: [slices, height, width, channels].</summary>
+    public byte[] Decode(ImageVolume volume)
+    {
+        ImageShape shape = Input.Shape;
+        var pixels = new byte[checked(volume.Slices * shape.Length)];
+        for (int slice = 0; slice < volume.Slices; slice++) volume.Decode(slice, shape, pixels.AsSpan(slice * shape.Length, shape.Length));
+        return pixels;
+    }
+
+    private string? FindDefect()
+    {
+        ImageShape shape = Input.Shape;
+        if (shape.Height % SideStep != 0 || shape.Width % SideStep != 0) return $"a segmenter's sides must be multiples of {SideStep}";
+        int most = shape.Channels == 1 ? SliceStack.MostNeighbors : 0;
+        if (Neighbors < 0 || Neighbors > most) return $"'{SliceStack.Field}' must be from 0 to {most}";
+        bool hasClasses = Classes.Count is > 1 and <= MaskClasses.Most && Classes.Count == Classes.Labels.Count;
+        return hasClasses ? null : $"a segmenter needs 2 to {MaskClasses.Most} labels, and as many '{ValuesField}'";
+    }
+}

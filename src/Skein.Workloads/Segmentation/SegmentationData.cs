@@ -1,0 +1,93 @@
+using System.Numerics;
+using Skein.Data;
+using Skein.Data.Images;
+using Skein.Data.Segmentation;
+using Skein.Workloads.Images;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Workloads.Segmentation;
+
+/// <summary>Turns a job's prepared images into its datasets, and describes them.</summary>
+internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions options)
+{
+    private const int Validations = 8;
+
+    // Ranks divide a set only if each of them gets many volumes.
+    private const int FewestDividedImages = 100;
+
+    // A volume's stored values, its mask's, and their classes, while it is decoded.
+    private const double OpenVoxelBytes = 10;
+
+    private readonly int patchSide = options.Resolved.Choose("patch", images.Scale.ChoosePatch(images.Spec.Input.Shape));
+    private readonly ImageAugmentation augmentation =
+        Enum.Parse<ImageAugmentation>(options.Augment ?? options.Resolved.Choose("augment", "shift"), ignoreCase: true);
+
+    /// <summary>The number of training slices.</summary>
+    public int Slices { get; } = CountSlices(images.Sides.Training);
+
+    public ImageShape Patch => SegmentationDataset.CutPatch(Spec, patchSide);
+
+    private SegmenterSpec Spec => images.Spec;
+
+    public DataReport Report()
+    {
+        (MaskedImage[] training, MaskedImage[] validation, MaskedImage[] test) = images.Sides;
+        string unit = images.Scale.AreVolumes ? "volumes" : "images";
+        string tested = test is [] ? "" : $"; {test.Length:N0} test {unit}";
+        string[] classes = [.. Spec.Classes.Labels.Zip(images.Shares, static (label, share) => $"{label} {100 * share:0.##}%")];
+        string slices = images.Scale.AreVolumes ? $"{Slices:N0} training slices of " : "";
+        string patches = Patch == Spec.Stack ? "" : $", learned in patches of {Patch.Width}×{Patch.Height}";
+        string[] lines =
+        [
+            $"{options.Data}: {training.Length:N0} training and {validation.Length:N0} validation {unit}{tested}",
+            $"  {"classes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
+            $"  {"input",-11} {slices}{Spec.Input.Shape}{patches}",
+        ];
+        return new(lines, DataReport.NotesFirst([.. images.Notices, .. Mirroring.Check(augmentation, Spec.Classes.Labels)]));
+    }
+
+    public MemoryNeed EstimateMemory(MemoryUse use)
+    {
+        double largest = images.Sides.Training.Max(static one => (double)one.Facts.Slices * one.Facts.Size.Height * one.Facts.Size.Width);
+        int scored = Math.Min(BatchScorer.CostlyBatch, CountSlices(images.Scored));
+        var fit = new NetworkMemory(UNet.SizeOf(Spec, Patch.Height * Patch.Width), Slices, scored);
+        return MemoryNeed.Perhaps(SliceStore.MemoryBytes + (OpenVoxelBytes * largest)) + fit.Estimate(use);
+    }
+
+    /// <summary>Creates the datasets, which decode nothing yet.</summary>
+    public TrainingData Load(string preprocessingDigest)
+    {
+        SliceStore store = CreateStore(images.Sides.Training);
+        bool isLarge = store.Images.Length >= FewestDividedImages && store.Bytes >= ImageClassificationTask.LargeBytes;
+        ReadingGroup? owners = isLarge && !options.NeedsAllRows && options.Group.Size > 1 ? options.Group : null;
+        var training = new SegmentationDataset(store, augmentation, patchSide, owners)
+        {
+            Checksum = ComputeChecksum(store.Images),
+            IsLarge = isLarge,
+            HasAlikeShares = true,
+            PreprocessingDigest = preprocessingDigest,
+        };
+        SegmentationDataset validation = HoldOut(images.Sides.Validation);
+        Hyperparameters usual = SegmentationRecipe.ChooseClassic(Slices, Patch);
+        int epochSteps = SegmentationRecipe.CountEpochSteps(Slices, options.BatchSize ?? usual.BatchSize);
+        bool isGiven = images.HasValidationFiles || images.Sides.Test is not [];
+        return new(training, images.Sides.Test is [] ? validation : HoldOut(images.Sides.Test))
+        {
+            // It only draws a curve and chooses no epoch, so the score on these images is not optimistic.
+            Validation = new(validation) { EverySteps = epochSteps * Math.Max(1, usual.Epochs / Validations) },
+            HasValidationFiles = images.HasValidationFiles,
+            HeldOut = HeldOutRows.Of(options with { GroupColumn = images.GroupColumn }, isGiven),
+            Audit = images.Audit,
+        };
+
+        SegmentationDataset HoldOut(MaskedImage[] side) =>
+            new(CreateStore(side), ImageAugmentation.None, patchSide, owners) { Checksum = ComputeChecksum(side) };
+    }
+
+    private static int CountSlices(MaskedImage[] side) => side.Sum(static image => image.Facts.Slices);
+
+    private static uint ComputeChecksum(MaskedImage[] side) =>
+        side.Aggregate(0u, static (sum, image) => BitOperations.Crc32C(sum, (ulong)image.Facts.Statistics.Hash + image.Facts.MaskChecksum));
+
+    private SliceStore CreateStore(MaskedImage[] side) => new(side, Spec, DataCache.ReadSize(RowMemory.Variable) ?? SliceStore.MemoryBytes);
+}

@@ -1,0 +1,127 @@
+using Skein.Data.Images;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Data.Segmentation;
+using Skein.Training;
+using Skein.Workloads.Images;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Segmentation;
+
+/// <summary>Gives each pixel of a photo or a volume its class, with a U-Net that learns slice by slice.</summary>
+internal sealed class SegmentationTask : LearningTask
+{
+    public override TaskTraits Traits { get; } = new(ModelTasks.Segmentation, "a segmenter learns from the masks of its images")
+    {
+        Goals = [ModelTasks.Segmentation],
+        Options = ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--pixel-range", "--augment", "--group-column"],
+        Metrics = [new(MaskOverlap.DiceName, Maximizes: true), new(MaskOverlap.IouName, Maximizes: true)],
+        Partition = "slices",
+        DividesData = true,
+        PreprocessingKind = ImagePreprocessing.Kind,
+        SuggestedOutput = "masks",
+    };
+
+    /// <exception cref="InvalidDataException">The description is damaged.</exception>
+    public static SegmenterSpec SpecOf(ModelDescription description) =>
+        SegmenterSpec.FromJson(description.Preprocessing, description.Labels);
+
+    /// <summary>Returns how a job's images are read and split.</summary>
+    public static ImageTask SettingsOf(TaskOptions options) => new()
+    {
+        TestData = options.TestData,
+        ValidationSplit = options.ValidationSplit,
+        GroupColumn = options.GroupColumn,
+        Group = options.Group,
+        Size = options.ImageSize,
+        PixelRange = options.PixelRange,
+        SkipBadImages = options.SkipBadRows,
+        Seed = options.Seed,
+        Rules = options.Rules,
+    };
+
+    public static ModelDescription Describe(SegmenterSpec spec) => new()
+    {
+        Architecture = new(ModelTasks.Segmentation, UNet.Model),
+        Task = ModelTasks.Segmentation,
+        Preprocessing = spec.ToJson(),
+        Labels = spec.Classes.Labels,
+        Input = new("float32", [spec.Stack.Channels, spec.Stack.Height, spec.Stack.Width]),
+    };
+
+    /// <summary>Runs a segmenter on slices of <see cref="SegmenterSpec.Stack"/>, and returns its logits. Thread-safe.</summary>
+    public static float[] Run(nn.Module<Tensor, Tensor> module, SegmenterSpec spec, byte[] pixels) =>
+        ImageDataset.Run(module, spec.Input with { Shape = spec.Stack }, pixels);
+
+    /// <summary>Returns a predictor for a segmenter, which owns <paramref name="owned"/>.</summary>
+    public static SegmentationPredictor PredictorOf(nn.Module<Tensor, Tensor> module, SegmenterSpec spec, IDisposable? owned = null) =>
+        new(spec, pixels => Run(module, spec, pixels), owned);
+
+    public override Workload Check(TaskOptions options)
+    {
+        if (options.GroupColumn is not (null or ImageGroups.Subfolder or ImageGroups.Patient))
+        {
+            throw new ArgumentException(
+                $"--group-column {options.GroupColumn} does not apply to a segmenter: pass {ImageGroups.Subfolder}, or "
+                + $"{ImageGroups.Patient} for DICOM files");
+        }
+
+        return new()
+        {
+            Name = Name,
+            Description = "segments images",
+            Models = [new(UNet.Model, DeferredWorkload.Unfitted)],
+            Defaults = SegmentationRecipe.Unfitted,
+            LearningRateSchedule = Recipe.Trapezoid,
+        };
+    }
+
+    public override TaskData Prepare(TaskOptions options)
+    {
+        InitialModel? initial = options.Initial;
+        var images = PreparedSegmentation.Open(options.Data, SettingsOf(options), initial is null ? null : SpecOf(initial.Description));
+        SegmenterSpec spec = images.Spec;
+        var data = new SegmentationData(images, options);
+        Hyperparameters classic = SegmentationRecipe.ChooseClassic(data.Slices, data.Patch);
+        Workload network = Check(options) with
+        {
+            Models = [new(UNet.Model, _ => initial?.Start(new UNet(spec), CreateModel) ?? new UNet(spec))],
+            Defaults = initial?.Adjust(classic, spec.Classes.Count) ?? classic,
+            PreferredRecipe = _ => SegmentationRecipe.ChoosePreferred(data.Slices, data.Patch),
+            Objective = new Objective(SegmentationLoss.Of),
+            SampleShape = [data.Patch.Channels, data.Patch.Height, data.Patch.Width],
+            DescribeModel = _ => Describe(spec),
+            EstimateHostMemory = use => data.EstimateMemory(use),
+        };
+        return new NetworkData(this, options, network.WithData(data.Report(), _ => data.Load(Describe(spec).DigestPreprocessing())));
+    }
+
+    public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
+    {
+        ImageShape shape = SpecOf(initial.Description).Input.Shape;
+        return new Dictionary<string, object?>
+        {
+            ["--task"] = ModelTasks.Segmentation,
+            ["--model"] = UNet.Model,
+            ["--image-size"] = Math.Max(shape.Height, shape.Width),
+            ["--pixel-range"] = shape.Range?.Bounds,
+        };
+    }
+
+    public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => new UNet(SpecOf(description));
+
+    public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
+        PredictorOf(module, SpecOf(description), module);
+
+    public override TaskScore Score(ScoreContext context)
+    {
+        // The data's classes begin with those of an initial model, which never predicts the others.
+        SliceStore scored = ((SegmentationDataset)context.Rows).Store;
+        using SegmentationPredictor predictor = PredictorOf(context.Model, scored.Spec);
+        RowKeys? keys = context.Purpose == ScorePurpose.Test ? context.Splits.Split?.Of(RowRole.Test) : null;
+        MaskOverlap[] results = predictor.Compare(scored.Images, new() { Group = context.Peers });
+        TaskScore score = predictor.Summarize(results, keys);
+        return context.Purpose == ScorePurpose.Initial ? new(score.Rows, score.Metrics) : score;
+    }
+}
