@@ -17,6 +17,9 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
 {
     private const int TextPromptTokens = 24;
 
+    // The tokens at either end of a text may spell only a part of a character.
+    private const char CutCharacter = '\uFFFD';
+
     private readonly Lazy<ReasoningTags?> tags = new(() => ReasoningTags.Find(model, data.Saved.Template, data.Saved.HasReasoning));
 
     /// <summary>The source folders, of which the first few give one prompt each instead.</summary>
@@ -26,8 +29,10 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
 
     public string[] Answer(nn.Module<Tensor, Tensor> module)
     {
-        var greedy = new GenerationOptions { Tokens = BaseComparison.MostTokens, Temperature = 0, StopTokens = [.. data.EndTokens] };
-        Generation[] texts = [.. ReadExamples().Select(example => new Generation(example.Prompt, greedy, model.Tokenizer, stream: 0))];
+        var options = new GenerationOptions { Tokens = BaseComparison.MostTokens, StopTokens = [.. data.EndTokens] };
+        // The greedy text of a small new model repeats a few tokens, so that one samples.
+        if (!model.IsUntrained) options = options with { Temperature = 0 };
+        Generation[] texts = [.. ReadExamples().Select(example => new Generation(example.Prompt, options, model.Tokenizer, stream: 0))];
         using var modes = TrainingModes.Evaluate(module);
         GenerationBatch.Complete(module, model.Context, texts, afterStep: null, CancellationToken.None);
         return Array.ConvertAll(texts, text => DecodeAnswer([.. text.Tokens], text.PromptTokens));
@@ -60,14 +65,14 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
     private SamplePrompt Decode((int[] Prompt, int[] Answer) example)
     {
         string prompt = model.Tokenizer.Continuation([.. example.Prompt], promptLength: 0);
-        return new(KeepEnd(prompt), DecodeAnswer([.. example.Prompt, .. example.Answer], example.Prompt.Length));
+        return new(KeepEnd(prompt.Trim(CutCharacter)), DecodeAnswer([.. example.Prompt, .. example.Answer], example.Prompt.Length));
     }
 
     private string DecodeAnswer(List<int> tokens, int promptLength)
     {
         var reader = new ReasoningReader(tags.Value, model.Tokenizer, tokens[..promptLength]);
         string text = MarkupDecoder.Create(model.Tokenizer, tags.Value?.Markup).Continuation(tokens, promptLength);
-        (string reasoning, string answer) = reader.Read(text, isLast: true);
+        (string reasoning, string answer) = reader.Read(text.Trim(CutCharacter), isLast: true);
         return KeepStart(answer.Length == 0 && reasoning.Length > 0 ? $"(still reasoning) {reasoning}" : answer);
     }
 

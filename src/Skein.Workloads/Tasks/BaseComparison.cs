@@ -4,7 +4,7 @@ namespace Skein.Workloads.Tasks;
 
 /// <summary>Asks a job to compare a language model with the weights that it starts from, on the test split.</summary>
 /// <param name="ListPrompts">Returns the first few test samples that this rank holds, as text.</param>
-/// <param name="Answer">Returns the greedy answers of a whole model to those prompts. It calls no other rank.</param>
+/// <param name="Answer">Returns the reproducible answers of a whole model to those prompts. It calls no other rank.</param>
 /// <param name="DescribeUnchanged">Amends the model's description for a run that saves its starting weights.</param>
 internal sealed record BaseComparison(
     Func<SamplePrompt[]> ListPrompts, Func<nn.Module<Tensor, Tensor>, string[]> Answer,

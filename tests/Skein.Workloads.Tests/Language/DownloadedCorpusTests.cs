@@ -45,6 +45,38 @@ public sealed class DownloadedCorpusTests : IDisposable
     }
 
     [Fact]
+    public void Hosts_that_divide_a_corpus_score_each_folder_on_its_own_text()
+    {
+        foreach (char letter in "abc")
+        {
+            Write($"wiki/{letter}/0.jsonl", Format([.. Enumerable.Range(20, 40).Select(length => new string(letter, length))], "json"));
+        }
+
+        PretrainedModel model = characters.Create();
+
+        (string Name, long Bytes, string Text)[] alone = folder.Run(1, static _ => "alone", ListSources)[0];
+
+        Assert.Equal(["a", "b", "c"], alone.Select(static source => source.Name));
+        Assert.All(alone, static source => Assert.Equal(new string(source.Name[0], (int)source.Bytes), source.Text));
+        Assert.All(folder.Run(3, static rank => $"host{rank}", ListSources), sources => Assert.Equal(alone, sources));
+
+        (string Name, long Bytes, string Text)[] ListSources(CorpusOptions options)
+        {
+            var data = new LanguageData(folder.PathOf("wiki")) { JoinsDocuments = true };
+            CorpusSplit test = PreparedSequences.Prepare(model, data, new() { Corpus = options, Context = 16, Rules = DataRuleSet.Latest })
+                .Test;
+            ScoredSource[] sources = SourceSequences.Gather(new(test, fixedLength: null), new(model.Tokenizer), options.Group, []);
+            return Array.ConvertAll(sources, source => (source.Name, source.Size.Bytes, SpellScored(source.Samples.Split)));
+        }
+
+        string SpellScored(CorpusSplit split)
+        {
+            IEnumerable<int> values = Enumerable.Range(0, split.Count).SelectMany(at => split.Corpus.Read(split.RangesOf(at)[0]).Skip(1));
+            return string.Concat(values.Where(static value => value > CharacterModel.End).Select(model.Tokenizer.TextOf));
+        }
+    }
+
+    [Fact]
     public void The_numbered_folders_of_WikiExtractor_are_one_source()
     {
         Write("wiki/AA/wiki_99", Format(Articles[..12], "tags"));

@@ -63,7 +63,7 @@ export function fineTuningCards(result) {
 
 /** @param {Record<string, number>} sources */
 function sourcesCard(sources) {
-  const hint = 'Compare a folder across runs: scripts with more bytes per letter have lower values.';
+  const hint = 'Compare each folder across runs, since languages need different numbers of bytes for the same content.';
   return cardNode('Bits per byte by folder', hint, barsNode(Object.entries(sources), 3));
 }
 
@@ -100,7 +100,7 @@ function sampleAnswersCard({ answers, answer_tokens: tokens, is_divided: isDivid
   /** @type {(name: string, text: string) => HTMLElement[]} */
   const entry = (name, text) => [htmlNode('dt', '', name), htmlNode('dd', text.trim() ? '' : 'hint', text.trim() || 'no text')];
   if (isNew) {
-    return cardNode(title, `Test passages, continued greedily for up to ${tokens} tokens.`,
+    return cardNode(title, `Test passages, continued by sampling up to ${tokens} tokens.`,
       ...answers.map(({ prompt, expected, after }) => htmlNode('dl', 'sample-answer',
         ...entry('Start', prompt), ...entry('Original', expected), ...entry('Model', after))));
   }

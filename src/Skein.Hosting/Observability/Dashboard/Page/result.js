@@ -41,7 +41,7 @@ const metricMeanings = {
   rmse: 'The RMSE is the typical error, in the units of the target. Lower is better.',
   mae: 'The MAE is the mean absolute error, in the units of the target. Lower is better.',
   ndcg_at_10: 'The NDCG is 1 if the held-out items of a user lead the ten recommendations, and 0 if none is among them.',
-  bits_per_byte: 'Bits per byte is the size to which the model could compress the test text, from 8. Lower is better, with any tokenizer.',
+  bits_per_byte: 'Bits per byte is the loss for each byte of the test text, so it compares models with different tokenizers. Lower is better.',
   false_alarm_rate: 'The false-alarm rate is the share of normal rows that are flagged. It should be near the requested one; skein evaluate --target measures how many anomalies are found.',
   map_50: 'The mAP is the average precision, averaged over the classes. A box is right if its intersection over union (IoU) with an object is 0.5 or more.',
 };
