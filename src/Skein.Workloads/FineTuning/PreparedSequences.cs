@@ -74,6 +74,10 @@ internal sealed record PreparedSequences(
     {
         private const int FewestTokensToValidate = 200, FewestTokensToScore = 2;
 
+        // Pretraining validates many times in few epochs, so it holds out less.
+        private const double CurveShare = 0.008;
+        private const int FewestCurveTokens = 4096;
+
         private readonly SequenceTokenizer tokenizer = new(model, data, context, options);
         private readonly CorpusFinder finder = new(data, options);
         private readonly List<Notice> notices = [];
@@ -191,6 +195,8 @@ internal sealed record PreparedSequences(
             }
 
             HeldOutShares shares = PlanShares(text.Corpus, sources);
+            double curveShare = Math.Max(CurveShare, (double)FewestCurveTokens / text.Corpus.Length);
+            if (data.JoinsDocuments && shares.Validation > curveShare) shares = shares with { Validation = curveShare };
             long remaining = text.Corpus.Length;
             if (shares.Test is { } share) remaining = HoldOut.Of(share).LatestTokens(remaining, FewestTokensToScore);
             if (remaining < FewestTokensToValidate) shares = shares with { Validation = null };

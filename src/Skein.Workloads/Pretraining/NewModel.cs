@@ -23,7 +23,7 @@ internal sealed class NewModel(TaskOptions job, PretrainingRequest request, List
     // A rarer token would hardly be learned.
     private const int LeastBytesPerEntry = 200;
 
-    private const int SmallestVocabulary = 512, LargestVocabulary = 32_768, ShortCorpus = 1 << 20;
+    private const int SmallestVocabulary = 512, LargestVocabulary = 32_768;
 
     // Not the budget: a run that is resumed with more tokens keeps its model.
     private readonly ResolvedGroup stored =
@@ -35,8 +35,9 @@ internal sealed class NewModel(TaskOptions job, PretrainingRequest request, List
         var corpus = TokenizerTraining.Open(data, options);
         long bytes = corpus.CountBytes();
         ModelConfig? given = request.Config is null ? null : ModelConfig.Of(request.Config);
-        long parameters = given?.CountParameters() ?? request.Parameters ?? ChooseParameters(bytes);
-        int usualContext = stored.Choose("context", Math.Min(ChooseContext(parameters, bytes), given?.Shape.Context ?? int.MaxValue));
+        double tokens = request.Tokens ?? bytes / BytesPerToken;
+        long parameters = given?.CountParameters() ?? request.Parameters ?? ChooseParameters(Math.Min(tokens, bytes / BytesPerToken));
+        int usualContext = stored.Choose("context", Math.Min(ChooseContext(parameters, tokens), given?.Shape.Context ?? int.MaxValue));
         int context = job.Context ?? usualContext;
 
         NewTokenizer tokenizer = job.Tokenizer is null or NewTokenizer.Bytes
@@ -52,20 +53,16 @@ internal sealed class NewModel(TaskOptions job, PretrainingRequest request, List
         return (model, context);
     }
 
-    // Attention then takes a small part of the time, and a short text still gives many steps.
-    private static int ChooseContext(long parameters, long bytes) => parameters switch
+    // A short run gains more from many steps than from long windows, and attention would take most of a small model's time.
+    private static int ChooseContext(long parameters, double tokens)
     {
-        _ when bytes < ShortCorpus => 64,
-        < 5_000_000 => 128,
-        < 50_000_000 => 256,
-        _ => 1024,
-    };
-
-    private long ChooseParameters(long bytes)
-    {
-        double tokens = Math.Min(bytes / BytesPerToken, request.Tokens ?? long.MaxValue);
-        return Math.Clamp((long)(tokens / PretrainingRecipe.TokensPerParameter), SmallestDefault, LargestDefault);
+        if (tokens < 5e6) return 64;
+        if (tokens < 5e7 || parameters < 5e6) return 128;
+        return tokens < 5e8 || parameters < 5e7 ? 256 : 1024;
     }
+
+    private static long ChooseParameters(double tokens) =>
+        Math.Clamp((long)(tokens / PretrainingRecipe.TokensPerParameter), SmallestDefault, LargestDefault);
 
     private int ChooseVocabulary(long parameters, long bytes)
     {

@@ -17,11 +17,14 @@ internal static class PretrainingRecipe
 
     private const int MostWarmup = 100;
 
+    // In windows. The batch ignores the budget, which a resumed run may raise.
+    private const int LargeCorpus = 250_000;
+
     public static Hyperparameters Classic { get; } =
         new(Epochs: 1, BatchSize: 24, Optimizer: "adamw", LearningRate: 6e-3, WeightDecay: 0.1) { MaxGradientNorm = 1 };
 
     public static Recipe Preferred { get; } = new(
-        Classic with { Optimizer = "muon", LearningRate = 0.018, WarmupSteps = 5, WeightDecay = 0.05 },
+        Classic with { Optimizer = "muon", LearningRate = 0.024, WarmupSteps = 5, WeightDecay = 0.05 },
         Recipe.TaperedTrapezoid,
         Patience: null);
 
@@ -36,18 +39,21 @@ internal static class PretrainingRecipe
         double tokensPerSample = workload.TokensPerSample!.Value;
         if (tokens is not null) length = length with { Budget = (long)Math.Ceiling(tokens.Value / tokensPerSample) };
         int epochs = CountEpochs(length, optimalSamples: TokensPerParameter * model.Config.CountParameters() / tokensPerSample);
-        long steps = (length.Budget ?? (long)epochs * length.EpochSamples) / Classic.BatchSize;
+        int batchSize = length.EpochSamples < LargeCorpus ? Classic.BatchSize : 2 * Classic.BatchSize;
+        long steps = (length.Budget ?? (long)epochs * length.EpochSamples) / batchSize;
         double narrowness = Math.Min(1, TunedWidth / model.Config.Shape.Width);
 
         Hyperparameters classic = Classic with
         {
             Epochs = epochs,
+            BatchSize = batchSize,
             LearningRate = Classic.LearningRate * narrowness,
             WarmupSteps = (int)Math.Min(MostWarmup, steps / 10),
         };
         Hyperparameters preferred = Preferred.Settings with
         {
             Epochs = epochs,
+            BatchSize = batchSize,
             LearningRate = Preferred.Settings.LearningRate * Math.Sqrt(narrowness),
         };
         return workload with

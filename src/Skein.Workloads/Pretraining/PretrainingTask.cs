@@ -14,6 +14,9 @@ internal sealed class PretrainingTask : FineTuningTask
     /// <summary>The name of the model that <c>--model-size</c> shapes. Plain "llama" may well be a user's folder.</summary>
     public const string Model = "new-llama";
 
+    // About a megabyte of text.
+    private const int MostScoredTokens = 1 << 18;
+
     private static readonly string[] OwnOptions = [ModelSize, Budget, Vocabulary];
 
     public override TaskTraits Traits { get; } = TraitsOf("a new language model learns to continue a text") with
@@ -77,9 +80,12 @@ internal sealed class PretrainingTask : FineTuningTask
 
     private static LanguageData DescribeCorpus(TaskOptions options) => DescribeData(options) with { JoinsDocuments = true };
 
-    // A fine-tune's default context is not stored, since this task has its own.
-    private static FineTuningOptions CreateSettings(TaskOptions options, int? context) =>
-        SettingsOf(options with { Resolved = ResolvedGroup.CreateEmpty() }) with { Context = context };
+    private static FineTuningOptions CreateSettings(TaskOptions options, int? context)
+    {
+        // A fine-tune's default context is not stored, since this task has its own.
+        FineTuningOptions settings = SettingsOf(options with { Resolved = ResolvedGroup.CreateEmpty() });
+        return settings with { Context = context, Corpus = settings.Corpus with { MostScoredTokens = MostScoredTokens } };
+    }
 
     private static (PretrainedModel Model, int Context) OpenInitial(TaskOptions options, List<Notice> notices)
     {

@@ -62,11 +62,12 @@ internal static class Comparability
             yield return ("--context", Tokens, language.Context);
             yield return ("--model", Tokenizer, language.Tokenizer);
             yield return ("--vocabulary", Tokens, spec.Vocabulary);
-            bool followsSize = job.HasOwnData && spec is { Context: null } or { Tokenizer: null, Vocabulary: null };
+            bool followsSize = job is { HasOwnData: true, Spec.InitFrom: null }
+                && spec is { Context: null } or { Tokenizer: null, Vocabulary: null };
             if (!followsSize) yield break;
             yield return ("--model", OfDefaults, job.Model);
             yield return ("--model-size", OfDefaults, spec.ModelSize);
-            if (spec is { ModelSize: null, InitFrom: null }) yield return ("--tokens", OfDefaults, spec.Tokens);
+            if (spec is { ModelSize: null } or { Context: null }) yield return ("--tokens", OfDefaults, spec.Tokens);
             yield break;
         }
 
