@@ -146,7 +146,12 @@ public sealed class PreferredRecipeTests : IDisposable
     }
 
     private JobSpec CreateTextJob() =>
-        new() { Workload = TaskSamples.All["LanguageModelTask"].Write(folder), Task = "language-model", Context = 8, MaxSteps = 4 };
+        TaskSamples.All["LanguageModelTask"].Job with
+        {
+            Workload = TaskSamples.All["LanguageModelTask"].Write(folder),
+            BatchSize = null,
+            MaxSteps = 4,
+        };
 
     private Task<TrainSummary> TrainAsync(JobSpec job, string run) =>
         NewTaskTests.TrainAsync(job with { RunDirectory = Path.Combine(folder, run) });

@@ -56,7 +56,8 @@ public sealed class PromptCommandTests : IDisposable
     {
         string run = folder.PathOf("run");
         string text = Write("text.txt", [.. Enumerable.Repeat("abcd", 99)]);
-        await JsonAsync("train", text, "--task", "language-model", "--context", "8", "--max-steps", "1", "--run-dir", run);
+        await JsonAsync(
+            "train", text, "--task", "language-model", "--model", "gpt-tiny", "--context", "8", "--max-steps", "1", "--run-dir", run);
         string data = Write("pairs.csv", "prompt,completion", "a long prompt,b");
 
         JsonElement result = await JsonAsync("predict", run, data, "--output", folder.PathOf("answers.jsonl"), "--tokens", "20");

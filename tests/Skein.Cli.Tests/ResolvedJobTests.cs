@@ -150,7 +150,7 @@ public sealed class ResolvedJobTests : IDisposable
     public void A_language_model_repeats_the_context_of_other_defaults(bool hasOwnText)
     {
         JobSpec job = hasOwnText
-            ? new() { Workload = TaskSamples.All["LanguageModelTask"].Write(folder), Task = "language-model" }
+            ? new() { Workload = TaskSamples.All["LanguageModelTask"].Write(folder), Task = "language-model", Model = "gpt-tiny" }
             : new() { Workload = "language-model" };
         JobSpec planned = new JobPlanner(job with { Resolved = "context=12" }).Spec;
 

@@ -21,6 +21,7 @@ public static class FineTuningWorkload
 
     private const string AllLinear = "all-linear";
     private const int LanguageBatch = 8, ClassifierBatch = 32, FewestSteps = 200, MostEpochs = 20, MostWarmup = 100;
+    private const int FewestStepsOfOwnModel = 1000;
 
     // Measured peaks, with the copies that preparation makes. A classifier's row also has the keys of its split.
     private const int SequenceBytes = 64, LabeledRowBytes = 300;
@@ -35,7 +36,9 @@ public static class FineTuningWorkload
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(data);
         if (model.Family == ModelFamily.Bert) throw new ArgumentException($"{model.Folder} holds BERT, not a causal language model");
-        return ForSequences(model, data, options ?? new(), Fit);
+        // Such a model is small, and has its whole task to learn.
+        int fewestSteps = model.IsPretrainedBySkein ? FewestStepsOfOwnModel : 0;
+        return ForSequences(model, data, options ?? new(), (workload, report, splits) => Fit(workload, report, splits, fewestSteps));
     }
 
     /// <summary>Like <see cref="ForLanguageModel"/>, with the caller's function to fit the defaults to the data and attach it.</summary>
@@ -45,8 +48,9 @@ public static class FineTuningWorkload
         model = model.ExtendContext(options.Context ?? options.UsualContext);
         int context = ContextOf(model, options), width = model.Config.Shape.Width;
         InitialAdapter? adapter = InitialAdapter.Of(data.Initial), continued = adapter?.Base == model.Folder ? adapter : null;
-        // Wider models need smaller steps: 1e-5 for 7B parameters, or 2e-4 with adapters.
-        double rate = options.ForLora ? Math.Clamp(0.3 / width, 2e-4, 3e-3) : Math.Clamp(0.04 / width, 1e-5, 1e-3);
+        // Wider models need smaller steps: 1e-5 for 7B parameters, or 2e-4 with adapters. Muon leaves large weights.
+        bool takesLargeSteps = options.ForLora || model.IsPretrainedBySkein;
+        double rate = takesLargeSteps ? Math.Clamp(0.3 / width, 2e-4, 3e-3) : Math.Clamp(0.04 / width, 1e-5, 1e-3);
         Workload outline = Outline(model, () => CreateLanguageModel(model, options), new(3, LanguageBatch, "adamw", rate)) with
         {
             Loss = static (logits, labels) => nn.functional.cross_entropy(logits.flatten(0, 1).to(float32), labels.flatten()),
@@ -74,11 +78,7 @@ public static class FineTuningWorkload
             CorpusSplit[] indexed = prepared.Format == SequenceTokenizer.PlainText ? [] : splits;
             Workload fitted = outline with
             {
-                EstimateMemory = use => footprint.Estimate(use with
-                {
-                    KeepsBest = validation is not null,
-                    Samples = Math.Min(use.Samples, training.Count),
-                }),
+                EstimateMemory = use => footprint.Estimate(use with { KeepsBest = validation is not null }),
                 EstimateHostMemory = use => CorpusSplit.EstimateIndex(indexed, SequenceBytes, use),
                 CreateExcerpt = () => model.CreateExcerpt(model.Config.Shape),
                 TokensPerSample = training.MeanLength,
@@ -262,11 +262,11 @@ public static class FineTuningWorkload
         LearningRateSchedule = Recipe.DecayLinearly,
     };
 
-    private static Workload Fit(Workload workload, DataReport report, TrainingData data)
+    private static Workload Fit(Workload workload, DataReport report, TrainingData data, int fewestSteps = FewestSteps)
     {
         Hyperparameters defaults = workload.Defaults;
         int steps = ((data.Train.Count - 1) / defaults.BatchSize) + 1;
-        int epochs = data.Target is null ? defaults.Epochs : Math.Clamp(FewestSteps / steps, defaults.Epochs, MostEpochs);
+        int epochs = Math.Clamp(fewestSteps / steps, defaults.Epochs, MostEpochs);
         defaults = defaults with { Epochs = epochs, WarmupSteps = (int)Math.Min(MostWarmup, (long)epochs * steps / 20) };
         return (workload with { Defaults = defaults }).WithData(report, _ => data);
     }

@@ -67,8 +67,12 @@ internal static class PromptFormat
         return IsUnsavedPlain(model) ? WritePlain(model) : model.Tokenizer.ChatTemplate;
     }
 
-    /// <summary>Returns the template in which a model learns conversations: its own, or the one that plain prompts have replaced.</summary>
+    /// <summary>Returns the template in which a model learns conversations: its own, or ChatML for a new model.</summary>
     public static string? FindChatTemplate(PretrainedModel model) =>
+        FindOwnTemplate(model) ?? (model.IsPretrainedBySkein ? ChatMarkup.Write(model.Tokenizer) : null);
+
+    /// <summary>Returns the folder's template for conversations, which one for plain prompts may have replaced.</summary>
+    public static string? FindOwnTemplate(PretrainedModel model) =>
         IsPlain(model.Tokenizer.ChatTemplate) ? SavedFormat.Read(model.Folder).Replaced : model.Tokenizer.ChatTemplate;
 
     public static bool IsPlain(string? source) => source?.StartsWith(PlainHeading, StringComparison.Ordinal) == true;

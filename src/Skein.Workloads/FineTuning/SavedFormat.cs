@@ -24,7 +24,8 @@ internal sealed record SavedFormat(string? Template = null, string? Replaced = n
     {
         PromptSurvey survey = findings.Survey;
         bool reasons = survey.HasReasoning || Read(model.Folder).HasReasoning;
-        string? source = ownTemplate ?? JoinTemplates(PromptFormat.FindChatTemplate(model), model.Tokenizer.ToolTemplate);
+        string? learned = findings.UsedTemplate ? PromptFormat.FindChatTemplate(model) : PromptFormat.FindOwnTemplate(model);
+        string? source = ownTemplate ?? JoinTemplates(learned, model.Tokenizer.ToolTemplate);
         bool wasPlain = PromptFormat.IsPlain(model.Tokenizer.ChatTemplate);
         // Earlier data rules apply Alpaca's format without a template, but the plain one must not stay in the folder.
         if (wasPlain && findings.Format == ExampleReader.Instructions) source ??= PromptFormat.WriteAlpaca(model);

@@ -12,8 +12,8 @@ internal static class PretrainingRecipe
     // So many repetitions are nearly as good as new text (Muennighoff et al. 2023, "Scaling data-constrained language models").
     private const int MostEpochs = 4;
 
-    // The rates were tuned at this width.
-    private const double TunedWidth = 96;
+    // A larger model gets lower rates.
+    private const double TunedParameters = 400_000;
 
     private const int MostWarmup = 100;
 
@@ -24,7 +24,7 @@ internal static class PretrainingRecipe
         new(Epochs: 1, BatchSize: 24, Optimizer: "adamw", LearningRate: 6e-3, WeightDecay: 0.1) { MaxGradientNorm = 1 };
 
     public static Recipe Preferred { get; } = new(
-        Classic with { Optimizer = "muon", LearningRate = 0.024, WarmupSteps = 5, WeightDecay = 0.05 },
+        Classic with { Optimizer = "muon", LearningRate = 0.022, WarmupSteps = 5, WeightDecay = 0.05 },
         Recipe.TaperedTrapezoid,
         Patience: null);
 
@@ -37,28 +37,29 @@ internal static class PretrainingRecipe
     {
         TrainingLength length = workload.Length!;
         double tokensPerSample = workload.TokensPerSample!.Value;
-        if (tokens is not null) length = length with { Budget = (long)Math.Ceiling(tokens.Value / tokensPerSample) };
+        if (tokens is not null) length = length with { Budget = (long)Math.Max(1, Math.Round(tokens.Value / tokensPerSample)) };
         int epochs = CountEpochs(length, optimalSamples: TokensPerParameter * model.Config.CountParameters() / tokensPerSample);
         int batchSize = length.EpochSamples < LargeCorpus ? Classic.BatchSize : 2 * Classic.BatchSize;
         long steps = (length.Budget ?? (long)epochs * length.EpochSamples) / batchSize;
-        double narrowness = Math.Min(1, TunedWidth / model.Config.Shape.Width);
+        double smallness = Math.Min(2, TunedParameters / model.Config.CountParameters());
 
         Hyperparameters classic = Classic with
         {
             Epochs = epochs,
             BatchSize = batchSize,
-            LearningRate = Classic.LearningRate * narrowness,
+            LearningRate = Classic.LearningRate * Math.Pow(smallness, 0.4),
             WarmupSteps = (int)Math.Min(MostWarmup, steps / 10),
         };
         Hyperparameters preferred = Preferred.Settings with
         {
             Epochs = epochs,
             BatchSize = batchSize,
-            LearningRate = Preferred.Settings.LearningRate * Math.Sqrt(narrowness),
+            LearningRate = Preferred.Settings.LearningRate * Math.Pow(smallness, 0.25),
         };
         return workload with
         {
             Length = length,
+            EstimateMemory = use => workload.EstimateMemory!(use with { Samples = Math.Min(use.Samples, length.EpochSamples) }),
             Defaults = classic,
             LearningRateSchedule = Recipe.Trapezoid,
             PreferredRecipe = _ => Preferred with { Settings = preferred },

@@ -134,6 +134,7 @@ internal static class OptionSamples
             "--false-alarm-rate 0.1 --horizon 2 --frequency day --per-period mean --known-columns a --time-limit 10s",
             "--image-size 32 --pixel-range -160:240 --augment flip",
             "--text book.txt --tokenizer bytes --context 16 --chat-template chat.jinja",
+            "--model-size 1M --tokens 1M --vocabulary 300",
             "--packing true --factors 4 --iterations 2 --confidence 2 --regularization 1",
             "--backend nccl --preemptible true --redundancy-every 2 --on-hang go-on --chaos-seed 1 --s3-endpoint none",
             "--offload-optimizer true --split profiled --sequence-parallel true --gossip push --restarts 1",

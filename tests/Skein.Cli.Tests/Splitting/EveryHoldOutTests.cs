@@ -25,6 +25,7 @@ public sealed class EveryHoldOutTests : IDisposable
     private static readonly Deviation[] Deviations =
     [
         new("LanguageModelTask", "groups", "2", "a built-in language model reads only the text of its documents"),
+        new("PretrainingTask", "groups", "2", "pretraining reads only the text of its documents"),
         new("LanguageFineTuningTask txt", "groups", "2", "plain text has no column that could name a group"),
         new("AnomalyTask", "overlap", "0 duplicate-leakage", "a detector reports a rate of alarms, not a score against labels"),
         new("SpikeTask", "copies", "0", "equal values of a series are separate observations"),
@@ -61,7 +62,7 @@ public sealed class EveryHoldOutTests : IDisposable
         Assert.Equal(isBuiltIn, run.TestMetrics is null);
 
         // Windows of text are not its documents. There the audit tells of a leak, and TextSplitTests compares the text itself.
-        if (isBuiltIn || layout.Name == "txt") return;
+        if (job.Task == "language-model" || layout.Name == "txt") return;
         if (situation is "copies" or "groups") Assert.Equal(0, scored % SampleLayout.GroupSize);
         else Assert.Equal(situation == "itself" ? Samples : TestSamples, scored);
     }

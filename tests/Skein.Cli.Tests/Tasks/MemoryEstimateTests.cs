@@ -69,7 +69,7 @@ public sealed partial class MemoryEstimateTests : IDisposable
     public void The_workers_of_a_host_share_its_limit()
     {
         string text = TaskSamples.Lines(folder, "text.txt", Enumerable.Repeat("the quick brown fox", 3000));
-        JobSpec job = new() { Workload = text, Task = "language-model", Workers = 8, BatchSize = 8 };
+        JobSpec job = new() { Workload = text, Task = "language-model", Model = "gpt-tiny", Workers = 8, BatchSize = 8 };
 
         string refusal = Assert.Throws<UsageException>(() => Check("500MiB", job)).Message;
 
@@ -81,7 +81,7 @@ public sealed partial class MemoryEstimateTests : IDisposable
     {
         string text = TaskSamples.Lines(folder, "text.txt", Enumerable.Repeat("the quick brown fox", 3000));
 
-        string refusal = await RefuseAsync("1GiB", text, "--task", "language-model", "--batch-size", "800");
+        string refusal = await RefuseAsync("1GiB", text, "--task", "language-model", "--model", "gpt-tiny", "--batch-size", "800");
 
         MessageAssert.Names("pass --gradient-accumulation…would fit on", refusal);
     }
@@ -100,7 +100,7 @@ public sealed partial class MemoryEstimateTests : IDisposable
     {
         string texts = Directory.CreateDirectory(Path.Combine(folder, "texts")).FullName;
         TaskSamples.Lines(texts, "text.txt", Enumerable.Repeat("the quick brown fox", 100));
-        TrainOptions job = Prepare(new() { Workload = texts, Task = "language-model", BatchSize = 1 << 20 });
+        TrainOptions job = Prepare(new() { Workload = texts, Task = "language-model", Model = "gpt-tiny", BatchSize = 1 << 20 });
         using TaskData data = job.Data!;
 
         Assert.InRange(data.EstimateMemory(WorkerMemory.UseOf(job))!.Value.Required, 0, 100 << 20);

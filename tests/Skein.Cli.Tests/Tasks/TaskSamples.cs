@@ -59,7 +59,13 @@ internal static class TaskSamples
             Training = (12, 1e-2),
             Exemptions = { [TaskCheck.WorkersAgree] = "BERT has dropout, whose masks each worker draws for itself" },
         },
-        ["LanguageModelTask"] = new(Prose, new() { Task = "language-model", Context = 8, BatchSize = 6 })
+        ["PretrainingTask"] = new(Prose, new() { Task = "language-model", ModelSize = "40K", Context = 8, BatchSize = 6 })
+        {
+            Training = (10, null),
+            Errors = static run => (run.TestLoss, run.GuessingLoss!.Value),
+            Exemptions = { [TaskCheck.ExportPredictsAlike] = "skein generate takes no ONNX file; the export compares its own logits" },
+        },
+        ["LanguageModelTask"] = new(Prose, new() { Task = "language-model", Model = "gpt-tiny", Context = 8, BatchSize = 6 })
         {
             Training = (10, null),
             // The baseline guesses among the text's 16 characters.

@@ -85,6 +85,7 @@ public sealed class StudyIntegrityTests : IDisposable
     [InlineData("ignore=choice(x,y)", "--ignore", "DATA --task anomaly")]
     [InlineData("false-alarm-rate=uniform(0.01,0.1)", "--false-alarm-rate", "DATA --task anomaly")]
     [InlineData("tokenizer=choice(bytes,gpt2)", "--tokenizer", "DATA --task language-model")]
+    [InlineData("model-size=choice(50K,2M)", "--model-size", "DATA --task language-model")]
     [InlineData("seed=int(0,1)", "--seed", "DATA --task language-model")]
     [InlineData("context=choice(8,16)", "--context", "DATA --task language-model")]
     [InlineData("model=choice(gpt-tiny,gpt-small)", "--context", "DATA --task language-model")]

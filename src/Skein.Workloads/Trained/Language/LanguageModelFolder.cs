@@ -40,6 +40,9 @@ internal sealed class LanguageModelFolder
     /// <summary>The reasons why its text may not be the expected one.</summary>
     public IReadOnlyList<Notice> Notices { get; private init; } = [];
 
+    // Such a model has learned from windows that start anywhere, so the end of a long text is a prompt like any other.
+    private bool ContinuesAnyText => Pretrained is null || IsOwnBaseModel(Pretrained);
+
     /// <summary>Returns whether a path holds a model that <see cref="Open"/> takes. It reads no weights.</summary>
     /// <exception cref="InvalidDataException">It is a Hugging Face folder that is damaged or not supported.</exception>
     public static bool IsAt(string path)
@@ -95,15 +98,25 @@ internal sealed class LanguageModelFolder
         }
     }
 
-    /// <summary>Returns whether a prompt is too long to answer. A built-in model has learned to continue the end of any text.</summary>
-    public bool Exceeds(IReadOnlyList<int> prompt) => Pretrained is not null && prompt.Count > Context;
+    /// <summary>Returns whether a prompt is too long to answer.</summary>
+    public bool Exceeds(IReadOnlyList<int> prompt) => !ContinuesAnyText && prompt.Count > Context;
 
     /// <summary>Starts the answer to a prompt that fits. It ends with the context, rather than forget the start of the prompt.</summary>
     public Generation StartAnswer(
         IReadOnlyList<int> prompt, GenerationOptions options, TextTokenizer decoder, long stream, TokenConstraint? constraint = null)
     {
-        int room = Pretrained is null ? options.Tokens : Context - prompt.Count + 1;
+        int room = ContinuesAnyText ? options.Tokens : Context - prompt.Count + 1;
         return new(prompt, options with { Tokens = Math.Min(options.Tokens, room) }, decoder, stream) { Constraint = constraint };
+    }
+
+    private static bool IsOwnBaseModel(PretrainedModel model) => model is { IsPretrainedBySkein: true, Tokenizer.ChatTemplate: null };
+
+    // A small base model samples like a built-in one, because its greedy text soon repeats itself.
+    private static GenerationOptions ChooseDefaults(PretrainedModel model)
+    {
+        GenerationOptions stored = model.ReadGenerationOptions();
+        if (stored.Temperature > 0 || !IsOwnBaseModel(model)) return stored;
+        return stored with { Temperature = new GenerationOptions().Temperature, TopK = null };
     }
 
     private static LanguageModelFolder OpenPretrained(string path, PretrainedModel model)
@@ -128,7 +141,7 @@ internal sealed class LanguageModelFolder
         return new(path, model.Tokenizer, model.Context, () => model.LoadLanguageModel(WeightDtype.AsStored))
         {
             Pretrained = model,
-            Defaults = model.ReadGenerationOptions(),
+            Defaults = ChooseDefaults(model),
             Notices = notices,
         };
     }

@@ -1,0 +1,180 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Microsoft.Extensions.AI;
+using Skein.TestKit;
+using Skein.Workloads;
+using Skein.Workloads.Pretrained;
+using Skein.Workloads.Pretraining;
+using static Skein.Cli.Tests.NewTaskTests;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Language models from random weights. <see cref="CommonTaskTests"/> covers workers, resuming and retraining.</summary>
+[Trait("Tier", "Full")]
+public sealed class PretrainingTests : IDisposable
+{
+    private static readonly string[] Words = "the town lies on a river and has many old houses".Split(' ');
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-pretraining-").FullName;
+
+    private string Run => Path.Combine(folder, "run");
+
+    private string Corpus => field ??= WriteText("corpus.txt", lines: 150);
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [InlineData(259)]
+    [InlineData(2048)]
+    [InlineData(16_384)]
+    [InlineData(151_936)]
+    public void Every_size_is_met_within_a_quarter(int vocabulary)
+    {
+        for (long wanted = (32 * vocabulary) + 15_000; wanted < 1e11; wanted += wanted / 7)
+        {
+            JsonObject fields = LlamaSize.Fit(wanted, vocabulary).ToConfig(context: 64);
+            fields["vocab_size"] = vocabulary;
+            ModelConfig config = PretrainedModel.CreateUntrained("model", fields, []).Config;
+
+            Assert.InRange(config.CountParameters(), 0.8 * wanted, 1.25 * wanted);
+            Assert.Equal((0, 0, 0), (config.Shape.Width % 32, config.Shape.InnerWidth % 32, config.Shape.Heads % 4));
+        }
+    }
+
+    [Theory]
+    [InlineData("", "new-llama")]
+    [InlineData("--tokenizer bytes --model-size 1M", "new-llama")]
+    [InlineData("--tokenizer bytes", "gpt-tiny")]
+    [InlineData("--tokenizer gpt2", "gpt-tiny")]
+    [InlineData("--model gpt-small", "gpt-small")]
+    [InlineData("--data-rules 5", "gpt-tiny")]
+    [InlineData("--resolved model=gpt-tiny", "gpt-tiny")]
+    [InlineData("--lora 2", "gpt-tiny")]
+    public void A_built_in_model_remains_for_the_jobs_that_need_one(string options, string model) =>
+        Assert.Equal(model, JobResolver.ValidateToRun(CreateJob(options)).Model);
+
+    [Theory]
+    [InlineData("--model-size big", "--model-size…'big'…20M")]
+    [InlineData("--tokens 0", "--tokens…'0'…")]
+    [InlineData("--tokens 1M --epochs 2", "--tokens and --epochs…")]
+    [InlineData("--model-size 2K", "--model-size…2,000…--vocabulary")]
+    [InlineData("--model-size 1M --model gpt-tiny", "--model-size does not apply…")]
+    [InlineData("--model-size 1M --lora 4", "--lora…random…")]
+    [InlineData("--tokenizer missing.json", "…'missing.json'…")]
+    [InlineData("--model missing.json", "…missing.json does not exist…")]
+    public async Task A_bad_option_is_refused_before_a_file_is_written(string options, string message)
+    {
+        await InProcess.RefusesAsync(message, ["train", Corpus, "--task", "language-model", "--run-dir", Run, .. options.Split(' ')]);
+        Assert.False(Directory.Exists(Run));
+    }
+
+    [Fact]
+    public async Task A_budget_sets_the_steps_of_the_plan_and_the_run_and_may_grow()
+    {
+        JobSpec job = CreateJob("--model-size 40K --tokens 1280 --context 16 --batch-size 8 --checkpoint-every 5");
+
+        TrainSummary first = await TrainAsync(job);
+        TrainSummary longer = await TrainAsync(job with { Tokens = "1920", Resume = true });
+
+        Assert.Equal((10, 10), (new JobPlanner(job).Steps, first.Steps));
+        Assert.Equal((10, 15), (longer.ResumedFromStep, longer.Steps));
+        Assert.InRange(first.ParameterCount, 30_000, 50_000);
+    }
+
+    [Fact]
+    [Trait("Platform", "x64")]
+    public async Task A_run_is_scored_exported_and_continues_any_text()
+    {
+        string other = WriteText("other.txt", lines: 12);
+        string exported = Path.Combine(folder, "exported");
+        TrainSummary run = await TrainAsync(CreateJob("--model-size 40K --context 16 --max-steps 8") with { TestData = other });
+
+        await JsonAsync("export", Run, "--format", "huggingface", "--output", exported);
+        JsonElement score = await JsonAsync("evaluate", exported, other);
+        JsonElement onnx = await JsonAsync("export", Run, "--output", Path.Combine(folder, "model.onnx"));
+        JsonElement texts = await JsonAsync("generate", Run, "--prompt", File.ReadAllText(other), "--tokens", "20", "--texts", "2");
+
+        Assert.Equal(run.TestLoss, score.GetProperty("metrics").GetProperty("loss").GetDouble(), 1e-5);
+        Assert.Equal(run.TestRows, onnx.GetProperty("rows").GetInt64());
+        Assert.NotEqual($"{texts.GetProperty("texts")[0]}", $"{texts.GetProperty("texts")[1]}");
+        Assert.Null(PretrainedModel.Open(exported).Tokenizer.ChatTemplate);
+        Assert.True(run is { ModelFlopsUtilization: > 0, GuessingLoss: > 0, Workload: "language-model" });
+    }
+
+    [Theory]
+    [InlineData("qwen3")]
+    [InlineData("gemma3")]
+    [InlineData("gpt2")]
+    public async Task A_configuration_and_a_tokenizer_give_their_model_with_new_weights(string family)
+    {
+        var original = PretrainedModel.Open(FindFixture(family));
+        JobSpec job = CreateJob("--context 16 --max-steps 6") with
+        {
+            Model = Path.Combine(original.Folder, "config.json"),
+            Tokenizer = Path.Combine(original.Folder, "tokenizer.json"),
+        };
+
+        TrainSummary run = await TrainAsync(job);
+
+        PretrainedModel saved = PretrainedModel.Find(Run)!;
+        using var module = original.CreateLanguageModel();
+        Assert.Equal((original.ModelType, module.parameters().Sum(static one => one.numel())), (saved.ModelType, run.ParameterCount));
+        Assert.Equal(original.Tokenizer.Encode("the lazy dog"), saved.Tokenizer.Encode("the lazy dog"));
+        Assert.Equal(Math.Log(original.Vocabulary), run.LossHistory[0], 1.0);
+        Assert.True(run.TestLoss < 0.9 * run.BaselineLoss);
+    }
+
+    [Theory]
+    [InlineData(null)]
+    [InlineData("llama2")]
+    public async Task A_run_learns_chats_that_exceed_its_context_and_answers_them(string? tokenizer)
+    {
+        JobSpec job = CreateJob("--model-size 50K --context 8 --max-steps 10");
+        await TrainAsync(job with { Tokenizer = tokenizer is null ? null : FindFixture(tokenizer) });
+        string chats = TaskSamples.Lines(folder, "chats.jsonl", Enumerable.Range(0, 80).Select(static row => row % 2 == 0
+            ? FormatChat($"{row} the town", "many old houses")
+            : FormatChat($"{row} a river", "lies on")));
+        string tuned = Path.Combine(folder, "tuned");
+
+        await TrainAsync(new() { Workload = chats, Model = Run, RunDirectory = tuned });
+
+        using IChatClient chat = SkeinChatClient.Load(tuned);
+        ChatResponse town = await chat.GetResponseAsync("81 the town", cancellationToken: TestContext.Current.CancellationToken);
+        ChatResponse river = await chat.GetResponseAsync("82 a river", cancellationToken: TestContext.Current.CancellationToken);
+        Assert.Equal(("many old houses", "lies on", ChatFinishReason.Stop), (town.Text, river.Text, town.FinishReason));
+    }
+
+    [Fact]
+    public void A_model_that_will_be_divided_holds_no_matrix()
+    {
+        TrainOptions job = JobResolver.PrepareData(JobResolver.Validate(CreateJob("--model-size 40K --strategy sharded --workers 2")));
+        using var data = job.Data!;
+
+        using var model = data.CreateModel(job.Model);
+
+        Assert.All(model.parameters().Where(static one => one.dim() == 2), static matrix => Assert.Equal([0, 0], matrix.stride()));
+    }
+
+    [Fact]
+    public async Task A_folder_without_weights_is_refused_with_its_configuration()
+    {
+        File.Copy(Path.Combine(FindFixture("llama2"), "config.json"), Path.Combine(folder, "config.json"));
+
+        await InProcess.RefusesAsync("…random weights…--model…config.json", "train", Corpus, "--model", folder, "--run-dir", Run);
+    }
+
+    private static string FindFixture(string family) => Repository.PathOf($"tests/Skein.Workloads.Tests/Pretrained/fixtures/{family}");
+
+    private static string FormatChat(string question, string answer) =>
+        $$"""{"messages": [{"role": "user", "content": "{{question}}"}, {"role": "assistant", "content": "{{answer}}"}]}""";
+
+    private JobSpec CreateJob(string options) => options.Split(' ', StringSplitOptions.RemoveEmptyEntries).Chunk(2).Aggregate(
+        new JobSpec { Workload = Corpus, Task = "language-model", RunDirectory = Run },
+        static (job, option) => job.With(option[0], option[1]));
+
+    private string WriteText(string name, int lines)
+    {
+        var random = new Random(lines);
+        return TaskSamples.Lines(folder, name, Enumerable.Range(0, lines).Select(_ => string.Join(' ', random.GetItems(Words, 20))));
+    }
+}
