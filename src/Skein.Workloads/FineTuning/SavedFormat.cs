@@ -36,6 +36,14 @@ internal sealed record SavedFormat(string? Template = null, string? Replaced = n
         return new(source is null ? null : AddDefaults(source, survey.Arguments ?? []), Replaced: null, reasons);
     }
 
+    /// <summary>Keeps reasoning off in a template whose training had it off. llama.cpp's server would override the default.</summary>
+    public static string? PinReasoningSwitch(string? source)
+    {
+        string off = WriteDefault(ReasoningTags.Switch, bool.FalseString);
+        string? first = source?.Split('\n').FirstOrDefault(static line => line.Contains(ReasoningTags.Switch, StringComparison.Ordinal));
+        return first == off ? $"{{% set {ReasoningTags.Switch} = false %}}\n{source}" : source;
+    }
+
     /// <summary>Returns a note if training on some data takes a chat model out of its template.</summary>
     public IEnumerable<Notice> NoteReplacement(PretrainedModel model, string data)
     {
@@ -70,8 +78,11 @@ internal sealed record SavedFormat(string? Template = null, string? Replaced = n
     // No settings file has a place for the arguments that every program would read.
     private static string AddDefaults(string source, Dictionary<string, string> arguments)
     {
-        string defaults = string.Concat(arguments.Keys.Order(StringComparer.Ordinal)
-            .Select(name => $"{{% if {name} is not defined %}}{{% set {name} = {arguments[name]} %}}{{% endif %}}\n"));
+        IEnumerable<string> names = arguments.Keys.Order(StringComparer.Ordinal);
+        string defaults = string.Concat(names.Select(name => $"{WriteDefault(name, arguments[name])}\n"));
         return source.StartsWith(defaults, StringComparison.Ordinal) ? source : defaults + source;
     }
+
+    private static string WriteDefault(string name, string value) =>
+        $"{{% if {name} is not defined %}}{{% set {name} = {value} %}}{{% endif %}}";
 }

@@ -130,6 +130,7 @@ public sealed class ChatProtocolTests : IDisposable
     {
         var options = new ChatOptions { ResponseFormat = ChatResponseFormat.Json };
         Assert.Equal("{}", (await RespondAsync(Template(thought: Thought), "<think>x</think>\n\n{} Done.", options)).Text);
+        Assert.Equal("{}", (await RespondAsync(Template(), "x}", options)).Text);
     }
 
     [Theory]

@@ -108,6 +108,17 @@ public sealed class TrainedFormatTests : IDisposable
     }
 
     [Fact]
+    public async Task The_template_for_llama_cpp_keeps_reasoning_off_as_in_training()
+    {
+        LanguageData data = WriteData("""{"chat_template_kwargs": {"enable_thinking": false}, "instruction": "q", "output": "a"}""");
+        PretrainedModel run = await SaveAsync(folder.Create("{{ enable_thinking }}" + ChatMl), data);
+        var request = new Conversation([]) { Variables = new Dictionary<string, object?> { ["enable_thinking"] = true } };
+
+        Assert.Equal("True", ChatTemplate.Of(run).Render(request));
+        Assert.Equal("False", ChatTemplate.Of(run, SavedFormat.PinReasoningSwitch(run.Tokenizer.ChatTemplate)!, "").Render(request));
+    }
+
+    [Fact]
     public void A_resumed_run_writes_the_date_of_its_start()
     {
         PretrainedModel model = folder.Create("{{ strftime_now('%Y-%m-%d') }}" + ChatMl);

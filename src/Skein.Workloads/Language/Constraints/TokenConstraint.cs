@@ -21,10 +21,23 @@ internal sealed class TokenConstraint(Grammar grammar, byte[][] spellings, IRead
             if (!Allows(token)) logits[token] = float.NegativeInfinity;
         }
 
-        return logits.ContainsAnyExcept(float.NegativeInfinity);
+        // A model that cannot write what it prefers would spend its tokens on whitespace, so that is the last resort.
+        int lastBlank = -1;
+        for (int token = 0; token < Math.Min(logits.Length, spellings.Length); token++)
+        {
+            if (float.IsNegativeInfinity(logits[token]) || !IsBlank(spellings[token])) continue;
+            logits[token] = float.NegativeInfinity;
+            lastBlank = token;
+        }
+
+        if (logits.ContainsAnyExcept(float.NegativeInfinity)) return true;
+        if (lastBlank >= 0) logits[lastBlank] = 0;
+        return lastBlank >= 0;
     }
 
     public void Advance(int token) => rest = Read(token) ?? Grammar.End;
+
+    private static bool IsBlank(ReadOnlySpan<byte> text) => !text.IsEmpty && !text.ContainsAnyExcept(" \t\r\n"u8);
 
     private Grammar? Read(int token) => token < spellings.Length && spellings[token].Length > 0 ? rest.Read(spellings[token]) : null;
 }

@@ -17,7 +17,7 @@ internal static class GgufPrompts
     public static void Describe(PretrainedModel model, SpacePrefix prefix, GgufHeader header, List<Notice> notices)
     {
         PretrainedTokenizer tokenizer = model.Tokenizer;
-        string? template = PromptFormat.FindTemplate(model);
+        string? template = SavedFormat.PinReasoningSwitch(PromptFormat.FindTemplate(model));
         string? chat = RenderSample(model, template, notices);
         int end = GgufStopTokens.Describe(model, header, notices);
         int start = DescribeOpening(model, chat, end, header, notices);
