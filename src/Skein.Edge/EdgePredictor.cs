@@ -179,6 +179,7 @@ public sealed class EdgePredictor : IDisposable
         "recommend" => "EdgeRecommender",
         "forecast" => "EdgeForecaster",
         "detection" => "EdgeDetector",
+        EdgeSegmenter.Task => "EdgeSegmenter",
         _ => null,
     };
 }

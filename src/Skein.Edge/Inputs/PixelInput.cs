@@ -18,27 +18,34 @@ internal sealed record PixelInput(int Height, int Width, int Channels)
     /// <summary>The range by which callers map the values of scans to pixels; null if the model has learned from 8-bit images.</summary>
     public PixelRange? ScanRange => MapsBytes ? null : Range;
 
-    private PixelRange? Range { get; init; }
+    /// <summary>The model's range, or null.</summary>
+    public PixelRange? Range { get; init; }
 
     private bool MapsBytes => Range is { IncludesBytes: true };
 
     /// <summary>Returns the input of a model; null unless it takes gray or RGB pixels of one size.</summary>
-    public static PixelInput? Of(OnnxModel model) =>
+    /// <param name="model">The model.</param>
+    /// <param name="depth">The number of slices whose channels it takes together.</param>
+    public static PixelInput? Of(OnnxModel model, int depth = 1) =>
         RawInputs.TakesImages(model)
-        && model.Inputs[0].Shape is [_, > 0 and <= LargestSide, > 0 and <= LargestSide, Gray or Rgb] shape
-            ? new((int)shape[1], (int)shape[2], (int)shape[3]) { Range = ReadRange(model) }
+        && model.Inputs[0].Shape is [_, > 0 and <= LargestSide, > 0 and <= LargestSide, var channels] shape
+        && (channels == Gray * depth || channels == Rgb * depth)
+            ? new((int)shape[1], (int)shape[2], (int)channels / depth) { Range = ReadRange(model) }
             : null;
 
     /// <summary>Converts one image of gray, RGB or RGBA pixels.</summary>
     /// <exception cref="ArgumentException">The bytes are not an image of this size.</exception>
-    public Dictionary<string, OnnxTensor> Convert(ReadOnlySpan<byte> pixels, int height, int width)
+    public Dictionary<string, OnnxTensor> Convert(ReadOnlySpan<byte> pixels, int height, int width) =>
+        new() { [RawInputs.Image] = new OnnxTensor(Fit(pixels, height, width), 1, Height, Width, Channels) };
+
+    /// <inheritdoc cref="Convert"/>
+    public byte[] Fit(ReadOnlySpan<byte> pixels, int height, int width)
     {
         int channels = CountChannels(pixels.Length, height, width);
         bool fits = !MapsBytes && (height, width, channels) == (Height, Width, Channels);
-        byte[] converted = fits ? pixels.ToArray()
+        return fits ? pixels.ToArray()
             : channels == Rgba && IgnoresAlpha ? Resize(pixels, height, width)
             : ExpandAndResize(pixels, height, width, channels);
-        return new() { [RawInputs.Image] = new OnnxTensor(converted, 1, Height, Width, Channels) };
     }
 
     private static PixelRange? ReadRange(OnnxModel model) =>

@@ -67,6 +67,11 @@ internal sealed class ModelVersion
                 var detector = new EdgeDetector(model);
                 RequireNumbers(model, detector.Detect([0], 1, 1).Select(static box => box.Score));
                 return new(model, detector, new(task, null, detector.Labels, []), previous);
+            case EdgeSegmenter.Task:
+                var segmenter = new EdgeSegmenter(model);
+                RequireNumbers(model, segmenter.ComputeLogits(new byte[segmenter.StackLength]));
+                // Masks hold the indices of the classes, so a later version must keep their order.
+                return new(model, segmenter, new(task, string.Join(", ", segmenter.Labels), segmenter.Labels, []), previous);
             case not null when outputs.Contains(PredictionOutputs.Predicted):
                 return OfPredictor(new EdgePredictor(model), tensors, previous);
             default:
@@ -91,6 +96,7 @@ internal sealed class ModelVersion
             EdgeRecommender => nameof(ServedModel.Recommend),
             EdgeForecaster => nameof(ServedModel.Forecast),
             EdgeDetector => nameof(ServedModel.Detect),
+            EdgeSegmenter => nameof(ServedModel.Segment),
             EdgePredictor => nameof(ServedModel.Predict),
             _ => nameof(ServedModel.Run),
         });

@@ -80,6 +80,15 @@ public sealed class ServedModel : IDisposable
     public IReadOnlyList<DetectedObject> Detect(ReadOnlyMemory<byte> pixels, int height, int width) => Use(
         (pixels, height, width), static (version, call) => version.As<EdgeDetector>().Detect(call.pixels.Span, call.height, call.width));
 
+    /// <inheritdoc cref="EdgeSegmenter.Segment(ReadOnlySpan{byte}, int, int)"/>
+    public byte[] Segment(ReadOnlyMemory<byte> pixels, int height, int width) => Use(
+        (pixels, height, width), static (version, call) => version.As<EdgeSegmenter>().Segment(call.pixels.Span, call.height, call.width));
+
+    /// <inheritdoc cref="EdgeSegmenter.Segment(ReadOnlySpan{float}, int, int, int)"/>
+    public byte[] Segment(ReadOnlyMemory<float> values, int slices, int height, int width) => Use(
+        (values, slices, height, width),
+        static (version, call) => version.As<EdgeSegmenter>().Segment(call.values.Span, call.slices, call.height, call.width));
+
     /// <summary>Runs a model of any task on tensors, such as a language model on token ids.</summary>
     /// <inheritdoc cref="OnnxModel.Run"/>
     public IReadOnlyDictionary<string, OnnxTensor> Run(IReadOnlyDictionary<string, OnnxTensor> inputs) =>

@@ -9,9 +9,11 @@ using static TorchSharp.torch;
 namespace Skein.Export.Models;
 
 /// <summary>Pixels at the model's size: uint8 [batch, height, width, channels].</summary>
-internal sealed class ImageFormat(ModelDescription description) : TensorFormat(description)
+/// <param name="description">The model.</param>
+/// <param name="input">Replaces its preprocessing, or null.</param>
+internal sealed class ImageFormat(ModelDescription description, ImagePreprocessing? input = null) : TensorFormat(description)
 {
-    private readonly ImagePreprocessing preprocessing = ImagePreprocessing.FromJson(description.Preprocessing);
+    private readonly ImagePreprocessing preprocessing = input ?? ImagePreprocessing.FromJson(description.Preprocessing);
 
     public override IReadOnlyList<string> Names => ["image"];
 

@@ -29,6 +29,7 @@ internal abstract class TaskFormat
         ModelTasks.Recommend => new RecommenderFormat(description),
         ModelTasks.Anomaly => new AnomalyFormat(description),
         ModelTasks.Detection => new DetectionFormat(description),
+        ModelTasks.Segmentation => new SegmentationFormat(description),
         ModelTasks.Forecast => new ForecastFormat(description),
         _ => null,
     };
