@@ -1,5 +1,6 @@
 import { detectionCards } from './detection.js';
 import { fineTuningCards, fineTuningVerdict, isFromScratch, languageGoal } from './language.js';
+import { maskCards, maskClassCards } from './masks.js';
 import { mistakesCard } from './mistakes.js';
 import { barsNode, cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
 import { classifierCards, forecastCard, residualCards } from './quality.js';
@@ -18,7 +19,8 @@ import { sentCards, unitOfEpsilon } from './sent.js';
  *   units?: Record<string, string>, guessing_loss?: number,
  *   own_metrics?: Metrics | Metrics[], refitted?: boolean, privacy_unit?: string, sent?: import('./sent.js').Sent,
  *   unseen_test_metrics?: Metrics, test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
- *   mistakes?: import('./mistakes.js').Mistakes, forecast?: import('./quality.js').ForecastChart },
+ *   mistakes?: import('./mistakes.js').Mistakes, segmentation?: import('./masks.js').MaskCharts,
+ *   forecast?: import('./quality.js').ForecastChart },
  *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }
  *   & import('./language.js').LanguageResult} Summary
  * @typedef {{ name: string, detail: { result?: Summary, target?: string, has_test_data?: boolean } }} ShownRun
@@ -29,6 +31,7 @@ const metricTitles = {
   accuracy: 'Accuracy', auc: 'AUC', average_precision: 'Average precision', f1: 'F1', rmse: 'RMSE', mae: 'MAE', r2: 'R²', loss: 'Loss',
   perplexity: 'Perplexity', bits_per_byte: 'Bits per byte', recall_at_10: 'Recall at 10', ndcg_at_10: 'NDCG at 10', mase: 'MASE',
   epsilon_row: 'Privacy spent (ε per row)', epsilon_group: 'Privacy spent (ε per group)', epsilon_site: 'Privacy spent (ε per site)',
+  dice: 'Dice', iou: 'IoU',
   coverage: 'Coverage', map_50: 'mAP at IoU 0.5', map_50_95: 'mAP at IoU 0.5 to 0.95', false_alarm_rate: 'False-alarm rate',
 };
 
@@ -43,6 +46,7 @@ const metricMeanings = {
   ndcg_at_10: 'The NDCG is 1 if the held-out items of a user lead the ten recommendations, and 0 if none is among them.',
   bits_per_byte: 'Bits per byte is the loss for each byte of the test text, so it compares models with different tokenizers. Lower is better.',
   false_alarm_rate: 'The false-alarm rate is the share of normal rows that are flagged. It should be near the requested one; skein evaluate --target measures how many anomalies are found.',
+  dice: 'Dice is twice the overlap of the predicted and the true mask, divided by their total size. It is averaged over the images or volumes, and then over the classes.',
   map_50: 'The mAP is the average precision, averaged over the classes. A box is right if its intersection over union (IoU) with an object is 0.5 or more.',
 };
 
@@ -90,6 +94,8 @@ function resultCards({ detail }) {
     htmlNode('div', 'columns', overviewCard(detail, result, main), metricsCard(result)), ...(warnings.length > 0 ? [warned] : []),
     ...fineTuningCards(result),
     htmlNode('div', 'charts',
+      ...maskClassCards(result.test_metrics ?? {}, result.baseline_metrics),
+      ...(result.task_charts?.segmentation ? maskCards(result.task_charts.segmentation) : []),
       ...(result.task_charts?.mistakes ? [mistakesCard(result.task_charts.mistakes)] : []),
       ...(importance ? [importanceCard(importance)] : []), ...(candidates?.length ? [candidatesCard(candidates, main)] : []),
       ...(charts ? classifierCards(charts, result.decision_threshold ?? 0.5) : []), ...(residuals ? residualCards(residuals) : []),
@@ -147,7 +153,7 @@ function overviewCard(detail, result, main) {
   const classes = charts ? charts.labels.length + charts.omitted_classes : 0, positive = charts?.positive_label ?? charts?.curves[0]?.label;
   const own = {
     detection: 'Finds objects in images', recommend: 'Recommends items to users', forecast: `Forecasts ${target ?? 'a series'}`,
-    anomaly: 'Flags unusual rows', 'language-model': languageGoal(result),
+    anomaly: 'Flags unusual rows', segmentation: 'Segments images', 'language-model': languageGoal(result),
   }[result.task ?? ''];
   const goal = typeof own === 'string' ? own
     : classes === 2 && positive != null ? `Predicts whether ${target ?? 'the label'} is “${positive}”`
@@ -209,8 +215,10 @@ function metricsCard(result) {
     ['This site alone', own, name => numberText(own?.[name])],
   ];
   const columns = all.filter(([, source]) => source);
+  // A segmenter's classes have a card of their own.
+  const names = Object.keys(metrics).filter(name => !result.test_metrics || !/^(dice|iou)_/.test(name));
   return cardNode('All metrics', '', tableNode(
-    ['Metric', ...columns.map(([title]) => title)], Object.keys(metrics).map(name => [metricTitle(name), ...columns.map(([, , read]) => read(name))])));
+    ['Metric', ...columns.map(([title]) => title)], names.map(name => [metricTitle(name), ...columns.map(([, , read]) => read(name))])));
 }
 
 /** @param {Importance} importance */
