@@ -83,9 +83,10 @@ def train_alone(skein: str, folder: Path, name: str, seed: int) -> float:
     return float(run(skein, "train", folder / name, "--optimizer", "adamw", *options)["test_metrics"]["auc"])
 
 
-def federate(skein: str, folder: Path, options: list[str]) -> float:
+def run_federation(skein: str, folder: Path, drafting: list[str], options: list[str]) -> Any:
+    """Trains on the sites of a folder, and returns the shared model's metrics on its test images."""
     schema, state = folder / "schema.json", folder / "state"
-    run(skein, "data", "inspect", folder / "large", "--write-schema", schema)
+    run(skein, "data", "inspect", folder / "large", "--write-schema", schema, *drafting)
     with socket.create_server(("127.0.0.1", 0)) as free:
         address = f"127.0.0.1:{free.getsockname()[1]}"
 
@@ -108,14 +109,14 @@ def federate(skein: str, folder: Path, options: list[str]) -> float:
             if party.returncode != 0:
                 raise RuntimeError(output[-2000:])
 
-    return float(run(skein, "evaluate", folder / "run-server", folder / "tested")["metrics"]["auc"])
+    return run(skein, "evaluate", folder / "run-server", folder / "tested")["metrics"]
 
 
 def measure(asked: argparse.Namespace, source: Path, seed: int, further: list[str]) -> dict[str, float]:
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary)
         write_sites(folder, source, seed)
-        scores = {"federated": federate(asked.skein, folder, ["--seed", str(seed), *further])}
+        scores = {"federated": float(run_federation(asked.skein, folder, [], ["--seed", str(seed), *further])["auc"])}
         if not asked.federated_only:
             scores |= {name: train_alone(asked.skein, folder, name, seed) for name in ["pooled", *SITES]}
             scores["mean alone"] = float(numpy.mean([scores[name] for name in SITES]))

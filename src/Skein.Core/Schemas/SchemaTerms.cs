@@ -14,6 +14,9 @@ namespace Skein.Data.Schemas;
 internal sealed record SchemaTerms(
     ColumnTerms? Target, IReadOnlyList<ColumnTerms> Inputs, (int? Height, int? Width, int Channels)? Image, int MinimumCount)
 {
+    /// <summary>The values that are read from masks; null unless the task is segmentation.</summary>
+    private string? MaskValues { get; init; }
+
     private IEnumerable<ColumnTerms> Columns => Target is null ? Inputs : Inputs.Append(Target);
 
     /// <exception cref="InvalidDataException">The text is no schema, or has an unknown field.</exception>
@@ -25,6 +28,7 @@ internal sealed record SchemaTerms(
             target, Array.FindAll(columns, static column => column.Type != "identifier"),
             root.Take("image") is { } image ? ReadImage(new(source, image, "'image'")) : null,
             root.Integer("min_count", 1, int.MaxValue) ?? SchemaFields.DefaultMinimumCount);
+        if (root.Take("masks") is { } masks) terms = terms with { MaskValues = ReadMasks(new(source, masks, "'masks'")) };
         root.End("task");
         return terms;
     });
@@ -35,6 +39,7 @@ internal sealed record SchemaTerms(
         bool hasSameTarget = Target?.Name == accepted.Target?.Name && Target?.Type == accepted.Target?.Type;
         if (!hasSameTarget) return $"it has {DescribeTarget()}, not {accepted.DescribeTarget()}";
         if (Image != accepted.Image) return "it has another 'image' field";
+        if (MaskValues != accepted.MaskValues) return "it has another 'masks' field";
         if (MinimumCount < accepted.MinimumCount) return $"its min_count is {MinimumCount}, below {accepted.MinimumCount}";
 
         // Names match exactly, because a table may have two columns that differ only in their letter case.
@@ -94,6 +99,13 @@ internal sealed record SchemaTerms(
         // The range changes the contrast of the images, but not what a site discloses.
         fields.End(Images.PixelRange.Field);
         return (height, width, channels);
+    }
+
+    private static string ReadMasks(SchemaFields fields)
+    {
+        string values = $"{string.Join(',', fields.Texts("values") ?? [])};{fields.Text("threshold")};{fields.Text("ignored")}";
+        fields.End(Images.SliceStack.Field, "patch");
+        return values;
     }
 
     private string DescribeTarget() => Target is null ? "no target" : $"the {Target.Type} target '{Target.Name}'";

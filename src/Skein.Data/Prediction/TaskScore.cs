@@ -44,7 +44,7 @@ public sealed class TaskScore
     internal string? Target { get; init; }
 
     /// <summary>The loss of a model that no trainer evaluates; null if it has none.</summary>
-    internal double? Loss { get; init; }
+    internal double? Loss { get; set; }
 
     /// <summary>The counts behind the metrics of a classifier or a regression model; null for another.</summary>
     internal Evaluation? Evaluation { get; }

@@ -39,6 +39,9 @@ public sealed record DataSchema
     /// </summary>
     public int MinimumCount { get; init; } = SchemaInference.MinimumCount;
 
+    /// <summary>How masks label the pixels of the images; null unless the task is segmentation.</summary>
+    internal MaskSchema? Masks { get; init; }
+
     /// <summary>The columns that the model reads.</summary>
     public IEnumerable<SchemaColumn> Inputs => Columns.Where(static column => column.Type != ColumnType.Identifier);
 

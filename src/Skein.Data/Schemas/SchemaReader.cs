@@ -21,9 +21,9 @@ internal sealed class SchemaReader(string source)
     private DataSchema Read(SchemaFields root)
     {
         string? task = root.Text("task");
-        if (task is not (null or "classification" or "regression" or Anomaly))
+        if (task is not (null or "classification" or "regression" or MaskSchema.Task or Anomaly))
         {
-            throw Invalid($"the task is '{task}': use classification, regression or {Anomaly}");
+            throw Invalid($"the task is '{task}': use classification, regression, {MaskSchema.Task} or {Anomaly}");
         }
 
         DataSchema schema = task == Anomaly
@@ -35,6 +35,7 @@ internal sealed class SchemaReader(string source)
             Columns = [.. (root.List("columns") ?? []).Select(ReadColumn)],
             MinimumCount = root.Integer("min_count", 1, int.MaxValue) ?? SchemaInference.MinimumCount,
         };
+        if (task == MaskSchema.Task) schema = schema with { Masks = MaskSchema.Read(root, schema, source) };
         root.End();
         Check(schema);
         return schema;
@@ -43,7 +44,7 @@ internal sealed class SchemaReader(string source)
     private DataSchema ReadTarget(SchemaFields target, string? task)
     {
         (string[]? labels, string? positive) = (target.Texts("labels"), target.Text("positive"));
-        bool isClassification = task is null ? labels is not null : task == "classification";
+        bool isClassification = task is null ? labels is not null : task is "classification" or MaskSchema.Task;
         if (isClassification ? labels is not { Length: >= 2 } : labels is not null)
         {
             throw Invalid(isClassification ? "the target needs 'labels': list all classes, two or more" : "a regression has no 'labels'");

@@ -18,7 +18,7 @@ internal static class SchemaWriter
         List<string> lines =
         [
             $"\"format\": \"{SchemaFields.Format.Name}\"", $"\"version\": {SchemaFields.Format.Version}",
-            $"\"task\": \"{(isClassification ? "classification" : schema.HasTarget ? "regression" : SchemaReader.Anomaly)}\"",
+            $"\"task\": \"{NameTask(schema)}\"",
         ];
         if (schema.HasTarget) lines.Add($"\"target\": {Line(target)}");
         if (schema.Image is { } image)
@@ -32,8 +32,22 @@ internal static class SchemaWriter
             lines.Add($"\"columns\": [\n    {string.Join(",\n    ", schema.Columns.Select(static column => Line(FieldsOf(column))))}\n  ]");
         }
 
+        if (schema.Masks is { } masks)
+        {
+            lines.Add($"\"masks\": {Line([.. masks.ListModelFields(), ("patch", masks.Patch)])}");
+            lines.Add($"\"min_count\": {schema.MinimumCount}");
+        }
+
         return $"{{\n  {string.Join(",\n  ", lines)}\n}}\n";
     }
+
+    private static string NameTask(DataSchema schema) => schema switch
+    {
+        { Masks: not null } => MaskSchema.Task,
+        { Target.Type: ColumnType.Category } => "classification",
+        { HasTarget: true } => "regression",
+        _ => SchemaReader.Anomaly,
+    };
 
     private static (string Name, JsonNode? Value)[] FieldsOf(SchemaColumn column)
     {

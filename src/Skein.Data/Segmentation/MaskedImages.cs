@@ -18,13 +18,21 @@ internal static class MaskedImages
         SplitSides<MaskedImage> sides = CreateSources(notices.Add).Choose(listed, testData, task.ValidationSplit);
         if (sides.Training is []) throw new InvalidDataException($"{path} has no training split with masks: name the folder to train on");
         ImageEntry[] all = ListEntries([.. sides.Training, .. sides.Validation, .. sides.Test]);
-        return (sides, ImageGroups.AssignPatients(all, task.GroupColumn, notices.Add));
+        return (sides, AssignGroups(all, task.GroupColumn, notices.Add));
     }
 
     /// <summary>Returns the images to score of a set that may have splits.</summary>
     /// <inheritdoc cref="List" path="/exception"/>
     public static MaskedImage[] ListScored(string path, bool skipBad, Action<Notice> notify) =>
         CreateSources(notify).ChooseScored(Open(path, skipBad, notify));
+
+    /// <summary>Gives listed images the groups of <c>--group-column</c> or the default ones, and returns their name or null.</summary>
+    public static string? AssignGroups(ImageEntry[] images, string? column, Action<Notice> notify)
+    {
+        // Subfolders, such as those of a patient's series, must not pass for patients.
+        if (column == ImageGroups.Patient) Array.ForEach(images, static image => image.Group = CellKeys.Missing);
+        return ImageGroups.AssignPatients(images, column, notify);
+    }
 
     public static ImageEntry[] ListEntries(MaskedImage[] images) => Array.ConvertAll(images, static image => image.Image);
 

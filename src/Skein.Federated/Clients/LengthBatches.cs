@@ -27,6 +27,7 @@ internal static class LengthBatches
     public static IEnumerable<int[]> ForEvaluation(Dataset<(Tensor Features, Tensor Labels)> data, long[] samples)
     {
         IEnumerable<int> places = Enumerable.Range(0, samples.Length);
+        if (data is InMemoryDataset { Source: not null }) return places.Chunk(InMemoryDataset.SourceBatch);
         return data is InMemoryDataset { Lengths: { } lengths }
             ? places.OrderBy(place => lengths[(int)samples[place]]).Chunk(EvaluationBatchOfSequences)
             : places.Chunk(EvaluationBatch.SizeFor(data));

@@ -19,7 +19,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
     private WorkloadData? data;
     private ModelDescription? agreed;
 
-    private PooledScoring Scoring => field ??= task.CreateScoring(agreed)!;
+    private SiteScoring Scoring => field ??= task.CreateScoring(agreed)!;
 
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {

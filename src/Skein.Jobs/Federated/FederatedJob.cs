@@ -207,6 +207,7 @@ public abstract record FederatedJob
     private protected ResolvedGroup OpenFederation() => Resolved.Open("federation", Schema switch
     {
         null => Workload?.Name ?? WorkloadChoice.Default,
+        { Masks: not null } => "masks",
         { Image: not null } => "images",
         { HasTarget: true } => "table",
         _ => "anomaly",
@@ -230,6 +231,7 @@ public abstract record FederatedJob
         Require(Schema is { Image: not null }, "your own images", "--augment");
         Require(Augment is "none" || Privacy.Scope != PrivacyScope.Samples, "a run without --privacy samples", "--augment");
         Require(Schema is { HasTarget: true }, "your own data with two classes", "--positive", "--threshold");
+        Require(Schema is not { Masks: not null }, "a classifier, and the task is segmentation", "--positive", "--threshold");
         FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)
             : Workload is null ? SchemaFederation.Of(this)
             : throw new UsageException("--schema describes your own data, so it cannot be used with --workload");

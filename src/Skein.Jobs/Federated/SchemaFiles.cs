@@ -19,14 +19,18 @@ internal static class SchemaFiles
     /// <exception cref="UsageException">The data is bad, or an option does not suit it.</exception>
     public static DataSchema Draft(JobSpec spec, string data) => Usage.Refusing(IsOfInput, () =>
     {
-        bool hasImages = ImageSet.Holds(data);
+        TaskOptions options = (spec with { Workload = data, TestData = null }).ToTaskOptions();
+        DataSchema? own = TaskRegistry.All.FirstOrDefault(task => task.Name == spec.Task)?.DraftSchema(options, NoticeLog.Raise);
+        bool hasImages = own is null ? ImageSet.Holds(data) : own.Image is not null;
         string[] unused = hasImages ? ["--target", "--ignore", "--column", "--group-column"] : ["--image-size", "--pixel-range"];
         foreach (string option in unused.Where(spec.Has))
         {
             NoticeLog.Raise(NoticeCode.UnusedOption, $"{option} has no effect, because {data} holds {(hasImages ? "images" : "a table")}");
         }
 
-        Usage.OneOf("task", spec.Task ?? "classification", hasImages ? ["classification"] : ["classification", "regression", "anomaly"]);
+        if (own is not null) return own;
+        string[] tasks = hasImages ? ["classification", MaskSchema.Task] : ["classification", "regression", "anomaly"];
+        Usage.OneOf("task", spec.Task ?? "classification", tasks);
         if (spec is { Task: "anomaly", Target: { } labels })
         {
             throw new UsageException($"--task anomaly learns without labels: replace --target with --ignore {ShellWord.Quote(labels)}");
@@ -38,7 +42,6 @@ internal static class SchemaFiles
                 $"pass --target with the column of {data} to predict. A schema cannot describe plain text: for that, use skein train");
         }
 
-        TaskOptions options = (spec with { Workload = data, TestData = null }).ToTaskOptions();
         if (hasImages)
         {
             bool isPretrained = PretrainedChoice.PathOf(spec.Model) is not null;
@@ -65,6 +68,7 @@ internal static class SchemaFiles
             ? "the columns' names and types, all labels, a rounded range of each number and date column, and every category and word that "
                 + $"occurs in {schema.MinimumCount} or more rows, or groups of --group-column"
             : "the classes, the size of the images, whether they are gray, and a rounded range of the values of scans";
+        if (schema.Masks is not null) disclosed = $"the values of the masks, a patch size that suits their objects, {disclosed}";
         Messages.Inform($"wrote {path}, which discloses {disclosed}. No privacy guarantee covers it: review it before you share it.");
     }
 

@@ -12,7 +12,8 @@ public sealed partial record JobSpec
         HelpGroup.Data, "--task", "TASK",
         "What to learn: classification, regression, anomaly, forecast, recommend, detection for annotated images, segmentation for "
         + "images with masks, or language-model for a text file [default: inferred from the target]",
-        For = Strategies.Train, FederatedHelp = "What to learn: classification, regression or anomaly [default: inferred from the target]")]
+        For = Strategies.Train,
+        FederatedHelp = "What to learn: classification, regression, segmentation or anomaly [default: inferred from the target]")]
     public string? Task { get; init; }
 
     /// <summary>Separate data for the final metrics.</summary>

@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -9,6 +10,9 @@ namespace Skein.Training.Data;
 /// </summary>
 public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>, IDisposable
 {
+    /// <summary>The batch size outside training of a dataset with a <see cref="Source"/>, whose samples may be large.</summary>
+    internal const int SourceBatch = 16;
+
     private const int ComparedSamples = 8;
     private readonly Func<Tensor, Tensor>? transform;
 
@@ -59,6 +63,12 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     /// <summary>The samples at <paramref name="indices"/> (int64, [k]), as new tensors on <paramref name="device"/>.</summary>
     public (Tensor Features, Tensor Labels) Gather(Tensor indices, Device device)
     {
+        if (Source is not null)
+        {
+            using Tensor samples = Rows(Features, indices);
+            return Source.Gather(MemoryMarshal.Cast<byte, long>(samples.bytes), device);
+        }
+
         Tensor features = PinnedMemory.Upload(Rows(Features, indices), device);
         Tensor labels = PinnedMemory.Upload(Rows(Labels, indices), device);
         return (transform is null ? features : transform(features), labels);
@@ -80,6 +90,7 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
         {
             HasPureTransform = HasPureTransform,
             Augment = Augment,
+            Source = Source,
         };
     }
 
@@ -88,12 +99,24 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
 
     /// <inheritdoc/>
     protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>
-        Augment?.Invoke(this).ForEpoch(seed, epoch) ?? this;
+        (Source?.Subset(ListSourceSamples()) ?? Augment?.Invoke(this))?.ForEpoch(seed, epoch) ?? this;
+
+    /// <summary>The dataset that supplies the samples, if <see cref="Features"/> holds only their indices in it; otherwise null.</summary>
+    internal Dataset<(Tensor Features, Tensor Labels)>? Source { get; private init; }
+
+    private IDisposable? OwnedSource { get; init; }
+
+    /// <summary>Takes over a dataset that need not fit into memory. Subsets read it too, and must not outlive the result.</summary>
+    internal static InMemoryDataset IndexInto(Dataset<(Tensor Features, Tensor Labels)> source) =>
+        new(arange(source.Count, int64), zeros(source.Count)) { Source = source, OwnedSource = source as IDisposable };
+
+    /// <summary>Returns each sample's index in the <see cref="Source"/>.</summary>
+    internal long[] ListSourceSamples() => Features.data<long>().ToArray();
 
     /// <summary>Returns a view of this dataset or a subset whose epochs are augmented; null for no augmentation.</summary>
     internal Func<InMemoryDataset, Dataset<(Tensor Features, Tensor Labels)>>? Augment { get; init; }
 
-    internal override bool IsInMemory => true;
+    internal override bool IsInMemory => Source is null;
 
     /// <summary>True if the transform depends only on its input.</summary>
     internal bool HasPureTransform { get; init; }
@@ -125,6 +148,7 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     {
         Features.Dispose();
         Labels.Dispose();
+        OwnedSource?.Dispose();
     }
 
     // index_select needs the indices on the device of the data, which may be an accelerator.

@@ -24,6 +24,9 @@ internal static class ImageFederation
     private static readonly Hyperparameters FromScratch = new(Epochs: 4, BatchSize: 32, "adamw", 2e-3);
     private static readonly Hyperparameters FineTuning = new(Epochs: 1, BatchSize: 32, "adamw", ImageWorkload.FineTuningRate);
 
+    public static ImagePreprocessing ScaleByConstants(ImageShape shape) =>
+        new(shape, [.. Enumerable.Repeat(Mean, shape.Channels)], [.. Enumerable.Repeat(Deviation, shape.Channels)]);
+
     public static FederatedRecipe CreateRecipe(DataSchema schema, ImageShape shape, TaskOptions options)
     {
         ResNetWeights? start = options.Pretrained is { } weights ? ResNetWeights.Open(weights) : null;
@@ -35,9 +38,8 @@ internal static class ImageFederation
                 $"unknown federated image model '{model}'; choose {ImageModels.Cnn}, {ImageModels.ResNet} or a file of ResNet weights");
         }
 
-        ImagePreprocessing preprocessing = isPretrained
-            ? ImagePreprocessing.ForImageNet(shape with { Channels = 3 })
-            : new(shape, [.. Enumerable.Repeat(Mean, shape.Channels)], [.. Enumerable.Repeat(Deviation, shape.Channels)]);
+        ImagePreprocessing preprocessing =
+            isPretrained ? ImagePreprocessing.ForImageNet(shape with { Channels = 3 }) : ScaleByConstants(shape);
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? "none", ignoreCase: true);
         var images = new PartyImages(schema, preprocessing.Shape, augmentation);
         return new(

@@ -1,6 +1,7 @@
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
 using Skein.Data.Segmentation;
 using Skein.Training;
 using Skein.Workloads.Images;
@@ -58,15 +59,18 @@ internal sealed class SegmentationTask : LearningTask
     public static SegmentationPredictor PredictorOf(nn.Module<Tensor, Tensor> module, SegmenterSpec spec, IDisposable? owned = null) =>
         new(spec, pixels => Run(module, spec, pixels), owned);
 
+    /// <exception cref="ArgumentException">Images with masks have no such groups.</exception>
+    public static void CheckGroupColumn(string? column)
+    {
+        if (column is null or ImageGroups.Subfolder or ImageGroups.Patient) return;
+        throw new ArgumentException(
+            $"--group-column {column} does not apply to a segmenter: pass {ImageGroups.Subfolder}, or {ImageGroups.Patient} for DICOM "
+            + "files");
+    }
+
     public override Workload Check(TaskOptions options)
     {
-        if (options.GroupColumn is not (null or ImageGroups.Subfolder or ImageGroups.Patient))
-        {
-            throw new ArgumentException(
-                $"--group-column {options.GroupColumn} does not apply to a segmenter: pass {ImageGroups.Subfolder}, or "
-                + $"{ImageGroups.Patient} for DICOM files");
-        }
-
+        CheckGroupColumn(options.GroupColumn);
         return new()
         {
             Name = Name,
@@ -109,6 +113,14 @@ internal sealed class SegmentationTask : LearningTask
         };
     }
 
+    public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options) =>
+        schema is { Image: { } shape, Masks: { } masks } ? SegmentationFederation.CreateRecipe(shape, masks, options) : null;
+
+    public override DataSchema DraftSchema(TaskOptions options, Action<Notice> notify) =>
+        SegmentationFederation.DraftSchema(options, notify);
+
+    public override DataSchema DeriveSchema(ModelDescription description) => MaskSchema.Describe(SpecOf(description), patch: null);
+
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => new UNet(SpecOf(description));
 
     public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
@@ -116,12 +128,18 @@ internal sealed class SegmentationTask : LearningTask
 
     public override TaskScore Score(ScoreContext context)
     {
+        if (context.Rows is not SegmentationDataset { Store: var scored }) return SiteOverlap.Score(context);
+
         // The data's classes begin with those of an initial model, which never predicts the others.
-        SliceStore scored = ((SegmentationDataset)context.Rows).Store;
         using SegmentationPredictor predictor = PredictorOf(context.Model, scored.Spec);
         RowKeys? keys = context.Purpose == ScorePurpose.Test ? context.Splits.Split?.Of(RowRole.Test) : null;
         MaskOverlap[] results = predictor.Compare(scored.Images, new() { Group = context.Peers });
         TaskScore score = predictor.Summarize(results, keys);
+        if (context.Purpose == ScorePurpose.Test)
+        {
+            score.Charts = new MaskGallery(predictor, scored.Spec).Draw(scored.Images, results, context.Peers);
+        }
+
         return context.Purpose == ScorePurpose.Initial ? new(score.Rows, score.Metrics) : score;
     }
 }

@@ -68,8 +68,20 @@ internal sealed record FederatedRecipe(
     /// <summary>What follows the last round; null for nothing.</summary>
     public FederatedCalibration? Calibration { get; init; }
 
-    /// <summary>How the parties pool the score of a task without a target; null for the others.</summary>
+    /// <summary>How the parties pool their score; null for a classifier or a regression model.</summary>
     public FederatedScore? Score { get; init; }
+
+    /// <summary>Lists the images of a path whose labels are in other files; null for tables and class folders.</summary>
+    public Func<string, ImageTask, List<Notice>, PartyListing>? ListImages { get; init; }
+}
+
+/// <summary>One party's images, by the splits that their files name.</summary>
+/// <param name="Sides">The images.</param>
+/// <param name="Read">Replaces <see cref="FederatedRecipe.Read"/> for some of them.</param>
+internal sealed record PartyListing(SplitSides<ImageEntry> Sides, Func<PartyFile, PartySamples> Read)
+{
+    /// <summary>Returns the name of the groups of its encoded rows, such as <c>volume</c>; null if each row stands alone.</summary>
+    public required Func<string?> FindUnit { get; init; }
 }
 
 /// <summary><see cref="LearningTask.Score"/> in two halves, between which a federation adds up the parties' sums.</summary>
@@ -77,7 +89,11 @@ internal sealed record FederatedRecipe(
 /// <param name="Sum">Returns the sums over one party's rows.</param>
 /// <param name="Finish">Returns the score of a model, from the number of all rows and the total sums.</param>
 internal sealed record FederatedScore(
-    int Length, Func<ScoreContext, double[]> Sum, Func<ModelDescription, long, double[], TaskScore> Finish);
+    int Length, Func<ScoreContext, double[]> Sum, Func<ModelDescription, long, double[], TaskScore> Finish)
+{
+    /// <summary>Lists the classes that each sample has, with one of its rows, so that a class of few groups gets a warning.</summary>
+    public Func<InMemoryDataset, IEnumerable<(int Row, int Class)>> ListClasses { get; init; } = static _ => [];
+}
 
 /// <summary><see cref="LearningTask.Calibrate"/> in two halves, between which a federation carries the parties' statistics.</summary>
 /// <param name="Names">The names of all possible counts, in their order in a summed vector.</param>
@@ -140,6 +156,12 @@ internal sealed record PartySamples(double[] Targets, Func<ModelDescription, int
 
     /// <summary>Whether a group column declares the groups of <see cref="Images"/>. Without one, they are only subfolders.</summary>
     public bool HasImageGroups { get; init; }
+
+    /// <summary>The name of those groups, if the files may declare them without an option; otherwise null.</summary>
+    public string? GroupColumn { get; init; }
+
+    /// <summary>The number of rows that <see cref="Encode"/> makes of each sample, such as a volume's slices; null for one each.</summary>
+    public int[]? Sizes { get; init; }
 
     public bool HasGroups => HasImageGroups || Rows?.Groups is not null;
 

@@ -119,7 +119,8 @@ public sealed class ClientSplit
         if (SamplesDrawn(Partition) is { } samples) return new DrawnClients(classes.Length, Clients!.Value, samples, seed);
         DataPartition partition = DataPartition.Parse(Partition) ?? new EvenPartition();
         return partition.NeedsClasses && !areClasses
-            ? throw new UsageException($"--partition {Partition} needs classes: for a regression use iid, quantity:ALPHA or column:NAME")
+            ? throw new UsageException(
+                $"--partition {Partition} needs classes: for a regression or a segmenter use iid, quantity:ALPHA or column:NAME")
             : Usage.Of(() => partition.Divide(classes, Clients!.Value, seed));
     }
 

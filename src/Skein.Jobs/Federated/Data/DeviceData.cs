@@ -143,7 +143,7 @@ internal sealed record DeviceData(
             Calibration = task.Calibration is null ? null : validation,
             TestBlocks = split.TestBlocks,
             SeenTests = split.SeenTests,
-            Groups = job.Options.HasGroups ? RowGroups.Of(split) : RowGroups.None,
+            Groups = job.Options.HasGroups || split.Train.Samples.Sizes is not null ? RowGroups.Of(split) : RowGroups.None,
             All = task.Refits ? split.All.Encode(description) : null,
         };
     }

@@ -27,11 +27,13 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         if (sides.Test is null) sides = sides with { Validation = null, Test = sides.Validation };
         PartySamples all = sides.Train.Samples;
         RowGroups groups = task.CountsGroups ? RowGroups.Of(sides) : RowGroups.None;
+        if (task.Privacy == PrivacyScope.Samples) RowGroups.ReportUnit(task, all);
         if (split.Column is null)
         {
-            bool areClasses = task.Schema.ToTarget().IsClassification;
+            bool areClasses = task.Classifies;
             long[] classes = Array.ConvertAll(sides.Train.Rows, row => areClasses ? (long)all.Targets[row] : 0);
-            IReadOnlyList<IReadOnlyList<int>> clients = ClientGroups.Divide(split, classes, areClasses, groups.Train);
+            int[]? ofSamples = task.CountsGroups ? RowGroups.Number(sides.Train) : null;
+            IReadOnlyList<IReadOnlyList<int>> clients = sides.Train.Expand(ClientGroups.Divide(split, classes, areClasses, ofSamples));
             return new(task, sides, null) { Clients = clients, TestClients = null, Groups = groups };
         }
 
@@ -87,7 +89,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         SiteRows rows = task.Calibration is null || Validation is not null
             ? Rows
             : Rows with { Validation = Samples.Test, Groups = Groups with { Validation = Groups.Test } };
-        var scoring = new PooledScoring(task, Agreed!);
+        SiteScoring scoring = task.CreateScoring(Agreed);
         if (!isPrivate || task.Calibration is not null)
         {
             long[] calibration = scoring.SumCalibration(model, rows);

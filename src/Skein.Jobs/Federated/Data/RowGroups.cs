@@ -1,5 +1,6 @@
 using Skein.Data.Preprocessing;
 using Skein.Federated.Privacy;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -10,7 +11,7 @@ internal sealed record RowGroups(int[]? Train, int[]? Validation, int[]? Test, i
     public static RowGroups None { get; } = new(null, null, null, null);
 
     public static RowGroups Of(SiteSplit split) =>
-        new(Number(split.Train), Number(split.Validation), Number(split.Test ?? split.Validation), Number(split.All));
+        new(NumberRows(split.Train), NumberRows(split.Validation), NumberRows(split.Test ?? split.Validation), NumberRows(split.All));
 
     /// <summary>Returns whether a site has groups that its training counts, and tells it what that means for its patients.</summary>
     public static bool AreCounted(DeviceJob job, FederatedTask task)
@@ -52,6 +53,23 @@ internal sealed record RowGroups(int[]? Train, int[]? Validation, int[]? Test, i
         NoticeLog.Raise(NoticeCode.MissingValues,
             $"{missing:N0} of {Plural.Count(side.Rows.Length, "sample")} {Plural.Choose(missing, "has", "have")} no '{column}', and all "
             + "such samples count as one group: give each its group");
+    }
+
+    /// <summary>Warns that DP-SGD protects less than a patient if files that may be parts of one have no groups.</summary>
+    public static void ReportUnit(SchemaFederation task, PartySamples samples)
+    {
+        if (task.ListImages is null || samples.HasGroups) return;
+        NoticeLog.Raise(NoticeCode.CountedRows,
+            (samples.Sizes is null ? "epsilon protects each image file, which may be only one slice" : "epsilon protects each whole volume")
+            + ": if a patient has several, give each patient a folder, and pass --group-column subfolder");
+    }
+
+    // The rows of one sample, such as the slices of a volume, always count together.
+    private static int[]? NumberRows(Selection? side)
+    {
+        int[]? groups = Number(side);
+        if (side?.Samples.Sizes is not { } sizes) return groups;
+        return [.. side.Rows.SelectMany((sample, place) => Enumerable.Repeat(groups?[place] ?? place, sizes[sample]))];
     }
 
     // A sample without a group has the empty name.

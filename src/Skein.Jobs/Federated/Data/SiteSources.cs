@@ -31,8 +31,13 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
     public SiteSplit Read(ColumnRoles? roles)
     {
         var training = new PartyFile(Files.Train, Options, SourceColumn, NoticeLog.Raise) { Roles = roles };
+        if (Task.ListImages is not null) return ReadListed(training);
         return Task.Schema.Image is null ? ReadTables(training) : ReadImages(training);
     }
+
+    /// <summary>Returns the <see cref="PartyListing.FindUnit"/> of a task that lists its images. It decodes none.</summary>
+    /// <exception cref="UsageException">The data is bad.</exception>
+    public string? FindUnit() => List(groupColumn: null, notices: []).FindUnit();
 
     /// <summary>Returns the data of a simulation that trains nothing: the test split, else the validation split, else all.</summary>
     /// <exception cref="UsageException">The data is bad.</exception>
@@ -77,11 +82,32 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
             foreach (Notice notice in Files.NoteNamedSplits()) NoticeLog.Raise(notice);
         }
 
-        PartySamples own = Task.Read(training with { Images = [.. images.Training, .. images.Validation] });
+        return ReadSides(images, training, Task.Read);
+    }
+
+    private SiteSplit ReadListed(PartyFile training)
+    {
+        List<Notice> notices = [];
+        PartyListing listing = List(training.Roles?.Group, notices);
+        return ReadSides(Settle(listing.Sides, notices), training, file => Usage.OfData(() => listing.Read(file)));
+    }
+
+    private PartyListing List(string? groupColumn, List<Notice> notices)
+    {
+        ImageTask task = PlanImages(groupColumn) with { SkipBadImages = Options.SkipBadRows };
+        return Usage.Refusing(Usage.IsBadDataOrArgument, () => Task.ListImages!(Named.Data, task, notices));
+    }
+
+    private ImageTask PlanImages(string? groupColumn) =>
+        new() { TestData = Named.Test, ValidationSplit = Share, GroupColumn = groupColumn, Rules = Rules };
+
+    private SiteSplit ReadSides(SplitSides<ImageEntry> images, PartyFile training, Func<PartyFile, PartySamples> read)
+    {
+        PartySamples own = read(training with { Images = [.. images.Training, .. images.Validation] });
         if (images.Test is []) return new(new(own), Validation: null, Test: null);
         HashSet<ImageEntry> validation = [.. images.Validation];
-        PartyFile test = training with { Path = Files.Test ?? Named.Data, Images = images.Test };
-        return Separate(own, row => validation.Contains(own.Images![row].Entry), ReadTest(test, own));
+        PartyFile test = training with { Path = Files.Test ?? Named.Data, Images = images.Test, Training = own };
+        return Separate(own, row => validation.Contains(own.Images![row].Entry), new(read(test)));
     }
 
     private static SiteSplit Separate(PartySamples own, Func<int, bool> isValidation, Selection test)
@@ -112,8 +138,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
     {
         if (!Rules.SharesHoldOut) return ReleasedSiteSplit.ListImages(Files, groupColumn);
         List<Notice> notices = [];
-        var task = new ImageTask { TestData = Named.Test, ValidationSplit = Share, GroupColumn = groupColumn, Rules = Rules };
-        var splits = new ImageSplits(Named.Data, task, notices);
+        var splits = new ImageSplits(Named.Data, PlanImages(groupColumn), notices);
         return Settle(new SplitSides<ImageEntry>(splits.Training, splits.Validation, splits.Test), notices);
     }
 

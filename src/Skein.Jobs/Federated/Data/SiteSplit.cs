@@ -90,6 +90,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             WithoutRounds = protectsSamples ? UnderSamplePrivacy : privacy,
         };
         SiteSplit whole = sources.Read(asked.Roles.Ignore(job.Ignore));
+        if (protectsSamples) RowGroups.ReportUnit(task, whole.Train.Samples);
         if (!task.Rules.SplitsSitesLikeTraining) return Unchanged("in a federation that an earlier release began").AuditTestData(asked);
         if (protectsSamples) return Unchanged(UnderSamplePrivacy).AuditTestData(asked);
 
@@ -170,7 +171,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         if (Test is null) return this;
         var request = new SplitRequest(Train.Samples.Images is null ? "row" : "image", [])
         {
-            GroupColumn = Train.Samples.HasGroups ? asked.Roles.Group : null,
+            GroupColumn = Train.Samples.HasGroups ? asked.Roles.Group ?? Train.Samples.GroupColumn : null,
             Rules = asked.Rules,
         };
         bool[]? seen = Audit(Test, request).Keys?.Of(RowRole.Test).Seen;
@@ -184,7 +185,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         {
             Share = asked.ValidationSplit,
             Seed = asked.Seed,
-            GroupColumn = asked.Roles.Group,
+            GroupColumn = asked.Roles.Group ?? Train.Samples.GroupColumn,
             Rules = asked.Rules,
         };
         SampleKeys keys = Train.CollectKeys();
@@ -277,6 +278,15 @@ internal sealed record Selection(PartySamples Samples, int[] Rows)
 
     /// <exception cref="UsageException">The description does not suit the samples.</exception>
     public InMemoryDataset Encode(ModelDescription agreed) => Usage.OfData(() => Samples.Encode(agreed, Rows));
+
+    /// <summary>Converts each client's places in <see cref="Rows"/> to its rows in the result of <see cref="Encode"/>.</summary>
+    public IReadOnlyList<IReadOnlyList<int>> Expand(IReadOnlyList<IReadOnlyList<int>> clients)
+    {
+        if (Samples.Sizes is not { } sizes) return clients;
+        var starts = new int[Rows.Length];
+        for (int place = 1; place < Rows.Length; place++) starts[place] = starts[place - 1] + sizes[Rows[place - 1]];
+        return [.. clients.Select(own => own.SelectMany(place => Enumerable.Range(starts[place], sizes[Rows[place]])).ToArray())];
+    }
 
     public ScannedImage[] ListImages() => Array.ConvertAll(Rows, row => Samples.Images![row]);
 

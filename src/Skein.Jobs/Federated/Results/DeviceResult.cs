@@ -49,6 +49,12 @@ public sealed record DeviceResult(
     internal long? TestRows => Score?.Rows;
 
     [JsonInclude]
+    internal string? TestUnit => Score is { Evaluation: null } ? Score.Unit : null;
+
+    [JsonInclude]
+    internal string? Baseline => Score is { Evaluation: null } ? Score.Baseline : null;
+
+    [JsonInclude]
     internal IReadOnlyDictionary<string, double[]>? TestIntervals => Score?.Intervals;
 
     [JsonInclude]

@@ -41,7 +41,7 @@ internal sealed record ScoreRequest(InitialModel Model, DataSchema Schema, IRead
         InitialModel model = Usage.OfData(() => InitialModel.Open(ModelFolder.Find(path)));
         Usage.OfData(() => ScoringModel.CheckKind(model));
         CheckOptions(job, model);
-        DataSchema own = DeriveSchema(model);
+        DataSchema own = InitialSchema.Derive(model) ?? DeriveSchema(model);
         DataSchema schema = job.Schema is null ? own : Narrow(job.Schema, own);
         return new(model, schema, [.. ListNotices(job, model, schema)]);
     }
@@ -103,7 +103,7 @@ internal sealed record ScoreRequest(InitialModel Model, DataSchema Schema, IRead
         SchemaColumn[] read = [.. own.Columns.SelectMany(column => agreed.Inputs.Where(listed => listed.Name == column.Name))];
         DataSchema schema = read is [] ? agreed : agreed with { Columns = read };
         bool hasSameClasses = agreed.Target.Values.ToHashSet().SetEquals(own.Target.Values);
-        if (!hasSameClasses) return schema;
+        if (!hasSameClasses || agreed.Masks is not null) return schema;
         return schema with { Target = agreed.Target with { Values = own.Target.Values }, PositiveLabel = own.PositiveLabel };
     }
 

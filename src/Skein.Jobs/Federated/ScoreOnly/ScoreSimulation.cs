@@ -66,9 +66,9 @@ internal sealed class ScoreSimulation(SimulationJob job, ScoreRequest request, C
     {
         if (split.Column is null)
         {
-            bool areClasses = task.Schema.ToTarget().IsClassification;
+            bool areClasses = task.Classifies;
             long[] classes = Array.ConvertAll(scored.Samples.Targets, target => areClasses ? (long)target : 0);
-            return (split.Divide(classes, areClasses), null);
+            return (scored.Expand(split.Divide(classes, areClasses)), null);
         }
 
         IGrouping<string, int>[] sources = [.. scored.BySource().OrderBy(static source => source.Key, StringComparer.Ordinal)];

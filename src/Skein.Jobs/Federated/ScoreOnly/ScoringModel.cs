@@ -13,7 +13,7 @@ internal sealed class ScoringModel : IDisposable
 {
     private readonly SchemaFederation task;
     private readonly TrainedModel trained;
-    private readonly PooledScoring pooled;
+    private readonly SiteScoring pooled;
 
     /// <exception cref="UsageException">The model is damaged, or does not suit the task's schema.</exception>
     public ScoringModel(SchemaFederation task, InitialModel initial)
@@ -22,9 +22,9 @@ internal sealed class ScoringModel : IDisposable
         Usage.OfData(() => CheckKind(initial));
         InitialSchema.Check(initial, task.Schema);
         InitialSchema.CheckImages(initial, task.Images);
-        Description = task.Schema.HasTarget ? WithPlainTarget(initial.Description, task.Options.Threshold) : initial.Description;
+        Description = task.OwnScore is null ? WithPlainTarget(initial.Description, task.Options.Threshold) : initial.Description;
         task.Adopt(Description, own: null);
-        pooled = task.CreateScoring(Description);
+        pooled = task.OwnScore is { } sums ? new TaskScoring(task, sums, Description) : new PooledScoring(task, Description);
         if (Length == 0) throw new UsageException($"sites pool a score of at most {PooledScoring.MostClasses} classes: use skein evaluate");
         trained = Usage.OfData(() => TrainedModel.Load(initial.Folder));
         Checksum = ParameterChecksum.Of(trained.Module);
@@ -35,7 +35,7 @@ internal sealed class ScoringModel : IDisposable
     public string Checksum { get; }
 
     /// <summary>The number of integers that <see cref="Sum"/> returns.</summary>
-    public int Length => task.ScoreWithoutTarget is { } own ? 1 + (own.Length * RealSum.Length) : pooled.ScoreLength;
+    public int Length => pooled.ScoreLength;
 
     /// <summary>Returns the model if sites can score it.</summary>
     /// <exception cref="UsageException">It has another task, or its inputs are not a site's single rows or images.</exception>
@@ -47,31 +47,18 @@ internal sealed class ScoringModel : IDisposable
     }
 
     /// <summary>Returns a site's part of the pooled score; zeros if it has no rows.</summary>
-    public long[] Sum(SiteRows? rows)
-    {
-        if (rows is null) return new long[Length];
-        if (task.ScoreWithoutTarget is not { } own) return pooled.CountScore(trained.Module, rows, settings: []);
-        var sums = new long[Length];
-        sums[0] = rows.Test!.Count;
-        double[] values = own.Sum(task.ContextOf(Description, trained.Module, rows));
-        foreach ((int index, double value) in values.Index()) RealSum.Add(sums.AsSpan(1), index, value);
-        return sums;
-    }
+    public long[] Sum(SiteRows? rows) => rows is null ? new long[Length] : pooled.CountScore(trained.Module, rows, settings: []);
 
     /// <summary>Scores rows of this process.</summary>
     public TaskScore Score(SiteRows rows)
     {
-        if (task.ScoreWithoutTarget is null) return task.Score(Description, trained.Module, rows);
+        if (task.Calibration is null || pooled is not TaskScoring own) return task.Score(Description, trained.Module, rows);
         // The task's own score would claim that these rows have set the threshold.
-        return FinishWithoutTarget(Sum(rows));
+        return own.Finish(Sum(rows));
     }
 
     /// <summary>Adds the score that follows from the total of <see cref="Sum"/>, unless that has no rows.</summary>
-    public TrainSummary AddTo(TrainSummary summary, long[] total)
-    {
-        if (task.ScoreWithoutTarget is null) return pooled.AddTo(summary, settings: [], total);
-        return total[0] > 0 ? summary.With(FinishWithoutTarget(total)) : summary;
-    }
+    public TrainSummary AddTo(TrainSummary summary, long[] total) => pooled.AddTo(summary, settings: [], total);
 
     /// <summary>Returns the summary of a run without rounds, and without its score.</summary>
     public TrainSummary Summarize(FederatedJob job, int clients, TimeSpan time, string directory)
@@ -96,6 +83,7 @@ internal sealed class ScoringModel : IDisposable
 
     private static string? FindObstacle(InitialModel model)
     {
+        if (InitialSchema.Derive(model) is not null) return null;
         ModelDescription description = model.Description;
         if (description.Task is not ("classification" or "regression" or "anomaly")) return $"its task is {description.Task}";
         if (description.PreprocessingKind is "text") return "it is a fine-tuned transformer";
@@ -114,11 +102,5 @@ internal sealed class ScoringModel : IDisposable
     {
         Target target = description.ReadTarget() with { WeightColumn = null, Metric = null };
         return description.WithTarget(threshold is null ? target : target.DecidingAt(threshold));
-    }
-
-    private TaskScore FinishWithoutTarget(long[] sums)
-    {
-        FederatedScore own = task.ScoreWithoutTarget!;
-        return own.Finish(Description, sums[0], [.. Enumerable.Range(0, own.Length).Select(index => RealSum.Read(sums.AsSpan(1), index))]);
     }
 }

@@ -1,6 +1,5 @@
 using System.Numerics.Tensors;
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training;
@@ -28,16 +27,13 @@ internal sealed record SiteRows(InMemoryDataset Train, InMemoryDataset? Validati
     public RowGroups Groups { get; init; } = RowGroups.None;
 }
 
-/// <summary>
-/// Calibrates and scores any federated model from two vectors of integers that are summed over the sites. The first, over validation rows,
-/// gives the settings that all sites receive, such as the threshold. The second is over test rows. Models must be in evaluation mode.
-/// </summary>
+/// <summary>The sums of a classifier or a regression model, or the calibration of an anomaly detector.</summary>
 /// <remarks>
 /// AUC and average precision come from histograms of 1,024 bins, or down to 128 with many classes. The sums take about 0.6 MB per site for
 /// two classes, and a network's <c>bytes_up</c> and <c>bytes_down</c> do not count them. With <c>fedbuff</c>, the score waits up to
 /// <c>--round-time</c> for sites that are still training after the last round.
 /// </remarks>
-internal sealed class PooledScoring
+internal sealed class PooledScoring : SiteScoring
 {
     /// <summary>The confusion matrices of more classes would make the second sum too long.</summary>
     public const int MostClasses = 1000;
@@ -49,7 +45,7 @@ internal sealed class PooledScoring
     private readonly TargetSums sums;
     private readonly string[] columns;
 
-    public PooledScoring(SchemaFederation task, ModelDescription agreed)
+    public PooledScoring(SchemaFederation task, ModelDescription agreed) : base(task.MinimumGroups)
     {
         (this.task, this.agreed) = (task, agreed);
         sums = TargetSums.Of(agreed.ReadTarget()) with { MinimumGroups = task.MinimumGroups };
@@ -58,13 +54,10 @@ internal sealed class PooledScoring
             : [];
     }
 
-    /// <inheritdoc cref="SchemaFederation.MinimumGroups"/>
-    public int MinimumGroups => sums.MinimumGroups;
-
-    public int CalibrationLength => task.Calibration?.Names.Count ?? sums.CalibrationLength;
+    public override int CalibrationLength => task.Calibration?.Names.Count ?? sums.CalibrationLength;
 
     /// <summary>Zero if the model has no target, or more than <see cref="MostClasses"/>.</summary>
-    public int ScoreLength => task.Calibration is null && sums.Target.Width <= MostClasses ? HeaderLength + sums.ScoreLength : 0;
+    public override int ScoreLength => task.Calibration is null && sums.Target.Width <= MostClasses ? HeaderLength + sums.ScoreLength : 0;
 
     private int HeaderLength => (FirstColumn + columns.Length) * RealSum.Length;
 
@@ -79,8 +72,7 @@ internal sealed class PooledScoring
         return [.. Enumerable.Range(0, test.Count).Select(row => order[(units?[row] ?? ValidationSplit.Mix((ulong)row)) % (ulong)blocks])];
     }
 
-    /// <summary>Returns a site's part of the first sum.</summary>
-    public long[] CountCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows, bool withTrainingRows)
+    public override long[] CountCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows, bool withTrainingRows)
     {
         if (task.Calibration is { } own)
         {
@@ -95,32 +87,11 @@ internal sealed class PooledScoring
         return counts;
     }
 
-    /// <inheritdoc cref="TargetSums.NeedsTrainingRows"/>
-    public bool NeedsTrainingRows(long[] total) => task.Calibration is null && sums.NeedsTrainingRows(total);
+    public override bool NeedsTrainingRows(long[] total) => task.Calibration is null && sums.NeedsTrainingRows(total);
 
-    /// <summary>Returns the first sum, which is repeated with the training rows if its total calls for that.</summary>
-    /// <param name="model">The model.</param>
-    /// <param name="rows">This site's rows.</param>
-    /// <param name="pool">Replaces a vector by its sum over all sites; null if these are all rows.</param>
-    /// <param name="mayRepeat">Whether all sites would take part in a repetition.</param>
-    public long[] SumCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows, Action<Memory<long>>? pool = null, bool mayRepeat = true)
-    {
-        long[] total = Sum(withTrainingRows: false);
-        return mayRepeat && NeedsTrainingRows(total) ? Sum(withTrainingRows: true) : total;
+    public override double[] Calibrate(long[] total) => task.Calibration is null ? sums.Calibrate(total) : [];
 
-        long[] Sum(bool withTrainingRows)
-        {
-            long[] counts = CountCalibration(model, rows, withTrainingRows);
-            pool?.Invoke(counts);
-            return counts;
-        }
-    }
-
-    /// <summary>Returns the settings that follow from the first sum. Elsewhere, empty settings mean that this sum has failed.</summary>
-    public double[] Calibrate(long[] total) => task.Calibration is null ? sums.Calibrate(total) : [];
-
-    /// <summary>Warns if too few groups stand behind the intervals, which are then withheld, or behind a class.</summary>
-    public void ReportFewGroups(long[] calibration)
+    public override void ReportFewGroups(long[] calibration)
     {
         if (calibration is []) return;
         if (task.Calibration is null && sums is NumberSums && Calibrate(calibration) is [_, _, _])
@@ -130,27 +101,21 @@ internal sealed class PooledScoring
                 + "add rows of other groups");
         }
 
-        if (sums is not ClassSums classes || classes.FindRareClasses(calibration) is not [_, ..] rare) return;
-        NoticeLog.Raise(NoticeCode.RareClass,
-            $"fewer rows or groups than the schema's min_count of {MinimumGroups} have the class {NameLookup.List(rare)}, and the model "
-            + "and its report show that it occurs: merge it with another class before you pass them on");
+        if (sums is ClassSums classes) ReportRareClasses(classes.FindRareClasses(calibration));
     }
 
-    /// <summary>Returns the description that every party saves.</summary>
-    public ModelDescription Describe(double[] settings) => sums.With(settings) switch
+    public override ModelDescription Describe(double[] settings) => sums.With(settings) switch
     {
         NumberSums { Intervals: { } intervals } when columns.Length > 0 => agreed with { IntervalCalibration = intervals },
         { Target: var target } when target != sums.Target => agreed.WithTarget(target),
         _ => agreed,
     };
 
-    /// <summary>Returns the description that follows from the first sum, also for a task with a calibration of its own.</summary>
-    public ModelDescription DescribeFrom(long[] total) => task.Calibration is { } own
+    public override ModelDescription DescribeFrom(long[] total) => task.Calibration is { } own
         ? own.Apply(agreed, [own.Names.Zip(total, static (name, rows) => (name, (double)rows)).ToDictionary()], MinimumGroups)
         : Describe(Calibrate(total));
 
-    /// <summary>Returns a site's part of the second sum.</summary>
-    public long[] CountScore(nn.Module<Tensor, Tensor> model, SiteRows rows, double[] settings)
+    public override long[] CountScore(nn.Module<Tensor, Tensor> model, SiteRows rows, double[] settings)
     {
         var counts = new long[ScoreLength];
         if (rows.Test is not { Count: > 0 } test || counts.Length == 0) return counts;
@@ -175,8 +140,7 @@ internal sealed class PooledScoring
         return counts;
     }
 
-    /// <summary>Adds the score that follows from the second sum, unless that has no rows.</summary>
-    public TrainSummary AddTo(TrainSummary summary, double[] settings, long[] total)
+    public override TrainSummary AddTo(TrainSummary summary, double[] settings, long[] total)
     {
         if (total.Length == 0) return summary;
         TargetSums calibrated = sums.With(settings);
@@ -206,6 +170,9 @@ internal sealed class PooledScoring
             return calibrated.Evaluate(rest).Metrics();
         }
     }
+
+    public override IEnumerable<Notice> CheckModel(nn.Module<Tensor, Tensor> model, SiteRows rows) =>
+        ModelChecks.Run(this, sums.Target, model, rows);
 
     /// <summary>Passes on each row, and returns the mean loss.</summary>
     public double Predict(nn.Module<Tensor, Tensor> model, InMemoryDataset rows, RowAction add)

@@ -41,7 +41,7 @@ internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
                 ? FitNetworkAsync(task, description, model, data, cancellationToken)
                 : FitLearnerAsync(model, data, cancellationToken));
             model.eval();
-            var scoring = new PooledScoring(task, description);
+            SiteScoring scoring = task.CreateScoring(description);
             return (model, scoring.DescribeFrom(scoring.SumCalibration(model, rows)));
         }
         catch
@@ -54,7 +54,7 @@ internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
     /// <summary>Returns a table of both models' metrics and their intervals.</summary>
     public string ForPeople()
     {
-        string title = $"{Shared.Rows:N0} held-out rows";
+        string title = $"{Shared.Rows:N0} held-out {Shared.Unit}";
         int width = Shared.Metrics.Keys.Append(title).Max(static name => name.Length);
         return string.Join('\n', Shared.Metrics.Keys
             .Select(name => $"{name.PadRight(width)}  {Cell(Own, name),-32}  {Cell(Shared, name)}")

@@ -21,7 +21,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
     private async Task<DeviceResult> TrainNetworkAsync(CancellationToken cancellationToken)
     {
         // Whatever the coordinator asks later, a run that it has announced as private gets no exact sums.
-        PooledScoring? scoring = task.Privacy is null ? task.CreateScoring(data.Description) : null;
+        SiteScoring? scoring = task.Privacy is null ? task.CreateScoring(data.Description) : null;
         using var client = new FederatedClient(data.Model, task.Loss, data.Train, job.Options, data.Samples)
         {
             TestData = data.Test,

@@ -150,7 +150,7 @@ internal abstract class FederatedTask
     }
 
     /// <summary>Returns the sums that calibrate and score the agreed model; null if the sites hold no rows out.</summary>
-    public virtual PooledScoring? CreateScoring(ModelDescription? agreed) => null;
+    public virtual SiteScoring? CreateScoring(ModelDescription? agreed) => null;
 
     /// <summary>Adds the shared model's score on a device's own rows, and any comparison, and raises the warnings about it.</summary>
     public virtual Task<DeviceResult> JudgeAsync(DeviceResult result, DeviceJob job, DeviceData data, CancellationToken stopping) =>

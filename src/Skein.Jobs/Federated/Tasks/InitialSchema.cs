@@ -23,6 +23,7 @@ internal static class InitialSchema
     public static void Check(InitialModel initial, DataSchema schema)
     {
         Compare("classes", initial.Description.Labels, schema.ToTarget().Labels);
+        Compare("masks", ListMaskFields(Derive(initial)), ListMaskFields(schema));
         if (initial.Table is not { } table) return;
         Compare("target", [table.Target.Name], [schema.Target.Name]);
         if (table.Target.Labels is [_, _] labels)
@@ -42,6 +43,10 @@ internal static class InitialSchema
                 + $"[{NameLookup.List(ofSchema)}]: use the model's schema, or remove --init-from");
         }
     }
+
+    /// <inheritdoc cref="LearningTask.DeriveSchema"/>
+    public static DataSchema? Derive(InitialModel model) =>
+        Usage.OfData(() => TaskRegistry.Of(model.Description).DeriveSchema(model.Description));
 
     /// <param name="initial">The model.</param>
     /// <param name="read">The images that the sites would give it; null for a table.</param>
@@ -73,4 +78,7 @@ internal static class InitialSchema
         Target target = initial.Table.Target with { Threshold = null, Metric = null, WeightColumn = null };
         return initial.Description.WithTarget(target) with { IntervalCalibration = null, WeightsSha256 = null };
     }
+
+    private static string[] ListMaskFields(DataSchema? schema) =>
+        [.. from one in schema?.Masks?.ListModelFields() ?? [] where one.Value is not null select $"{one.Name} {one.Value.ToJsonString()}"];
 }

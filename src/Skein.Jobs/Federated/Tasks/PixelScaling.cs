@@ -1,3 +1,4 @@
+using System.Text.Json.Nodes;
 using Skein.Data.Images;
 using Skein.Workloads;
 
@@ -20,6 +21,10 @@ internal sealed record PixelScaling(IReadOnlyList<double> Mean, IReadOnlyList<do
     public ModelDescription ApplyTo(ModelDescription model)
     {
         ImagePreprocessing scaled = ImagePreprocessing.FromJson(model.Preprocessing) with { Mean = Mean, Deviation = Deviation };
-        return model with { Preprocessing = scaled.ToJson() };
+
+        // A task may have further fields.
+        JsonObject preprocessing = model.Preprocessing!.DeepClone().AsObject();
+        foreach ((string name, JsonNode? value) in scaled.ToJson()) preprocessing[name] = value?.DeepClone();
+        return model with { Preprocessing = preprocessing };
     }
 }

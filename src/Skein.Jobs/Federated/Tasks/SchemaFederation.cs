@@ -66,7 +66,8 @@ internal sealed class SchemaFederation : FederatedTask
     /// <summary>The loss, which is final after <see cref="Adopt"/>.</summary>
     public override Func<Tensor, Tensor, Tensor> Loss => loss ?? recipe.Loss;
 
-    public override Func<Tensor, Tensor, Tensor>? ValidationLoss => sites is { ChoosesByBrierScore: true } ? BrierScore.Compute : null;
+    public override Func<Tensor, Tensor, Tensor>? ValidationLoss =>
+        Classifies && sites is { ChoosesByBrierScore: true } ? BrierScore.Compute : null;
 
     /// <summary>Whether every party loads the model from a folder of its own.</summary>
     public bool IsPretrained => recipe.Tokenizer is not null;
@@ -74,7 +75,13 @@ internal sealed class SchemaFederation : FederatedTask
     public override FederatedCalibration? Calibration => recipe.Calibration;
 
     /// <inheritdoc cref="FederatedRecipe.Score"/>
-    public FederatedScore? ScoreWithoutTarget => recipe.Score;
+    public FederatedScore? OwnScore => recipe.Score;
+
+    /// <summary>Whether each sample has one class.</summary>
+    public bool Classifies => OwnScore is null && Schema.ToTarget().IsClassification;
+
+    /// <inheritdoc cref="FederatedRecipe.ListImages"/>
+    public Func<string, ImageTask, List<Notice>, PartyListing>? ListImages => recipe.ListImages;
 
     public override bool ChoosesRound => Calibration is null;
 
@@ -83,7 +90,7 @@ internal sealed class SchemaFederation : FederatedTask
     /// <summary>The images that the model takes, which are in color for a pretrained one; null for a table.</summary>
     public ImageShape? Images => Schema.Image is null ? null : InitialSchema.FindImageShape(recipe.Describe(null));
 
-    public override bool SuitsEdgeDevices => !IsPretrained && Schema.HasTarget;
+    public override bool SuitsEdgeDevices => !IsPretrained && OwnScore is null;
 
     protected override PublishedTask Published =>
         new(null, IsPretrained ? Agree(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer, Sites = sites };
@@ -175,7 +182,12 @@ internal sealed class SchemaFederation : FederatedTask
             ? base.JoinAsync(job, files, claim, cancellationToken)
             : new ScoreSite(job, this, claim).RunAsync(files!, cancellationToken);
 
-    public override string? FindGroupColumn(DeviceJob job) => job.GroupColumn ?? Options.GroupColumn;
+    public override string? FindGroupColumn(DeviceJob job)
+    {
+        string? column = job.GroupColumn ?? Options.GroupColumn;
+        if (column is not null || ListImages is null) return column;
+        return new SiteSources(this, OwnFiles.Find(job.Data!, job.TestData), job.TableOptions, Rules).FindUnit();
+    }
 
     public override FederatedTask ForDevice(DeviceJob job)
     {
@@ -229,7 +241,8 @@ internal sealed class SchemaFederation : FederatedTask
         sites = sites! with { Scored = hash };
     }
 
-    public override PooledScoring CreateScoring(ModelDescription? agreed) => new(this, agreed!);
+    public override SiteScoring CreateScoring(ModelDescription? agreed) =>
+        OwnScore is { } sums && Calibration is null ? new TaskScoring(this, sums, agreed!) : new PooledScoring(this, agreed!);
 
     public override async Task<DeviceResult> JudgeAsync(DeviceResult result, DeviceJob job, DeviceData data, CancellationToken stopping)
     {
@@ -238,11 +251,7 @@ internal sealed class SchemaFederation : FederatedTask
         // After a finished training, today's held-out rows may have been fitted.
         if (Schema.HasTarget && !job.WasFinished)
         {
-            foreach (Notice doubt in ModelChecks.Run(CreateScoring(final), final.ReadTarget(), data.Model, data.Rows))
-            {
-                NoticeLog.Raise(doubt);
-            }
-
+            foreach (Notice doubt in CreateScoring(final).CheckModel(data.Model, data.Rows)) NoticeLog.Raise(doubt);
             if (data.Test is not null && !job.Compare) return result.With(Score(final, data.Model, data.Rows));
         }
 

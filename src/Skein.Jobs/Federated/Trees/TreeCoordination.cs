@@ -39,7 +39,7 @@ internal sealed class TreeCoordination(CoordinatorJob job, FederatedTask task, M
         ModelDescription description = agreed;
         if (history.Scored is { Calibration: { } calibration, Score: { } score })
         {
-            PooledScoring scoring = task.CreateScoring(agreed)!;
+            SiteScoring scoring = task.CreateScoring(agreed)!;
             scoring.ReportFewGroups(calibration);
             description = scoring.DescribeFrom(calibration);
             summary = scoring.AddTo(summary, scoring.Calibrate(calibration), score) with { TestData = "devices" };

@@ -11,7 +11,7 @@ namespace Skein.Jobs;
 internal sealed class TreeDevice(FederatedClientOptions options, FederatedTask task, DeviceData data)
 {
     private readonly IFederatedLearner learner = task.Learner!;
-    private readonly PooledScoring scoring = task.CreateScoring(data.Description)!;
+    private readonly SiteScoring scoring = task.CreateScoring(data.Description)!;
     private int rounds;
 
     /// <summary>Takes part until the training has ended, and leaves the trees in the data's model.</summary>

@@ -1,0 +1,60 @@
+using Skein.Data.Prediction;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// Pools the sums that a task supplies. The first vector has the training groups of each class, which a site counts only up to the
+/// threshold. The second has the number of test rows, and then the task's sums.
+/// </summary>
+internal sealed class TaskScoring(SchemaFederation task, FederatedScore sums, ModelDescription agreed) : SiteScoring(task.MinimumGroups)
+{
+    public override int CalibrationLength => Math.Max(1, agreed.Labels.Count);
+
+    public override int ScoreLength => 1 + (sums.Length * RealSum.Length);
+
+    public override long[] CountCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows, bool withTrainingRows)
+    {
+        var groups = new long[CalibrationLength];
+        var found = sums.ListClasses(rows.Train).DistinctBy(one => (one.Class, rows.Groups.Train?[one.Row] ?? one.Row));
+        foreach ((int label, int count) in found.CountBy(static one => one.Class)) groups[label] = Math.Min(count, MinimumGroups);
+        return groups;
+    }
+
+    public override void ReportFewGroups(long[] calibration) => ReportRareClasses(
+        [.. from label in agreed.Labels.Zip(calibration) where label.Second > 0 && label.Second < MinimumGroups select label.First]);
+
+    public override ModelDescription Describe(double[] settings) => agreed;
+
+    public override long[] CountScore(nn.Module<Tensor, Tensor> model, SiteRows rows, double[] settings)
+    {
+        var counts = new long[ScoreLength];
+        if (rows.Test is null) return counts;
+        counts[0] = rows.Test.Count;
+        double[] values = sums.Sum(task.ContextOf(agreed, model, rows));
+        foreach ((int index, double value) in values.Index()) RealSum.Add(counts.AsSpan(1), index, value);
+        return counts;
+    }
+
+    public override TrainSummary AddTo(TrainSummary summary, double[] settings, long[] total) =>
+        total is [> 0, ..] ? summary.With(Finish(total)) : summary;
+
+    public override IEnumerable<Notice> CheckModel(nn.Module<Tensor, Tensor> model, SiteRows rows)
+    {
+        if (rows.Test is null) yield break;
+        TaskScore score = task.Score(agreed, model, rows);
+        (string metric, bool maximizes) = TaskRegistry.Of(agreed).Traits.Metrics[0];
+        double? gain = score.Metrics[metric] - score.BaselineMetrics?[metric];
+        bool isWorse = maximizes ? gain < 0 : gain > 0;
+        if (!isWorse) yield break;
+        yield return new(NoticeCode.SiteDifference,
+            $"the shared model's {metric} on this site's {score.Unit} is worse than that of {score.Baseline}: unless the training was "
+            + "too short, check that the site codes its classes as the schema does");
+    }
+
+    /// <summary>Returns the score of a second vector that has rows.</summary>
+    public TaskScore Finish(long[] total) =>
+        sums.Finish(agreed, total[0], [.. Enumerable.Range(0, sums.Length).Select(index => RealSum.Read(total.AsSpan(1), index))]);
+}

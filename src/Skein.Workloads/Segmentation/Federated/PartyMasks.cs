@@ -1,0 +1,102 @@
+using Skein.Data;
+using Skein.Data.Csv;
+using Skein.Data.Images;
+using Skein.Data.Preprocessing;
+using Skein.Data.Segmentation;
+using Skein.Training.Data;
+using Skein.Workloads.Images;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Workloads.Segmentation;
+
+/// <summary>Reads and checks the images and masks of one party of a federation. A sample is a photo or a whole volume.</summary>
+/// <param name="spec">The schema's input and classes.</param>
+/// <param name="augmentation">The random changes to training slices.</param>
+/// <param name="patchSide">The longest side of a training patch.</param>
+internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentation, int patchSide)
+{
+    /// <inheritdoc cref="FederatedRecipe.ListImages"/>
+    public PartyListing List(string path, ImageTask task, List<Notice> notices)
+    {
+        SegmentationTask.CheckGroupColumn(task.GroupColumn);
+        ((MaskedImage[] training, MaskedImage[] validation, MaskedImage[] test), string? groups) = MaskedImages.List(path, task, notices);
+        Dictionary<ImageEntry, MaskedImage> masked = training.Concat(validation).Concat(test).ToDictionary(static image => image.Image);
+        var sides = new SplitSides<ImageEntry>(
+            MaskedImages.ListEntries(training), MaskedImages.ListEntries(validation), MaskedImages.ListEntries(test));
+        if (groups is not null && Array.TrueForAll(sides.Training, static image => image.Group == CellKeys.Missing))
+        {
+            throw new InvalidDataException(
+                $"--group-column {groups} gives no image of {path} a group: give each group a folder, and pass {ImageGroups.Subfolder}");
+        }
+
+        return new(sides, file => Read(Array.ConvertAll(file.Images!, image => masked[image]), groups, file))
+        {
+            FindUnit = () => groups ?? (sides.Training.Any(HasSlices) ? "volume" : null),
+        };
+    }
+
+    /// <summary>Reads the images that <c>skein evaluate</c> would score.</summary>
+    public PartySamples ReadScored(PartyFile file)
+    {
+        MaskedImage[] images = MaskedImages.ListScored(file.Path, file.Options.SkipBadRows, file.Notice);
+        string? groups = MaskedImages.AssignGroups(MaskedImages.ListEntries(images), file.Roles?.Group, file.Notice);
+        return Read(images, groups, file);
+    }
+
+    private static bool HasSlices(ImageEntry image)
+    {
+        try
+        {
+            return image.MeasureVolume().Slices > 1;
+        }
+        catch (InvalidDataException)
+        {
+            // Reading reports or skips it.
+            return false;
+        }
+    }
+
+    private PartySamples Read(MaskedImage[] listed, string? groupColumn, PartyFile file)
+    {
+        if (file.SourceColumn is not null)
+        {
+            throw new InvalidDataException("images have no columns to split by: use --partition iid or quantity:ALPHA");
+        }
+
+        List<Notice> notices = [];
+        ImageShape shape = spec.Input.Shape;
+        var scan = MaskScan.Run(listed, shape, new() { SkipBadImages = file.Options.SkipBadRows }, notices);
+        MaskedImage[] images = scan.Images;
+        if (images is []) throw new InvalidDataException($"{file.Path} has only bad images or masks");
+        CheckValues(scan);
+        if (DeepRange.Compare(MaskedImages.ListEntries(images), shape, file.Path, ReadingGroup.Alone) is { } misfit) notices.Add(misfit);
+        notices.ForEach(file.Notice);
+
+        // The split balances the images with and without objects.
+        double[] strata = Array.ConvertAll(images, static image => image.Facts.MaskValues > 1 ? 1.0 : 0);
+        bool hasVolumes = images.Any(static image => image.Facts.Slices > 1);
+        return new(strata, (agreed, samples) => Encode(agreed, Array.ConvertAll(samples, sample => images[sample])))
+        {
+            Images = Array.ConvertAll(images, static image => image.Scanned),
+            HasImageGroups = groupColumn is not null,
+            GroupColumn = groupColumn,
+            Sizes = hasVolumes ? Array.ConvertAll(images, static image => image.Facts.Slices) : null,
+        };
+    }
+
+    private InMemoryDataset Encode(ModelDescription agreed, MaskedImage[] images)
+    {
+        var store = new SliceStore(images, SegmentationTask.SpecOf(agreed));
+        return InMemoryDataset.IndexInto(new SegmentationDataset(store, augmentation, patchSide));
+    }
+
+    private void CheckValues(MaskScan scan)
+    {
+        if (scan.Pixels.Keys.Where(value => spec.Classes.FindIndex(value) < 0).Order().ToArray() is not [var unknown, ..]) return;
+        ImageEntry mask = scan.Images.SelectMany(static image => image.ReadMask(image.Image.OpenVolume()))
+            .First(slice => slice.Values.Contains(unknown)).File;
+        throw new InvalidDataException(
+            $"the mask {mask.Path} has the value {MaskClasses.Format(unknown)}, but the schema's 'masks' has only "
+            + $"{NameLookup.List(Array.ConvertAll(spec.Classes.Values, MaskClasses.Format))}: correct it, or have it added to the schema");
+    }
+}

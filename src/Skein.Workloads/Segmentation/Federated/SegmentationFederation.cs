@@ -1,0 +1,65 @@
+using Skein.Data.Images;
+using Skein.Data.Schemas;
+using Skein.Data.Segmentation;
+using Skein.Workloads.Images;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Workloads.Segmentation;
+
+/// <summary>Creates the schema and the recipe by which a federation segments images.</summary>
+internal static class SegmentationFederation
+{
+    private static readonly Hyperparameters OfVolumes = new(Epochs: 2, BatchSize: 8, "adamw", 2e-3);
+
+    // A photo is one sample, where a volume has dozens.
+    private static readonly Hyperparameters OfPhotos = OfVolumes with { Epochs = 8 };
+
+    /// <exception cref="ArgumentException">An option does not suit a segmenter.</exception>
+    public static FederatedRecipe CreateRecipe(ImageShape shape, MaskSchema masks, TaskOptions options)
+    {
+        if (options.Model is not (null or UNet.Model))
+        {
+            throw new ArgumentException($"--model {options.Model} cannot segment images: choose {UNet.Model}");
+        }
+
+        if (options.Rules is not { CountsGroupsEverywhere: true, SharesHoldOut: true })
+        {
+            throw new ArgumentException($"--data-rules {options.Rules.Version} predates federated segmentation: remove the option");
+        }
+
+        SegmentationTask.CheckGroupColumn(options.GroupColumn);
+        var spec = new SegmenterSpec(ImageFederation.ScaleByConstants(shape), masks.Classes, masks.Neighbors);
+        int patch = masks.Patch ?? int.MaxValue;
+        var party = new PartyMasks(spec, Enum.Parse<ImageAugmentation>(options.Augment ?? "none", ignoreCase: true), patch);
+        return new(UNet.Model, SegmentationLoss.Of, party.ReadScored, _ => SegmentationTask.Describe(spec))
+        {
+            Defaults = masks.Neighbors > 0 ? OfVolumes : OfPhotos,
+            PrivateDefaults = OfVolumes,
+            DefaultsAlone = (_, slices, _) => SegmentationRecipe.ChooseClassic(slices, SegmentationDataset.CutPatch(spec, patch)),
+            ListImages = party.List,
+            Score = SiteOverlap.CreateSums(spec),
+        };
+    }
+
+    /// <inheritdoc cref="LearningTask.DraftSchema"/>
+    public static DataSchema DraftSchema(TaskOptions options, Action<Notice> notify)
+    {
+        var images = PreparedSegmentation.Open(options.Data, SegmentationTask.SettingsOf(options), initial: null);
+        foreach (Notice notice in images.Notices.Where(ConcernsSchema)) notify(notice);
+        SegmenterSpec spec = images.Spec with { Classes = AddNamedClasses(images.Spec.Classes, DatasetJson.ReadNames(options.Data)) };
+        return MaskSchema.Describe(spec, images.Scale.ChoosePatch(spec.Input.Shape));
+    }
+
+    private static bool ConcernsSchema(Notice notice) =>
+        notice.Kind is NoticeCode.AdjustedAnnotations or NoticeCode.AdjustedImages or NoticeCode.SmallObjects or NoticeCode.SuspectLabels;
+
+    // Other sites may have the classes that this one lacks.
+    private static MaskClasses AddNamedClasses(MaskClasses found, Dictionary<int, string> names)
+    {
+        int[] added = [.. names.Keys.Where(value => found.FindIndex(value) < 0)];
+        if (added is []) return found;
+        int[] values = [found.Values[0], .. found.Values.Skip(1).Concat(added).Order()];
+        string[] labels = Array.ConvertAll(values, value => added.Contains(value) ? names[value] : found.Labels[found.FindIndex(value)]);
+        return found with { Labels = labels, Values = values };
+    }
+}

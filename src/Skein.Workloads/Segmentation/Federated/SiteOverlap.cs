@@ -1,0 +1,82 @@
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Data.Segmentation;
+using Skein.Training.Data;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Segmentation;
+
+/// <summary>Scores a segmenter on the slices that <see cref="PartyMasks"/> has encoded. No result names or shows an image.</summary>
+internal static class SiteOverlap
+{
+    /// <summary>Returns the pooled score. Its sums are those of <see cref="MaskOverlap"/>, and then the loss.</summary>
+    /// <remarks>It has no blocks for a jackknife, because with a few volumes at each site, a block would be one patient.</remarks>
+    public static FederatedScore CreateSums(SegmenterSpec spec) =>
+        new(new MaskOverlap(spec.Classes.Labels).Sums.Length + 1, Sum, Finish) { ListClasses = ListClasses };
+
+    /// <summary>Returns the score of one party, with intervals.</summary>
+    public static TaskScore Score(ScoreContext context)
+    {
+        using SegmentationPredictor predictor = CreatePredictor(context);
+        MaskOverlap[] results = Compare(predictor, context);
+        int[]? units = context.Blocks?.Select(static block => (int)block).ToArray();
+        return predictor.Summarize(results, new RowKeys(new short[results.Length], units) { Seen = context.Seen });
+    }
+
+    private static double[] Sum(ScoreContext context)
+    {
+        using SegmentationPredictor predictor = CreatePredictor(context);
+        var total = MaskOverlap.Sum(context.Description.Labels, Compare(predictor, context));
+        return [.. total.Sums, SumLosses(context)];
+    }
+
+    private static TaskScore Finish(ModelDescription description, long slices, double[] sums)
+    {
+        var total = new MaskOverlap(description.Labels);
+        total.Add(sums);
+        TaskScore score = total.ToScore(slices > total.Volumes ? "volumes" : "images");
+        score.Loss = sums[^1] / slices;
+        return score;
+    }
+
+    private static double SumLosses(ScoreContext context)
+    {
+        using var noGradient = no_grad();
+        double sum = 0;
+        foreach (int[] batch in Enumerable.Range(0, context.Rows.Count).Chunk(InMemoryDataset.SourceBatch))
+        {
+            using var scope = NewDisposeScope();
+            (Tensor features, Tensor masks) = context.Rows.Gather([.. batch], CPU);
+            sum += batch.Length * SegmentationLoss.Of(context.Model.call(features), masks).item<float>();
+        }
+
+        return sum;
+    }
+
+    private static IEnumerable<(int Row, int Class)> ListClasses(InMemoryDataset rows)
+    {
+        MaskClasses classes = GetStore(rows).Spec.Classes;
+        return from one in ListImages(rows)
+               let mask = one.Image.Open(classes).Classes
+               from label in Enumerable.Range(0, classes.Count)
+               where mask.AsSpan().Contains((byte)label)
+               select (one.FirstRow, label);
+    }
+
+    private static SegmentationPredictor CreatePredictor(ScoreContext context) =>
+        SegmentationTask.PredictorOf(context.Model, SegmentationTask.SpecOf(context.Description));
+
+    private static MaskOverlap[] Compare(SegmentationPredictor predictor, ScoreContext context) =>
+        predictor.Compare([.. ListImages((InMemoryDataset)context.Rows).Select(static one => one.Image)], new());
+
+    private static SliceStore GetStore(InMemoryDataset rows) => ((SegmentationDataset)rows.Source!).Store;
+
+    private static IEnumerable<(int FirstRow, MaskedImage Image)> ListImages(InMemoryDataset rows)
+    {
+        SliceStore store = GetStore(rows);
+        return rows.ListSourceSamples().Select((slice, row) => (Row: row, Place: store.Locate(slice)))
+            .Where(static one => one.Place.Slice == 0)
+            .Select(one => (one.Row, store.Images[one.Place.Image]));
+    }
+}
