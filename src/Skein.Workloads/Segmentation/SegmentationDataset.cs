@@ -25,7 +25,7 @@ internal sealed class SegmentationDataset(
     : Dataset<(Tensor Features, Tensor Labels)>, IMovableRows, IDisposable
 {
     // This share of the training patches is moved onto an object of the same volume, or small ones would hardly be seen.
-    private const double FocusedShare = 0.5;
+    private const double FocusedShare = 0.4;
 
     private readonly ImageShape whole = store.Spec.Stack;
     private readonly ImageShape patch = CutPatch(store.Spec, patchSide);
@@ -99,8 +99,10 @@ internal sealed class SegmentationDataset(
         ImageShape maskShape = store.Read(image, slice, pixels, mask);
         Vector2 middle = patch == whole ? default : ChooseMiddle(mask.AsSpan(0, maskShape.Length), maskShape, isFocused, ref random);
         var view = SliceView.Around(middle, whole, patch);
-        if (EpochSeed is not null) view = view.Augment(augmentation, random);
+        bool augments = EpochSeed is not null && augmentation != ImageAugmentation.None;
+        if (augments) view = view.Distort(mayMirror: augmentation == ImageAugmentation.Flip, ref random);
         view.WritePixels(pixels, store.Spec.Input, values);
+        if (augments) Lighting.Change(values, patch, ref random);
         view.WriteClasses(mask, maskShape, classes);
         ArrayPool<byte>.Shared.Return(mask);
         ArrayPool<byte>.Shared.Return(pixels);

@@ -8,12 +8,12 @@ namespace Skein.Workloads.Segmentation;
 internal static class SegmentationRecipe
 {
     // A step on small slices is cheap, so they get more and larger ones.
-    private const int SmallPixels = 64 * 64, SmallSliceBatch = 16, SmallSliceSteps = 1200, UsualBatch = 8, UsualSteps = 600;
+    private const int SmallPixels = 64 * 64, SmallSliceBatch = 16, SmallSliceSteps = 850, UsualBatch = 8, UsualSteps = 600;
     private const int FewestEpochs = 12, MostEpochs = 300, MuonWarmupSteps = 20;
-    private const double MuonRate = 6e-3;
+    private const double MuonRate = 4e-3;
 
     // The product of the rate, the weight decay and the steps.
-    private const double TotalDecay = 0.7;
+    private const double TotalDecay = 1;
 
     /// <summary>The classic recipe before the data is known.</summary>
     public static Hyperparameters Unfitted { get; } =

@@ -2,23 +2,17 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using Skein.Data.Images;
 using Skein.Training;
-using Skein.Workloads.Images;
 
 namespace Skein.Workloads.Segmentation;
 
-/// <summary>A patch of a slice, possibly turned, zoomed and in other light. Beyond the slice, its outermost pixels repeat.</summary>
+/// <summary>A patch of a slice, possibly turned and zoomed. Beyond the slice, its outermost pixels repeat.</summary>
 /// <param name="Slice">The shape of the slice.</param>
 /// <param name="Patch">The shape of the patch.</param>
 /// <param name="ToSlice">Maps a position in the patch to one in the slice, in pixels.</param>
 internal readonly record struct SliceView(ImageShape Slice, ImageShape Patch, Matrix3x2 ToSlice)
 {
-    // The largest changes: a share of the patch's side, radians, logarithms of factors, and standard deviations.
+    // The largest changes: a share of the patch's side, radians, and logarithms of factors.
     private const float MostShift = 0.06f, MostTurn = 0.2f, MostZoom = 0.12f, MostStretch = 0.06f;
-    private const float MostContrast = 0.2f, MostBrightness = 0.3f;
-
-    private float Contrast { get; init; } = 1;
-
-    private float Brightness { get; init; }
 
     /// <summary>Returns the unchanged patch whose middle is nearest to a position in the slice.</summary>
     public static SliceView Around(Vector2 position, ImageShape slice, ImageShape patch)
@@ -30,18 +24,15 @@ internal readonly record struct SliceView(ImageShape Slice, ImageShape Patch, Ma
     public static Vector2 SizeOf(ImageShape shape) => new(shape.Width, shape.Height);
 
     /// <summary>Returns this view with random changes.</summary>
-    public SliceView Augment(ImageAugmentation augmentation, SplitMix64 random)
+    public SliceView Distort(bool mayMirror, ref SplitMix64 random)
     {
-        if (augmentation == ImageAugmentation.None) return this;
-        float zoom = Draw(MostZoom);
-        int mirror = augmentation == ImageAugmentation.Flip && random.Next(2) == 1 ? -1 : 1;
-        var scale = new Vector2(mirror * MathF.Exp(zoom + Draw(MostStretch)), MathF.Exp(zoom + Draw(MostStretch)));
+        float zoom = random.Draw(MostZoom);
+        int mirror = mayMirror && random.Next(2) == 1 ? -1 : 1;
+        var scale = new Vector2(mirror * MathF.Exp(zoom + random.Draw(MostStretch)), MathF.Exp(zoom + random.Draw(MostStretch)));
         Vector2 middle = SizeOf(Patch) / 2;
-        Matrix3x2 change = Matrix3x2.CreateRotation(Draw(MostTurn), middle) * Matrix3x2.CreateScale(scale, middle);
-        change.Translation += SizeOf(Patch) * new Vector2(Draw(MostShift), Draw(MostShift));
-        return this with { ToSlice = change * ToSlice, Contrast = MathF.Exp(Draw(MostContrast)), Brightness = Draw(MostBrightness) };
-
-        float Draw(float limit) => limit * (float)((2 * random.NextDouble()) - 1);
+        Matrix3x2 change = Matrix3x2.CreateRotation(random.Draw(MostTurn), middle) * Matrix3x2.CreateScale(scale, middle);
+        change.Translation += SizeOf(Patch) * new Vector2(random.Draw(MostShift), random.Draw(MostShift));
+        return this with { ToSlice = change * ToSlice };
     }
 
     /// <summary>Writes the patch's standardized values [height, width, channels], by bilinear interpolation.</summary>
@@ -54,7 +45,7 @@ internal readonly record struct SliceView(ImageShape Slice, ImageShape Patch, Ma
         for (int channel = 0; channel < channels; channel++)
         {
             means[channel] = (float)(byte.MaxValue * input.Mean[channel % input.Mean.Count]);
-            scales[channel] = (float)(Contrast / (byte.MaxValue * input.Deviation[channel % input.Mean.Count]));
+            scales[channel] = (float)(1 / (byte.MaxValue * input.Deviation[channel % input.Mean.Count]));
         }
 
         for (int at = 0; at < Patch.Height * Patch.Width; at++)
@@ -69,7 +60,7 @@ internal readonly record struct SliceView(ImageShape Slice, ImageShape Patch, Ma
                 int left = (column.Before * channels) + channel;
                 int right = (column.After * channels) + channel;
                 float value = row.Blend(column.Blend(upper[left], upper[right]), column.Blend(lower[left], lower[right]));
-                patch[(at * channels) + channel] = ((value - means[channel]) * scales[channel]) + Brightness;
+                patch[(at * channels) + channel] = (value - means[channel]) * scales[channel];
             }
         }
     }

@@ -79,7 +79,7 @@ internal sealed class UNet : Layer
     }
 
     private static int[] ChooseWidths(SegmenterSpec spec) =>
-        Math.Max(spec.Input.Shape.Height, spec.Input.Shape.Width) <= SmallSide ? [24, 48, 64] : [24, 48, 64, 64];
+        Math.Max(spec.Input.Shape.Height, spec.Input.Shape.Width) <= SmallSide ? [32, 64, 96] : [24, 48, 64, 64];
 
     private static Sequential CreateEncoder(int inputs, int outputs, int kernel) => nn.Sequential(
         CreateConvolution(inputs, outputs, kernel, Stride), nn.ReLU(), CreateConvolution(outputs, outputs, kernel: 3), nn.ReLU());
