@@ -9,6 +9,7 @@ using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -39,21 +40,45 @@ public sealed class FederatedImageTests : IDisposable
     public void A_site_reads_12_bit_images_like_their_8_bit_copies()
     {
         using var scope = NewDisposeScope();
-        var task = SchemaFederation.Of(Job);
         string deep = WriteDeep("deep", white: 4095);
+        var task = SchemaFederation.Of(Job with { Schema = DataSchema.Infer(deep) });
 
         using InMemoryDataset expected = new Selection(task.Read(WriteBytes("bytes"), new())).Encode(task.Agree(null));
         using InMemoryDataset actual = new Selection(task.Read(deep, new())).Encode(task.Agree(null));
 
         Assert.Equal(expected.Features.bytes.ToArray(), actual.Features.bytes.ToArray());
-        Assert.Equal(Schema.Image, DataSchema.Infer(deep).Image);
+    }
+
+    [Fact]
+    public void Only_in_a_training_that_a_release_began_has_a_site_its_own_white_level()
+    {
+        string deep = WriteDeep("deep", white: 4095);
+        SchemaFederation stored = JoinReleased(Job);
+        Assert.Equal((4095, 0), (stored.Read(deep, new()).WhiteLevel, SchemaFederation.Of(Job).Read(deep, new()).WhiteLevel));
+    }
+
+    [Theory]
+    [InlineData(6, "0:1023")]
+    [InlineData(5, "0:1023")]
+    [InlineData(1, null)]
+    public async Task Sites_score_a_model_with_its_own_range(int rules, string? range)
+    {
+        string initial = federation.PathOf("initial"), data = WriteDeep("deep", white: 1020);
+        await InProcess.SucceedsAsync("train", data, "--epochs", "1", "--data-rules", $"{rules}", "--run-dir", initial);
+        DataSchema other = DataSchema.Infer(WriteDeep("other", white: 4095));
+        CoordinatorJob job = Job with { Rounds = 0, InitFrom = initial, Schema = other };
+
+        var atSite = (SchemaFederation)FederatedTask.Parse(SchemaFederation.Of(ScoreRequest.Of(job).Adapt(job)).Description)!;
+
+        ModelDescription read = atSite.Read(data, new()).Adapt(atSite.Agree(null));
+        Assert.Equal(range, PixelRange.FromJson(read.Preprocessing)?.ToString());
     }
 
     [Fact]
     public async Task Test_images_are_scaled_like_the_training_images()
     {
         JsonElement result = await SimulateAsync(WriteDeep("train", white: 4095), "--test-data", WriteDeep("test", white: 65535));
-        Assert.Contains("the model takes 4095 for white, so they are clipped", result.GetRawText(), StringComparison.Ordinal);
+        Assert.Contains("the pixel range 0:4095, so they are clipped", result.GetRawText(), StringComparison.Ordinal);
     }
 
     [Fact]
@@ -67,8 +92,8 @@ public sealed class FederatedImageTests : IDisposable
     public void No_image_decides_the_scale_of_the_others_under_differential_privacy()
     {
         string deep = WriteDeep("deep", white: 4095);
-        var announced = SchemaFederation.Of(Job with { Privacy = new() { Scope = PrivacyScope.Clients, NoiseMultiplier = 1 } });
-        var demanded = SchemaFederation.Of(Job);
+        SchemaFederation announced = JoinReleased(Job with { Privacy = new() { Scope = PrivacyScope.Clients, NoiseMultiplier = 1 } });
+        SchemaFederation demanded = JoinReleased(Job);
         DeviceJob site = federation.Device("site", deep);
         demanded.ForDevice(site with { Options = site.Options with { Policy = new() { MaximumEpsilon = 1 } } });
 
@@ -217,10 +242,9 @@ public sealed class FederatedImageTests : IDisposable
         // The first convolution is nearly 0, and the pretrained variances are above 2.
         Assert.InRange(state["layers.1.running_var"].max().item<float>(), 0, 0.01);
         Assert.Equal(ModelFolder.Describe(shared).WeightsSha256!, saved.Description.WeightsSha256);
-        Assert.Contains(result.Notices, static notice => notice.Text.Contains("so 4095 counts as white", StringComparison.Ordinal));
-        Assert.Equal((4095, 0), (WhiteLevelOf(result.RunDirectory), WhiteLevelOf(shared)));
+        Assert.Equal(("0.1%:99.9%", "0.1%:99.9%"), (RangeOf(result.RunDirectory), RangeOf(shared)));
 
-        // The site's copy can be scored with the schema, although it has a white level and takes the gray images in color.
+        // The site's copy can be scored with the schema, although it has a range and takes the gray images in color.
         job = Job with { Rounds = 0, InitFrom = result.RunDirectory, Augment = "flip" };
         var request = ScoreRequest.Of(job);
         var published = SchemaFederation.Of(request.Adapt(job));
@@ -256,6 +280,13 @@ public sealed class FederatedImageTests : IDisposable
         Schema.Save(schema);
         string[] command = ["federated", "simulate", data, "--schema", schema, "--test-data", test, "--run-dir", federation.PathOf("run")];
         return InProcess.RefusesAsync(message, [.. command, .. options.Split(' ')]);
+    }
+
+    private static SchemaFederation JoinReleased(CoordinatorJob job)
+    {
+        var released = ResolvedGroup.CreateReleased();
+        SiteSettings sites = SharedPixelRange.Choose(SiteSettings.Of(job).WithImageDefaults(released), job, released);
+        return SchemaFederation.Of(Schema.ToJson(), model: null, sites, own: null);
     }
 
     // Each site's images are one batch, so the truth is the mean and the variance of each layer's input.
@@ -303,7 +334,7 @@ public sealed class FederatedImageTests : IDisposable
     private static byte[] EncodeBytes(int image, int white) =>
         TestImages.Encode(Side, Side, (y, x) => TestImages.Gray(ShadeOf(image, (y * Side) + x) * white / 15));
 
-    private static int WhiteLevelOf(string run) => ModelFolder.Describe(run).Preprocessing!["white_level"]?.GetValue<int>() ?? 0;
+    private static string? RangeOf(string run) => ModelFolder.Describe(run).Preprocessing!["pixel_range"]?.GetValue<string>();
 
     // From 0 to 15, which every white level here is a multiple of.
     private static int ShadeOf(int image, int pixel) => new Training.SplitMix64(image, pixel).Next(10) + (image % 2 * 6);

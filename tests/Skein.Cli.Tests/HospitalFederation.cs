@@ -1,5 +1,7 @@
 using Skein.Data;
 using Skein.Data.Schemas;
+using Skein.Data.Tests.Images;
+using Skein.TestKit;
 using Skein.Training;
 
 namespace Skein.Cli.Tests;
@@ -32,6 +34,25 @@ internal static class HospitalFederation
             string patient = $"{seed}x{row / Visits}";
             yield return $"planted{patient},planted-street{patient},planted-note,{marker},ward{row % 3},{(isSick ? "yes" : "no")}";
         }
+    }
+
+    /// <summary>Returns 8×8 Hounsfield units: air, and tissue that is denser in odd slices.</summary>
+    public static int[] CreateSlice(int seed, int slice)
+    {
+        var random = new SplitMix64(seed, slice);
+        return [.. Enumerable.Range(0, 64).Select(pixel => pixel < 8 ? -1000 : random.Next(200) + (slice % 2 * 50))];
+    }
+
+    /// <summary>Writes four DICOM slices of each patient into class folders, with planted names and without an extension.</summary>
+    public static string WriteScans(string folder, int seed, int patients)
+    {
+        for (int slice = 0; slice < 4 * patients; slice++)
+        {
+            var file = new TestDicom(8, 8, CreateSlice(seed, slice)) { [TestDicom.PatientId] = $"planted{seed}x{slice / 4}" };
+            TestImages.Save(Path.Combine(folder, Schema.Target.Values[slice % 2], $"IM{slice}"), file.Encode());
+        }
+
+        return folder;
     }
 
     public static DeviceJob Site(this JobFederation federation, string name, IEnumerable<string> visits) => federation.Device(

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using System.Text;
 using System.Text.Json;
 using Google.Protobuf;
 using Skein.Data;
@@ -6,6 +7,7 @@ using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Statistics;
+using Skein.TestKit;
 using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -88,6 +90,49 @@ public sealed class SitePrivacyTests : IDisposable
             DeviceJob site = federation.Site($"{number}", ListVisits(number, patients[number]));
             var options = site.Options with { Sent = new(site.Options) { Observer = sent[number].Add } };
             return site with { Options = options, GroupColumn = "patient", Ignore = ["note"], Schema = job.Schema };
+        }
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task No_text_of_a_DICOM_header_is_sent_stored_or_printed()
+    {
+        string[] folders = [.. Enumerable.Range(0, 2).Select(site => WriteScans(federation.PathOf($"scans{site}"), site, patients: 15))];
+        string alone = federation.PathOf("alone"), schema = federation.PathOf("schema.json");
+        List<IMessage>[] sent = [[], []];
+        List<string> texts = [];
+        await PrintAsync("data", "inspect", folders[0], "--write-schema", schema);
+        await PrintAsync("train", folders[0], "--epochs", "1", "--run-dir", alone, "--json");
+        await PrintAsync("report", alone, "--output", federation.PathOf("report.html"));
+        var job = new CoordinatorJob { Schema = DataSchema.Load(schema), MinimumClients = 2, Rounds = 1 };
+
+        (TrainSummary shared, DeviceResult[] sites) = await federation.RunAsync(job, Record);
+
+        IEnumerable<byte[]> written = Directory.GetFiles(federation.PathOf(""), "*", SearchOption.AllDirectories)
+            .Where(static file => !Path.GetFileName(file).StartsWith("IM", StringComparison.Ordinal)).Select(File.ReadAllBytes);
+        IEnumerable<byte[]> messages = sent.SelectMany(static own => own).Select(static message => message.ToByteArray());
+        texts.AddRange(written.Concat(messages).Select(static bytes => Encoding.Latin1.GetString(bytes)));
+        Assert.All(texts, static text => Assert.DoesNotMatch($"planted|(?<![0-9.]){TestDicom.BirthDate}", text));
+        foreach (DeviceResult site in sites)
+        {
+            Assert.Contains(site.Notices, static notice => notice.Text.Contains("15 patients", StringComparison.Ordinal));
+            Assert.Equal(0, site.Samples % 4);
+            Assert.Equal(("-1024:255", "-1024:255"), (ReadRange(shared.RunDirectory), ReadRange(site.RunDirectory)));
+        }
+
+        static string? ReadRange(string run) => ModelFolder.Describe(run).Preprocessing!["pixel_range"]?.ToString();
+
+        async Task PrintAsync(params string[] command)
+        {
+            (int exitCode, string[] output, string[] errors) = await InProcess.RunAsync(command);
+            Assert.True(exitCode == 0, string.Join('\n', errors));
+            texts.AddRange([.. output, .. errors]);
+        }
+
+        DeviceJob Record(int number)
+        {
+            DeviceJob site = federation.Device($"{number}", folders[number]);
+            return site with { Options = site.Options with { Sent = new(site.Options) { Observer = sent[number].Add } } };
         }
     }
 

@@ -17,6 +17,9 @@ internal static class ImageGroups
     // A few images that stray into a subfolder hardly change a score.
     private const double NotableShare = 0.05;
 
+    // A mammogram has four views.
+    private const int MostViews = 4;
+
     /// <summary>Returns the <see cref="ImageEntry.Group"/> of an image file.</summary>
     public static ulong HashSubfolder(string? subfolder, string? column) =>
         column is null or Subfolder ? CellKeys.Hash(subfolder) : CellKeys.Missing;
@@ -61,6 +64,15 @@ internal static class ImageGroups
     {
         bool areUndeclared = column is null || (column == Patient && images.All(static image => image.Group == CellKeys.Missing));
         return areUndeclared && images.Any(static image => image.IsDicom);
+    }
+
+    /// <summary>Tells the user of a classifier that a series is not one sample, if some group has so many DICOM files.</summary>
+    public static void NoteSlices(IEnumerable<ImageEntry> images, Action<Notice> notify)
+    {
+        var counts = images.Where(static image => image.IsDicom).CountBy(static image => image.Group);
+        if (counts.All(static files => files.Value <= MostViews)) return;
+        notify.Invoke(NoticeCode.ScoreCaveat,
+            "each DICOM file is learned and scored by itself, not as part of a series, so each slice must show its class");
     }
 
     /// <summary>Returns the error for folders or shards in which no image has a group.</summary>

@@ -27,6 +27,7 @@ public sealed class PreparedImages
         splits.Assign(task);
         (Name, ImageEntry[] listed) = (splits.Name, [.. splits.Training, .. splits.Validation, .. splits.Test]);
         task = task with { GroupColumn = ImageGroups.AssignPatients(listed, task.GroupColumn, notices.Add, group) };
+        ImageGroups.NoteSlices(splits.Training, notices.Add);
         if (ImageSplits.WarnOfClasses(splits.Training) is { } warning) notices.Add(NoticeCode.SuspectLabels, warning);
         ImageShape shape = ImageInput.ChooseShape(splits.Training, [.. splits.Validation, .. splits.Test], Name, task, notices);
         IsLarge = listed.Length >= task.Large?.Images && (long)listed.Length * shape.Length >= task.Large?.Bytes;

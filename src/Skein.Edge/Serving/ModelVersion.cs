@@ -1,5 +1,6 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Data;
+using Skein.Data.Images;
 using Skein.Data.Records;
 using Skein.Data.Series;
 using Skein.Edge.Inputs;
@@ -25,6 +26,7 @@ internal sealed class ModelVersion
     private ModelVersion(OnnxModel model, IDisposable runner, ModelContract own, ModelVersion? previous)
     {
         (Model, this.runner, Labels, first) = (model, runner, own.Labels, previous?.first ?? own);
+        PixelRange = PixelInput.Of(model)?.ScanRange;
         isRunOnTensors = previous?.isRunOnTensors == true;
         if ((first.FindBreach(own) ?? previous?.FindBreachForRun(model)) is not { } breach) return;
         throw new InvalidDataException($"{model.Name} {breach}: if that is intended, restart the program");
@@ -33,6 +35,8 @@ internal sealed class ModelVersion
     public OnnxModel Model { get; }
 
     public IReadOnlyList<string> Labels { get; }
+
+    public PixelRange? PixelRange { get; }
 
     /// <summary>Null unless the model computes windows.</summary>
     public EdgeSeries? Series { get; private init; }

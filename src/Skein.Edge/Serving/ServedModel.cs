@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Microsoft.Extensions.Logging;
+using Skein.Data.Images;
 using Skein.Edge.Serving;
 
 namespace Skein.Edge;
@@ -44,6 +45,9 @@ public sealed class ServedModel : IDisposable
 
     /// <summary>The classes of a classifier or an object detector, spelled as in the training data. Empty for other tasks.</summary>
     public IReadOnlyList<string> Labels => Current.Labels;
+
+    /// <summary>The <see cref="EdgePredictor.PixelRange"/> of the current model, which a reload may change.</summary>
+    public PixelRange? PixelRange => Current.PixelRange;
 
     private ModelVersion Current => Volatile.Read(ref current) ?? throw new ObjectDisposedException(Name);
 

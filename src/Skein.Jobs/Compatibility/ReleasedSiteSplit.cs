@@ -11,7 +11,8 @@ internal static class ReleasedSiteSplit
     public static SplitSides<ImageEntry> ListImages(OwnFiles files, string? groupColumn)
     {
         ImageEntry[] training = List(files.Train);
-        bool lacksGroups = Array.TrueForAll(training, static image => image.Group == CellKeys.Missing);
+        bool lacksGroups = Array.TrueForAll(training, static image => image.Group == CellKeys.Missing)
+            && !ImageGroups.NeedsPatients(training, groupColumn);
         if (lacksGroups && groupColumn is not null) throw ImageGroups.RefuseAbsent(groupColumn, files.Train);
         return new(training, [], files.Test is null ? [] : List(files.Test));
 

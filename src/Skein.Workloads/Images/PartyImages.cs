@@ -34,6 +34,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
         }
 
         if (file.Roles?.Group is { } column) ImageGroups.AssignPatients(images, column, file.Notice);
+        if (file.Training is null) ImageGroups.NoteSlices(images, file.Notice);
         ImageShape shape = ChooseShape(images, file);
         (long Class, byte[]? Pixels, ImageEntry Entry)[] decoded =
             [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image), image))];

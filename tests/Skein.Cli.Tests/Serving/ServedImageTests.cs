@@ -105,6 +105,41 @@ public sealed class ServedImageTests
         Assert.False(model.Reload());
     }
 
+    [Theory]
+    [InlineData("-160:240")]
+    [InlineData("20%:90%")]
+    [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
+    public async Task An_export_maps_the_values_of_a_scan_like_predict(string range)
+    {
+        using var exports = new Exports();
+        string data = HospitalFederation.WriteScans(exports.PathOf("scans"), seed: 0, patients: 10);
+        using ServiceProvider services = exports.Serve(await exports.ExportAsync("ct", data, "--pixel-range", range, "--epochs", "1"));
+        var model = services.GetRequiredService<ServedModel>();
+        float[] values = Array.ConvertAll(HospitalFederation.CreateSlice(seed: 0, slice: 1), static units => (float)units);
+
+        JsonElement expected = Assert.Single(await exports.PredictAsync("ct", Path.Combine(data, "yes", "IM1")));
+
+        Assert.Equal(range, model.PixelRange!.ToString());
+        Exports.AssertSame(expected, model.Predict(model.PixelRange.ToPixels(values), 8, 8));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
+    public async Task An_export_applies_the_range_of_8_bit_images_itself()
+    {
+        using var exports = new Exports();
+        string data = TaskSamples.All["ImageClassificationTask"].Write(exports.Folder);
+        byte[] pixels = Noise(9, 7, channels: 3);
+        TestImages.Save(exports.PathOf("new/photo.png"), Encode(pixels, 9, 7));
+        using ServiceProvider services = exports.Serve(await exports.ExportAsync("run", data, "--pixel-range", "20:180", "--epochs", "1"));
+        var model = services.GetRequiredService<ServedModel>();
+
+        Assert.Null(model.PixelRange);
+        Exports.AssertSame(Assert.Single(await exports.PredictAsync("run", exports.PathOf("new"))), model.Predict(pixels, 9, 7));
+    }
+
     private static void AssertSameAsDecoded(byte[] pixels, int height, int width, PixelInput input)
     {
         var shape = new ImageShape(input.Height, input.Width, input.Channels);

@@ -90,10 +90,13 @@ internal sealed class SchemaFederation : FederatedTask
     /// <summary>The images that the model takes, which are in color for a pretrained one; null for a table.</summary>
     public ImageShape? Images => Schema.Image is null ? null : InitialSchema.FindImageShape(recipe.Describe(null));
 
-    public override bool SuitsEdgeDevices => !IsPretrained && OwnScore is null;
+    public override bool SuitsEdgeDevices => !IsPretrained && OwnScore is null && !MapsBytes;
 
     protected override PublishedTask Published =>
         new(null, IsPretrained ? Agree(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer, Sites = sites };
+
+    // An edge device would train on its pixels as they are.
+    private bool MapsBytes => SharedPixelRange.Apply(Schema, sites).Image?.Range is { IncludesBytes: true };
 
     private Hyperparameters Defaults => (Privacy is null ? null : recipe.PrivateDefaults) ?? recipe.Defaults;
 

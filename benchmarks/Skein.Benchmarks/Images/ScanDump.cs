@@ -1,0 +1,35 @@
+using System.CommandLine;
+using System.Runtime.InteropServices;
+using Skein.Data.Images;
+
+namespace Skein.Benchmarks.Images;
+
+/// <summary>Writes what Skein reads of each file in a folder, for <c>benchmarks/scan_agreement.py</c>.</summary>
+internal static class ScanDump
+{
+    public static Command Command()
+    {
+        var folder = new Argument<string>("FOLDER") { Description = "Gets FILE.values or FILE.error beside each file" };
+        var command = new Command("dump-scans", "The values of DICOM and NIfTI files, as float32") { folder };
+        command.SetAction(parsed => Array.ForEach(Directory.GetFiles(parsed.GetRequiredValue(folder)), Dump));
+        return command;
+    }
+
+    private static void Dump(string path)
+    {
+        try
+        {
+            ImageVolume volume = new ImageEntry(path, null).OpenVolume();
+            var values = new float[volume.Slices * volume.SliceLength];
+            for (int slice = 0; slice < volume.Slices; slice++) volume.ReadValues(slice, values.AsSpan(slice * volume.SliceLength));
+            File.WriteAllBytes($"{path}.values", MemoryMarshal.AsBytes(values.AsSpan()));
+            if (volume is not NiftiVolume nifti) return;
+            using FileStream mask = File.Create($"{path}.mask.nii.gz");
+            nifti.WriteMask(mask, Array.ConvertAll(values, static value => value > 0 ? (int)(value % 300) : 0), compress: true);
+        }
+        catch (InvalidDataException error)
+        {
+            File.WriteAllText($"{path}.error", error.InnerException?.Message);
+        }
+    }
+}
