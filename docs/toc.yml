@@ -16,6 +16,7 @@
     - href: tasks/text.md
     - href: tasks/prompts.md
     - href: tasks/images.md
+    - href: tasks/scans.md
     - href: tasks/forecasts.md
     - href: tasks/anomalies.md
     - href: tasks/recommendations.md

@@ -120,6 +120,8 @@ public sealed class SitePrivacyTests : IDisposable
             Assert.Equal(("-1024:255", "-1024:255"), (ReadRange(shared.RunDirectory), ReadRange(site.RunDirectory)));
         }
 
+        Assert.Equal("patient", SchemaFederation.Of(job).FindGroupColumn(federation.Device("0", folders[0])));
+
         static string? ReadRange(string run) => ModelFolder.Describe(run).Preprocessing!["pixel_range"]?.ToString();
 
         async Task PrintAsync(params string[] command)

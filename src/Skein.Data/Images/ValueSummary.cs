@@ -11,8 +11,8 @@ internal readonly record struct ValueSummary(ValueScale Scale, float Low, float 
     // With this fraction of the range, an image has at most 16 shades.
     private const double Faint = 1.0 / 16;
 
-    // In Hounsfield units: a scanner's padding, the lung, and the usual offset that makes them unsigned.
-    private const int Padding = -3100, Lung = -800, Offset = 1024;
+    // In Hounsfield units: a scanner's padding, the lung, dense bone, and the usual offset that makes them unsigned.
+    private const int Padding = -3100, Lung = -800, Bone = 800, Offset = 1024;
 
     /// <summary>Returns null for an 8-bit image.</summary>
     /// <exception cref="InvalidDataException">The image cannot be decoded.</exception>
@@ -36,6 +36,8 @@ internal readonly record struct ValueSummary(ValueScale Scale, float Low, float 
         if (High <= range.Low + faint) return "nearly black";
         bool lacksOffset = Low <= Lung && range is { Low: >= 0, High: >= Offset };
         if (lacksOffset) return "too dark";
+        bool hasOffset = Low > Lung && Upper >= Bone && range.Low <= Lung;
+        if (hasOffset) return "too bright";
         return High > Low && Maximum - Low <= faint / 2 ? "nearly uniform" : null;
     }
 }

@@ -33,7 +33,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
                 : $"{stray.Path} has the class {schema.UnknownLabel(stray.Label)}");
         }
 
-        if (file.Roles?.Group is { } column) ImageGroups.AssignPatients(images, column, file.Notice);
+        string? groupColumn = AssignGroups(images, file);
         if (file.Training is null) ImageGroups.NoteSlices(images, file.Notice);
         ImageShape shape = ChooseShape(images, file);
         (long Class, byte[]? Pixels, ImageEntry Entry)[] decoded =
@@ -51,7 +51,8 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
         return new([.. usable.Select(static image => (double)image.Class)], Encode)
         {
             Images = Array.ConvertAll(usable, image => ScannedImage.Identify(image.Entry, image.Pixels!, shape)),
-            HasImageGroups = file.Roles?.Group is not null,
+            HasImageGroups = groupColumn is not null,
+            GroupColumn = groupColumn,
             WhiteLevel = shape.WhiteLevel,
         };
 
@@ -88,6 +89,17 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
 
             StoredImages Augment(InMemoryDataset rows) => new(rows, scaling) { Augmentation = augmentation };
         }
+    }
+
+    private static string? AssignGroups(ImageEntry[] images, PartyFile file)
+    {
+        string? declared = file.Roles?.Group;
+        if (declared is not null || file.Training is null) return ImageGroups.AssignPatients(images, declared, file.Notice);
+        if (file.Training.GroupColumn is not { } patients) return null;
+
+        // Test images follow the training images, so their subfolders give way to their patients, however few.
+        foreach (ImageEntry image in images) image.Group = CellKeys.Missing;
+        return ImageGroups.AssignPatients(images, patients, file.Notice);
     }
 
     // The median image counts, so that neither a blank image nor a few annotated ones decide.

@@ -86,6 +86,17 @@ public sealed class PixelRangeTests
         MessageAssert.Names("1 image of new…864:1264…clipped…32768.png", warning!.Text);
     }
 
+    [Theory]
+    [InlineData("-1024:1279", 0, null)]
+    [InlineData("-1024:1279", 1024, "too bright")]
+    [InlineData("0:2047", 0, "too dark")]
+    [InlineData("0:65535", 32768, "nearly uniform")]
+    public void CT_with_another_offset_is_noticed(string range, int offset, string? problem)
+    {
+        var values = new ValueSummary(ValueScale.Hounsfield, offset - 1000, offset + 40, offset + 700, offset + 900);
+        Assert.Equal(problem, values.FindProblem(PixelRange.Parse(range)));
+    }
+
     // Air, soft tissue, a lesion and one further pixel.
     private static ImageEntry CreateCt(int offset, int spot) => new($"{offset}.png", null, () => TestImages.EncodeDeep(
         8, 8, colorType: 0, samples: 1, pixel => offset + pixel switch { < 20 => -1000, < 55 => 40, < 63 => 190, _ => spot }));

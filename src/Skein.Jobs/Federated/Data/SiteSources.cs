@@ -35,9 +35,15 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
         return Task.Schema.Image is null ? ReadTables(training) : ReadImages(training);
     }
 
-    /// <summary>Returns the <see cref="PartyListing.FindUnit"/> of a task that lists its images. It decodes none.</summary>
+    /// <summary>Returns the <see cref="PartyListing.FindUnit"/> of a party's images. It decodes none.</summary>
     /// <exception cref="UsageException">The data is bad.</exception>
-    public string? FindUnit() => List(groupColumn: null, notices: []).FindUnit();
+    public string? FindUnit()
+    {
+        if (Task.ListImages is not null) return List(groupColumn: null, notices: []).FindUnit();
+        IReadOnlyList<ImageEntry> listed = Usage.OfData(() => ImageSet.Open(Files.Train));
+        ImageEntry[] training = [.. listed.Where(static image => image.Split is null or RowRole.Training)];
+        return ImageGroups.AssignPatients(training, column: null, notify: static _ => { });
+    }
 
     /// <summary>Returns the data of a simulation that trains nothing: the test split, else the validation split, else all.</summary>
     /// <exception cref="UsageException">The data is bad.</exception>

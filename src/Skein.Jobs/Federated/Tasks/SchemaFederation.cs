@@ -188,7 +188,7 @@ internal sealed class SchemaFederation : FederatedTask
     public override string? FindGroupColumn(DeviceJob job)
     {
         string? column = job.GroupColumn ?? Options.GroupColumn;
-        if (column is not null || ListImages is null) return column;
+        if (column is not null || Schema.Image is null) return column;
         return new SiteSources(this, OwnFiles.Find(job.Data!, job.TestData), job.TableOptions, Rules).FindUnit();
     }
 
