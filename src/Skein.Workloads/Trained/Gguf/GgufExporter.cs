@@ -54,7 +54,7 @@ public static class GgufExporter
     // Neutral values are written too, because llama.cpp's defaults are not neutral.
     private static void DescribeSampling(PretrainedModel model, GgufHeader header)
     {
-        GenerationOptions options = model.ReadGenerationOptions();
+        GenerationOptions options = LanguageModelFolder.ChooseDefaults(model);
         header.Add("general.sampling.sequence", "penalties;temperature;top_k;top_p;min_p");
         header.Add("general.sampling.temp", options.Temperature);
         header.Add("general.sampling.top_k", options.TopK ?? 0);

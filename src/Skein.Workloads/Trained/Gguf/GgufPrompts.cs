@@ -18,26 +18,21 @@ internal static class GgufPrompts
     {
         PretrainedTokenizer tokenizer = model.Tokenizer;
         string? template = SavedFormat.PinReasoningSwitch(PromptFormat.FindTemplate(model));
-        string? chat = RenderSample(model, template, notices);
+        string? chat = template is null ? null : RenderSample(model, template, notices);
         int end = GgufStopTokens.Describe(model, header, notices);
         int start = DescribeOpening(model, chat, end, header, notices);
         string space = DescribeSpace(tokenizer, prefix, chat, header, notices);
-        if (template is null) return;
 
+        // Without a template, llama.cpp would wrap messages in ChatML, which the model has not learned.
+        template ??= PromptFormat.WritePlain(model);
         var provided = new Dictionary<string, string> { ["bos_token"] = tokenizer.TextOf(start), ["eos_token"] = tokenizer.TextOf(end) };
         header.Add("tokenizer.chat_template", space + DefineTokens(model, template, provided));
         if (tokenizer.ToolTemplate is not { } tools || tools == template) return;
         header.Add("tokenizer.chat_template.tool_use", space + DefineTokens(model, tools, provided));
     }
 
-    private static string? RenderSample(PretrainedModel model, string? template, List<Notice> notices)
+    private static string? RenderSample(PretrainedModel model, string template, List<Notice> notices)
     {
-        if (template is null)
-        {
-            notices.Add(NoticeCode.Export, "the model has no chat template: use llama.cpp's text completion, as its chat assumes ChatML");
-            return null;
-        }
-
         try
         {
             return ChatTemplate.Of(model, template, model.Folder).Render([new(Turn.User, "Hello")], addGenerationPrompt: true);

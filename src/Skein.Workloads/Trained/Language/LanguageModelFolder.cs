@@ -112,7 +112,7 @@ internal sealed class LanguageModelFolder
     private static bool IsOwnBaseModel(PretrainedModel model) => model is { IsPretrainedBySkein: true, Tokenizer.ChatTemplate: null };
 
     // A small base model samples like a built-in one, because its greedy text soon repeats itself.
-    private static GenerationOptions ChooseDefaults(PretrainedModel model)
+    public static GenerationOptions ChooseDefaults(PretrainedModel model)
     {
         GenerationOptions stored = model.ReadGenerationOptions();
         if (stored.Temperature > 0 || !IsOwnBaseModel(model)) return stored;

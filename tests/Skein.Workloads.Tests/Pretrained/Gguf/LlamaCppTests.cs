@@ -102,6 +102,18 @@ public sealed class LlamaCppTests : IDisposable
     }
 
     [Fact]
+    public async Task Model_without_a_template_continues_a_message_as_it_is()
+    {
+        PretrainedModel model = Fixtures.Open("llama3");
+        ChatMessage[] messages = [new("user", "the lazy dog")];
+        using LlamaServer server = await ServeAsync(model);
+
+        JsonNode rendered = await server.PostAsync("apply-template", new { messages });
+
+        Assert.Equal("the lazy dog", (string?)rendered["prompt"]);
+    }
+
+    [Fact]
     public async Task Every_stop_token_ends_the_text()
     {
         string folder = fixtures.Copy("llama2");
