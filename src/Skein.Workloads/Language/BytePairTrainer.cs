@@ -23,6 +23,7 @@ internal static partial class BytePairTrainer
     // The trainer's time is quadratic in the length of a word, and some scripts have no spaces.
     private const int LongestWord = 32;
     private const int FewestOccurrences = 2;
+    private const double NegligibleShareOfMarks = 0.001;
 
     // The printable character that stands for each byte in a vocabulary.
     private static readonly string Alphabet = CreateAlphabet();
@@ -51,7 +52,7 @@ internal static partial class BytePairTrainer
             .Dispose();
 
         JsonNode tokenizer = JsonNode.Parse(File.ReadAllBytes(trainedFile))!;
-        tokenizer["pre_tokenizer"] = DescribePreTokenizer();
+        tokenizer["pre_tokenizer"] = DescribePreTokenizer(ChoosePattern(texts));
         tokenizer["post_processor"] = DescribeByteLevel();
         tokenizer["decoder"] = DescribeByteLevel();
         return JsonSerializer.SerializeToUtf8Bytes(tokenizer);
@@ -77,12 +78,21 @@ internal static partial class BytePairTrainer
         return line.ToString();
     }
 
-    private static JsonObject DescribePreTokenizer()
+    // Ollama lacks qwen35. Qwen2's pattern, which it has, differs only at combining marks, so it serves a corpus with hardly any.
+    private static string ChoosePattern(string[] texts)
+    {
+        long marks = texts.Sum(static text => (long)Marks().Count(text));
+        long characters = texts.Sum(static text => (long)text.Length);
+        if (marks > NegligibleShareOfMarks * characters) return WordPattern;
+        return WordPattern.Replace(@"[\p{L}\p{M}]", @"\p{L}", StringComparison.Ordinal).Replace(@"\p{M}", "", StringComparison.Ordinal);
+    }
+
+    private static JsonObject DescribePreTokenizer(string pattern)
     {
         var split = new JsonObject
         {
             ["type"] = "Split",
-            ["pattern"] = new JsonObject { ["Regex"] = WordPattern },
+            ["pattern"] = new JsonObject { ["Regex"] = pattern },
             ["behavior"] = "Isolated",
             ["invert"] = false,
         };
@@ -107,4 +117,7 @@ internal static partial class BytePairTrainer
 
     [GeneratedRegex(WordPattern, RegexOptions.CultureInvariant)]
     private static partial Regex Words();
+
+    [GeneratedRegex(@"\p{M}")]
+    private static partial Regex Marks();
 }

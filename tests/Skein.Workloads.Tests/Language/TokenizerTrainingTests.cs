@@ -33,6 +33,15 @@ public sealed class TokenizerTrainingTests : IDisposable
         Assert.Equal(Encoding.UTF8.GetByteCount(unseen), tokenizer.Encode(unseen).Sum(tokenizer.CountBytes));
     }
 
+    [Fact]
+    public void A_corpus_with_hardly_any_combining_marks_gets_the_pattern_that_Ollama_knows()
+    {
+        byte[] json = Train(new(folder.Write("bible.txt", Bible.Text[..5_000] + " cafe\u0301")), ranks: 1);
+
+        JsonNode split = JsonNode.Parse(json)!["pre_tokenizer"]!["pretokenizers"]![0]!;
+        Assert.Equal(TokenizerClass.QwenWords, (string?)split["pattern"]!["Regex"]);
+    }
+
     // A run that resumes trains its tokenizer again, so other merges need a new data rule.
     [Theory]
     [InlineData(1)]
