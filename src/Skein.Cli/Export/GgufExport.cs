@@ -38,7 +38,9 @@ internal static class GgufExport
             Files = new[] { file.FullName },
             Notices = notices.Select(static notice => notice.Text),
         };
-        return parsed.Print(result, $"wrote {output} ({Quantity.FormatBytes(file.Length)}): {model.ModelType} in {dtype}");
+        string text = $"wrote {output} ({Quantity.FormatBytes(file.Length)}): {model.ModelType} in {dtype}\n"
+            + "llama-server applies its chat template; Ollama needs a TEMPLATE in the Modelfile (docs/deploy/gguf.md)";
+        return parsed.Print(result, text);
     }
 
     private static string ChooseDtype(string? dtype, string? quantization)

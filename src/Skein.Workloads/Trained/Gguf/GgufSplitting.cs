@@ -1,4 +1,5 @@
 using System.Text.Json.Nodes;
+using Skein.Workloads.Language;
 
 namespace Skein.Workloads.Pretrained;
 
@@ -30,16 +31,13 @@ internal sealed record GgufSplitting(string? PreTokenizer, SpacePrefix Prefix = 
     private const string Llama3Words =
         @"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}{1,3}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
 
-    private const string Qwen35Words =
-        @"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?[\p{L}\p{M}]+|\p{N}| ?[^\s\p{L}\p{M}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
-
     // llama.cpp knows more, but only approximates several, such as GPT-4o's and Tekken.
     private static readonly Dictionary<string, GgufSplitting> Known = new()
     {
         ["ByteLevel(use_regex)"] = new("gpt-2"),
         ["Digits(individual_digits), ByteLevel(use_regex)"] = new("smollm"),
         [$"Split({TokenizerClass.QwenWords}, Isolated), ByteLevel"] = new("qwen2"),
-        [$"Split({Qwen35Words}, Isolated), ByteLevel"] = new("qwen35"),
+        [$"Split({BytePairTrainer.WordPattern}, Isolated), ByteLevel"] = new("qwen35"),
         [$"Split({Llama3Words}, Isolated), ByteLevel, ignore_merges"] = new("llama-bpe"),
         [$"Split({Llama3Words}, Isolated), ByteLevel"] = new("smaug-bpe"),
         ["Prepend(▁), Replace( , ▁)"] = new(null, SpacePrefix.Always),

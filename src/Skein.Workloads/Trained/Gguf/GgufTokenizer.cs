@@ -63,6 +63,11 @@ internal static class GgufTokenizer
         header.Add("tokenizer.ggml.model", "gpt2");
         header.Add("tokenizer.ggml.pre", preTokenizer);
         header.Add("tokenizer.ggml.merges", Array.ConvertAll(vocabulary.Merges, static merge => $"{merge.Left} {merge.Right}"));
+        if (preTokenizer == "qwen35")
+        {
+            notices.Add(NoticeCode.Tokenization,
+                "Ollama 0.24 lacks the pre-tokenizer qwen35, and gives punctuation and combining marks other tokens: use llama.cpp");
+        }
 
         int[] missing = [.. Bytes.Where(value => OccursInUtf8(value) && !vocabulary.Contains(SpellByte(value)))];
         if (missing.Length == 0) return;

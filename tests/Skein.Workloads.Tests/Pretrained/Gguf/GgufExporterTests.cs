@@ -48,7 +48,7 @@ public sealed class GgufExporterTests : IDisposable
     }
 
     [Theory]
-    [InlineData("qwen3.5")]
+    [InlineData("qwen2")]
     [InlineData("prepend")]
     public void Exact_export_has_no_notice(string tokenizer)
     {
