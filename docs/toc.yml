@@ -46,6 +46,7 @@
     - href: deploy/export.md
     - href: deploy/serve.md
     - href: deploy/chat.md
+    - href: deploy/gguf.md
 - name: Federate
   items:
     - href: federate/simulate.md
