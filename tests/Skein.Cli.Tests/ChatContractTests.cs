@@ -42,7 +42,7 @@ public sealed class ChatContractTests : IDisposable
         Assert.Equal(["prediction,reasoning", "fox,odd", "lazy,\"\""], File.ReadLines(answers));
         JsonElement score = JsonElement.Parse((await InProcess.SucceedsAsync("evaluate", run, data, "--generate", "--json"))[^1]);
         Assert.Equal(1, score.GetProperty("metrics").GetProperty("exact_match").GetDouble());
-        Assert.Equal(["fox"], (await InProcess.RunAsync("generate", run, "--chat", "--prompt", "7")).Output);
+        Assert.Equal(["fox"], (await InProcess.RunAsync("generate", run, "--prompt", "7")).Output);
         string summary = File.ReadAllText(Path.Combine(run, "summary.json"));
         Assert.Equal(2, summary.AsSpan().Count("\"fox\""));
 

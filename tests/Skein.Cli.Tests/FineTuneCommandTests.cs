@@ -176,13 +176,17 @@ public sealed class FineTuneCommandTests : IDisposable
     }
 
     [Fact]
-    public async Task A_model_that_learned_conversations_names_the_flag_that_applies_its_template()
+    public async Task A_model_that_learned_conversations_needs_the_chat_flag_only_if_an_earlier_release_trained_it()
     {
         (string data, string run) = (folder.PathOf("rows.jsonl"), folder.PathOf("run"));
         File.WriteAllText(data, """{"messages": [{"role": "user", "content": "the"}, {"role": "assistant", "content": " dog"}]}""");
         await JsonAsync("train", data, "--test-data", data, "--model", Model("qwen2"), "--max-steps", "1", "--run-dir", run);
         string[] generate = ["generate", run, "--tokens", "1", "--prompt", "the"];
 
+        Assert.Empty((await InProcess.RunAsync(generate)).Errors);
+
+        string description = Path.Combine(run, "model", "model.json");
+        File.WriteAllText(description, File.ReadAllText(description).Replace("saved_chat_template", "unknown"));
         MessageAssert.Names("conversations…--chat", Assert.Single((await InProcess.RunAsync(generate)).Errors));
         Assert.Empty((await InProcess.RunAsync([.. generate, "--chat"])).Errors);
     }

@@ -20,7 +20,7 @@ internal static class GenerateCommand
     private static readonly Option<int> Texts = NewOption.Count("--texts", "N", "Number of completions, generated in batches");
 
     private static readonly Option<bool> Chat = NewOption.Flag(
-        "--chat", "Send the prompt as a user's message in the model's chat template [default: after training on instructions]");
+        "--chat", "Send the prompt as a user's message in the model's chat template [default: after training on instructions or chats]");
 
     private static readonly Option<string?> SystemMessage = NewOption.Text(
         "--system", "TEXT", "System message that precedes the prompt; implies --chat");
@@ -67,7 +67,8 @@ internal static class GenerateCommand
     private static bool ChatsByDefault(Asked asked, PromptEncoder format)
     {
         if (format.DataFormat is not (ExampleReader.Instructions or ExampleReader.Chat) || format.IsWrapped(asked.Prompt)) return false;
-        if (format.DataFormat == ExampleReader.Instructions) return true;
+        if (format.DataFormat == ExampleReader.Instructions || format.IsRecorded) return true;
+        // A command keeps its output for the model of an earlier release.
         NoticeLog.Raise(NoticeCode.OptionEffect,
             $"{asked.Directory} was trained on conversations, but the prompt is continued as plain text; pass --chat to get an answer");
         return false;

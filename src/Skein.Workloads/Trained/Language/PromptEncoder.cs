@@ -43,8 +43,13 @@ internal sealed class PromptEncoder
         encoder = new(model, replacement);
         marks = PromptFormat.ListMarks(model, source);
         DataFormat = PromptFormat.FindDataFormat(model);
-        Reasoning = ReasoningTags.Find(model, source, SavedFormat.Read(model.Folder).HasReasoning);
+        var saved = SavedFormat.Read(model.Folder);
+        IsRecorded = saved.Template is not null;
+        Reasoning = ReasoningTags.Find(model, source, saved.HasReasoning);
     }
+
+    /// <summary>Whether training has recorded its template, which earlier releases did not.</summary>
+    public bool IsRecorded { get; }
 
     /// <summary>The tags around the model's reasoning; null if it does not reason.</summary>
     public ReasoningTags? Reasoning { get; }
