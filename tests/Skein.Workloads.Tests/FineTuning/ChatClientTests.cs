@@ -91,6 +91,25 @@ public sealed class ChatClientTests : IDisposable
         if (cancels) await Assert.ThrowsAnyAsync<OperationCanceledException>(() => streams[0].MoveNextAsync().AsTask());
     }
 
+    [Fact(Timeout = 120_000)]
+    [Trait("Tier", "Full")]
+    public async Task A_short_prompt_overtakes_a_full_batch_of_long_ones()
+    {
+        using SkeinChatClient client = LoadEndless();
+        using var cancellation = new CancellationTokenSource();
+        var brief = new ChatOptions { MaxOutputTokens = 1 };
+        // These take hundreds of steps until four are read, and their answers never free a place.
+        string text = new('q', 30_000);
+        for (int sent = 0; sent < GenerationBatch.Capacity; sent++) _ = client.GetResponseAsync(text, Endless, cancellation.Token);
+        Task<ChatResponse> postponed = client.GetResponseAsync(text[..GenerationBatch.ChunkTokens], brief, Token);
+
+        await client.GetResponseAsync("q", brief, TestContext.Current.CancellationToken);
+
+        Assert.False(postponed.IsCompleted);
+        await cancellation.CancelAsync();
+        Assert.Equal(1, (await postponed).Usage!.OutputTokenCount);
+    }
+
     [Fact]
     public async Task Disposing_fails_the_running_the_waiting_and_later_requests()
     {

@@ -6,7 +6,7 @@ namespace Skein.Workloads.Language;
 
 /// <summary>
 /// Generates the answers to concurrent requests as one <see cref="GenerationBatch"/>, which they join in their order of arrival.
-/// Thread-safe.
+/// Long prompts leave some places to short ones. Thread-safe.
 /// </summary>
 /// <remarks>
 /// One dedicated thread runs the model, with all of LibTorch's threads. A thread for each request would read the weights once for each,
@@ -14,9 +14,13 @@ namespace Skein.Workloads.Language;
 /// </remarks>
 internal sealed class ChatScheduler : IDisposable
 {
+    // A step reads one chunk however many prompts wait, so this limit delays no reading.
+    private const int MostLongPrompts = GenerationBatch.Capacity * 3 / 4;
+
     private readonly nn.Module<Tensor, Tensor> model;
     private readonly GenerationBatch batch;
     private readonly Channel<ChatRequest> waiting = Channel.CreateUnbounded<ChatRequest>(new() { SingleReader = true });
+    private readonly Queue<ChatRequest> postponed = [];
     private readonly List<ChatRequest> running = [];
     private readonly Thread thread;
     private volatile bool isDisposed;
@@ -44,9 +48,12 @@ internal sealed class ChatScheduler : IDisposable
         model.Dispose();
     }
 
+    private static bool HasLongUnreadPrompt(ChatRequest request) =>
+        request.Text is { NewTokens: 0, PromptTokens: > GenerationBatch.ChunkTokens };
+
     private void Run()
     {
-        while (running.Count > 0 || waiting.Reader.WaitToReadAsync().AsTask().Block())
+        while (running.Count > 0 || postponed.Count > 0 || waiting.Reader.WaitToReadAsync().AsTask().Block())
         {
             Admit();
             try
@@ -65,12 +72,25 @@ internal sealed class ChatScheduler : IDisposable
 
     private void Admit()
     {
-        while (!batch.IsFull && waiting.Reader.TryRead(out ChatRequest? request))
+        while (!batch.IsFull && TakeNext() is { } request)
         {
             if (request.IsOver) continue;
             running.Add(request);
             batch.Add(request.Text);
         }
+    }
+
+    private ChatRequest? TakeNext()
+    {
+        bool takesLong = running.Count(HasLongUnreadPrompt) < MostLongPrompts;
+        if (takesLong && postponed.TryDequeue(out ChatRequest? oldest)) return oldest;
+        while (waiting.Reader.TryRead(out ChatRequest? request))
+        {
+            if (takesLong || !HasLongUnreadPrompt(request)) return request;
+            postponed.Enqueue(request);
+        }
+
+        return null;
     }
 
     private void Step()
